@@ -2,29 +2,30 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kv_proto::{
     AnyCall, AnyReply, AnyResponse, Call, ClusterCommand, Command, Compact, CompactReply, Delete,
-    DeleteReply, Header, Identity, Import, KeyValue, LeaseCommand, LeaseQuery, LeaseReply, Limits,
-    MemberCommand, OLDEST_PROTOCOL_VERSION, Outcome, Put, PutReply, Range, RangeReply, Reply,
-    Response, StatusReply, Transaction, TransactionReply, WriteOutcome,
+    DeleteReply, Header, Import, KeyValue, LeaseCommand, LeaseQuery, LeaseReply, Limits,
+    MemberCommand, Outcome, Put, PutReply, Range, RangeReply, Reply, Response, StatusReply,
+    Transaction, TransactionReply,
 };
 use log::debug;
 use pacing::Backoff;
 
 use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
 use crate::error::{Error, with_hint};
 use crate::identity::Identities;
 use crate::pages::Pages;
 use crate::shared::Connections;
 use crate::transport::Transport;
+use crate::version::expect_version;
 
 /// An attempt gets at most this fraction of the remaining time, so that a hanging node leaves time
 /// for the others.
-const ATTEMPT_PARTS: u32 = 3;
+pub(crate) const ATTEMPT_PARTS: u32 = 3;
 
 /// Number of redirects that are followed without a pause. After a leader dies, the other nodes
 /// still name it for a moment. Without this limit the client would follow them in circles.
@@ -40,6 +41,9 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// How long a refused client waits for the addresses of the other nodes. A later attempt requests
 /// them again.
 const MEMBERS_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The reason of a failure if the answer does not fit the request.
+pub(crate) const WRONG_ANSWER: &str = "an answer of another kind";
 
 /// Options of a [`Client`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,24 +84,24 @@ pub struct Client {
     /// Connections that this client shares with others. `None` if it has one of its own.
     shared: Option<Arc<Connections>>,
     /// Set by the first handshake. The client then refuses nodes of other clusters.
-    cluster_id: Option<u64>,
+    pub(crate) cluster_id: Option<u64>,
     /// The limits of the last connected node.
     limits: Limits,
     /// The connected node has not returned the addresses of the other nodes yet.
     awaits_members: bool,
+    /// When these addresses were last requested.
+    members_asked: Instant,
     /// The identities of its writes.
-    identities: Identities,
+    pub(crate) identities: Identities,
 }
 
 /// What a call changes, and so whether it may be repeated once it may have been carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Effect {
+pub(crate) enum Effect {
     /// It changes nothing, or nothing more when it is repeated.
     None,
     /// Every copy may change something.
     EachTime,
-    /// It has an identity: only one copy changes something.
-    Once,
 }
 
 impl Client {
@@ -119,6 +123,7 @@ impl Client {
             shared: None,
             cluster_id: None,
             limits: Limits::default(),
+            members_asked: Instant::now(),
             awaits_members: false,
             identities: Identities::default(),
         })
@@ -138,6 +143,7 @@ impl Client {
             shared: self.shared.clone(),
             cluster_id: self.cluster_id,
             limits: self.limits,
+            members_asked: self.members_asked,
             awaits_members: false,
             identities: Identities::default(),
         }
@@ -154,20 +160,16 @@ impl Client {
             if self.endpoints.current() != other.endpoints.current() {
                 self.connection = None;
             }
-            self.endpoints.clone_from(&other.endpoints);
+            self.endpoints.follow(&other.endpoints);
         }
-        self.cluster_id = other.cluster_id;
+        // The other one may never have been connected.
+        self.cluster_id = self.cluster_id.or(other.cluster_id);
         self.limits = other.limits;
         self.identities.follow(&other.identities);
     }
 
     pub(crate) fn set_options(&mut self, options: Options) {
         self.options = options;
-    }
-
-    /// Returns the id of the cluster, if the client has been connected to it.
-    pub(crate) fn cluster_id(&self) -> Option<u64> {
-        self.cluster_id
     }
 
     pub(crate) fn endpoints_mut(&mut self) -> &mut Endpoints {
@@ -257,10 +259,14 @@ impl Client {
         transaction.validate(&self.limits).map_err(Error::Server)?;
         let mut bytes = Vec::new();
         transaction.encode(&mut bytes).map_err(Error::Server)?;
-        self.write_once(&bytes, |reply| match reply {
+        let expected = |reply| match reply {
             AnyReply::Transaction(transaction) => Some(transaction),
             _ => None,
-        })
+        };
+        if transaction.is_read_only() {
+            return self.write_freely(&bytes, expected);
+        }
+        self.write_once(&bytes, expected)
     }
 
     /// Discards old revisions. Repeating a successful compaction can be an error.
@@ -300,8 +306,7 @@ impl Client {
         let mut bytes = Vec::new();
         command.encode(&mut bytes).map_err(Error::Server)?;
         if matches!(command, LeaseCommand::Renew { .. }) {
-            let (call, deadline) = (Call::Write(&bytes), Deadline::after(self.options.timeout));
-            return self.repeat(AnyCall::Call(call), Effect::None, lease_reply, &deadline);
+            return self.write_freely(&bytes, lease_reply);
         }
         self.write_once(&bytes, lease_reply)
     }
@@ -369,34 +374,14 @@ impl Client {
         }
     }
 
-    /// Repeats a write until it has an answer, or the time is over. If the cluster does not support
-    /// that yet, it is a [`call`](Self::call).
-    fn write_once<T>(
+    /// Repeats a write whose copies do no harm, as if it were a read.
+    fn write_freely<T>(
         &mut self,
         bytes: &[u8],
         expected: fn(AnyReply) -> Option<T>,
     ) -> Result<Answer<T>, Error> {
         let deadline = Deadline::after(self.options.timeout);
-        let (call, effect) = match self.next_identity(&deadline)? {
-            Some(identity) => (AnyCall::Write(identity, bytes), Effect::Once),
-            None => (AnyCall::Call(Call::Write(bytes)), Effect::EachTime),
-        };
-        self.repeat(call, effect, expected, &deadline)
-    }
-
-    /// Returns the identity of the next write, if the cluster supports identities.
-    fn next_identity(&mut self, deadline: &Deadline) -> Result<Option<Identity>, Error> {
-        if self.identities.need_time() {
-            let answer = self.repeat(AnyCall::Time, Effect::None, Some, deadline);
-            let time = match answer.map(|answer| answer.reply) {
-                Ok(AnyReply::Time(millis)) => millis,
-                // A server of an earlier release.
-                Ok(_) | Err(Error::Server(kv_proto::Error::UnsupportedVersion { .. })) => None,
-                Err(error) => return Err(error),
-            };
-            self.identities.learn_time(time);
-        }
-        Ok(self.identities.next())
+        self.repeat(&AnyCall::Call(Call::Write(bytes)), Effect::None, expected, &deadline)
     }
 
     /// Retries until an attempt succeeds, a retry is not safe, or the time is over.
@@ -407,41 +392,36 @@ impl Client {
     ) -> Result<Answer<T>, Error> {
         let is_write = matches!(call, AnyCall::Call(Call::Write(_)) | AnyCall::Trace(_));
         let effect = if is_write { Effect::EachTime } else { Effect::None };
-        self.repeat(call.clone(), effect, expected, &Deadline::after(self.options.timeout))
+        self.repeat(call, effect, expected, &Deadline::after(self.options.timeout))
     }
 
-    fn repeat<T>(
+    /// As [`call`](Self::call). Notes a write with an identity as soon as its outcome is in doubt.
+    pub(crate) fn repeat<T>(
         &mut self,
-        mut call: AnyCall<'_>,
+        call: &AnyCall<'_>,
         effect: Effect,
         expected: fn(AnyReply) -> Option<T>,
         deadline: &Deadline,
     ) -> Result<Answer<T>, Error> {
         let is_write = effect == Effect::EachTime;
-        let mut may_be_applied = false;
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         let mut free_redirects = FREE_REDIRECTS;
         let mut last_failure: Option<FailedAttempt> = None;
         loop {
             let address = self.endpoints.current().to_owned();
-            let failure = match self.attempt(&call, is_write, expected, deadline) {
+            let failure = match self.attempt(call, is_write, expected, deadline) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
             debug!("{address}: {failure:?}");
-            may_be_applied |= effect == Effect::Once && failure.may_be_applied();
-            if let (Failure::NotApplied, AnyCall::Write(identity, _)) = (&failure, &mut call) {
-                // It came too late, and no copy of it can be applied any more.
-                may_be_applied = false;
-                self.identities.forget_time();
-                match self.next_identity(deadline)? {
-                    Some(next) => *identity = next,
-                    None => return Err(Error::Server(kv_proto::Error::NoLeader)),
-                }
-                continue;
+            if let AnyCall::Write(identity, _) = call
+                && failure.may_be_applied()
+            {
+                self.identities.in_doubt = Some(*identity);
             }
             // The leader has yet to hear what another node said when it was asked for the time.
-            let comes_soon = effect == Effect::Once && failure.is_level_missing();
+            let comes_soon = matches!(call, AnyCall::Write(..) | AnyCall::Outcome(_))
+                && failure.is_level_missing();
             if let Some(error) = failure.verdict(is_write, &address).filter(|_| !comes_soon) {
                 self.choose_next_endpoint(&failure);
                 return Err(error);
@@ -456,7 +436,6 @@ impl Client {
             let pause = if is_free { Duration::ZERO } else { backoff.next_wait() };
             match deadline.remaining() {
                 Some(left) if pause < left => thread::sleep(pause),
-                _ if may_be_applied => return Err(FailedAttempt::no_answer(last_failure)),
                 _ => return Err(FailedAttempt::unavailable(last_failure, deadline.allowed())),
             }
         }
@@ -499,8 +478,7 @@ impl Client {
                     (header, AnyReply::Time(millis))
                 }
                 AnyResponse::Outcome { id: done, header, outcome } if done == id => {
-                    self.connection = Some(connection);
-                    return Err(Failure::of_outcome(&header, outcome));
+                    (header, AnyReply::Outcome(outcome))
                 }
                 AnyResponse::Admin { id: done, header, reply } if done == id => {
                     (header, AnyReply::Admin(reply))
@@ -521,18 +499,20 @@ impl Client {
                     });
                 }
                 AnyResponse::Response(Response::Done { reply: Reply::Status(status), .. }) => {
-                    self.learn(&status);
                     // The node is alive. If it is merely slow, the others are probably slow too. If
                     // it is cut off, it will answer with an error. Both are reasons to keep waiting
                     // for it.
-                    attempt_deadline = *deadline;
+                    if self.awaits_members {
+                        attempt_deadline = *deadline;
+                    }
+                    self.learn(&status);
                     continue;
                 }
                 // A late answer to a request that this client has given up.
                 _ => continue,
             };
             let Some(reply) = expected(reply) else {
-                return Err(Failure::NoAnswer("an answer of another kind".into()));
+                return Err(Failure::NoAnswer(WRONG_ANSWER.into()));
             };
             self.connection = Some(connection);
             return Ok(Answer { header, reply });
@@ -544,6 +524,9 @@ impl Client {
         if let Some(mut connection) = self.connection.take()
             && connection.is_open()
         {
+            if self.members_asked.elapsed() >= MEMBERS_INTERVAL {
+                self.ask_for_members(&mut connection, deadline)?;
+            }
             return Ok(connection);
         }
         let attempt_deadline = deadline.part(ATTEMPT_PARTS);
@@ -561,12 +544,20 @@ impl Client {
             return Err(Failure::NotSent("the node belongs to another cluster".into()));
         }
         self.limits = connection.welcome().limits;
-        // Sent together with the first request. Its answer contains the addresses of the other
-        // nodes.
-        let status = AnyCall::Call(Call::Status);
-        connection.send(status, deadline).map_err(Failure::from_before_sending)?;
+        self.ask_for_members(&mut connection, deadline)?;
         self.awaits_members = true;
         Ok(connection)
+    }
+
+    /// Queues a request for the addresses of the nodes. It is sent together with the next one.
+    fn ask_for_members(
+        &mut self,
+        connection: &mut Transport,
+        deadline: &Deadline,
+    ) -> Result<(), Failure> {
+        self.members_asked = Instant::now();
+        let sent = connection.send(AnyCall::Call(Call::Status), deadline);
+        sent.map(drop).map_err(Failure::from_before_sending)
     }
 
     /// Waits for the addresses of the other nodes, if they are still on their way. A node can
@@ -589,9 +580,7 @@ impl Client {
 
     fn learn(&mut self, status: &StatusReply) {
         self.awaits_members = false;
-        for address in status.members.iter().filter_map(|member| member.client_address.as_ref()) {
-            self.endpoints.learn(address);
-        }
+        self.endpoints.learn_members(status);
     }
 
     /// Chooses the endpoint of the next attempt.
@@ -625,18 +614,6 @@ fn lease_reply(reply: AnyReply) -> Option<LeaseReply> {
     }
 }
 
-/// First protocol version with the calls of [`AnyCall`] besides [`Call`].
-pub(crate) const ANY_CALL_SINCE_VERSION: u16 = 5;
-
-/// Fails if a server of this protocol version does not know the call.
-pub(crate) fn expect_version(call: &AnyCall<'_>, version: u16) -> Result<(), kv_proto::Error> {
-    if matches!(call, AnyCall::Call(_)) || version >= ANY_CALL_SINCE_VERSION {
-        return Ok(());
-    }
-    let (server_min, server_max) = (OLDEST_PROTOCOL_VERSION, version);
-    Err(kv_proto::Error::UnsupportedVersion { server_min, server_max })
-}
-
 /// A failed attempt and its endpoint.
 #[derive(Debug)]
 struct FailedAttempt {
@@ -652,13 +629,6 @@ impl FailedAttempt {
             Some(before) if before.failure.rank() > now.failure.rank() => before,
             _ => now,
         }
-    }
-
-    /// Returns the error of a write that may have been applied.
-    fn no_answer(last: Option<Self>) -> Error {
-        let (address, reason) =
-            last.map_or_else(Default::default, |last| (last.address, last.failure.reason()));
-        Error::NoAnswer { address, reason }
     }
 
     fn unavailable(last: Option<Self>, waited: Duration) -> Error {
@@ -681,10 +651,6 @@ enum Failure {
     Refused(kv_proto::Error),
     /// The request was sent, but no valid answer came.
     NoAnswer(String),
-    /// The write was not applied, and no copy of it ever will be.
-    NotApplied,
-    /// The write has no other answer than this any more.
-    Forgotten(String),
 }
 
 impl Failure {
@@ -700,17 +666,6 @@ impl Failure {
         Self::NoAnswer(error.to_string())
     }
 
-    fn of_outcome(header: &Header, outcome: WriteOutcome) -> Self {
-        match outcome {
-            WriteOutcome::NotApplied => Self::NotApplied,
-            WriteOutcome::WithoutPairs { .. } => Self::Forgotten(format!(
-                "it was applied at revision {}, and what it returned was too large to keep",
-                header.revision
-            )),
-            _ => Self::Forgotten("its outcome is no longer known".into()),
-        }
-    }
-
     fn is_level_missing(&self) -> bool {
         matches!(self, Self::Refused(error) if error.is_level_missing())
     }
@@ -718,9 +673,9 @@ impl Failure {
     /// Returns whether a write that failed like this may have been applied, or may be later.
     fn may_be_applied(&self) -> bool {
         match self {
-            Self::TimedOut | Self::NotSent(_) | Self::NotApplied => false,
+            Self::TimedOut | Self::NotSent(_) => false,
             Self::Refused(error) => error.outcome() == Outcome::Unknown,
-            Self::NoAnswer(_) | Self::Forgotten(_) => true,
+            Self::NoAnswer(_) => true,
         }
     }
 
@@ -730,10 +685,7 @@ impl Failure {
             Self::NoAnswer(reason) if is_write => {
                 Some(Error::NoAnswer { address: address.into(), reason: reason.clone() })
             }
-            Self::Forgotten(reason) => {
-                Some(Error::NoAnswer { address: address.into(), reason: reason.clone() })
-            }
-            Self::TimedOut | Self::NotSent(_) | Self::NoAnswer(_) | Self::NotApplied => None,
+            Self::TimedOut | Self::NotSent(_) | Self::NoAnswer(_) => None,
             Self::Refused(error) if error.outcome() == Outcome::Unknown => {
                 is_write.then(|| Error::Server(error.clone()))
             }
@@ -750,7 +702,7 @@ impl Failure {
             Self::NotSent(_) => 1,
             // A redirect only says that a leader exists, not why that leader did not answer.
             Self::Refused(kv_proto::Error::NotLeader { .. }) => 2,
-            Self::NoAnswer(_) | Self::NotApplied | Self::Forgotten(_) => 3,
+            Self::NoAnswer(_) => 3,
             Self::Refused(_) => 4,
         }
     }
@@ -769,8 +721,7 @@ impl Failure {
         match self {
             Self::TimedOut => with_hint(&ConnectionError::TimedOut.to_string()),
             Self::NotSent(reason) => with_hint(&reason),
-            Self::NoAnswer(reason) | Self::Forgotten(reason) => reason,
-            Self::NotApplied => "the write came too late".into(),
+            Self::NoAnswer(reason) => reason,
             Self::Refused(error) => error.to_string(),
         }
     }

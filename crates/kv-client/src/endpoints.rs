@@ -1,11 +1,18 @@
 //! Addresses of the nodes: configured by the user, or learned from other nodes.
 
+use std::time::Duration;
+
 use addresses::Address;
+use kv_proto::StatusReply;
 
 use crate::error::Error;
 
 /// Maximum number of remembered addresses: more than a cluster has nodes.
 const MAX_ENDPOINTS: usize = 64;
+
+/// How often a connection that is in use asks for the members. When its node is gone, it is too
+/// late to learn of those that have joined since.
+pub(crate) const MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The known client addresses and the current one.
 ///
@@ -63,6 +70,21 @@ impl Endpoints {
         if is_new && address.parse::<Address>().is_ok() && self.addresses.len() < MAX_ENDPOINTS {
             self.addresses.push(address.into());
         }
+    }
+
+    /// Remembers the addresses of all members.
+    pub(crate) fn learn_members(&mut self, status: &StatusReply) {
+        for address in status.members.iter().filter_map(|member| member.client_address.as_ref()) {
+            self.learn(address);
+        }
+    }
+
+    /// Adds the addresses of another list, and switches to its current one.
+    pub(crate) fn follow(&mut self, other: &Self) {
+        for address in &other.addresses {
+            self.learn(address);
+        }
+        self.redirect(other.current());
     }
 
     /// Switches to this address if it is valid, otherwise to the next one.

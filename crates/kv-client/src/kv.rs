@@ -1,7 +1,7 @@
 //! A client for all threads of a program.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use kv_proto::{
     Compact, CompactReply, Delete, DeleteReply, Event, EventKind, KeyValue, LeaseChange,
@@ -12,6 +12,7 @@ use kv_proto::{
 use crate::client::{Answer, Client, Options};
 use crate::error::Error;
 use crate::lease::{Keeper, Lease};
+use crate::outcome::{Settled, Unanswered};
 use crate::shared::Connections;
 use crate::txn::Txn;
 use crate::watch::{Changes, Watcher};
@@ -44,6 +45,8 @@ use crate::watch::{Changes, Watcher};
 pub struct Kv {
     shared: Arc<Shared>,
     options: Options,
+    /// Set within [`track`](Self::track).
+    unanswered: Option<mpsc::Sender<Unanswered>>,
 }
 
 #[derive(Debug)]
@@ -84,13 +87,14 @@ impl Kv {
     ) -> Result<Self, Error> {
         let template = Client::new(endpoints, options)?.sharing(Arc::new(Connections::default()));
         let clients = Mutex::new(Clients { idle: Vec::new(), template });
-        Ok(Self { shared: Arc::new(Shared { clients, keeper: Keeper::default() }), options })
+        let shared = Arc::new(Shared { clients, keeper: Keeper::default() });
+        Ok(Self { shared, options, unanswered: None })
     }
 
     /// Returns a clone whose calls have other options.
     #[must_use]
     pub fn and_options(&self, options: Options) -> Self {
-        Self { shared: Arc::clone(&self.shared), options }
+        Self { options, ..self.clone() }
     }
 
     /// Returns the options.
@@ -108,11 +112,54 @@ impl Kv {
             client
         };
         client.set_options(self.options);
+        // An earlier write of this client belongs to another caller.
+        client.identities.in_doubt = None;
         let result = call(&mut client);
+        if let Some(unanswered) = &self.unanswered
+            && let Some(write) = client.take_unanswered()
+        {
+            // Fails if this clone has outlived `track`.
+            let _ = unanswered.send(write);
+        }
         let mut clients = self.clients();
         clients.template.follow(&client);
         clients.idle.push(client);
         result
+    }
+
+    /// Runs `calls`, and also returns those of their writes that got no answer in time. Ask for the
+    /// [`outcome`](Self::outcome) of these when the cluster can be reached again.
+    ///
+    /// ```
+    /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
+    /// # use kv_client::Settled;
+    /// # fn main() -> Result<(), kv_client::Error> {
+    /// # let server = fake::Fake::real_store();
+    /// # let kv = kv_client::Kv::new([server.address.as_str()])?;
+    /// let (result, unanswered) = kv.track(|kv| kv.put("orders/17", "paid"));
+    /// match unanswered.last() {
+    ///     None => println!("stored at revision {}", result?),
+    ///     Some(write) => match kv.outcome(write)? {
+    ///         Settled::Applied(answer) => println!("stored at {}", answer.header.revision),
+    ///         other => println!("{other:?}"),
+    ///     },
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn track<T>(&self, calls: impl FnOnce(&Self) -> T) -> (T, Vec<Unanswered>) {
+        let (sender, unanswered) = mpsc::channel();
+        let result = calls(&Self { unanswered: Some(sender), ..self.clone() });
+        (result, unanswered.try_iter().collect())
+    }
+
+    /// Asks what became of a write. If it has not been applied yet, it never will be.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::outcome`].
+    pub fn outcome(&self, write: &Unanswered) -> Result<Settled, Error> {
+        self.with(|client| client.outcome(write))
     }
 
     /// Reads the pair at `key`, linearizably.

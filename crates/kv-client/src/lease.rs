@@ -96,6 +96,10 @@ impl Lease {
         let state = State { id, ttl, times: Mutex::new(times), changed: Condvar::new() };
         state.confirm(sent);
         let state = Arc::new(state);
+        // A grant that had to wait for an election has used up much of the time that is certain.
+        if state.times().renew_at <= since_boot() {
+            renew(kv, std::slice::from_ref(&state), ttl);
+        }
         kv.keeper().add(kv, &state);
         Ok(Self { holder: Arc::new(Holder { kv: kv.clone(), state }) })
     }
@@ -238,15 +242,16 @@ impl Kept {
 
     /// Renews leases until there are none.
     fn renew_all(&self, kv: &Kv) {
-        while let Some(due) = self.next_due() {
+        while let Some((due, shortest_ttl)) = self.next_due() {
             for due in due.chunks(MAX_RENEWALS) {
-                renew(kv, due);
+                renew(kv, due, shortest_ttl);
             }
         }
     }
 
-    /// Waits until leases have to be renewed, and returns them. `None` if there are no leases.
-    fn next_due(&self) -> Option<Vec<Arc<State>>> {
+    /// Waits until leases have to be renewed, and returns them with the shortest time to live of
+    /// all leases. `None` if there are no leases.
+    fn next_due(&self) -> Option<(Vec<Arc<State>>, Duration)> {
         let mut leases = self.leases();
         loop {
             leases.states.retain(|state| state.upgrade().is_some_and(|it| !it.times().has_ended));
@@ -261,7 +266,8 @@ impl Kept {
                 let is_due = |state: &Arc<State>| {
                     state.times().renew_at <= now + state.ttl / ATTEMPTS_PER_LIFE
                 };
-                return Some(states.into_iter().filter(is_due).collect());
+                let shortest_ttl = states.iter().map(|state| state.ttl).min().unwrap_or_default();
+                return Some((states.into_iter().filter(is_due).collect(), shortest_ttl));
             }
             // Dropped before the wait: the last one of a lease must not be held here.
             drop(states);
@@ -273,10 +279,9 @@ impl Kept {
 }
 
 /// Renews these leases with one request.
-fn renew(kv: &Kv, due: &[Arc<State>]) {
-    let Some(shortest) = due.iter().map(|state| state.ttl).min() else { return };
-    // A node that hangs must leave time for another attempt.
-    let timeout = (shortest / RENEWALS_PER_LIFE).min(kv.options().timeout);
+fn renew(kv: &Kv, due: &[Arc<State>], shortest_ttl: Duration) {
+    // A node that hangs must leave time for another attempt, also for leases that are due later.
+    let timeout = (shortest_ttl / RENEWALS_PER_LIFE).min(kv.options().timeout);
     let ids: Vec<_> = due.iter().map(|state| state.id).collect();
     let sent = since_boot();
     let answer = kv.and_options(Options { timeout }).change_leases(&LeaseCommand::Renew { ids });

@@ -34,7 +34,7 @@
 //! 3. A write without an answer is repeated as well, because it has an
 //!    [identity](kv_proto::identity): the cluster applies one copy, and answers all of them alike.
 //!    A write that has no answer when the time is over fails with [`Error::NoAnswer`], and its
-//!    outcome is unknown.
+//!    outcome is unknown. [`Kv::track`] and [`Kv::outcome`] find it out later.
 //! 4. While an earlier release is a member of the cluster, there are no identities. Then a write
 //!    that was sent and got no answer fails with that error at once.
 //!
@@ -60,11 +60,13 @@ pub mod error;
 mod identity;
 pub mod kv;
 pub mod lease;
+pub mod outcome;
 pub mod pages;
 pub mod recipes;
 mod shared;
 mod transport;
 pub mod txn;
+mod version;
 pub mod watch;
 
 #[cfg(feature = "async")]
@@ -79,6 +81,7 @@ pub use error::Error;
 pub use kv::{Kv, Pairs};
 pub use kv_proto;
 pub use lease::Lease;
+pub use outcome::{Settled, Unanswered};
 pub use pages::Pages;
 pub use txn::Txn;
 pub use watch::{Changes, Watcher};

@@ -5,6 +5,8 @@
 //!    the socket writes those of all others as well.
 //! 3. One thread for each connection receives the answers and passes them to the channels.
 //! 4. A connection closes when the last channel to it is dropped.
+//! 5. After a timeout, a connection takes no new requests: a router may have forgotten it, and the
+//!    system would need many minutes to notice. Requests in flight still get their answers.
 
 use std::collections::HashMap;
 use std::net::{Shutdown, TcpStream};
@@ -92,7 +94,7 @@ struct Waiting(Mutex<WaitingState>);
 #[derive(Debug, Default)]
 struct WaitingState {
     by_request: HashMap<u64, mpsc::Sender<Received>>,
-    /// Set when the connection has ended.
+    /// Set when the connection takes no more requests.
     end: Option<ConnectionError>,
 }
 
@@ -274,6 +276,7 @@ impl Channel {
             Ok(received) => received,
             // This channel has a sender itself, so it is never disconnected.
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
+                locked(&self.connection.waiting.0).end.get_or_insert(ConnectionError::TimedOut);
                 Err(ConnectionError::TimedOut)
             }
         }

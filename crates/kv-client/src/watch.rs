@@ -4,23 +4,27 @@
 //!    node. Of a revision that came in part, it knows the number of changes, and skips these.
 //! 2. A watch that hears nothing for a while asks its node for a linearizable read. A node that is
 //!    cut off from the others fails it, and the watch goes to another one.
+//! 3. A watch passes over nodes of an earlier release or of another cluster. It ends if all nodes
+//!    are like that, for example after a backup was restored.
 
 use std::collections::VecDeque;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    AnyCall, AnyResponse, Call, Event, Range, Response, Revision, Watch, WatchEnd, WatchReply,
+    AnyCall, AnyResponse, Call, Event, Range, Reply, Response, Revision, Watch, WatchEnd,
+    WatchReply,
 };
 use log::debug;
 use pacing::Backoff;
 
-use crate::client::expect_version;
+use crate::client::ATTEMPT_PARTS;
 use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
 use crate::error::Error;
 use crate::kv::Kv;
+use crate::version::expect_version;
 
 /// After this time without an answer, the watch checks that its node is in contact with the others.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -50,6 +54,8 @@ pub struct Watcher {
     events: VecDeque<Event>,
     connection: Option<OpenWatch>,
     backoff: Backoff,
+    /// Number of nodes in a row that have refused the watch for good.
+    refusals: usize,
     has_ended: bool,
 }
 
@@ -69,6 +75,7 @@ struct OpenWatch {
     id: u64,
     /// When the last answer came, or the check was sent.
     heard: Instant,
+    members_asked: Instant,
     /// The check that waits for an answer.
     check: Option<u64>,
     /// Number of changes that arrive again, because their revision came only in part.
@@ -83,7 +90,7 @@ impl Watcher {
         watch.options.progress = true;
         let next = watch.options.from.unwrap_or(current.next());
         let (endpoints, cluster_id) =
-            kv.with(|client| (client.endpoints().clone(), client.cluster_id()));
+            kv.with(|client| (client.endpoints().clone(), client.cluster_id));
         Ok(Self {
             watch,
             endpoints,
@@ -93,6 +100,7 @@ impl Watcher {
             events: VecDeque::new(),
             connection: None,
             backoff: Backoff::new(FIRST_PAUSE, LONGEST_PAUSE),
+            refusals: 0,
             has_ended: false,
         })
     }
@@ -144,6 +152,9 @@ impl Watcher {
                 Err(error) => return self.lose(&error, deadline),
             },
         };
+        if let Err(error) = open.ask_for_members_if_due(self.timeout) {
+            return self.lose(&error, deadline);
+        }
         let left = deadline.remaining().unwrap_or_default();
         let until_check = SILENCE.saturating_sub(open.heard.elapsed());
         let response = match open.connection.receive_any(&Deadline::after(left.min(until_check))) {
@@ -163,13 +174,22 @@ impl Watcher {
             }
             Err(error) => return self.lose(&error, deadline),
         };
-        open.heard = Instant::now();
+        self.refusals = 0;
+        // A node that is cut off answers this too, so it does not count as heard.
+        if let AnyResponse::Response(Response::Done { reply: Reply::Status(status), .. }) =
+            &response
+        {
+            self.endpoints.learn_members(status);
+        } else {
+            open.heard = Instant::now();
+        }
         match response {
             AnyResponse::Watch { id, header, reply } if id == open.id => {
-                if self.receive(&mut open, header.revision, reply)? {
-                    self.backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
-                    self.connection = Some(open);
+                if let Some(end) = self.receive(&mut open, header.revision, reply)? {
+                    return self.lose(&ConnectionError::Lost(format!("{end:?}")), deadline);
                 }
+                self.backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+                self.connection = Some(open);
                 Ok(())
             }
             AnyResponse::Response(Response::Failed { id, error })
@@ -190,13 +210,13 @@ impl Watcher {
         }
     }
 
-    /// Takes an answer. Returns whether the watch goes on at this node.
+    /// Takes an answer. Returns the reason if the watch must go on at another node.
     fn receive(
         &mut self,
         open: &mut OpenWatch,
         revision: Revision,
         reply: WatchReply,
-    ) -> Result<bool, Error> {
+    ) -> Result<Option<WatchEnd>, Error> {
         match reply {
             WatchReply::Events { events, continues } => {
                 for event in events {
@@ -214,15 +234,11 @@ impl Watcher {
             WatchReply::Ended(WatchEnd::Failed(error)) if !error.is_temporary() => {
                 return Err(Error::Server(error));
             }
-            WatchReply::Ended(why) => {
-                debug!("the watch continues at another node: {why:?}");
-                self.endpoints.advance();
-                return Ok(false);
-            }
+            WatchReply::Ended(why) => return Ok(Some(why)),
             // `Created`, and what later versions add.
             _ => {}
         }
-        Ok(true)
+        Ok(None)
     }
 
     fn take(&mut self, open: &mut OpenWatch, event: Event) {
@@ -251,11 +267,14 @@ impl Watcher {
 
     /// Creates the watch at the current endpoint.
     fn connect(&self) -> Result<OpenWatch, ConnectionError> {
-        let deadline = Deadline::after(self.timeout);
+        let deadline = Deadline::after(self.timeout).part(ATTEMPT_PARTS);
         let mut connection = Connection::open(self.endpoints.current(), &deadline)?;
         let welcome = connection.welcome();
         if self.cluster_id.is_some_and(|id| id != welcome.cluster_id) {
-            return Err(ConnectionError::Foreign("the node belongs to another cluster".into()));
+            let reason = "the node belongs to another cluster, perhaps a restored one: read the \
+                          keys again with a new client";
+            let error = kv_proto::Error::InvalidOptions { reason: reason.into() };
+            return Err(ConnectionError::Refused(error));
         }
         let call = AnyCall::Watch(self.watch.clone().from_revision(self.place.next));
         expect_version(&call, welcome.version).map_err(ConnectionError::Refused)?;
@@ -265,6 +284,7 @@ impl Watcher {
             connection,
             id,
             heard: Instant::now(),
+            members_asked: Instant::now(),
             check: None,
             repeated: self.place.received,
         })
@@ -274,13 +294,15 @@ impl Watcher {
     fn lose(&mut self, error: &ConnectionError, deadline: &Deadline) -> Result<(), Error> {
         match error {
             ConnectionError::Refused(error) if !error.is_temporary() => {
-                return Err(Error::Server(error.clone()));
+                self.refusals += 1;
+                if self.refusals >= self.endpoints.all().len() {
+                    return Err(Error::Server(error.clone()));
+                }
             }
-            error => {
-                let address = self.endpoints.current();
-                debug!("the watch at {address} ended, and continues at another node: {error}");
-            }
+            _ => self.refusals = 0,
         }
+        let address = self.endpoints.current();
+        debug!("the watch at {address} ended, and continues at another node: {error}");
         self.endpoints.advance();
         let left = deadline.remaining().unwrap_or_default();
         thread::sleep(self.backoff.next_wait().min(left));
@@ -312,7 +334,9 @@ impl Iterator for Changes {
                 self.watcher.ask_for_progress();
             }
             match self.watcher.next_within(PROGRESS_WAIT) {
-                Ok(Some(event)) => return Some(Ok(event)),
+                Ok(Some(event)) => {
+                    return (event.kv.mod_revision <= self.last).then_some(Ok(event));
+                }
                 Ok(None) => {}
                 Err(error) => return Some(Err(error)),
             }
@@ -322,6 +346,16 @@ impl Iterator for Changes {
 }
 
 impl OpenWatch {
+    fn ask_for_members_if_due(&mut self, timeout: Duration) -> Result<(), ConnectionError> {
+        if self.members_asked.elapsed() < MEMBERS_INTERVAL {
+            return Ok(());
+        }
+        self.members_asked = Instant::now();
+        let deadline = Deadline::after(timeout);
+        self.connection.send(Call::Status, &deadline)?;
+        self.connection.flush(&deadline)
+    }
+
     fn ask_for_progress(&mut self, timeout: Duration) -> Result<(), ConnectionError> {
         let deadline = Deadline::after(timeout);
         self.connection.send_as(self.id, AnyCall::WatchProgress, &deadline)?;

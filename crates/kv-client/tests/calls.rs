@@ -384,13 +384,12 @@ fn addresses_that_cannot_be_are_refused_before_anything_else() {
     assert_eq!(Client::new(none, Options::default()).expect_err("none"), Error::NoEndpoints);
 }
 
-/// Starts a server that supports identities, does this with the first write, and accepts the
+/// Starts a server that supports identities, does this with the first writes, and accepts the
 /// others.
-fn identifying(first: fn() -> Play) -> Fake {
-    let writes = AtomicU32::new(0);
+fn identifying<const N: usize>(first: [Play; N]) -> Fake {
+    let first = Mutex::new(first.into_iter());
     let server = Fake::start(move |call| match call {
-        Call::Write(_) if writes.fetch_add(1, Ordering::SeqCst) == 0 => first(),
-        Call::Write(_) => ok(),
+        Call::Write(_) => first.lock().expect("no panic").next().unwrap_or_else(ok),
         _ => Play::Hang,
     });
     server.with_time(5)
@@ -398,7 +397,7 @@ fn identifying(first: fn() -> Play) -> Fake {
 
 #[test]
 fn a_write_without_an_answer_is_repeated_under_its_identity() -> Result<(), Error> {
-    let server = identifying(|| Play::Drop);
+    let server = identifying([Play::Drop]);
     let mut client = client(&[&server.address]);
     client.put(b"k", b"v")?;
     client.put(b"k", b"w")?;
@@ -410,21 +409,35 @@ fn a_write_without_an_answer_is_repeated_under_its_identity() -> Result<(), Erro
     Ok(())
 }
 
+fn outcome(outcome: WriteOutcome) -> Play {
+    Play::At(Revision::new(9), AnyReply::Outcome(outcome))
+}
+
+/// With the time of a node that is far behind, the very first copy is "forgotten".
 #[test]
 fn a_write_that_came_too_late_gets_another_identity() -> Result<(), Error> {
-    let late = || Play::At(Revision::new(9), AnyReply::Outcome(WriteOutcome::NotApplied));
-    let server = identifying(late);
-    client(&[&server.address]).put(b"k", b"v")?;
-    let numbers: Vec<_> = server.identities().iter().map(|it| it.number).collect();
-    assert_eq!(numbers, [1, 2]);
+    for late in [WriteOutcome::NotApplied, WriteOutcome::Forgotten] {
+        let server = identifying([outcome(late)]);
+        client(&[&server.address]).put(b"k", b"v")?;
+        let numbers: Vec<_> = server.identities().iter().map(|it| it.number).collect();
+        assert_eq!(numbers, [1, 2]);
+    }
     Ok(())
 }
 
 #[test]
 fn a_write_whose_outcome_is_forgotten_is_not_repeated() {
-    let forgotten = || Play::At(Revision::new(9), AnyReply::Outcome(WriteOutcome::Forgotten));
-    let server = identifying(forgotten);
+    let server = identifying([Play::Drop, outcome(WriteOutcome::Forgotten)]);
     let failure = client(&[&server.address]).put(b"k", b"v").expect_err("nobody knows");
     assert_eq!(failure.outcome(), Outcome::Unknown);
-    assert_eq!(server.identities().len(), 1);
+    assert_eq!(server.identities().len(), 2);
+}
+
+#[test]
+fn the_refusal_of_a_copy_does_not_hide_that_an_earlier_one_was_applied() -> Result<(), Error> {
+    let refusal = kv_proto::Error::InvalidOptions { reason: "a limit was lowered".into() };
+    let server = identifying([Play::Drop, Play::Fail(refusal)]);
+    client(&[&server.address]).put(b"k", b"v")?;
+    assert_eq!(server.identities().len(), 2, "the third request asks for the outcome");
+    Ok(())
 }

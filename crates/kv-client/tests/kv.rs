@@ -180,3 +180,11 @@ fn a_watch_has_no_gap_and_no_repetition_wherever_its_connection_breaks() {
     assert_eq!(end, Error::Server(ServerError::Compacted { asked, compacted }));
     assert!(watcher.next().is_none());
 }
+
+#[test]
+fn the_changes_up_to_now_contain_no_later_one() {
+    let server = Fake::store()
+        .with_watches(|_| vec![(43, events(&[("later", 43)], false)), (43, WatchReply::Progress)]);
+    let watch = Watch::prefix(b"").from_revision(Revision::FRESH);
+    assert_eq!(at(&server).changes(watch).expect("the server is there").count(), 0);
+}

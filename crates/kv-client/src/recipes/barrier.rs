@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_proto::Revision;
+use kv_proto::{Revision, Watch};
 
 use crate::error::Error;
 use crate::kv::Kv;
@@ -50,9 +50,18 @@ impl Barrier {
     /// [`Error`].
     pub fn wait(&self, timeout: Duration) -> Result<bool, Error> {
         let wait = Wait::at_most(timeout);
-        match self.kv.get(&self.key)? {
-            None => Ok(true),
-            Some(kv) => queue::wait_for_delete(&self.kv, &self.key, kv.mod_revision, None, &wait),
+        let mut closure = None;
+        loop {
+            let answer = self.kv.with(|client| client.get(&self.key))?;
+            let Some(closed) = answer.reply else { return Ok(true) };
+            // If it was closed again, it was open in between.
+            if *closure.get_or_insert(closed.create_revision) != closed.create_revision {
+                return Ok(true);
+            }
+            let watch = Watch::key(&*self.key);
+            if !queue::wait_for_delete(&self.kv, watch, answer.header.revision, None, &wait)? {
+                return Ok(false);
+            }
         }
     }
 }

@@ -175,9 +175,15 @@ impl Observer {
                 return Ok(Some(leader));
             }
             let Some(left) = deadline.remaining() else { return Ok(None) };
-            // Any change of the line may have changed its first key.
-            if self.watcher.next_within(left)?.is_some() {
-                self.next = self.election.leader()?;
+            match self.watcher.next_within(left) {
+                Ok(None) if !self.watcher.has_ended() => {}
+                // Any change of the line may have changed its first key.
+                Ok(Some(_)) => self.next = self.election.leader()?,
+                // The watch has ended, so changes may be missing.
+                Ok(None) | Err(Error::Server(kv_proto::Error::Compacted { .. })) => {
+                    *self = Self { last: self.last.clone(), ..self.election.observe()? };
+                }
+                Err(error) => return Err(error),
             }
         }
     }

@@ -1,9 +1,8 @@
 //! Locks: for one holder, for many readers or one writer, and for a number of holders.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
-use kv_proto::{EventKind, Range, Watch};
+use kv_proto::Watch;
 
 use crate::error::Error;
 use crate::kv::Kv;
@@ -86,26 +85,14 @@ impl Kv {
         let name = name.as_ref();
         let held = queue::join(self, name, b"", ttl)?;
         let prefix = queue::prefix(name);
+        let permits = u32::try_from(permits.max(1)).unwrap_or(u32::MAX);
         loop {
-            let (older, revision) = queue::older(&held, Range::prefix(&prefix))?;
-            let mut older: HashSet<Vec<u8>> =
-                older.into_iter().map(|older| older.key.to_vec()).collect();
-            if older.len() < permits.max(1) {
+            let (older, revision) = queue::last_older(&held, &prefix, permits)?;
+            if older.len() < permits as usize {
                 return Ok(held);
             }
-            let mut watch = Watch::prefix(&prefix).from_revision(revision.next());
-            watch.options.only = Some(EventKind::Delete);
-            let mut watcher = self.watch(watch)?;
-            while older.len() >= permits.max(1) {
-                if !held.is_held() {
-                    return Err(queue::ended(held.lease()));
-                }
-                if let Some(event) = watcher.next_within(queue::LONGEST_WAIT)?
-                    && event.kind == EventKind::Delete
-                {
-                    older.remove(&*event.kv.key);
-                }
-            }
+            let (line, lease) = (Watch::prefix(&prefix), Some(held.lease()));
+            queue::wait_for_delete(self, line, revision, lease, &Wait::forever())?;
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::recipes::held::Held;
 use crate::recipes::wait::Wait;
 
 /// A waiting program looks at its own lease at least this often.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_millis(500);
+const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns the prefix of all keys in the line `name`.
 pub(super) fn prefix(name: &[u8]) -> Vec<u8> {
@@ -63,52 +63,55 @@ pub(super) fn join(kv: &Kv, name: &[u8], value: &[u8], ttl: Duration) -> Result<
 
 /// Waits until no key with this prefix is older than `held`. Returns whether that was in time.
 pub(super) fn wait_for_older(held: &Held, prefix: &[u8], wait: &Wait<'_>) -> Result<bool, Error> {
-    while let Some((older, revision)) = last_older(held, prefix)? {
-        if !wait_for_delete(held.kv(), &older.key, revision, Some(held.lease()), wait)? {
+    loop {
+        let (older, revision) = last_older(held, prefix, 1)?;
+        let Some(older) = older.first() else { return Ok(true) };
+        let watch = Watch::key(&*older.key);
+        if !wait_for_delete(held.kv(), watch, revision, Some(held.lease()), wait)? {
             return Ok(false);
         }
     }
-    Ok(true)
 }
 
-/// Waits until `key` is deleted after this revision. Returns whether that was in time.
+/// Waits until a watched key may have been deleted after this revision: the caller has to read
+/// again. Returns whether that was in time.
+///
 /// Fails if the lease of the waiting program may have ended.
 pub(super) fn wait_for_delete(
     kv: &Kv,
-    key: &[u8],
+    watch: Watch,
     revision: Revision,
     lease: Option<&Lease>,
     wait: &Wait<'_>,
 ) -> Result<bool, Error> {
-    let mut watch = Watch::key(key).from_revision(revision.next());
+    let mut watch = watch.from_revision(revision.next());
     watch.options.only = Some(EventKind::Delete);
     let mut watcher = kv.watch(watch)?;
     while let Some(left) = wait.remaining() {
         if let Some(lease) = lease.filter(|lease| !lease.is_alive()) {
             return Err(ended(lease));
         }
-        let event = watcher.next_within(left.min(LONGEST_WAIT))?;
-        if event.is_some_and(|event| event.kind == EventKind::Delete) {
-            return Ok(true);
+        match watcher.next_within(left.min(LONGEST_WAIT)) {
+            Ok(None) => {}
+            // A compaction may have discarded the deletion.
+            Ok(Some(_)) | Err(Error::Server(kv_proto::Error::Compacted { .. })) => return Ok(true),
+            Err(error) => return Err(error),
         }
     }
     Ok(false)
 }
 
-/// Returns the youngest key with this prefix that is older than `held`, and the revision of the
-/// read.
-fn last_older(held: &Held, prefix: &[u8]) -> Result<Option<(KeyValue, Revision)>, Error> {
+/// Returns the youngest `count` keys with this prefix that are older than `held`, without their
+/// values, and the revision of the read.
+pub(super) fn last_older(
+    held: &Held,
+    prefix: &[u8],
+    count: u32,
+) -> Result<(Vec<KeyValue>, Revision), Error> {
     let mut range = Range::prefix(prefix);
     range.options.sort_by = SortBy::CreateRevision;
     range.options.direction = Direction::Descending;
-    range.options.limit = Some(1);
-    let (older, revision) = older(held, range)?;
-    Ok(older.into_iter().next().map(|older| (older, revision)))
-}
-
-/// Returns the keys of `range` that are older than `held`, without their values, and the revision
-/// of the read.
-pub(super) fn older(held: &Held, mut range: Range) -> Result<(Vec<KeyValue>, Revision), Error> {
+    range.options.limit = Some(count);
     range.options.keys_only = true;
     let mut filters = Filters::default();
     filters.max_create_revision = Some(Revision::new(held.token().get() - 1));

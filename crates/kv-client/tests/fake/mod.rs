@@ -305,6 +305,8 @@ impl Shared {
                 self.identities.lock().expect("no panic").push(identity);
                 Call::Write(command)
             }
+            // The script sees the question as a write without a command.
+            AnyCall::Outcome(_) => Call::Write(&[]),
             AnyCall::Time => {
                 let reply = AnyReply::Time(self.time.get().copied());
                 return AnyResponse::done(id, self.header(), reply).write(out).is_ok();
