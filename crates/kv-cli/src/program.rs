@@ -34,6 +34,10 @@ const CANNOT_RUN: u8 = 126;
 
 /// Runs `command` while `held` is held. Fails with the exit code of the program, unless that is 0.
 pub(crate) fn run(held: &Held, command: &[OsString]) -> Result<(), Failure> {
+    // This process may have been paused since it got the lock.
+    if !held.is_held() {
+        return Err(Failure::Lost);
+    }
     // With a group of its own, the children of the program are stopped as well. On a terminal it
     // would lose the keyboard then.
     let has_group = !io::stdin().is_terminal();
@@ -50,6 +54,13 @@ pub(crate) fn run(held: &Held, command: &[OsString]) -> Result<(), Failure> {
     let mut is_asked = false;
     loop {
         if let Some(status) = program.child.try_wait().map_err(|error| cannot_run(&error))? {
+            if is_asked {
+                // Its work was cut short, whatever it says, and its children must not go on.
+                if has_group {
+                    program.send(Signal::KILL);
+                }
+                return Err(Failure::Lost);
+            }
             return match status.code() {
                 Some(0) => Ok(()),
                 Some(code) => Err(Failure::Program(u8::try_from(code).unwrap_or(u8::MAX))),
@@ -85,7 +96,8 @@ struct Program {
 }
 
 impl Program {
-    /// Sends a signal. The program has not been waited for yet, so its id still belongs to it.
+    /// Sends a signal. The id belongs to the program until it has been waited for, and to its group
+    /// as long as that has members.
     fn send(&self, signal: Signal) {
         let sent = match Pid::from_raw(self.child.id().cast_signed()) {
             Some(pid) if self.has_group => kill_process_group(pid, signal),
