@@ -25,10 +25,18 @@ use crate::config::Members;
 /// may be behind.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a command may take to show in the records.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Decides about the members.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberChanges {
     next_step_at: Time,
+    /// The member of the last step. The next step is for another one, if any needs it: a learner
+    /// that never catches up must not hold up the others.
+    last_member: u64,
+    /// The last removal that this node has accepted, and until when its record is expected.
+    removal: Option<(NodeId, Time)>,
 }
 
 impl MemberChanges {
@@ -44,10 +52,31 @@ impl MemberChanges {
             return None;
         }
         self.next_step_at = now + PAUSE;
-        records
-            .0
-            .iter()
-            .find_map(|(id, record)| step(own, NodeId::new(*id), record.wanted, members))
+        let steps = records.0.iter().filter_map(|(id, record)| {
+            Some((*id, step(own, NodeId::new(*id), record.wanted, members)?))
+        });
+        let (id, change) = steps.min_by_key(|(id, _)| (*id <= self.last_member, *id))?;
+        self.last_member = id;
+        Some(change)
+    }
+
+    /// Lets a removal wait until the one before it is carried out. Each was checked as if it were
+    /// the only one, and together they could leave no majority.
+    pub(super) fn admit(
+        &mut self,
+        command: &MemberCommand,
+        records: &MemberRecords,
+        status: &NodeStatus,
+    ) -> Result<(), Error> {
+        let MemberCommand::Remove { id } = *command else { return Ok(()) };
+        let (id, now) = (NodeId::new(id), status.raft.now);
+        let accepted = self.removal.filter(|(_, until)| now < *until).map(|(id, _)| id);
+        let is_leaving = |voter: NodeId| records.is_removed(voter.get()) || accepted == Some(voter);
+        if status.raft.cluster.voters.iter().any(|voter| *voter != id && is_leaving(*voter)) {
+            return Err(Error::Busy);
+        }
+        self.removal = Some((id, now + RECORD_TIMEOUT));
+        Ok(())
     }
 }
 

@@ -153,6 +153,7 @@ impl KvApplication {
             }
             Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Later::Identified,
             Ok(LogCommand::Cluster(ClusterCommand::Settings(_))) => Later::Settings,
+            Ok(LogCommand::Write(Write::Import(_))) => Later::Import,
             _ => Later::Transaction,
         };
         if self.feature_level < LogCommand::feature_level(command) {
@@ -161,6 +162,7 @@ impl KvApplication {
                 Later::Lease(..) => "leases are not possible",
                 Later::Identified => "identities of writes are not possible",
                 Later::Settings => "the cluster cannot store settings",
+                Later::Import => "imports are not possible",
                 Later::Transaction => "transactions are not possible",
             }));
         }
@@ -170,6 +172,7 @@ impl KvApplication {
                 // Others send the client to the leader.
                 if status.raft.role == RoleKind::Leader {
                     members::check(&command, &status)?;
+                    self.changes.admit(&command, &self.records, &status)?;
                 }
             }
             Later::Lease(identity, mut lease) => {
@@ -186,7 +189,7 @@ impl KvApplication {
                 }
                 *command = enclosed.into();
             }
-            Later::Identified | Later::Settings | Later::Transaction => {}
+            Later::Identified | Later::Settings | Later::Import | Later::Transaction => {}
         }
         Ok(())
     }
@@ -199,6 +202,7 @@ enum Later {
     /// Another write with an identity, or the question about its outcome.
     Identified,
     Settings,
+    Import,
     Transaction,
 }
 
