@@ -56,6 +56,11 @@ impl Fleet {
         &self.folder
     }
 
+    /// Returns the members.
+    pub(super) fn members(&self) -> &Members {
+        &self.members
+    }
+
     /// Returns the client addresses of the nodes.
     pub(super) fn client_addresses(&self) -> Vec<String> {
         self.members.client_addresses()

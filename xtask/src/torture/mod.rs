@@ -18,6 +18,7 @@
 //! process loses nothing that it has written to the operating system, so this does not test
 //! `fdatasync`.
 
+mod features;
 mod fleet;
 mod ledger;
 pub mod upgrade;

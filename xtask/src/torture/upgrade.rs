@@ -4,7 +4,7 @@
 //! node the cluster is mixed: the results of all writes are compared with the store, and the states
 //! of all nodes with each other. After the last node, the feature level of the cluster rises. From
 //! then on, the released version must refuse to start with the data, with a clear message. What the
-//! released version does not know is refused before that, and works afterwards: members change.
+//! released version does not know is refused before that, and works afterwards (`features`).
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -12,13 +12,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv_client::kv_proto::{MemberCommand, Outcome};
 
 use super::fleet::{Fleet, TIMEOUT};
 use super::ledger::Ledger;
-use super::{Torture, WRITERS, WRITES_BETWEEN_EVENTS};
+use super::{Torture, WRITERS, WRITES_BETWEEN_EVENTS, features};
 use crate::failure::{Context, Failure};
-use crate::members::Members;
+use crate::members::{Member, Members};
 use crate::released::RELEASED;
 
 /// Part of a node's log message when the feature level has risen.
@@ -44,19 +43,25 @@ pub fn run(old: &Path, new: &Path) -> Result<(), Failure> {
             fleet: Fleet::start(old, folder, 3)?,
             ledgers: (0..WRITERS).map(Ledger::new).collect(),
         };
-        let upgraded = torture.upgrade(new);
+        let upgraded = torture.upgrade(old, new);
         upgraded.map_err(|failure| torture.fleet.explain(&failure))?;
         torture.fleet.refuses(1, old)
     })
 }
 
 impl Torture {
-    fn upgrade(&mut self, new: &Path) -> Result<(), Failure> {
+    fn upgrade(&mut self, old: &Path, new: &Path) -> Result<(), Failure> {
         let leader = self.fleet.leader()?;
         // The leader is upgraded last, so that an old leader has to work with new followers.
         let followers = (1..=3).filter(|id| *id != leader);
         for id in followers.chain([leader]).collect::<Vec<_>>() {
-            self.cannot_change_members()?;
+            if id == leader {
+                self.check_features(true)?;
+                // A restart makes it a follower, which a new leader could send unknown commands.
+                self.fleet.replace(id, old)?;
+                self.check_features(true)?;
+                println!("with n{id} left, new features are refused by name or do no harm");
+            }
             if self.fleet.has_said(id, RAISED) {
                 return Err(Failure::new("the feature level rose before all nodes know it"));
             }
@@ -80,36 +85,36 @@ impl Torture {
         self.check_promises()?;
         self.fleet.compare_states()?;
         println!("the feature level has risen; {}: all there, all states equal", self.tally());
+        self.check_features(false)?;
+        println!("all new features work");
         self.grow(new)
     }
 
-    /// Checks that a cluster with a released node refuses to change its members.
-    fn cannot_change_members(&self) -> Result<(), Failure> {
-        let removed = self.fleet.client()?.change_members(MemberCommand::Remove { id: 3 });
-        match removed {
-            Err(error) if error.outcome() == Outcome::NotApplied => Ok(()),
-            other => Err(Failure::new(format!("a mixed cluster changed its members: {other:?}"))),
-        }
+    fn check_features(&mut self, is_mixed: bool) -> Result<(), Failure> {
+        features::check(&self.fleet.client_addresses(), is_mixed)?;
+        self.fleet.compare_states()
     }
 
     /// Lets a fourth node join, and waits until it has the same state as the others.
     fn grow(&mut self, program: &Path) -> Result<(), Failure> {
-        let ports = Members::on_free_ports(1)?;
-        let (Some(member), Some(contact)) =
-            (ports.iter().next(), self.fleet.client_addresses().pop())
+        // A new node looks for the client port of its contact at the offset of its own.
+        let is_adjacent = |it: &Member| it.raft.port() + 1 == it.client.port();
+        let member = Members::on_free_ports(3)?.iter().find(is_adjacent);
+        let Some((member, contact)) = member.zip(self.fleet.members().iter().find(is_adjacent))
         else {
-            return Err(Failure::new("there is no member to ask"));
+            return Err(Failure::new("no two ports in a row are free"));
         };
         let mut joined = Command::new(program)
-            .args(["--join", &contact, "--bind", &member.raft.to_string()])
-            .args(["--client-bind", &member.client.to_string()])
+            .args(["--join", &contact.raft.to_string(), "--bind", &member.raft.to_string()])
+            .args(["--client-port-offset", "1"])
             .arg("--data-dir")
             .arg(self.fleet.folder().join("n4"))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .spawn()
             .context(|| "cannot start a new member".into())?;
-        let has_joined = self.wait_for_equal_states(&contact, &member.client.to_string());
+        let has_joined =
+            self.wait_for_equal_states(&contact.client.to_string(), &member.client.to_string());
         joined.kill().and_then(|()| joined.wait()).context(|| "cannot end it".into())?;
         has_joined?;
         println!("a fourth node has joined, and has the same state");

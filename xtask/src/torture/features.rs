@@ -1,0 +1,141 @@
+//! The features that the released version lacks, tried at every node during an upgrade.
+
+use std::error::Error;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kv_client::kv_proto::{
+    self, AnyCall, AnyReply, Compare, Identity, Import, MemberCommand, PROTOCOL_VERSION, Revision,
+    Setting, Watch,
+};
+use kv_client::{Connection, Deadline, Kv, Options};
+
+use super::fleet::TIMEOUT;
+use crate::failure::Failure;
+
+type Tried = Result<(), Box<dyn Error>>;
+
+/// The word by which a mixed cluster refuses a feature, or `None` if it works there; and its use.
+type Feature<T> = (Option<&'static str>, fn(&T) -> Tried);
+
+/// Features of the client library, which may begin at a node of either version.
+const OF_THE_LIBRARY: [Feature<Kv>; 7] = [
+    (Some("transactions"), |kv| {
+        Ok(kv.txn().if_missing("new").put("new", "").commit().map(drop)?)
+    }),
+    (Some("transactions"), |kv| {
+        let guard = Compare::untouched_since(b"new", kv.revision()?).up_to(b"nex");
+        Ok(kv.txn().compare(guard).delete("new").commit().map(drop)?)
+    }),
+    (Some("leases"), |kv| Ok(kv.lock("lock", Duration::from_secs(10))?.release()?)),
+    (Some("settings"), |kv| {
+        let change = [(Setting::SnapshotRate, Some(1 << 30))].into_iter().collect();
+        Ok(kv.with(|client| client.change_settings(change)).map(drop)?)
+    }),
+    (Some("members"), |kv| {
+        Ok(kv.with(|client| client.change_members(MemberCommand::Promote { id: 1 })).map(drop)?)
+    }),
+    (Some("imports"), |kv| {
+        match kv.with(|client| client.import(&Import::new([], Revision::FRESH))) {
+            // The store has keys, so the best result is that it says so.
+            Err(kv_client::Error::Server(error @ kv_proto::Error::InvalidOptions { .. }))
+                if !error.is_level_missing() =>
+            {
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+            Ok(_) => Err("a store with keys has accepted an import".into()),
+        }
+    }),
+    (None, |kv| {
+        let mut watcher = kv.watch(Watch::key("watched"))?;
+        let revision = kv.put("watched", "")?;
+        match watcher.next_within(TIMEOUT)? {
+            Some(event) if event.kv.mod_revision == revision => Ok(()),
+            other => Err(format!("a watch reports {other:?}").into()),
+        }
+    }),
+];
+
+/// Features whose requests only an upgraded node can read.
+const OF_A_NEW_NODE: [Feature<str>; 5] = [
+    (Some("identities"), ask_for_outcome),
+    (None, |node| post(node, "kv/put", r#"{"key":"bmV3"}"#)),
+    (None, |node| post(node, "kv/range", r#"{"key":"bmV3"}"#)),
+    (Some("transactions"), |node| {
+        post(node, "kv/txn", r#"{"success":[{"request_put":{"key":"bmV3"}}]}"#)
+    }),
+    (Some("leases"), |node| post(node, "lease/grant", r#"{"TTL":"600"}"#)),
+];
+
+/// Tries every feature at each of these client addresses.
+///
+/// # Errors
+///
+/// If a feature fails that should work, or if a mixed cluster does not refuse one by its name.
+pub(super) fn check(nodes: &[String], is_mixed: bool) -> Result<(), Failure> {
+    let check_at = |node: &str| -> Tried {
+        for (name, try_it) in OF_THE_LIBRARY {
+            let client = || Kv::with_options([node], Options { timeout: TIMEOUT });
+            expect(name.filter(|_| is_mixed), || try_it(&client()?))?;
+        }
+        if Connection::open(node, &Deadline::after(TIMEOUT))?.welcome().version == PROTOCOL_VERSION
+        {
+            for (name, try_it) in OF_A_NEW_NODE {
+                expect(name.filter(|_| is_mixed), || try_it(node))?;
+            }
+        }
+        Ok(())
+    };
+    nodes.iter().try_for_each(|node| {
+        check_at(node).map_err(|why| Failure::new(format!("at {node}: {why}")))
+    })
+}
+
+/// Expects success, or a refusal with this name. Other errors may be those of an election.
+fn expect(refused_as: Option<&str>, try_it: impl Fn() -> Tried) -> Tried {
+    let give_up = Instant::now() + TIMEOUT;
+    loop {
+        match (try_it().map_err(|error| error.to_string()), refused_as) {
+            (Ok(()), None) => return Ok(()),
+            (Ok(()), Some(name)) => return Err(format!("a mixed cluster accepts {name}").into()),
+            (Err(said), Some(name)) if said.contains(name) && said.contains("earlier release") => {
+                return Ok(());
+            }
+            (Err(said), _) if Instant::now() >= give_up => return Err(said.into()),
+            (Err(_), _) => thread::sleep(Duration::from_millis(100)),
+        }
+    }
+}
+
+/// The library uses no identities in a mixed cluster, so this goes round it.
+fn ask_for_outcome(node: &str) -> Tried {
+    let deadline = Deadline::after(TIMEOUT);
+    let mut connection = Connection::open(node, &deadline)?;
+    let identity = Identity { client: 1, number: 1, lowest_unanswered: 1, until_millis: 1 };
+    connection.send_any(AnyCall::Outcome(identity), &deadline)?;
+    connection.flush(&deadline)?;
+    match connection.receive_any(&deadline)?.into_result() {
+        // The leader has its own turn.
+        Ok((_, AnyReply::Outcome(_))) | Err(kv_proto::Error::NotLeader { .. }) => Ok(()),
+        Ok(other) => Err(format!("an unexpected outcome: {other:?}").into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Makes a call of etcd's API, with JSON.
+fn post(node: &str, call: &str, body: &str) -> Tried {
+    let mut stream = TcpStream::connect(node)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    let headers = format!("Host: {node}\r\nConnection: close\r\nContent-Length: {}", body.len());
+    stream.write_all(format!("POST /v3/{call} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    if answer.starts_with("HTTP/1.1 200") {
+        Ok(())
+    } else {
+        Err(format!("{call}: {answer}").into())
+    }
+}
