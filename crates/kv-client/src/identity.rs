@@ -62,8 +62,8 @@ impl Identities {
         self.heard = None;
     }
 
-    /// Returns the write that is in doubt, and goes on as another client. The next write of the same
-    /// client would tell the store to forget the outcome.
+    /// Returns the write that is in doubt, and goes on as another client. The next write of the
+    /// same client would tell the store to forget the outcome.
     pub(crate) fn take_in_doubt(&mut self) -> Option<Identity> {
         let identity = self.in_doubt?;
         *self = Self { heard: self.heard, ..Self::default() };

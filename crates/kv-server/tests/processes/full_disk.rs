@@ -10,7 +10,7 @@ use std::time::Duration;
 use kv_proto::{DiskState, Outcome};
 
 use crate::crashes::{assert_all_there, put_all, put_surely};
-use crate::node::{Cluster, wait_for};
+use crate::node::{Cluster, TIMEOUT, wait_for};
 use crate::snapshots::{
     MANY, SHORT_LOG, assert_there, installs, is_log_cut, is_receiving, put_many, wait_until_equal,
 };
@@ -275,4 +275,23 @@ fn a_snapshot_without_space_changes_nothing_and_is_sent_again_when_there_is_spac
     cluster.kill(leader);
     assert_there(&cluster, (0..MANY).step_by(50));
     put_many(&cluster, MANY, MANY + 10);
+}
+
+#[test]
+fn a_lease_lives_through_full_disks_that_outlast_it() {
+    const TTL: Duration = Duration::from_secs(5);
+    let Some(OnSmallDisks { mut cluster, disks }) = start(3, &FLAGS) else { return };
+    let kv = cluster.kv();
+    let lease = kv.lease(TTL).unwrap();
+    kv.put_leased("leased", "", &lease).unwrap();
+    disks.iter().for_each(SmallDisk::fill);
+    put_until_refused(&cluster);
+    // No renewal succeeds, so the holder has to assume the worst.
+    assert!(lease.wait_for_end(TIMEOUT));
+    std::thread::sleep(TTL / 3);
+    disks.iter().for_each(SmallDisk::free);
+    wait_for("a renewal", || lease.is_alive().then_some(()));
+    assert!(kv.get("leased").unwrap().is_some());
+    drop(lease);
+    cluster.kill_all();
 }

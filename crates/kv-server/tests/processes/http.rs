@@ -20,7 +20,7 @@ fn ask(address: &str, request: &str) -> String {
 }
 
 /// Returns the status and the body for a path.
-fn get(address: &str, path: &str) -> (u16, String) {
+pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
     let close = "Connection: close";
     let answer =
         ask(address, &format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{close}\r\n\r\n"));

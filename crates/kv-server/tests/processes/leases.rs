@@ -1,11 +1,15 @@
 //! Leases on real servers. They end by themselves, and outlive the leader that granted them.
 
-use kv_client::Client;
+use std::time::{Duration, Instant};
+
+use kv_client::{Client, Kv, Options};
 use kv_proto::{
-    AnyCall, AnyReply, Call, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Put, Write,
+    AnyCall, AnyReply, Call, EventKind, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply,
+    Put, Revision, Watch, Write,
 };
 
-use crate::node::{Cluster, send_signal, wait_for};
+use crate::faults::{BRIEFLY, Fault, FaultyCluster, NODES, sized};
+use crate::node::{Cluster, TIMEOUT, wait_for};
 use crate::snapshots::wait_until_equal;
 use crate::stranger::Stranger;
 
@@ -59,27 +63,6 @@ fn wait_for_end(client: &mut Client, key: &[u8]) {
 }
 
 #[test]
-fn a_lease_ends_by_itself_and_on_every_node() {
-    let cluster = Cluster::start(3);
-    let mut client = cluster.client();
-    let (short, ttl_millis) = grant(&cluster, 1);
-    assert_eq!(ttl_millis, 1000, "it has to outlast an election");
-    let (long, _) = grant(&cluster, HOUR_MILLIS);
-    put(&mut client, b"long", long);
-    // The lease may have ended before the put.
-    let attach = Put { lease: LeaseChange::Attach(short), ..Put::new(b"short", b"value") };
-    let _ = client.put_with(attach);
-    wait_for_end(&mut client, b"short");
-    assert!(client.get(b"long").unwrap().reply.is_some());
-    let left = remaining(&cluster, &[1, 2, 3], long).expect("it lives for an hour");
-    assert!(left < HOUR_MILLIS, "time has passed");
-    let revoked = change(&cluster, &[1, 2, 3], LeaseCommand::Revoke { id: long });
-    assert_eq!(revoked, LeaseReply::Revoked { deleted: 1 });
-    assert!(client.get(b"long").unwrap().reply.is_none());
-    wait_until_equal(&cluster, 3);
-}
-
-#[test]
 fn leases_outlive_a_killed_leader_and_end_under_the_next_one() {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.client();
@@ -100,21 +83,40 @@ fn leases_outlive_a_killed_leader_and_end_under_the_next_one() {
     assert!(remaining(&cluster, &[1, 2, 3], long).is_some());
 }
 
-/// The paused leader has not seen the renewal, and believes when it goes on that the lease is over.
+/// Returns the revisions at which this node has deleted keys.
+fn deletions(cluster: &Cluster, id: usize) -> Vec<Revision> {
+    let kv = Kv::with_options([cluster.client_address(id)], Options { timeout: TIMEOUT }).unwrap();
+    let mut watch = Watch::prefix(b"").from_revision(Revision::FRESH);
+    watch.options.only = Some(EventKind::Delete);
+    kv.changes(watch).unwrap().map(|event| event.unwrap().kv.mod_revision).collect()
+}
+
 #[test]
-fn a_paused_leader_ends_no_lease_that_was_renewed_elsewhere() {
-    let cluster = Cluster::start(3);
-    let mut client = cluster.client();
-    let (lease, _) = grant(&cluster, 6000);
-    put(&mut client, b"key", lease);
-    let leader = cluster.leader();
-    send_signal(cluster.pid(leader), "-STOP");
-    let others: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();
-    let renewed = change(&cluster, &others, LeaseCommand::Renew { ids: vec![lease] });
-    assert_eq!(renewed, LeaseReply::Renewed { ttl_millis: vec![6000] });
-    send_signal(cluster.pid(leader), "-CONT");
-    // Whichever node leads now: the lease is there, or has ended everywhere.
-    wait_for_end(&mut client, b"key");
-    assert_eq!(remaining(&cluster, &[1, 2, 3], lease), None);
-    wait_until_equal(&cluster, 3);
+fn a_renewed_lease_lives_through_failing_leaders_and_another_one_ends_everywhere_alike() {
+    const TTL_MILLIS: u64 = 6000;
+    let ttl = Duration::from_millis(TTL_MILLIS);
+    let mut faulty = FaultyCluster::start();
+    let kv = faulty.cluster.kv();
+    let lease = kv.lease(ttl).unwrap();
+    kv.put_leased("renewed", "", &lease).unwrap();
+    for fault in Fault::ALL {
+        wait_for("a key with a lease", || {
+            // At full size, each fault lasts longer than the renewed lease would by itself.
+            let (abandoned, _) = grant(&faulty.cluster, sized(TTL_MILLIS / 3, TTL_MILLIS));
+            let lease = LeaseChange::Attach(abandoned);
+            kv.put_with(Put { lease, ..Put::new(b"abandoned", b"") }).ok()
+        });
+        let mut client = faulty.cluster.client_with_timeout(BRIEFLY);
+        let failed = Instant::now();
+        faulty.fail_leader(fault, || {
+            wait_for_end(&mut client, b"abandoned");
+            wait_for("a renewal", || {
+                (lease.is_alive() && failed.elapsed() + lease.remaining() > ttl).then_some(())
+            });
+        });
+        assert!(kv.get("renewed").unwrap().is_some(), "{fault:?}");
+    }
+    let [first, second, third] = NODES.map(|id| deletions(&faulty.cluster, id));
+    assert_eq!((first.len(), &second, &third), (Fault::ALL.len(), &first, &first));
+    wait_until_equal(&faulty.cluster, 3);
 }

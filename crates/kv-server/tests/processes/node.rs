@@ -10,8 +10,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_client::{Client, Options};
-use kv_proto::Role;
+use kv_client::{Client, Connection, Deadline, Kv, Options};
+use kv_proto::{AnyCall, AnyResponse, Role};
 use tempfile::TempDir;
 
 /// The timeout of operations that should take a moment.
@@ -178,6 +178,24 @@ impl Cluster {
         Client::new(addresses, options).unwrap()
     }
 
+    /// Returns a client for all threads, once the cluster has all features.
+    pub(crate) fn kv(&self) -> Kv {
+        self.wait_for_features();
+        Kv::with_options(self.client().endpoints().all(), Options { timeout: TIMEOUT }).unwrap()
+    }
+
+    /// Waits until every node knows that the cluster has all features.
+    pub(crate) fn wait_for_features(&self) {
+        for id in 1..=self.nodes.len() {
+            wait_for("the feature level", || store_time(&self.client_address(id)));
+        }
+    }
+
+    /// Returns the time of the store's clock on node 1, in milliseconds.
+    pub(crate) fn store_time(&self) -> u64 {
+        wait_for("the time of the store", || store_time(&self.client_address(1)))
+    }
+
     /// Kills node `id` with SIGKILL.
     pub(crate) fn kill(&mut self, id: usize) {
         let mut child = self.nodes[id - 1].take().expect("it runs");
@@ -254,6 +272,18 @@ impl Drop for Cluster {
             self.show();
         }
         self.kill_all();
+    }
+}
+
+/// Asks a node for the time of the store. It has one as soon as it knows of all features.
+pub(crate) fn store_time(address: &str) -> Option<u64> {
+    let deadline = Deadline::after(TIMEOUT);
+    let mut connection = Connection::open(address, &deadline).ok()?;
+    connection.send_any(AnyCall::Time, &deadline).ok()?;
+    connection.flush(&deadline).ok()?;
+    match connection.receive_any(&deadline).ok()? {
+        AnyResponse::Time { millis, .. } => millis,
+        _ => None,
     }
 }
 

@@ -4,21 +4,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use kv_client::kv_proto::{EventKind, Outcome, Revision, Watch};
+use kv_client::Error;
+use kv_client::kv_proto::{Compact, EventKind, Outcome, Revision, Watch};
 use kv_client::recipes::Wait;
-use kv_client::{Error, Kv, Options};
 
 use crate::node::{Cluster, TIMEOUT, wait_for};
 
 const TTL: Duration = Duration::from_secs(5);
-
-/// Returns a client for all threads, once every node knows what it needs.
-fn client(cluster: &Cluster, size: usize) -> Kv {
-    let addresses = (1..=size).map(|id| cluster.client_address(id));
-    let kv = Kv::with_options(addresses, Options { timeout: TIMEOUT }).unwrap();
-    wait_for("the feature level", || kv.lease(TTL).ok());
-    kv
-}
 
 /// Kills the leader, and starts it again.
 fn replace_leader(cluster: &mut Cluster) {
@@ -33,7 +25,7 @@ fn replace_leader(cluster: &mut Cluster) {
 fn a_watch_has_no_gap_and_no_repetition_over_changes_of_the_leader() {
     const COUNT: u64 = 600;
     let mut cluster = Cluster::start(3);
-    let kv = client(&cluster, 3);
+    let kv = cluster.kv();
     let mut watcher = kv.watch(Watch::prefix(b"n/")).unwrap();
     let written = AtomicU64::new(0);
     thread::scope(|scope| {
@@ -67,7 +59,7 @@ fn a_watch_has_no_gap_and_no_repetition_over_changes_of_the_leader() {
 fn a_lock_has_one_holder_at_a_time_while_leaders_are_killed() {
     const ROUNDS: u64 = 10;
     let mut cluster = Cluster::start(3);
-    let kv = client(&cluster, 3);
+    let kv = cluster.kv();
     let (is_held, highest, rounds) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     thread::scope(|scope| {
         for _ in 0..4 {
@@ -96,7 +88,7 @@ fn a_lock_has_one_holder_at_a_time_while_leaders_are_killed() {
 #[test]
 fn the_next_holder_comes_after_the_lease_of_a_vanished_one() {
     let cluster = Cluster::start(3);
-    let kv = client(&cluster, 3);
+    let kv = cluster.kv();
     let first = kv.lock("jobs", Duration::from_secs(2)).unwrap();
     // As a program that is stopped: it neither renews its lease nor ends it.
     let (key, token) = (first.key().to_vec(), first.token());
@@ -117,7 +109,7 @@ fn the_next_holder_comes_after_the_lease_of_a_vanished_one() {
 #[test]
 fn writers_wait_for_readers_and_permits_are_counted() {
     let cluster = Cluster::start(1);
-    let kv = client(&cluster, 1);
+    let kv = cluster.kv();
     let readers = [kv.read_lock("rw", TTL).unwrap(), kv.read_lock("rw", TTL).unwrap()];
     let order = std::sync::Mutex::new(Vec::new());
     thread::scope(|scope| {
@@ -150,14 +142,18 @@ fn writers_wait_for_readers_and_permits_are_counted() {
 #[test]
 fn candidates_lead_in_turn_and_observers_see_each() -> Result<(), Error> {
     let cluster = Cluster::start(1);
-    let kv = client(&cluster, 1);
+    let kv = cluster.kv();
     let election = kv.election("scheduler");
     let mut observer = election.observe()?;
     let first = election.campaign("a", TTL)?;
     let leader = observer.next_within(TIMEOUT)?.expect("a leader");
     assert_eq!((&*leader.value, leader.token), (&b"a"[..], first.held().token()));
+    let mut overtaken = election.observe()?;
+    assert_eq!(overtaken.next_within(TIMEOUT)?, Some(leader.clone()));
     first.announce("a2")?;
     assert_eq!(observer.next_within(TIMEOUT)?.expect("a leader").value, b"a2");
+    kv.compact(Compact::Revision(kv.put("other", "")?))?;
+    assert_eq!(overtaken.next_within(TIMEOUT)?.expect("a leader").value, b"a2");
     thread::scope(|scope| {
         let second = scope.spawn(|| election.campaign("b", TTL));
         wait_for("the second candidate", || (kv.count("scheduler/").unwrap() == 2).then_some(()));
@@ -172,10 +168,14 @@ fn candidates_lead_in_turn_and_observers_see_each() -> Result<(), Error> {
 #[test]
 fn a_barrier_opens_for_all_that_wait() -> Result<(), Error> {
     let cluster = Cluster::start(1);
-    let barrier = client(&cluster, 1).barrier("migration");
+    let kv = cluster.kv();
+    let barrier = kv.barrier("migration");
     assert!(barrier.wait(Duration::ZERO)?);
     assert!(barrier.close()?.is_some() && barrier.close()?.is_none());
-    assert!(!barrier.wait(Duration::ZERO)?);
+    // It has been closed for longer than the history reaches.
+    kv.put("other", "1")?;
+    kv.compact(Compact::Revision(kv.put("other", "2")?))?;
+    assert!(!barrier.wait(Duration::from_millis(300))?);
     thread::scope(|scope| {
         let waiting: Vec<_> = (0..3).map(|_| scope.spawn(|| barrier.wait(TIMEOUT))).collect();
         barrier.open()?;

@@ -2,16 +2,18 @@
 
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kv_client::Kv;
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, ClientHello, Delete, Error, Event, FrameReader, Response,
-    Revision, Watch, WatchEnd, WatchReply,
+    AnyCall, AnyRequest, AnyResponse, Bytes, ClientHello, Compact, Delete, Error, EventKind,
+    FrameReader, Response, Revision, Watch, WatchEnd, WatchReply,
 };
 
-use crate::node::{Cluster, TIMEOUT};
+use crate::faults::{Fault, FaultyCluster, NODES, sized};
+use crate::node::{Cluster, TIMEOUT, wait_for};
 
 /// A connection that only watches.
 struct Connection {
@@ -61,156 +63,165 @@ impl Connection {
     }
 }
 
+/// A change as the writer knows it: its revision, its key, and its kind.
+type Change = (Revision, Bytes, EventKind);
+
 /// A watch that goes on after every change of the connection.
 struct Watcher {
     watch: Watch,
     reported: Revision,
-    events: Vec<Event>,
+    changes: Vec<Change>,
+    /// The revisions of which it was told that they are compacted.
+    gaps: Vec<Range<Revision>>,
+}
+
+/// A client with many watches on one connection. It stalls whenever it is not told to read.
+struct Subscriber {
+    addresses: [String; 3],
+    connection: Option<Connection>,
+    watchers: Vec<Watcher>,
+}
+
+impl Subscriber {
+    /// Reads until everything up to `revision` has come, at one node after the other.
+    fn read_up_to(&mut self, revision: Revision) {
+        let give_up = Instant::now() + 2 * TIMEOUT;
+        while self.connection.is_none() || self.watchers.iter().any(|it| it.reported < revision) {
+            assert!(Instant::now() < give_up, "revision {revision} does not come");
+            self.connection = match self.connection.take() {
+                Some(connection) => self.read(connection, revision),
+                None => self.connect(),
+            };
+        }
+    }
+
+    fn connect(&mut self) -> Option<Connection> {
+        self.addresses.rotate_left(1);
+        let mut connection = Connection::open(&self.addresses[0])?;
+        connection.send((0..).zip(self.watchers.iter_mut().map(Watcher::resume)))?;
+        Some(connection)
+    }
+
+    fn read(&mut self, mut connection: Connection, revision: Revision) -> Option<Connection> {
+        if !connection.fill()? {
+            let behind = (0..).zip(&self.watchers).filter(|(_, it)| it.reported < revision);
+            connection.send(behind.map(|(id, _)| (id, AnyCall::WatchProgress)))?;
+        }
+        while let Some(response) = connection.next() {
+            let (id, header, reply) = match response {
+                AnyResponse::Watch { id, header, reply } => (id, header, reply),
+                AnyResponse::Response(Response::Closing { .. }) => return None,
+                other => panic!("{other:?}"),
+            };
+            let watcher = &mut self.watchers[usize::try_from(id).unwrap()];
+            match reply {
+                WatchReply::Created => {}
+                WatchReply::Events { events, .. } => {
+                    assert!(events.iter().all(|event| event.kv.mod_revision > watcher.reported));
+                    watcher.changes.extend(
+                        events.into_iter().map(|it| (it.kv.mod_revision, it.kv.key, it.kind)),
+                    );
+                    watcher.reported = watcher.reported.max(header.revision);
+                }
+                // A node that is behind the others has less than the one before.
+                WatchReply::Progress => watcher.reported = watcher.reported.max(header.revision),
+                WatchReply::Ended(WatchEnd::Compacted { compacted }) => {
+                    watcher.discard_fragments();
+                    watcher.gaps.push(watcher.reported.next()..compacted);
+                    watcher.reported = Revision::new(compacted.get() - 1);
+                    connection.send([(id, watcher.resume())])?;
+                }
+                WatchReply::Ended(WatchEnd::Failed(Error::ShuttingDown)) => return None,
+                other => panic!("{other:?}"),
+            }
+        }
+        Some(connection)
+    }
 }
 
 impl Watcher {
-    fn new(watch: Watch) -> Self {
-        Self { watch, reported: Revision::FRESH, events: Vec::new() }
+    fn resume(&mut self) -> AnyCall<'static> {
+        self.discard_fragments();
+        AnyCall::Watch(self.watch.clone().from_revision(self.reported.next()))
+    }
+
+    fn discard_fragments(&mut self) {
+        self.changes.retain(|(revision, ..)| *revision <= self.reported);
     }
 }
 
-/// Watches at one node after the other until everything up to `last` has come, which is 0 until it
-/// is known. Stops reading for `pause` after every answer that has events.
-fn follow(
-    addresses: &[String],
-    mut watchers: Vec<Watcher>,
-    last: &AtomicU64,
-    pause: Duration,
-) -> Vec<Watcher> {
-    let is_complete = |watchers: &[Watcher]| {
-        let last = last.load(Ordering::SeqCst);
-        last > 0 && watchers.iter().all(|watcher| watcher.reported >= Revision::new(last))
-    };
-    let give_up = Instant::now() + 4 * TIMEOUT;
-    for address in addresses.iter().cycle() {
-        assert!(Instant::now() < give_up, "it does not end");
-        let Some(mut connection) = Connection::open(address) else {
-            thread::sleep(Duration::from_millis(50));
-            continue;
-        };
-        for Watcher { events, reported, .. } in &mut watchers {
-            events.retain(|event| event.kv.mod_revision <= *reported);
-        }
-        let begin = |(id, watcher): (u64, &Watcher)| {
-            (id, AnyCall::Watch(watcher.watch.clone().from_revision(watcher.reported.next())))
-        };
-        let mut is_open = connection.send((0..).zip(&watchers).map(begin)).is_some();
-        while is_open && !is_complete(&watchers) {
-            assert!(Instant::now() < give_up, "it does not end");
-            match connection.fill() {
-                Some(true) => {}
-                // Progress is reported after everything else.
-                Some(false) => {
-                    let ids = 0..watchers.len() as u64;
-                    let asked = connection.send(ids.map(|id| (id, AnyCall::WatchProgress)));
-                    is_open = asked.is_some();
-                }
-                None => is_open = false,
-            }
-            while let Some(response) = connection.next() {
-                let has_events = take(&mut watchers, response);
-                if has_events {
-                    thread::sleep(pause);
-                }
-            }
-        }
-        if is_complete(&watchers) {
-            break;
-        }
-    }
-    watchers
+fn key(number: usize) -> Vec<u8> {
+    format!("key/{:02}", number % 40).into_bytes()
 }
 
-/// Takes an answer. Returns whether it has events.
-fn take(watchers: &mut [Watcher], response: AnyResponse) -> bool {
-    let (id, header, reply) = match response {
-        AnyResponse::Watch { id, header, reply, .. } => (id, header, reply),
-        AnyResponse::Response(Response::Closing { error: Error::ShuttingDown }) => return false,
-        other => panic!("{other:?}"),
-    };
-    let watcher = &mut watchers[usize::try_from(id).unwrap()];
-    match reply {
-        WatchReply::Created | WatchReply::Ended(WatchEnd::Failed(Error::ShuttingDown)) => false,
-        WatchReply::Events { events, continues } => {
-            assert!(events.iter().all(|event| event.kv.mod_revision > watcher.reported));
-            watcher.events.extend(events);
-            // A part of a revision comes again after a break of the connection.
-            assert!(header.revision >= watcher.reported || continues);
-            watcher.reported = header.revision.max(watcher.reported);
-            true
-        }
-        WatchReply::Progress => {
-            // A node that is behind the others has less than the one before.
-            watcher.reported = watcher.reported.max(header.revision);
-            false
-        }
-        other => panic!("{other:?}"),
+/// Puts keys and deletes some of them. Returns the last revision, which is that of a deletion.
+fn write_some(kv: &Kv, changes: &mut Vec<Change>) -> Revision {
+    let first = changes.len();
+    for key in (first..first + 60).map(|number| key(7 * number)) {
+        changes.push((kv.put(&key, [b'v'; 8000]).unwrap(), key.into(), EventKind::Put));
     }
+    let delete = Delete { key: &key(5), range_end: &key(15), prev: false };
+    let revision = kv.delete_with(delete).unwrap().header.revision;
+    changes.extend((5..15).map(|number| (revision, key(number).into(), EventKind::Delete)));
+    revision
 }
 
 #[test]
-fn a_thousand_watches_see_every_change_once_while_leaders_are_killed() {
-    let mut cluster = Cluster::start(3);
-    let mut addresses: Vec<_> = (1..=3).map(|id| cluster.client_address(id)).collect();
-    let last = AtomicU64::new(0);
-    let key = |number: usize| format!("key/{:02}", number % 40).into_bytes();
-    let watch = |number: usize| match number % 20 {
-        0 => Watch::prefix(b"key/"),
-        1 => Watch::prefix(b"key/1"),
-        _ => Watch::key(key(number)),
-    };
-    thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for connection in 0..10 {
-            addresses.rotate_left(1);
-            let addresses = addresses.clone();
-            let watchers = (0..100).map(|number| Watcher::new(watch(100 * connection + number)));
-            let watchers: Vec<_> = watchers.collect();
-            let pause = Duration::from_millis(if connection % 5 == 4 { 5 } else { 0 });
-            let last = &last;
-            threads.push(scope.spawn(move || follow(&addresses, watchers, last, pause)));
-        }
-        let mut client = cluster.client();
-        let mut revision = Revision::ZERO;
-        for number in 0..900 {
-            let (name, end) = (key(number * 7), key(number * 11));
-            // The outcome of some writes is unknown. The last watch tells.
-            let written = match number % 30 {
-                7 => {
-                    let delete = Delete { key: &name, range_end: &end, prev: false };
-                    client.delete_with(delete).map(|answer| answer.header)
-                }
-                _ => client.put(&name, &[b'v'; 2_000]).map(|answer| answer.header),
+fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stalls() {
+    let mut faulty = FaultyCluster::start();
+    let kv = faulty.cluster.kv();
+    let mut addresses = NODES.map(|id| faulty.cluster.client_address(id));
+    let mut subscribers: [Subscriber; 10] = std::array::from_fn(|client| {
+        let watcher = |number| {
+            let watch = match number {
+                0 => Watch::prefix(b"key/"),
+                // These clients get more than the buffers of their sockets hold.
+                1..=8 if client < 2 => Watch::prefix(b"key/"),
+                1 => Watch::prefix(b"key/1"),
+                _ => Watch::key(key(number)),
             };
-            revision = written.map_or(revision, |header| header.revision.max(revision));
-            if number % 300 == 150 {
-                let leader = cluster.leader();
-                match number {
-                    150 => cluster.kill(leader),
-                    _ => cluster.stop(leader),
-                }
-                cluster.restart(leader);
-            }
-        }
-        last.store(revision.get(), Ordering::SeqCst);
-        let all = vec![Watcher::new(Watch::prefix(b""))];
-        let all = follow(&addresses, all, &last, Duration::ZERO).remove(0).events;
-        assert!(all.len() > 800, "{} events", all.len());
-        for thread in threads {
-            for Watcher { watch, events, .. } in thread.join().unwrap() {
-                let span = watch.span().unwrap();
-                let right = all.iter().filter(|event| span.contains(&event.kv.key));
-                let is_in_time = |event: &&Event| event.kv.mod_revision <= revision;
-                let events = events.iter().filter(is_in_time);
-                assert!(events.eq(right.filter(is_in_time)), "{watch:?}");
-            }
-        }
+            Watcher { watch, reported: Revision::FRESH, changes: Vec::new(), gaps: Vec::new() }
+        };
+        addresses.rotate_left(1);
+        let watchers = (0..100).map(watcher).collect();
+        Subscriber { addresses: addresses.clone(), connection: None, watchers }
     });
+    let read_up_to = |subscribers: &mut [Subscriber], revision| {
+        thread::scope(|scope| {
+            for subscriber in subscribers {
+                scope.spawn(move || subscriber.read_up_to(revision));
+            }
+        });
+    };
+    let (mut changes, mut last) = (Vec::new(), Revision::FRESH);
+    read_up_to(&mut subscribers, last);
+    // The first client stalls to the end, the second until each compaction. The others keep up.
+    for fault in sized(vec![Fault::Cut, Fault::Kill], Fault::ALL.repeat(4)) {
+        thread::scope(|scope| {
+            let soon = Revision::new(last.get() + 120);
+            let quick = &mut subscribers[2..];
+            scope.spawn(move || read_up_to(quick, soon));
+            write_some(&kv, &mut changes);
+            faulty.fail_leader(fault, || last = write_some(&kv, &mut changes));
+        });
+        read_up_to(&mut subscribers[1..], last);
+        wait_for("a compaction", || kv.compact(Compact::Keep(0)).ok());
+    }
+    let leader = faulty.cluster.leader();
+    faulty.cluster.stop(leader);
+    read_up_to(&mut subscribers, write_some(&kv, &mut changes));
+    for (client, subscriber) in subscribers.iter().enumerate() {
+        for Watcher { watch, changes: seen, gaps, .. } in &subscriber.watchers {
+            assert!(client == 0 || gaps.is_empty(), "client {client} has missed {gaps:?}");
+            let span = watch.span().unwrap();
+            let is_due = |(revision, key, _): &&Change| {
+                span.contains(key) && !gaps.iter().any(|gap| gap.contains(revision))
+            };
+            assert!(seen.iter().eq(changes.iter().filter(is_due)), "client {client}: {watch:?}");
+        }
+    }
+    let overtaken = subscribers[0].watchers.iter().filter(|it| !it.gaps.is_empty()).count();
+    println!("{} changes; compactions have overtaken {overtaken} watches", changes.len());
 }
 
 #[test]

@@ -1,0 +1,147 @@
+//! The network between one client machine and the cluster.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kv_client::{Kv, Options};
+use kv_proto::limits::MAX_FRAME_BYTES;
+use kv_proto::{AnyResponse, Error, FrameReader, Reply, Response};
+
+use super::NODES;
+use super::relay::{Relay, carry_both_ways, hold_while, next_frame, send_frame};
+use crate::node::Cluster;
+
+/// A relay to each node. It replaces the addresses in the nodes' answers, so that a client learns
+/// no way round it.
+pub(crate) struct Uplink {
+    relays: [Relay; 3],
+    state: Arc<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The address of the relay for that of each node.
+    addresses: OnceLock<BTreeMap<String, String>>,
+    is_cut: AtomicBool,
+    connections: AtomicU64,
+    /// Connections with a lower number carry nothing any more.
+    first_known: AtomicU64,
+    /// One of this many answers to writes is lost, or none for 0.
+    loss_interval: AtomicU64,
+    answers: AtomicU64,
+    lost: AtomicU64,
+}
+
+impl Uplink {
+    pub(crate) fn to(cluster: &Cluster) -> Self {
+        let state = Arc::new(State::default());
+        let nodes = NODES.map(|id| cluster.client_address(id));
+        let relays = nodes.clone().map(|address| {
+            let state = Arc::clone(&state);
+            Relay::start(address, move |client, node| state.carry(client, node))
+        });
+        let uplink = Self { relays, state };
+        uplink.state.addresses.set(nodes.into_iter().zip(uplink.addresses()).collect()).unwrap();
+        uplink
+    }
+
+    pub(crate) fn addresses(&self) -> [String; 3] {
+        self.relays.each_ref().map(Relay::address)
+    }
+
+    pub(crate) fn kv(&self, timeout: Duration) -> Kv {
+        Kv::with_options(self.addresses(), Options { timeout }).unwrap()
+    }
+
+    /// Holds back everything in both directions.
+    pub(crate) fn cut(&self) {
+        self.state.is_cut.store(true, SeqCst);
+    }
+
+    /// Silences the open connections, as a router that has restarted. New ones work.
+    pub(crate) fn forget_connections(&self) {
+        self.state.first_known.store(self.state.connections.load(SeqCst), SeqCst);
+    }
+
+    /// Breaks the connection in place of one of `interval` answers to applied writes.
+    pub(crate) fn lose_answers(&self, interval: u64) {
+        self.state.loss_interval.store(interval, SeqCst);
+    }
+
+    pub(crate) fn lost_answers(&self) -> u64 {
+        self.state.lost.load(SeqCst)
+    }
+
+    /// Ends all faults.
+    pub(crate) fn heal(&self) {
+        self.lose_answers(0);
+        self.state.first_known.store(0, SeqCst);
+        self.state.is_cut.store(false, SeqCst);
+    }
+}
+
+impl Drop for Uplink {
+    fn drop(&mut self) {
+        // Lets the threads of the relays end.
+        self.heal();
+    }
+}
+
+impl State {
+    fn carry(&self, mut client: &TcpStream, node: &TcpStream) -> io::Result<()> {
+        let number = self.connections.fetch_add(1, SeqCst);
+        let is_cut = || self.is_cut.load(SeqCst) || number < self.first_known.load(SeqCst);
+        carry_both_ways(client, node, is_cut, || {
+            let mut frames = FrameReader::new(MAX_FRAME_BYTES);
+            let welcome = next_frame(&mut frames, node)?;
+            send_frame(client, &welcome)?;
+            loop {
+                let body = next_frame(&mut frames, node);
+                hold_while(is_cut);
+                let mut answer = AnyResponse::decode(&body?).unwrap();
+                if self.loses(&answer) {
+                    self.lost.fetch_add(1, SeqCst);
+                    return Ok(());
+                }
+                self.replace_addresses(&mut answer);
+                let mut frame = Vec::new();
+                answer.write(&mut frame).unwrap();
+                client.write_all(&frame)?;
+            }
+        })
+    }
+
+    fn loses(&self, answer: &AnyResponse) -> bool {
+        let is_applied = match answer {
+            AnyResponse::Response(Response::Done { reply, .. }) => {
+                matches!(reply, Reply::Put(_) | Reply::Delete(_))
+            }
+            AnyResponse::Transaction { reply, .. } => reply.succeeded,
+            _ => false,
+        };
+        is_applied
+            && (self.answers.fetch_add(1, SeqCst) + 1)
+                .is_multiple_of(self.loss_interval.load(SeqCst))
+    }
+
+    fn replace_addresses(&self, answer: &mut AnyResponse) {
+        let replace = |address: &mut Option<String>| {
+            *address = address.as_ref().map(|node| self.addresses.wait()[node].clone());
+        };
+        let AnyResponse::Response(answer) = answer else { return };
+        match answer {
+            Response::Failed { error: Error::NotLeader { client_address, .. }, .. } => {
+                replace(client_address);
+            }
+            Response::Done { reply: Reply::Status(status), .. } => {
+                status.members.iter_mut().for_each(|member| replace(&mut member.client_address));
+            }
+            _ => {}
+        }
+    }
+}

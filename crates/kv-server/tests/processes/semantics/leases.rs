@@ -1,0 +1,122 @@
+//! The store's clock, and leases. [`crate::leases`] has them while leaders fail.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kv_proto::{
+    AnyCall, AnyReply, Error, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Revision, Transaction,
+    Watch, Write,
+};
+
+use super::watches::Watching;
+use super::{HOUR_MILLIS, Servers, check, leased};
+use crate::faults::NODES;
+use crate::node::{send_signal, wait_for};
+
+#[test]
+fn rules_of_time_and_leases() {
+    check(&[
+        the_clock_stands_while_nothing_waits_for_it,
+        the_clock_never_runs_ahead_and_does_not_count_a_pause,
+        a_grant_has_an_id_and_a_shortest_time,
+        the_leader_tells_the_time_that_is_left,
+        a_revocation_deletes_all_keys_in_one_revision,
+        a_lease_ends_in_one_revision_and_not_before_its_time,
+    ]);
+}
+
+fn change(servers: &Servers, command: LeaseCommand) -> LeaseReply {
+    match servers.write(&Write::Lease(command)) {
+        Ok((_, AnyReply::Lease(reply))) => reply,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn remaining_millis(servers: &Servers, id: LeaseId) -> Option<u64> {
+    match servers.ask(&AnyCall::Lease(LeaseQuery::TimeToLive { id, keys: false })).unwrap().1 {
+        AnyReply::Lease(LeaseReply::Remaining { remaining_millis, .. }) => Some(remaining_millis),
+        AnyReply::Lease(LeaseReply::Unknown) => None,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Attaches keys, not in their order.
+fn attach(servers: &Servers, lease: LeaseId) -> Result<Revision, Error> {
+    let puts = [b"c", b"a", b"b"].map(|key| leased(key, lease).into());
+    servers.transaction(Transaction::new([], puts)).map(|(revision, _)| revision)
+}
+
+fn the_clock_stands_while_nothing_waits_for_it(servers: &mut Servers) {
+    thread::sleep(Duration::from_millis(200));
+    // This would have a tick in front of it, if any time had been counted.
+    change(servers, LeaseCommand::Renew { ids: vec![LeaseId::new(404)] });
+    servers.revision();
+    assert_eq!(servers.cluster.store_time(), 0);
+}
+
+fn the_clock_never_runs_ahead_and_does_not_count_a_pause(servers: &mut Servers) {
+    const PAUSE: Duration = Duration::from_secs(1);
+    let start = Instant::now();
+    let lease = servers.grant(HOUR_MILLIS);
+    let tick = || {
+        change(servers, LeaseCommand::Renew { ids: vec![lease] });
+        servers.revision();
+        Duration::from_millis(servers.cluster.store_time())
+    };
+    let before = wait_for("the clock to run", || Some(tick()).filter(|time| !time.is_zero()));
+    let signal_all = |signal| NODES.map(|id| send_signal(servers.cluster.pid(id), signal));
+    signal_all("-STOP");
+    thread::sleep(PAUSE);
+    signal_all("-CONT");
+    let after = tick();
+    // A slow machine only adds to the real time.
+    assert!(before <= after && after + PAUSE / 2 <= start.elapsed(), "{before:?}, {after:?}");
+}
+
+fn a_grant_has_an_id_and_a_shortest_time(servers: &mut Servers) {
+    let [short, long, unknown] = [7, 8, 404].map(LeaseId::new);
+    let grant = |id, ttl_millis| change(servers, LeaseCommand::Grant { id: Some(id), ttl_millis });
+    assert_eq!(grant(short, 1), LeaseReply::Granted { id: short, ttl_millis: 1000 });
+    grant(long, HOUR_MILLIS);
+    assert_eq!(grant(long, 1), LeaseReply::Exists { id: long });
+    let renewed = change(servers, LeaseCommand::Renew { ids: vec![unknown, long] });
+    assert_eq!(renewed, LeaseReply::Renewed { ttl_millis: vec![0, HOUR_MILLIS] });
+}
+
+fn the_leader_tells_the_time_that_is_left(servers: &mut Servers) {
+    assert_eq!(remaining_millis(servers, LeaseId::new(404)), None);
+    let lease = servers.grant(HOUR_MILLIS);
+    wait_for("time to pass without a tick", || {
+        let time = servers.cluster.store_time();
+        let before = remaining_millis(servers, lease).unwrap();
+        thread::sleep(Duration::from_millis(60));
+        let after = remaining_millis(servers, lease).unwrap();
+        (after < before && servers.cluster.store_time() == time).then_some(())
+    });
+}
+
+fn a_revocation_deletes_all_keys_in_one_revision(servers: &mut Servers) {
+    let id = servers.grant(HOUR_MILLIS);
+    let attached = attach(servers, id).unwrap();
+    let mut watching = Watching::start(servers, Watch::prefix(b""));
+    assert_eq!(change(servers, LeaseCommand::Revoke { id }), LeaseReply::Revoked { deleted: 3 });
+    assert_eq!(watching.expect(&["a", "b", "c"]), attached.next());
+    assert_eq!(remaining_millis(servers, id), None);
+}
+
+fn a_lease_ends_in_one_revision_and_not_before_its_time(servers: &mut Servers) {
+    // On a busy machine a lease may end before it is renewed.
+    let (mut watching, sent) = wait_for("a renewal in time", || {
+        let end = servers.revision().next().next();
+        let watching = Watching::start(servers, Watch::prefix(b"").from_revision(end));
+        let lease = servers.grant(1000);
+        attach(servers, lease).ok()?;
+        thread::sleep(Duration::from_millis(300));
+        let sent = Instant::now();
+        let renewed = change(servers, LeaseCommand::Renew { ids: vec![lease] });
+        (renewed == LeaseReply::Renewed { ttl_millis: vec![1000] }).then_some((watching, sent))
+    });
+    watching.expect(&["a", "b", "c"]);
+    // The holder counts nine tenths.
+    assert!(sent.elapsed() >= Duration::from_millis(900), "{:?}", sent.elapsed());
+}

@@ -1,0 +1,126 @@
+//! Single watches. [`crate::watches`] has those that stall, and those that resume elsewhere.
+
+use kv_proto::{
+    AnyCall, AnyRequest, AnyResponse, Delete, Event, EventKind, Put, Revision, Transaction, Watch,
+    WatchEnd, WatchReply,
+};
+
+use super::{Servers, check};
+use crate::stranger::Stranger;
+
+#[test]
+fn rules_of_watches() {
+    check(&[
+        a_watch_begins_now_or_at_a_revision,
+        the_events_of_a_revision_come_together_and_in_order,
+        a_deletion_has_its_previous_pair_until_that_is_compacted,
+        progress_comes_after_all_events_up_to_it,
+        a_revision_that_fits_no_frame_comes_in_marked_fragments,
+    ]);
+}
+
+pub(super) struct Watching(Stranger);
+
+impl Watching {
+    /// Creates a watch at a follower that has applied everything.
+    pub(super) fn start(servers: &Servers, watch: Watch) -> Self {
+        servers.revision();
+        let follower = servers.cluster.client_address(servers.cluster.leader() % 3 + 1);
+        let mut watching = Self(Stranger::greeted(&follower));
+        watching.send(AnyCall::Watch(watch));
+        assert_eq!(watching.next().1, WatchReply::Created);
+        watching
+    }
+
+    fn send(&mut self, call: AnyCall<'_>) {
+        let mut frame = Vec::new();
+        AnyRequest::new(1, 30_000, call).write(&mut frame).unwrap();
+        self.0.say(&frame);
+    }
+
+    fn next(&mut self) -> (Revision, WatchReply) {
+        match AnyResponse::decode(&self.0.hear().expect("an answer")).unwrap() {
+            AnyResponse::Watch { header, reply, .. } => (header.revision, reply),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the next answer, which must have whole revisions.
+    fn events(&mut self) -> Vec<Event> {
+        match self.next().1 {
+            WatchReply::Events { events, continues: false } => events,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Checks that the next answer has these keys, all at one revision. Returns that.
+    pub(super) fn expect(&mut self, keys: &[&str]) -> Revision {
+        let events = self.events();
+        let revision = events[0].kv.mod_revision;
+        let found = events.iter().map(|event| (&*event.kv.key, event.kv.mod_revision));
+        assert!(found.eq(keys.iter().map(|key| (key.as_bytes(), revision))), "{events:?}");
+        revision
+    }
+}
+
+fn a_watch_begins_now_or_at_a_revision(servers: &mut Servers) {
+    let [old, compacted] = ["1", "2"].map(|value| servers.put("key", value));
+    servers.compact(compacted);
+    let from = |revision| Watching::start(servers, Watch::key("key").from_revision(revision));
+    assert_eq!(from(old).next().1, WatchReply::Ended(WatchEnd::Compacted { compacted }));
+    assert_eq!(from(compacted).expect(&["key"]), compacted);
+    let (mut now, mut later) =
+        (Watching::start(servers, Watch::key("key")), from(compacted.next().next()));
+    assert_eq!(servers.put("key", "3"), now.expect(&["key"]));
+    assert_eq!(servers.put("key", "4"), later.expect(&["key"]));
+}
+
+fn the_events_of_a_revision_come_together_and_in_order(servers: &mut Servers) {
+    let mut watching = Watching::start(servers, Watch::prefix(b"t"));
+    let keys = ["t2", "t3", "t1"];
+    let puts = keys.map(|key| Put::new(key.as_bytes(), b"").into());
+    assert_eq!(servers.transaction(Transaction::new([], puts)).unwrap().0, watching.expect(&keys));
+}
+
+fn a_deletion_has_its_previous_pair_until_that_is_compacted(servers: &mut Servers) {
+    servers.put("key", "last");
+    let (pair, revision) = (servers.get("key"), servers.delete("key"));
+    let deletion = || {
+        let watch = Watch::key("key").from_revision(revision).with_previous();
+        let Event { kind, kv, prev, .. } = Watching::start(servers, watch).events().remove(0);
+        assert_eq!((kind, &*kv.key, kv.mod_revision), (EventKind::Delete, &b"key"[..], revision));
+        prev
+    };
+    assert_eq!(deletion(), pair);
+    servers.compact(revision);
+    // A node may still have it in memory.
+    assert!([None, pair].contains(&deletion()));
+}
+
+fn progress_comes_after_all_events_up_to_it(servers: &mut Servers) {
+    let [changed, current] = ["key", "other"].map(|key| servers.put(key, ""));
+    let mut watching = Watching::start(servers, Watch::key("key").from_revision(changed));
+    watching.send(AnyCall::WatchProgress);
+    assert_eq!(watching.expect(&["key"]), changed);
+    assert_eq!(watching.next(), (current, WatchReply::Progress));
+}
+
+fn a_revision_that_fits_no_frame_comes_in_marked_fragments(servers: &mut Servers) {
+    const KEYS: usize = 6;
+    let value = "v".repeat(1 << 20);
+    for number in 0..KEYS {
+        servers.put(&format!("f{number}"), &value);
+    }
+    let mut watching = Watching::start(servers, Watch::prefix(b"f").with_previous());
+    let all = Delete { key: b"f", range_end: b"g", prev: false };
+    let (revision, _) = servers.transaction(Transaction::new([], [all.into()])).unwrap();
+    let mut fragments = Vec::new();
+    while let (reported, WatchReply::Events { events, continues }) = watching.next() {
+        fragments.push(events.len());
+        assert_eq!(continues, reported < revision);
+        if !continues {
+            break;
+        }
+    }
+    assert!(fragments[0] < KEYS && fragments.iter().sum::<usize>() == KEYS, "{fragments:?}");
+}
