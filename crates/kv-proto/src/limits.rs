@@ -50,6 +50,13 @@ impl Limits {
         raw.saturating_add(wire::codec::MAX_METADATA_BYTES).min(MAX_FRAME_BYTES)
     }
 
+    /// Returns the limits for imports and for writes with an identity: a value may fill the whole
+    /// request, as in etcd. Other writes may reach a replica that would refuse such a value.
+    #[must_use]
+    pub fn with_long_values(&self) -> Self {
+        Self { max_value_bytes: self.max_request_bytes, ..*self }
+    }
+
     /// Checks a key to store, or the first key of a range.
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         if key.is_empty() {

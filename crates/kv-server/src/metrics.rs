@@ -12,7 +12,7 @@ use kv_gateway::{
     Answer, Arrivals, ClientReport, Connections, Durations, Gateway, LogReport, Node, PeerReport,
     Report, RequestReport, StoreReport, WatchAnswer, WatchCall,
 };
-use kv_proto::{AnyRequest, Error, Limits};
+use kv_proto::{AnyCall, AnyRequest, Error, Limits, Part};
 use raft_core::NodeId;
 use raft_net_tcp::PeerStats;
 use raft_node::{Histogram, Meters};
@@ -21,6 +21,9 @@ use crate::clients::{ClientCounters, HELLO_TIMEOUT, Reply, check};
 use crate::config::Timing;
 use crate::replica::{Call, Event, Query, Request, RequestId};
 use crate::watches::{self, ClientId, Watches};
+
+/// The most bytes around a write in its request: number, timeout and identity.
+const WRITE_OVERHEAD_BYTES: u64 = 64;
 
 /// The node, as the gateway sees it. What its threads count is read here; the rest comes from the
 /// event loop and the apply thread, through which the report passes like a request.
@@ -132,6 +135,15 @@ impl Node for Observer {
     type Request = Request;
 
     fn check(&self, request: AnyRequest<'_>) -> Result<Request, Error> {
+        // A write may have to be sent on, and the leader closes a connection with too long a frame.
+        if let AnyCall::Write(_, bytes) | AnyCall::Call(kv_proto::Call::Write(bytes)) = request.call
+        {
+            let size_bytes = bytes.len() as u64 + WRITE_OVERHEAD_BYTES;
+            let limit_bytes = u64::from(self.limits.max_request_bytes);
+            if size_bytes > limit_bytes {
+                return Err(Error::TooLarge { part: Part::Request, size_bytes, limit_bytes });
+            }
+        }
         check(RequestId::GATEWAY, request, &self.limits)
     }
 

@@ -69,6 +69,7 @@ pub(crate) fn check(
         _ => None,
     };
     match (&call, &write) {
+        (AnyCall::Write(..), Some(write)) => write.validate(&limits.with_long_values())?,
         (_, Some(write)) => write.validate(limits)?,
         (AnyCall::Call(Call::Range(range)), _) => range.validate(limits)?,
         (AnyCall::Query(query), _) => query.range.validate(limits)?,

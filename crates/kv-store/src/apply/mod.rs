@@ -53,7 +53,10 @@ impl Store {
             }
             Ok(_) | Err(_) => return Err(Error::malformed("a command of an unknown kind").into()),
         };
-        write.validate(&self.limits)?;
+        match admitted {
+            Some(_) => write.validate(&self.limits.with_long_values())?,
+            None => write.validate(&self.limits)?,
+        }
         let imports = match &write {
             Write::Import(_) => true,
             Write::Lease(command) => !matches!(command, LeaseCommand::Revoke { .. }),
