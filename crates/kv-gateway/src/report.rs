@@ -1,5 +1,9 @@
 //! [`Report`]: the numbers of a node at one moment.
 
+use std::sync::Arc;
+
+use kv_proto::MemberRecords;
+
 /// The numbers of a node at one moment. Counters begin at zero with the process.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
@@ -11,6 +15,8 @@ pub struct Report {
     pub raft: RaftReport,
     /// The other members.
     pub peers: Vec<PeerReport>,
+    /// The members that were added, removed or moved.
+    pub members: Arc<MemberRecords>,
     /// Connections to this node that it refused, because they came from no member.
     pub peer_connections_refused: u64,
     /// The log on disk.

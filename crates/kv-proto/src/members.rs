@@ -21,7 +21,8 @@ pub enum MemberCommand {
         id: u64,
         /// Its address for the other nodes, as `HOST:PORT`.
         raft_address: String,
-        /// Its address for clients, as `HOST:PORT`.
+        /// Its address for clients, as `HOST:PORT`. Empty if the member is only announced: then it
+        /// repeats this command with the address when it starts, and has the announced role.
         client_address: String,
         /// What it becomes.
         role: NewMember,
@@ -42,7 +43,7 @@ pub enum MemberCommand {
         id: u64,
         /// Its address for the other nodes, as `HOST:PORT`.
         raft_address: String,
-        /// Its address for clients, as `HOST:PORT`.
+        /// Its address for clients, as `HOST:PORT`. Empty if that stays.
         client_address: String,
     },
 }
@@ -71,6 +72,13 @@ pub struct MemberRecord {
     pub wanted: Wanted,
 }
 
+impl MemberRecord {
+    /// Returns true for a member that was added in advance, and has not started yet.
+    pub fn is_announced(&self) -> bool {
+        matches!(self.wanted, Wanted::Member(_)) && self.client_address.is_empty()
+    }
+}
+
 /// What is wanted of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -97,7 +105,11 @@ impl MemberRecords {
         let refuse = |reason: String| Err(Error::InvalidOptions { reason });
         match command {
             MemberCommand::Add { id, raft_address, client_address, role } => {
-                if self.0.contains_key(&id) {
+                if let Some(record) = self.0.get_mut(&id) {
+                    if record.is_announced() && record.raft_address == raft_address {
+                        record.client_address = client_address;
+                        return Ok(());
+                    }
                     return refuse(format!("node {id} is or was a member: use a new id"));
                 }
                 let is_there = |record: &MemberRecord| {
@@ -125,7 +137,10 @@ impl MemberRecords {
                     return refuse(format!("node {id} was removed"));
                 }
                 let record = self.record(id);
-                (record.raft_address, record.client_address) = (raft_address, client_address);
+                record.raft_address = raft_address;
+                if !client_address.is_empty() {
+                    record.client_address = client_address;
+                }
             }
         }
         Ok(())
@@ -195,6 +210,18 @@ mod tests {
         for cut in 1..bytes.len() {
             assert_eq!(MemberRecords::decode(&bytes[..cut]), None);
         }
+    }
+
+    #[test]
+    fn an_announced_member_starts_once() {
+        let mut records = MemberRecords::default();
+        let (raft_address, client_address) = ("d:1".to_owned(), String::new());
+        let role = NewMember::Learner;
+        records.apply(MemberCommand::Add { id: 4, raft_address, client_address, role }).unwrap();
+        assert!(records.apply(add(4, "e", NewMember::Voter)).is_err(), "it is another machine");
+        records.apply(add(4, "d", NewMember::Voter)).unwrap();
+        assert_eq!(records.0[&4].wanted, Wanted::Member(role));
+        assert!(records.apply(add(4, "d", role)).is_err(), "it would have forgotten its log");
     }
 
     #[test]

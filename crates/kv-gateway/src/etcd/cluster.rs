@@ -1,6 +1,15 @@
 //! The service `Cluster`: the members.
+//!
+//! A change is recorded first, and the leader carries it out in steps. Clients expect its effect
+//! with the answer, so the methods wait for it. A new voter counts for the majority only when it
+//! has started and caught up, but is listed as a voter from the start.
 
-use kv_proto::{AnyCall, Call, ClusterCommand, Member, MemberCommand, StatusReply};
+use std::time::Duration;
+
+use kv_proto::{
+    AnyCall, Call, ClusterCommand, Error, MemberCommand, MemberRecord, NewMember, StatusReply,
+    Wanted,
+};
 
 use super::Etcd;
 use super::messages::{
@@ -8,8 +17,18 @@ use super::messages::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
-use super::status::{BAD_URLS, Code, MEMBER_NOT_FOUND, NOT_A_LEARNER, Result, Status, URL_EXISTS};
+use super::status::{
+    BAD_URLS, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_A_LEARNER, Result, TIMED_OUT,
+    TOO_FEW_STARTED, URL_EXISTS,
+};
 use crate::node::Node;
+use crate::report::Report;
+
+/// The pause between two looks at a change under way.
+const CHANGE_PAUSE: Duration = Duration::from_millis(20);
+
+/// How long the leader may take for a recorded change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn member_list(
@@ -23,90 +42,147 @@ impl<N: Node> Etcd<N> {
         Ok(MemberListResponse { header: Some(header), members })
     }
 
-    /// New members join by themselves, because only they know where they listen for clients.
+    /// Announces a member. It takes its place when it starts with `--join`.
     pub(super) async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse> {
-        let address = address(&request.peer_urls)?;
-        let (_, status) = self.calls.status().await?;
-        if status.members.iter().any(|member| member.raft_address == address) {
+        let raft_address = address(&request.peer_urls)?;
+        let members = self.confirmed_members().await?;
+        if is_taken(&raft_address, members.iter()) {
             return Err(URL_EXISTS);
         }
-        let contact = &status.node.member.raft_address;
-        let role = if request.is_learner { " --learner" } else { "" };
-        let text = format!(
-            "etcdserver: new members join by themselves: start 'kv-server --join {contact}{role} \
-             --bind {address} --data-dir DIR' on the new machine"
-        );
-        Err(Status::with_text(Code::FailedPrecondition, text))
+        // The ids of removed members are not used again.
+        let records = self.node.report().await?.members;
+        let used = members.iter().map(|member| member.id).chain(records.0.keys().copied());
+        let id = used.max().unwrap_or_default().saturating_add(1);
+        let role = if request.is_learner { NewMember::Learner } else { NewMember::Voter };
+        let client_address = String::new();
+        self.change_members(MemberCommand::Add { id, raft_address, client_address, role }).await?;
+        self.wait_until(|report| follows_as_learner(report, id) || is_connected(report, id))
+            .await?;
+        let (header, members) = self.members().await?;
+        let member = members.iter().find(|member| member.id == id).cloned();
+        Ok(MemberAddResponse { header: Some(header), member, members })
     }
 
     pub(super) async fn member_remove(
         &self,
-        request: MemberRemoveRequest,
+        MemberRemoveRequest { id }: MemberRemoveRequest,
     ) -> Result<MemberRemoveResponse> {
-        self.member(request.id).await?;
-        self.change_members(MemberCommand::Remove { id: request.id }).await?;
+        self.calls.confirm().await?;
+        // A node that removes itself may not be able to list the members afterwards.
         let (header, mut members) = self.members().await?;
-        // The leader may still be about to do it.
-        members.retain(|member| member.id != request.id);
+        find(&members, id)?;
+        members.retain(|member| member.id != id);
+        self.change_members(MemberCommand::Remove { id }).await.map_err(|error| match error {
+            Error::InvalidOptions { .. } if !error.is_level_missing() => TOO_FEW_STARTED,
+            error => error.into(),
+        })?;
+        if id != self.member_id {
+            self.wait_until(|report| report.members.is_removed(id)).await?;
+        }
         Ok(MemberRemoveResponse { header: Some(header), members })
     }
 
     pub(super) async fn member_update(
         &self,
-        request: MemberUpdateRequest,
+        MemberUpdateRequest { id, peer_urls }: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse> {
-        let raft_address = address(&request.peer_urls)?;
-        let client_address = self.member(request.id).await?.client_address.unwrap_or_default();
-        let command = MemberCommand::Move { id: request.id, raft_address, client_address };
-        self.change_members(command).await?;
-        let (header, members) = self.members().await?;
+        let address = address(&peer_urls)?;
+        let members = self.confirmed_members().await?;
+        find(&members, id)?;
+        if is_taken(&address, members.iter().filter(|member| member.id != id)) {
+            return Err(URL_EXISTS);
+        }
+        let (raft_address, client_address) = (address.clone(), String::new());
+        self.change_members(MemberCommand::Move { id, raft_address, client_address }).await?;
+        // If this is the node that moves, the leader may not reach it any more.
+        if id != self.member_id {
+            self.calls.confirm().await?;
+        }
+        let (header, mut members) = self.members().await?;
+        for member in members.iter_mut().filter(|member| member.id == id) {
+            member.peer_urls = vec![url(&address)];
+        }
         Ok(MemberUpdateResponse { header: Some(header), members })
     }
 
     pub(super) async fn member_promote(
         &self,
-        request: MemberPromoteRequest,
+        MemberPromoteRequest { id }: MemberPromoteRequest,
     ) -> Result<MemberPromoteResponse> {
-        self.member(request.id).await?;
-        let (_, members) = self.members().await?;
-        if !members.iter().any(|member| member.id == request.id && member.is_learner) {
+        if !find(&self.confirmed_members().await?, id)?.is_learner {
             return Err(NOT_A_LEARNER);
         }
-        self.change_members(MemberCommand::Promote { id: request.id }).await?;
+        if !is_connected(&self.node.report().await?, id) {
+            return Err(LEARNER_NOT_READY);
+        }
+        self.change_members(MemberCommand::Promote { id }).await?;
+        self.wait_until(|report| !follows_as_learner(report, id)).await?;
+        self.calls.confirm().await?;
         let (header, members) = self.members().await?;
         Ok(MemberPromoteResponse { header: Some(header), members })
     }
 
-    async fn member(&self, id: u64) -> Result<Member> {
-        let (_, StatusReply { members, .. }) = self.calls.status().await?;
-        members.into_iter().find(|member| member.id == id).ok_or(MEMBER_NOT_FOUND)
-    }
-
-    async fn change_members(&self, command: MemberCommand) -> Result<()> {
+    async fn change_members(&self, command: MemberCommand) -> std::result::Result<(), Error> {
         let mut bytes = Vec::new();
         ClusterCommand::Members(command).encode(&mut bytes)?;
-        self.calls.call(&AnyCall::Call(Call::Write(&bytes))).await?;
-        Ok(())
+        self.calls.call(&AnyCall::Call(Call::Write(&bytes))).await.map(drop)
+    }
+
+    async fn wait_until(&self, is_done: impl Fn(&Report) -> bool) -> Result<()> {
+        let done = async move {
+            loop {
+                let report = self.node.report().await?;
+                if is_done(&report) {
+                    return Ok(());
+                }
+                tokio::time::sleep(CHANGE_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(CHANGE_TIMEOUT, done).await.unwrap_or(Err(TIMED_OUT))
+    }
+
+    /// Returns the members after every change that any node has answered.
+    async fn confirmed_members(&self) -> Result<Vec<messages::Member>> {
+        self.calls.confirm().await?;
+        Ok(self.members().await?.1)
     }
 
     /// Returns the members, with a header that has no revision: etcd's has none here.
     async fn members(&self) -> Result<(ResponseHeader, Vec<messages::Member>)> {
-        let (header, StatusReply { node, members }) = self.calls.status().await?;
-        let report = self.node.report().await.map_err(Status::from)?;
-        let is_learner = |id| match report.peers.iter().find(|peer| peer.id == id) {
-            Some(peer) => peer.is_learner,
-            None => id == node.member.id && report.raft.is_learner,
-        };
-        let members = members.into_iter().map(|member| messages::Member {
-            id: member.id,
-            // Clients skip members without a name.
-            name: format!("node{}", member.id),
-            peer_urls: vec![url(&member.raft_address)],
-            client_urls: member.client_address.as_deref().map(url).into_iter().collect(),
-            is_learner: is_learner(member.id),
+        let (header, StatusReply { members, .. }) = self.calls.status().await?;
+        let records = self.node.report().await?.members;
+        let members = members.into_iter().map(|member| {
+            let record = records.0.get(&member.id);
+            let is_announced = record.is_some_and(MemberRecord::is_announced);
+            messages::Member {
+                id: member.id,
+                // Clients take a member without a name for one that has not started.
+                name: if is_announced { String::new() } else { format!("node{}", member.id) },
+                peer_urls: vec![url(&member.raft_address)],
+                client_urls: member.client_address.as_deref().map(url).into_iter().collect(),
+                is_learner: record
+                    .is_some_and(|it| it.wanted == Wanted::Member(NewMember::Learner)),
+            }
         });
         Ok((ResponseHeader { revision: 0, ..self.header(&header) }, members.collect()))
     }
+}
+
+fn find(members: &[messages::Member], id: u64) -> Result<&messages::Member> {
+    members.iter().find(|member| member.id == id).ok_or(MEMBER_NOT_FOUND)
+}
+
+fn is_taken<'m>(address: &str, mut members: impl Iterator<Item = &'m messages::Member>) -> bool {
+    members.any(|member| member.peer_urls.contains(&url(address)))
+}
+
+fn is_connected(report: &Report, id: u64) -> bool {
+    id == report.node_id || report.peers.iter().any(|peer| peer.id == id && peer.is_connected)
+}
+
+fn follows_as_learner(report: &Report, id: u64) -> bool {
+    id == report.node_id && report.raft.is_learner
+        || report.peers.iter().any(|peer| peer.id == id && peer.is_learner)
 }
 
 fn url(address: &str) -> String {

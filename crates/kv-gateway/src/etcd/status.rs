@@ -73,6 +73,14 @@ pub(crate) const URL_EXISTS: Status =
 pub(crate) const BAD_URLS: Status = Status::invalid("etcdserver: given member URLs are invalid");
 pub(crate) const NOT_A_LEARNER: Status =
     Status::new(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
+pub(crate) const LEARNER_NOT_READY: Status = Status::new(
+    Code::FailedPrecondition,
+    "etcdserver: can only promote a learner member which is in sync with leader",
+);
+pub(crate) const TOO_FEW_STARTED: Status = Status::new(
+    Code::FailedPrecondition,
+    "etcdserver: re-configuration failed due to not enough started members",
+);
 pub(crate) const NOT_LEADER: Status =
     Status::new(Code::FailedPrecondition, "etcdserver: not leader");
 pub(crate) const BAD_TRANSFEREE: Status =

@@ -42,6 +42,8 @@ impl MemberAddresses {
             let member = self.members.entry(*id).or_insert_with(unknown);
             if !record.raft_address.is_empty() {
                 member.raft_address.clone_from(&record.raft_address);
+            }
+            if !record.client_address.is_empty() {
                 member.client_address = Some(record.client_address.clone());
             }
         }

@@ -141,7 +141,8 @@ pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), 
     let refuse = |reason: String| Err(Error::InvalidOptions { reason });
     let is_member = |id: u64| members.members().any(|member| member.get() == id);
     match command {
-        MemberCommand::Add { id, .. } if is_member(*id) => {
+        // A learner may have been announced. The records decide about it.
+        MemberCommand::Add { id, .. } if members.voters.contains(&NodeId::new(*id)) => {
             refuse(format!("node {id} is a member: use a new id"))
         }
         MemberCommand::Add { role: NewMember::ReplacementOf(old), .. }

@@ -258,6 +258,7 @@ impl Application for KvApplication {
             Query::Digests(difference) => *difference = self.divergence.difference(),
             Query::Report(report, _) => {
                 answers::report(&status(), self.divergence.corrupt_at().is_some(), report);
+                report.members = Arc::clone(&self.records);
             }
             Query::Lease(_, time) => *time = self.ticks.time_millis(),
         }

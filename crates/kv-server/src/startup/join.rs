@@ -4,6 +4,8 @@
 //! [record](kv_proto::MemberRecords) it. Then it starts without data, as no member; the leader
 //! makes it a learner, and gives it a vote when it has caught up.
 //!
+//! A node whose address was announced, as `etcdctl member add` does, takes the announced id.
+//!
 //! The file `joined` in its data directory is written first. It says that the node was not there
 //! when the cluster began, and which id it asked for, so that an interrupted attempt goes on.
 
@@ -53,16 +55,10 @@ pub fn join(mut options: NodeOptions) -> Result<NodeOptions, JoinError> {
     let (mut client, status) = ask(&contact, options.client_port_offset)?;
     let own = own_address(&options.member, &contact)?;
     let others = status.reply.members;
-    let id = match begun(&dir)? {
+    let begun = begun(&dir)?;
+    let there = others.iter().find(|it| begun.is_none() && it.raft_address == own.to_string());
+    let id = match begun.or(there.map(|member| member.id)) {
         Some(id) => id,
-        None if let Some(taken) = others.iter().find(|it| it.raft_address == own.to_string()) => {
-            return Err(JoinError(format!(
-                "node {} of this cluster is at {own}: if it has lost its data directory, start it \
-                 with --rejoin; if it is gone for good, remove it with 'kv-cli member remove {}' \
-                 first, or give this node another --bind",
-                taken.id, taken.id
-            )));
-        }
         None => others.iter().map(|member| member.id).max().unwrap_or(0) + 1,
     };
     let listed = others.iter().filter(|member| member.id != id);
@@ -73,7 +69,6 @@ pub fn join(mut options: NodeOptions) -> Result<NodeOptions, JoinError> {
     (options.member.node_id, options.member.cluster) = (id, Some(members));
     options.cluster_id = Some(status.header.cluster_id);
     let settings = Settings::try_from(options.clone()).map_err(|error| error.to_string())?;
-    begin(&dir, id)?;
     let role = match (options.replace, options.learner) {
         (Some(old), _) => NewMember::ReplacementOf(old),
         (None, true) => NewMember::Learner,
@@ -81,6 +76,20 @@ pub fn join(mut options: NodeOptions) -> Result<NodeOptions, JoinError> {
     };
     let (raft_address, client_address) = (own.to_string(), settings.client_address.to_string());
     let add = MemberCommand::Add { id, raft_address, client_address, role };
+    if there.is_some() {
+        // The cluster accepts this only for a member that has never started.
+        client.change_members(add).map_err(|error| match error {
+            kv_client::Error::Server(kv_proto::Error::InvalidOptions { .. }) => JoinError(format!(
+                "node {id} of this cluster is at {own}: if it has lost its data directory, start \
+                 it with --rejoin; if it is gone for good, remove it with 'kv-cli member remove \
+                 {id}' first, or give this node another --bind"
+            )),
+            error => error.into(),
+        })?;
+        begin(&dir, id)?;
+        return Ok(options);
+    }
+    begin(&dir, id)?;
     match client.change_members(add) {
         Ok(_) => info!("this node joins the cluster as node {id}"),
         // An interrupted attempt may have got this far. If the id belongs to another node, this one
