@@ -73,7 +73,7 @@ pub(crate) fn run(
         takeover.follow(&mut *source)?;
     }
     takeover.compare(&mut *source)?;
-    takeover.end()?;
+    takeover.end(&mut *source)?;
     let revision = takeover.revision;
     let behind = source.revision()?;
     if behind > revision {
@@ -343,9 +343,17 @@ impl<'a> Takeover<'a> {
     }
 
     /// Ends the import: from now on, the store accepts the writes of all clients.
-    fn end(&mut self) -> Result<(), Failure> {
+    fn end(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
+        // The comparison may have taken longer than a lease lives.
+        self.renew_leases(source)?;
+        let living: BTreeSet<u64> = source.leases()?.iter().map(|lease| lease.id).collect();
         let import = Import::new([], Revision::new(self.revision)).last();
-        self.client.import(&import).map(drop).map_err(Failure::Write)
+        self.client.import(&import).map_err(Failure::Write)?;
+        for id in self.leases.difference(&living) {
+            // It has ended in the other store. If this fails, it ends here by itself.
+            let _ = self.client.change_leases(&LeaseCommand::Revoke { id: LeaseId::new(*id) });
+        }
+        Ok(())
     }
 }
 
