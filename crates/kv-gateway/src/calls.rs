@@ -152,6 +152,8 @@ impl<N: Node> Calls<N> {
                 {
                     sleep(RETRY_PAUSE).await;
                 }
+                // The caller can read the pairs from the history.
+                Ok((_, AnyReply::Outcome(WriteOutcome::WithoutPairs { .. }))) => return done,
                 Ok((_, AnyReply::Outcome(outcome))) => return Err(without_answer(outcome)),
                 done => return done,
             }

@@ -103,19 +103,14 @@ impl<N: Node> Etcd<N> {
                 let text = format!("the request cannot be read: {why}");
                 Status::with_text(Code::InvalidArgument, text)
             })?;
-            let message = Bytes::from(parse(method, &body.to_bytes())?);
+            let mut messages = parse(method, &body.to_bytes())?.into_iter();
             let path = method.path();
             if is_stream(&path) {
                 let (answers, body) = Answers::new(Format::Json(method));
-                self.spawn_stream(
-                    path,
-                    Requests::Json(Some(message)),
-                    answers,
-                    StreamLimits::default(),
-                );
+                self.spawn_stream(path, Requests::Json(messages), answers, StreamLimits::default());
                 return Ok(body);
             }
-            let answer = self.call(&path, message).await?;
+            let answer = self.call(&path, messages.next().unwrap_or_default()).await?;
             let answer = object(&method.response.0, answer.get(PREFIX_BYTES..).unwrap_or_default());
             Ok(Body::Whole(answer.into()))
         };
@@ -171,17 +166,21 @@ fn invalid(why: impl std::fmt::Display) -> Status {
     Status::with_text(Code::InvalidArgument, why.to_string())
 }
 
-/// Converts the body of a request into a message.
-fn parse(method: &Method, body: &[u8]) -> Result<Vec<u8>> {
-    let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
-    let mut message = Vec::new();
-    match values.next().transpose().map_err(invalid)? {
-        Some(Value::Object(object)) => write_message(&method.request.0, &object, &mut message)?,
-        // Without a body, nothing is asked for in particular.
-        None => {}
-        Some(_) => return Err(invalid("the request must be a JSON object")),
-    }
-    Ok(message)
+/// Converts the body of a request into messages: one, unless the method takes many.
+fn parse(method: &Method, body: &[u8]) -> Result<Vec<Bytes>> {
+    // Without a body, nothing is asked for in particular.
+    let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
+    let (request, has_many) = &method.request;
+    let values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
+    let messages = values.take(if *has_many { usize::MAX } else { 1 }).map(|value| {
+        let Value::Object(object) = value.map_err(invalid)? else {
+            return Err(invalid("the request must be a JSON object"));
+        };
+        let mut message = Vec::new();
+        write_message(request, &object, &mut message)?;
+        Ok(message.into())
+    });
+    messages.collect()
 }
 
 fn write_message(message: &str, object: &Map<String, Value>, out: &mut Vec<u8>) -> Result<()> {
@@ -222,8 +221,9 @@ fn write_field(field: &Field, value: &Value, out: &mut Vec<u8>) -> Result<()> {
     let wrong = || invalid(format!("{value} does not fit the field {}", field.name));
     let number = |value: &Value| match value {
         Value::String(text) => text.parse::<i128>().ok(),
+        // Languages with one type of numbers may write 30 as 30.0.
         Value::Number(number) => {
-            number.as_i64().map(i128::from).or_else(|| number.as_u64().map(i128::from))
+            number.as_i128().or_else(|| number.as_f64()?.to_string().parse().ok())
         }
         _ => None,
     };
@@ -249,7 +249,7 @@ fn write_field(field: &Field, value: &Value, out: &mut Vec<u8>) -> Result<()> {
             return Ok(());
         }
         Kind::Bytes => {
-            let bytes = value.as_str().and_then(|text| LENIENT.decode(text).ok());
+            let bytes = value.as_str().and_then(from_base64);
             write_bytes(field.number, &bytes.ok_or_else(wrong)?, out);
             return Ok(());
         }
@@ -265,11 +265,15 @@ fn write_field(field: &Field, value: &Value, out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-/// Some clients leave out the padding.
-const LENIENT: GeneralPurpose = GeneralPurpose::new(
-    &base64::alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
+/// Some clients leave out the padding, use the alphabet for URLs, or break long lines.
+fn from_base64(text: &str) -> Option<Vec<u8>> {
+    const LENIENT: GeneralPurpose = GeneralPurpose::new(
+        &base64::alphabet::STANDARD,
+        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    );
+    let standard = || text.replace('-', "+").replace('_', "/").replace(['\r', '\n'], "");
+    LENIENT.decode(text).or_else(|_| LENIENT.decode(standard())).ok()
+}
 
 fn write_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
     write_varint(u64::from(number) << 3 | LENGTH, out);
@@ -400,7 +404,7 @@ mod tests {
 
     fn parsed<M: Message + Default>(path: &str, body: &str) -> Result<M> {
         let message = parse(method(path).expect("a path"), body.as_bytes())?;
-        Ok(M::decode(&*message).expect("a message"))
+        Ok(M::decode(&*message[0]).expect("a message"))
     }
 
     #[test]
@@ -432,6 +436,8 @@ mod tests {
             assert_eq!(parsed("/v3/kv/range", body), Ok(range.clone()));
         }
         assert_eq!(parsed("/v3/kv/range", ""), Ok(RangeRequest::default()));
+        let put: PutRequest = parsed("/v3/kv/put", r#"{"key":"-_8=\n","lease":30.0}"#).unwrap();
+        assert_eq!((&*put.key, put.lease), (&[0xfb, 0xff][..], 30));
         let txn: TxnRequest = parsed(
             "/v3/kv/txn",
             r#"{"compare":[{"key":"Zm9v","target":"CREATE","createRevision":"0"}],

@@ -1,10 +1,8 @@
 //! The service `KV`: reads, writes and compactions.
 
-use std::cmp::Ordering;
-
 use kv_proto::{
     AnyReply, Command, Compact, CompactReply, Consistency, Delete, Direction, Error, Filters,
-    Header, KeyValue, LeaseChange, Put, Query, Range, RangeReply, Reply, Revision, SortBy, Write,
+    Header, LeaseChange, Put, Query, Range, RangeReply, Reply, Revision, SortBy, Write,
 };
 
 use super::Etcd;
@@ -13,6 +11,7 @@ use super::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget,
 };
+use super::ranges::{self, Pages};
 use super::status::{Code, EMPTY_KEY, INVALID_SORT, LEASE_GIVEN, Result, Status, VALUE_GIVEN};
 use super::stream::Answers;
 use crate::calls::unexpected;
@@ -26,6 +25,15 @@ const NO_FILTERED_STREAM: Status =
 /// How often a read in pages starts again because a compaction has overtaken it.
 const MAX_ATTEMPTS: usize = 3;
 
+/// The most bytes of keys and values in one message of a stream. Many clients accept only 4 MiB.
+const CHUNK_BYTES: u32 = 1 << 20;
+
+/// The number of pairs in the first message of a stream, so that its client can begin at once.
+const FIRST_CHUNK_PAIRS: usize = 10;
+
+/// Compacts nothing more, and removes a part of what earlier compactions have left.
+const KEEP_ALL: Compact = Compact::Keep(u64::MAX);
+
 impl<N: Node> Etcd<N> {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         let query = query(&request)?;
@@ -33,11 +41,11 @@ impl<N: Node> Etcd<N> {
             self.calls.catch_up().await;
         }
         let asked = query.range.options.revision;
-        let mut read = self.read(query.clone()).await;
+        let mut read = ranges::read(&self.calls, query.clone()).await;
         for _ in 1..MAX_ATTEMPTS {
             match &read {
                 Err(Error::Compacted { .. }) if asked.is_none() => {
-                    read = self.read(query.clone()).await;
+                    read = ranges::read(&self.calls, query.clone()).await;
                 }
                 _ => break,
             }
@@ -52,22 +60,29 @@ impl<N: Node> Etcd<N> {
         request: RangeRequest,
         answers: &Answers,
     ) -> Result<()> {
-        if request.sort_order != 0 || request.sort_target != 0 {
+        let mut query = query(&request)?;
+        if !query.range.options.is_by_key_ascending() {
             return Err(NO_SORTED_STREAM);
         }
-        let query = query(&request)?;
         if query.filters != Filters::default() {
             return Err(NO_FILTERED_STREAM);
         }
         if request.serializable {
             self.calls.catch_up().await;
         }
+        query.range.options.max_bytes = Some(CHUNK_BYTES);
         let mut pages = Pages::new(query);
         let (header, mut page) = pages.next(&self.calls).await?;
         let count = page.count;
+        let chunk = |pairs| {
+            let response = RangeResponse { kvs: key_values(pairs), ..RangeResponse::default() };
+            RangeStreamResponse { range_response: Some(response) }
+        };
+        if page.kvs.len() > FIRST_CHUNK_PAIRS {
+            answers.send(&chunk(page.kvs.drain(..FIRST_CHUNK_PAIRS).collect())).await?;
+        }
         while pages.continues {
-            let response = RangeResponse { kvs: key_values(page.kvs), ..RangeResponse::default() };
-            answers.send(&RangeStreamResponse { range_response: Some(response) }).await?;
+            answers.send(&chunk(page.kvs)).await?;
             (_, page) = pages.next(&self.calls).await?;
         }
         // Only the last answer has a header.
@@ -76,46 +91,10 @@ impl<N: Node> Etcd<N> {
         answers.send(&RangeStreamResponse { range_response: Some(last) }).await
     }
 
-    /// Reads a whole range, in as many pages as it needs.
-    async fn read(&self, query: Query) -> std::result::Result<(Header, RangeReply), Error> {
-        let mut pages = Pages::new(query);
-        let (header, mut all) = pages.next(&self.calls).await?;
-        if pages.is_unordered {
-            return self.read_and_sort(pages.query).await;
-        }
-        while pages.continues {
-            let (_, page) = pages.next(&self.calls).await?;
-            all.kvs.extend(page.kvs);
-            all.more = page.more;
-        }
-        Ok((header, all))
-    }
-
-    /// Reads a range in the order of its keys, and sorts it here: an answer of the node with
-    /// another order cannot be continued.
-    #[cold]
-    async fn read_and_sort(
-        &self,
-        mut query: Query,
-    ) -> std::result::Result<(Header, RangeReply), Error> {
-        let options = query.range.options;
-        query.range.options.sort_by = SortBy::Key;
-        query.range.options.direction = Direction::Ascending;
-        query.range.options.limit = None;
-        let (header, mut reply) = Box::pin(self.read(query)).await?;
-        reply.kvs.sort_by(|one, other| {
-            let order = order(options.sort_by, one, other);
-            if options.direction == Direction::Descending { order.reverse() } else { order }
-        });
-        let limit = options.limit.map_or(usize::MAX, |limit| limit as usize);
-        reply.more = reply.kvs.len() > limit;
-        reply.kvs.truncate(limit);
-        Ok((header, reply))
-    }
-
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse> {
         let write = Write::Command(Command::Put(put(&request)?));
-        match self.calls.write(&write).await? {
+        self.raised.check()?;
+        match self.write(&write).await? {
             (header, AnyReply::Reply(Reply::Put(put))) => Ok(PutResponse {
                 header: Some(self.header(&header)),
                 prev_kv: put.prev.map(key_value),
@@ -129,7 +108,7 @@ impl<N: Node> Etcd<N> {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse> {
         let write = Write::Command(Command::Delete(delete(&request)?));
-        match self.calls.write(&write).await? {
+        match self.write(&write).await? {
             (header, AnyReply::Reply(Reply::Delete(delete))) => Ok(DeleteRangeResponse {
                 header: Some(self.header(&header)),
                 deleted: signed(delete.deleted),
@@ -144,71 +123,25 @@ impl<N: Node> Etcd<N> {
         let revision = asked_revision(request.revision).unwrap_or(Revision::ZERO);
         let (header, mut reply) = self.compact_once(Compact::Revision(revision)).await?;
         while request.physical && reply.overdue > 0 {
-            (_, reply) = self.compact_once(Compact::Keep(u64::MAX)).await?;
+            (_, reply) = self.compact_once(KEEP_ALL).await?;
         }
         Ok(CompactionResponse { header: Some(self.header(&header)) })
     }
 
     async fn compact_once(&self, compact: Compact) -> Result<(Header, CompactReply)> {
-        match self.calls.write(&Write::Command(Command::Compact(compact))).await? {
+        let write = Write::Command(Command::Compact(compact));
+        let mut done = self.calls.write(&write).await;
+        // A compaction has no identity. If the second copy finds its work done, the first did it.
+        if done.as_ref().is_err_and(|error| *error == Error::LeadershipLost) {
+            done = self.calls.write(&write).await;
+            if let Err(Error::Compacted { .. }) = done {
+                done = self.calls.write(&Write::Command(Command::Compact(KEEP_ALL))).await;
+            }
+        }
+        match done? {
             (header, AnyReply::Reply(Reply::Compact(reply))) => Ok((header, reply)),
             _ => Err(unexpected().into()),
         }
-    }
-}
-
-/// The pages of a range, all from one revision.
-pub(super) struct Pages {
-    /// The query for the next page.
-    query: Query,
-    /// There is another page.
-    pub(super) continues: bool,
-    /// The answer is not whole, and its order does not allow to continue.
-    is_unordered: bool,
-}
-
-impl Pages {
-    pub(super) fn new(query: Query) -> Self {
-        Self { query, continues: true, is_unordered: false }
-    }
-
-    pub(super) async fn next<N: Node>(
-        &mut self,
-        calls: &crate::calls::Calls<N>,
-    ) -> std::result::Result<(Header, RangeReply), Error> {
-        let (header, page) = calls.read(self.query.clone()).await?;
-        let options = &mut self.query.range.options;
-        let taken = u32::try_from(page.kvs.len()).unwrap_or(u32::MAX);
-        let left = options.limit.map(|limit| limit.saturating_sub(taken));
-        self.continues = page.more && left != Some(0);
-        if !self.continues {
-            return Ok((header, page));
-        }
-        match (&page.next_key, page.kvs.last(), options.direction, options.sort_by) {
-            (Some(next), ..) => self.query.range.key = next.to_vec(),
-            // Backwards, the last key is the end of what is left.
-            (None, Some(last), Direction::Descending, SortBy::Key) => {
-                self.query.range.range_end = last.key.to_vec();
-            }
-            _ => {
-                (self.continues, self.is_unordered) = (false, true);
-                return Ok((header, page));
-            }
-        }
-        options.limit = left;
-        options.revision = options.revision.or(Some(header.revision));
-        Ok((header, page))
-    }
-}
-
-/// Compares two pairs as a sort in ascending order has them.
-fn order(sort_by: SortBy, one: &KeyValue, other: &KeyValue) -> Ordering {
-    match sort_by {
-        SortBy::Key => one.key.cmp(&other.key),
-        SortBy::Version => one.version.cmp(&other.version),
-        SortBy::CreateRevision => one.create_revision.cmp(&other.create_revision),
-        SortBy::ModRevision => one.mod_revision.cmp(&other.mod_revision),
-        SortBy::Value => one.value.cmp(&other.value),
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
 use kv_proto::{
-    AnyCall, AnyReply, Error, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Write,
+    AnyCall, AnyReply, Error, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Range, Write,
 };
 use prost::bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
@@ -17,10 +17,14 @@ use super::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use super::ranges::Pages;
 use super::status::{LEASE_EXISTS, Result, TTL_TOO_LARGE};
 use super::stream::{Answers, Requests};
 use crate::calls::{Done, unexpected};
 use crate::node::Node;
+
+/// The shortest time to live, as in etcd. Its clients look after their leases only twice a second.
+const MIN_TTL_SECONDS: i64 = 2;
 
 /// Renewals of leases that wait for a command. While one is under way, all others gather for the
 /// next one: a client renews each of its leases by itself.
@@ -52,8 +56,9 @@ impl<N: Node> Etcd<N> {
         &self,
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse> {
-        // The node raises a time that is too short.
-        let ttl_millis = u64::try_from(request.ttl).unwrap_or_default().saturating_mul(1000);
+        self.raised.check()?;
+        // A node with slow elections raises it further.
+        let ttl_millis = request.ttl.max(MIN_TTL_SECONDS).unsigned_abs().saturating_mul(1000);
         if ttl_millis > MAX_TTL_MILLIS {
             return Err(TTL_TOO_LARGE);
         }
@@ -131,7 +136,8 @@ impl<N: Node> Etcd<N> {
                 continue;
             }
             let ids = renewals.iter().map(|renewal| renewal.id).collect();
-            let renewed = match self.change_lease(LeaseCommand::Renew { ids }).await {
+            let renew = Write::Lease(LeaseCommand::Renew { ids });
+            let renewed = match lease_reply(again_if_lost(|| self.calls.write(&renew)).await) {
                 Ok((header, LeaseReply::Renewed { ttl_millis })) => Ok((header, ttl_millis)),
                 Ok(_) => Err(unexpected()),
                 Err(error) => Err(error),
@@ -158,9 +164,11 @@ impl<N: Node> Etcd<N> {
             ..LeaseTimeToLiveResponse::default()
         };
         match reply {
-            LeaseReply::Remaining { granted_millis, remaining_millis, keys, .. } => {
-                (answer.ttl, answer.granted_ttl) =
-                    (seconds(remaining_millis), seconds(granted_millis));
+            LeaseReply::Remaining { granted_millis, remaining_millis, keys, more } => {
+                // Some time has passed since the grant, even if the store has not counted any.
+                answer.ttl = seconds(remaining_millis.saturating_sub(1));
+                answer.granted_ttl = seconds(granted_millis);
+                let keys = if more { self.keys_of(lease(request.id)).await? } else { keys };
                 answer.keys = keys.into_iter().map(Bytes::from_owner).collect();
             }
             // This is no error.
@@ -168,6 +176,18 @@ impl<N: Node> Etcd<N> {
             _ => return Err(unexpected().into()),
         }
         Ok(answer)
+    }
+
+    /// Searches the store for the keys of a lease that has more of them than one answer holds.
+    async fn keys_of(&self, id: LeaseId) -> Result<Vec<kv_proto::Bytes>> {
+        let mut all = Range::prefix(b"");
+        all.options.keys_only = true;
+        let (mut pages, mut keys) = (Pages::new(all.into()), Vec::new());
+        while pages.continues {
+            let pairs = pages.next(&self.calls).await?.1.kvs.into_iter();
+            keys.extend(pairs.filter(|pair| pair.lease == Some(id)).map(|pair| pair.key));
+        }
+        Ok(keys)
     }
 
     pub(super) async fn lease_leases(&self, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
@@ -198,7 +218,16 @@ impl<N: Node> Etcd<N> {
         &self,
         query: LeaseQuery,
     ) -> std::result::Result<(Header, LeaseReply), Error> {
-        lease_reply(self.calls.call(&AnyCall::Lease(query)).await)
+        let call = AnyCall::Lease(query);
+        lease_reply(again_if_lost(|| self.calls.call(&call)).await)
+    }
+}
+
+/// Repeats a call whose answer was lost with the leader. A second copy of it must do no harm.
+async fn again_if_lost<F: Future<Output = Done>>(call: impl Fn() -> F) -> Done {
+    match call().await {
+        Err(Error::LeadershipLost) => call().await,
+        done => done,
     }
 }
 

@@ -1,21 +1,23 @@
-//! The service `Maintenance`, but for snapshots.
+//! The service `Maintenance`, but for snapshots and alarms.
 
-use kv_proto::{Error, Revision};
+use kv_proto::{Error, KeyValue, LeaseId, Range};
 
 use super::Etcd;
 use super::convert::{asked_revision, revision, signed};
 use super::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeRequest, DowngradeResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse,
-    KeyValue, MoveLeaderRequest, MoveLeaderResponse, RangeRequest, StatusRequest, StatusResponse,
+    AlarmType, DefragmentRequest, DefragmentResponse, DowngradeAction, DowngradeRequest,
+    DowngradeResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, MoveLeaderRequest,
+    MoveLeaderResponse, StatusRequest, StatusResponse,
 };
-use super::status::{BAD_TRANSFEREE, COMPACTED, NO_LEADER, NOT_LEADER, Result, Status, TIMED_OUT};
+use super::ranges::Pages;
+use super::status::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER, Result, Status, TIMED_OUT};
 use super::{CLUSTER_VERSION, VERSION};
 use crate::node::{NoAnswer, Node};
-use crate::report::Report;
 
-/// The number of keys that are hashed at a time.
-const HASHED_TOGETHER: i64 = 10_000;
+/// The hash of an empty store. Clients take 0 for a missing hash.
+const EMPTY_HASH: u32 = 1;
+
+const BAD_VERSION: Status = Status::invalid("etcdserver: wrong downgrade target version format");
 
 impl From<NoAnswer> for Status {
     fn from(why: NoAnswer) -> Self {
@@ -30,11 +32,10 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn status(&self, _: StatusRequest) -> Result<StatusResponse> {
         let header = self.current_header().await?;
         let report = self.node.report().await?;
-        let alarms = alarms(self.member_id, &report);
-        let alarm = |alarm: &AlarmMember| {
-            let name = if alarm.alarm == AlarmType::Nospace as i32 { "NOSPACE" } else { "CORRUPT" };
-            format!("memberID:{} alarm:{name} ", alarm.member_id)
-        };
+        let alarms = self.alarms(&report).into_iter().map(|(kind, member)| {
+            let name = if kind == AlarmType::Nospace { "NOSPACE" } else { "CORRUPT" };
+            format!("memberID:{member} alarm:{name} ")
+        });
         let no_leader = report.raft.leader.is_none().then(|| NO_LEADER.message.into_owned());
         Ok(StatusResponse {
             header: Some(header),
@@ -44,20 +45,12 @@ impl<N: Node> Etcd<N> {
             raft_index: report.raft.commit_index,
             raft_term: report.raft.term,
             raft_applied_index: report.raft.applied_index,
-            errors: alarms.iter().map(alarm).chain(no_leader).collect(),
+            errors: no_leader.into_iter().chain(alarms).collect(),
             // The file has no space to give back.
             db_size_in_use: signed(report.store.size_bytes),
             is_learner: report.raft.is_learner,
             ..StatusResponse::default()
         })
-    }
-
-    /// Alarms end by themselves, when their reason does. So there is nothing to disarm, and they
-    /// cannot be raised.
-    pub(super) async fn alarm(&self, _: AlarmRequest) -> Result<AlarmResponse> {
-        let header = self.current_header().await?;
-        let alarms = alarms(self.member_id, &self.node.report().await?);
-        Ok(AlarmResponse { header: Some(header), alarms })
     }
 
     /// The store removes what is compacted while it works, so that its file is never fragmented.
@@ -73,34 +66,23 @@ impl<N: Node> Etcd<N> {
 
     /// Hashes every key as it was at a revision. All members have the same result.
     pub(super) async fn hash_kv(&self, request: HashKVRequest) -> Result<HashKVResponse> {
-        let mut page = RangeRequest {
-            key: vec![0].into(),
-            range_end: vec![0].into(),
-            limit: HASHED_TOGETHER,
-            revision: request.revision,
-            ..RangeRequest::default()
-        };
-        let (mut first_header, mut hash) = (None, 0);
-        loop {
-            let answer = self.range(page.clone()).await?;
-            let header = first_header.get_or_insert(answer.header.unwrap_or_default());
-            if page.revision <= 0 {
-                page.revision = header.revision;
-            }
-            hash = answer.kvs.iter().fold(hash, hash_pair);
-            let last = answer.kvs.last().filter(|_| answer.more);
-            let Some(last) = last else { break };
-            page.key = [&last.key, b"\0".as_slice()].concat().into();
-        }
-        let compacted = Revision::new(self.node.report().await?.store.compacted_revision);
-        if asked_revision(page.revision) < Some(compacted) {
-            return Err(COMPACTED);
+        let (mut all, asked) = (Range::prefix(b""), asked_revision(request.revision));
+        all.options.revision = asked;
+        let mut pages = Pages::new(all.into());
+        let (header, first) = pages.next(&self.calls).await?;
+        let mut hash = first.kvs.iter().fold(EMPTY_HASH, hash_pair);
+        while pages.continues {
+            hash = pages.next(&self.calls).await?.1.kvs.iter().fold(hash, hash_pair);
         }
         Ok(HashKVResponse {
-            header: first_header,
+            header: Some(self.header(&header)),
             hash,
-            compact_revision: revision(compacted),
-            hash_revision: page.revision,
+            compact_revision: match self.node.report().await?.store.compacted_revision {
+                // This is how etcd says that nothing was compacted.
+                0 => -1,
+                compacted => signed(compacted),
+            },
+            hash_revision: revision(asked.unwrap_or(header.revision)),
         })
     }
 
@@ -127,23 +109,21 @@ impl<N: Node> Etcd<N> {
 
     /// Every release reads the data of the one before it, and writes nothing that the other members
     /// do not know. So there is nothing to prepare.
-    pub(super) async fn downgrade(&self, _: DowngradeRequest) -> Result<DowngradeResponse> {
+    pub(super) async fn downgrade(&self, request: DowngradeRequest) -> Result<DowngradeResponse> {
+        let numbers: Option<Vec<u32>> =
+            request.version.split('.').map(|it| it.parse().ok()).collect();
+        let is_version = numbers.is_some_and(|numbers| matches!(numbers.len(), 2 | 3));
+        if !is_version && request.action != DowngradeAction::Cancel as i32 {
+            return Err(BAD_VERSION);
+        }
         let header = Some(self.current_header().await?);
         Ok(DowngradeResponse { header, version: CLUSTER_VERSION.to_owned() })
     }
 }
 
-fn alarms(member_id: u64, report: &Report) -> Vec<AlarmMember> {
-    let all = [
-        (report.store.is_disk_full, AlarmType::Nospace),
-        (report.store.is_corrupt, AlarmType::Corrupt),
-    ];
-    let raised = all.into_iter().filter(|(is_raised, _)| *is_raised);
-    raised.map(|(_, alarm)| AlarmMember { member_id, alarm: alarm as i32 }).collect()
-}
-
 fn hash_pair(hash: u32, pair: &KeyValue) -> u32 {
-    let numbers = [pair.create_revision, pair.mod_revision, pair.version, pair.lease];
+    let lease = pair.lease.map_or(0, LeaseId::get);
+    let numbers = [pair.create_revision.get(), pair.mod_revision.get(), pair.version, lease];
     let hash = numbers
         .iter()
         .fold(hash, |hash, number| crc32c::crc32c_append(hash, &number.to_le_bytes()));

@@ -4,28 +4,28 @@
 
 use prost::bytes::Bytes;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum PermissionType {
     Read = 0,
     Write = 1,
     Readwrite = 2,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum AlarmAction {
     Get = 0,
     Activate = 1,
     Deactivate = 2,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum AlarmType {
     None = 0,
     Nospace = 1,
     Corrupt = 2,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum CompareResult {
     Equal = 0,
     Greater = 1,
@@ -33,7 +33,7 @@ pub enum CompareResult {
     NotEqual = 3,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum CompareTarget {
     Version = 0,
     Create = 1,
@@ -42,21 +42,21 @@ pub enum CompareTarget {
     Lease = 4,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum DowngradeAction {
     Validate = 0,
     Enable = 1,
     Cancel = 2,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum SortOrder {
     None = 0,
     Ascend = 1,
     Descend = 2,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum SortTarget {
     Key = 0,
     Version = 1,
@@ -65,13 +65,13 @@ pub enum SortTarget {
     Value = 4,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum FilterType {
     Noput = 0,
     Nodelete = 1,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum ServingStatus {
     Unknown = 0,
     Serving = 1,
@@ -79,7 +79,7 @@ pub enum ServingStatus {
     ServiceUnknown = 3,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum EventType {
     Put = 0,
     Delete = 1,

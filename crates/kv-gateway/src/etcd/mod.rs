@@ -2,9 +2,9 @@
 //!
 //! `api.tsv` lists every method, message and field. [`messages`] is generated from it, and `schema`
 //! reads it for everything that works with any message. `Etcd` finds the method of a request.
-//! Each service has a file: `kv` with `transaction`, `watch`, `lease`, `cluster`, `maintenance`
-//! with `snapshot`, `auth`, and `queue` for locks and elections. `about` has the services of gRPC
-//! itself.
+//! Each service has a file: `kv` with `transaction`, `ranges` and `long_answers`; `watch`; `lease`;
+//! `cluster`; `maintenance` with `snapshot` and `alarms`; `auth`; and `queue` for locks and
+//! elections. `about` has the services of gRPC itself.
 //!
 //! `grpc` and `json` are the two forms of a request. Both end in `Etcd::call`, or, for a method
 //! with many messages, in `Etcd::stream`.
@@ -13,6 +13,7 @@
 //! decide what a client does next, so that both are exactly those of etcd.
 
 mod about;
+mod alarms;
 mod auth;
 pub mod client;
 mod cluster;
@@ -21,9 +22,11 @@ mod grpc;
 mod json;
 mod kv;
 mod lease;
+mod long_answers;
 mod maintenance;
 pub mod messages;
 mod queue;
+mod ranges;
 mod schema;
 mod snapshot;
 mod status;
@@ -41,6 +44,7 @@ use hyper::{Request, Response};
 use kv_proto::Header;
 use prost::Message;
 
+use self::alarms::RaisedAlarms;
 use self::lease::Renewals;
 use self::messages::ResponseHeader;
 use self::schema::SCHEMA;
@@ -60,9 +64,11 @@ pub(crate) const VERSION: &str = "3.5.16";
 /// The same for the cluster: without the last part, as etcd has it.
 pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 
-/// How long a client that needs a leader keeps its streams without one: three election timeouts of
-/// etcd.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a stream that needs a leader looks for one: the election timeout of etcd.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of failed checks in a row that end such a stream. An election must not.
+const LEADER_CHECKS: usize = 3;
 
 /// Answers the requests of etcd's clients.
 pub(crate) struct Etcd<N: Node> {
@@ -76,6 +82,7 @@ pub(crate) struct Etcd<N: Node> {
     /// happen because other nodes answer too.
     term: AtomicU64,
     renewals: Renewals,
+    raised: RaisedAlarms,
 }
 
 /// What an [`Etcd`] must know of its node.
@@ -89,7 +96,16 @@ impl<N: Node> Etcd<N> {
     pub(crate) fn new(calls: Calls<N>, node: Arc<Questions<N>>, identity: Identity) -> Self {
         let Identity { cluster_id, member_id, scratch_dir } = identity;
         let (term, renewals) = (AtomicU64::new(0), Renewals::default());
-        Self { calls, node, cluster_id, member_id, scratch_dir, term, renewals }
+        Self {
+            calls,
+            node,
+            cluster_id,
+            member_id,
+            scratch_dir,
+            term,
+            renewals,
+            raised: RaisedAlarms::default(),
+        }
     }
 
     pub(crate) fn calls(&self) -> &Calls<N> {
@@ -237,20 +253,20 @@ impl<N: Node> Etcd<N> {
             }
         };
         let leader_lost = async {
-            let mut is_lost = false;
-            while !is_lost {
-                tokio::time::sleep(LEADER_TIMEOUT).await;
-                is_lost = limits.needs_leader && !self.has_leader().await;
+            let mut failed = 0;
+            while failed < LEADER_CHECKS {
+                tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+                failed = if self.has_leader().await { 0 } else { failed + 1 };
             }
         };
         tokio::select! {
             () = timed_out => DEADLINE_EXCEEDED,
-            () = leader_lost => NO_LEADER,
+            () = leader_lost, if limits.needs_leader => NO_LEADER,
         }
     }
 
     async fn has_leader(&self) -> bool {
-        self.node.report().await.is_ok_and(|report| report.raft.leader.is_some())
+        self.calls.status().await.is_ok_and(|(_, status)| status.node.leader.is_some())
     }
 
     /// Returns the header of an answer.
@@ -267,6 +283,7 @@ impl<N: Node> Etcd<N> {
 
     /// Returns a header with the revision that this node has.
     async fn current_header(&self) -> Result<ResponseHeader> {
+        self.calls.catch_up().await;
         let (header, _) = self.calls.status().await?;
         Ok(self.header(&header))
     }

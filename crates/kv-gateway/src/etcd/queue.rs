@@ -61,14 +61,8 @@ impl<N: Node> Drop for Place<N> {
 impl<N: Node> Etcd<N> {
     pub(super) async fn lock(self: &Arc<Self>, request: LockRequest) -> Result<LockResponse> {
         let mut place = self.join(&request.name, request.lease, Bytes::new()).await?;
-        if self.wait_for_turn(&place).await? {
-            // The lease may have ended meanwhile, and the key with it.
-            let own = RangeRequest { key: place.key.clone(), ..RangeRequest::default() };
-            let own = self.range(own).await?;
-            if own.kvs.first().is_none_or(|pair| pair.create_revision != place.created) {
-                return Err(EXPIRED);
-            }
-            place.header = own.header;
+        if let Some(header) = self.wait_for_turn(&place).await? {
+            place.header = Some(header);
         }
         place.is_kept = true;
         Ok(LockResponse { header: place.header.take(), key: place.key.clone() })
@@ -122,15 +116,16 @@ impl<N: Node> Etcd<N> {
         loop {
             let (header, leader) = self.first(&prefix).await?;
             let after = read_at(header.as_ref());
-            let Some(leader) = leader else {
-                let mut changes = Changes::new(self, Watch::prefix(&prefix), after);
-                while changes.next().await?.is_some_and(|event| event.kind == EventKind::Delete) {}
-                continue;
-            };
-            let key = leader.key.to_vec();
-            answers.send(&LeaderResponse { header: header.clone(), kv: Some(leader) }).await?;
-            let mut changes = Changes::new(self, Watch::key(key), after);
+            let mut key = leader.as_ref().map(|leader| leader.key.to_vec());
+            if leader.is_some() {
+                answers.send(&LeaderResponse { header: header.clone(), kv: leader }).await?;
+            }
+            let mut changes = Changes::new(self, Watch::prefix(&prefix), after);
             while let Some(event) = changes.next().await? {
+                // In an empty queue, the first key leads.
+                if **key.get_or_insert_with(|| event.kv.key.to_vec()) != *event.kv.key {
+                    continue;
+                }
                 if event.kind == EventKind::Delete {
                     break;
                 }
@@ -176,8 +171,9 @@ impl<N: Node> Etcd<N> {
         Ok(place)
     }
 
-    /// Waits until no older key is in the queue. Returns false if there was none.
-    async fn wait_for_turn(self: &Arc<Self>, place: &Place<N>) -> Result<bool> {
+    /// Waits until no older key is in the queue. Returns the header of that moment, unless there
+    /// was none from the start.
+    async fn wait_for_turn(self: &Arc<Self>, place: &Place<N>) -> Result<Option<ResponseHeader>> {
         let mut has_waited = false;
         loop {
             let before = RangeRequest {
@@ -188,12 +184,20 @@ impl<N: Node> Etcd<N> {
                 ..all(&place.prefix)
             };
             let RangeResponse { header, kvs, .. } = self.range(before).await?;
-            let Some(before) = kvs.first() else { return Ok(has_waited) };
+            let Some(before) = kvs.first() else { break };
             has_waited = true;
             let before = Watch::key(before.key.to_vec());
             let mut changes = Changes::new(self, before, read_at(header.as_ref()));
             while changes.next().await?.is_some_and(|event| event.kind != EventKind::Delete) {}
         }
+        if !has_waited {
+            return Ok(None);
+        }
+        // The lease may have ended meanwhile, and the key with it.
+        let own = RangeRequest { key: place.key.clone(), ..RangeRequest::default() };
+        let own = self.range(own).await?;
+        let is_there = own.kvs.first().is_some_and(|pair| pair.create_revision == place.created);
+        if is_there { Ok(own.header) } else { Err(EXPIRED) }
     }
 
     /// Returns the oldest key of a queue.

@@ -201,7 +201,7 @@ mod tests {
         );
         for (name, values) in &SCHEMA.enums {
             let name = type_name(name);
-            let derives = "Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration";
+            let derives = "Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration";
             write!(out, "\n#[derive({derives})]\npub enum {name} {{\n").unwrap();
             for (value, number) in values {
                 writeln!(out, "    {} = {number},", camel(value)).unwrap();

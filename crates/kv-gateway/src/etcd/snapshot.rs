@@ -15,8 +15,8 @@ use kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision};
 use log::warn;
 use tokio::sync::mpsc::{Receiver, channel};
 
-use super::kv::Pages;
 use super::messages::{ResponseHeader, SnapshotResponse};
+use super::ranges::Pages;
 use super::status::{Code, Result, Status};
 use super::stream::Answers;
 use super::{Etcd, VERSION};
@@ -74,7 +74,7 @@ impl<N: Node> Etcd<N> {
         let query = LeaseQuery::TimeToLive { id, keys: false };
         let (_, reply) = self.ask_lease(query).await?;
         let ttl_seconds = match reply {
-            LeaseReply::Remaining { granted_millis, .. } => granted_millis / 1000,
+            LeaseReply::Remaining { granted_millis, .. } => granted_millis.div_ceil(1000),
             // It has ended just now. In the snapshot, its keys are still there, and end soon.
             _ => 1,
         };

@@ -18,8 +18,8 @@ const MAX_WAITING: usize = 4;
 pub(super) enum Requests {
     /// As they arrive.
     Grpc(Messages),
-    /// A client that speaks JSON has a single one.
-    Json(Option<Bytes>),
+    /// All objects in the body of a request.
+    Json(std::vec::IntoIter<Bytes>),
 }
 
 impl Requests {
@@ -27,7 +27,7 @@ impl Requests {
     pub(super) async fn next<M: Message + Default>(&mut self) -> Result<Option<M>> {
         let message = match self {
             Self::Grpc(messages) => messages.next().await?,
-            Self::Json(message) => message.take(),
+            Self::Json(messages) => messages.next(),
         };
         message.map(grpc::decode).transpose()
     }

@@ -6,8 +6,9 @@ use kv_proto::{
 };
 
 use super::Etcd;
-use super::convert::{key_value, key_values, lease, signed};
+use super::convert::{key_value, key_values, lease, revision, signed};
 use super::kv::{delete, put, query, range_response};
+use super::long_answers::{has_changed, revision_before};
 use super::messages::{
     self, CompareResult, CompareTarget, CompareTargetUnion as Union, DeleteRangeResponse,
     PutResponse, RangeResponse, RequestOp, RequestOpRequest, ResponseHeader, ResponseOp,
@@ -22,12 +23,16 @@ const MAX_OPERATIONS: usize = 128;
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
-        let write = Write::Transaction(transaction(&request, MAX_OPERATIONS)?);
-        match self.calls.write(&write).await {
+        let transaction = transaction(&request, MAX_OPERATIONS)?;
+        if may_put(&transaction) {
+            self.raised.check()?;
+        }
+        let write = Write::Transaction(transaction);
+        match self.write(&write).await {
             Ok((header, AnyReply::Transaction(reply))) => {
-                let after = header.revision.get();
-                let before = if has_changed(&reply) { after.saturating_sub(1) } else { after };
-                let mut revisions = Revisions { current: signed(before), changed: signed(after) };
+                let before = revision_before(&header, has_changed(&reply));
+                let mut revisions =
+                    Revisions { current: revision(before), changed: revision(header.revision) };
                 let answer = response(reply, &mut revisions);
                 Ok(TxnResponse { header: Some(self.header(&header)), ..answer })
             }
@@ -36,6 +41,13 @@ impl<N: Node> Etcd<N> {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn may_put(transaction: &Transaction<'_>) -> bool {
+    transaction.then.iter().chain(&transaction.otherwise).any(|operation| match operation {
+        Operation::Transaction(nested) => may_put(nested),
+        operation => matches!(operation, Operation::Put(_)),
+    })
 }
 
 /// Words the refusal of a transaction.
@@ -134,16 +146,6 @@ struct Revisions {
     current: i64,
     /// The revision of the changes.
     changed: i64,
-}
-
-/// Returns whether the transaction has changed a key.
-fn has_changed(reply: &TransactionReply) -> bool {
-    reply.replies.iter().any(|reply| match reply {
-        OperationReply::Put(_) => true,
-        OperationReply::Delete(delete) => delete.deleted > 0,
-        OperationReply::Transaction(nested) => has_changed(nested),
-        _ => false,
-    })
 }
 
 /// Converts an answer. Its header is empty, as those of nested transactions are.

@@ -3,6 +3,8 @@
 //! Clients take the revision in the header of an answer as "I have everything up to here". So all
 //! changes of one revision come in one answer, and an answer about the progress of all watches
 //! (with the id -1) is sent only when each of them has reported everything up to its revision.
+//! That revision is never below one that the stream has reported: after a broken connection, the
+//! client would go on from there, and get events twice.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -38,6 +40,10 @@ struct Session<'a, N: Node> {
     watches: HashMap<u64, Watching>,
     next_number: u64,
     next_id: i64,
+    /// The number of watches whose creation the node has not answered.
+    uncreated: usize,
+    /// The highest revision that any watch has reported.
+    reported: Revision,
     progress: Option<Progress>,
 }
 
@@ -49,6 +55,13 @@ struct Watching {
     is_cancelled: bool,
     /// Events of a revision that is not whole yet.
     events: Vec<messages::Event>,
+}
+
+impl Watching {
+    /// Returns false for a watch of later revisions. Progress would make its client go on too early.
+    fn has_begun(&self, revision: Revision) -> bool {
+        asked_revision(self.options.start_revision) <= Some(revision)
+    }
 }
 
 /// A question for the progress of all watches.
@@ -71,6 +84,8 @@ impl<N: Node> Etcd<N> {
             watches: HashMap::new(),
             next_number: 0,
             next_id: 0,
+            uncreated: 0,
+            reported: Revision::ZERO,
             progress: None,
         };
         let mut is_open = true;
@@ -100,6 +115,7 @@ impl<N: Node> Session<'_, N> {
                 Ok(())
             }
             Some(Asked::ProgressRequest(_)) => {
+                self.etcd.calls.catch_up().await;
                 match &mut self.progress {
                     Some(progress) => progress.is_asked_again = true,
                     None => self.ask_for_progress(),
@@ -114,26 +130,33 @@ impl<N: Node> Session<'_, N> {
         // The smallest key stands for none.
         let key = if options.key.is_empty() { vec![0] } else { options.key.to_vec() };
         let is_empty = !matches!(&*options.range_end, b"" | b"\0") && *options.range_end <= *key;
-        if is_empty {
-            return self.refuse("mvcc: watcher range is empty").await;
-        }
-        if options.watch_id != 0 && self.numbers.contains_key(&options.watch_id) {
-            return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
-        }
-        if options.start_revision < 0 {
-            return self.refuse(&COMPACTED.message).await;
+        let refusal = if options.start_revision < 0 {
+            Some(COMPACTED.message)
+        } else if is_empty {
+            Some("mvcc: watcher range is empty".into())
+        } else if options.watch_id != 0 && self.numbers.contains_key(&options.watch_id) {
+            Some("mvcc: duplicate watch ID provided on the WatchStream".into())
+        } else {
+            None
+        };
+        if let Some(reason) = refusal {
+            // Clients match these answers with their requests by the order.
+            while self.uncreated > 0 {
+                let answer = self.stream.next().await;
+                self.on_answer(answer).await?;
+            }
+            return self.refuse(&reason).await;
         }
         let id = if options.watch_id == 0 { self.free_id() } else { options.watch_id };
         let mut watch = Watch::new(key, options.range_end.to_vec());
         watch.options.from = asked_revision(options.start_revision);
         watch.options.prev = options.prev_kv;
         watch.options.progress = options.progress_notify;
-        // Who leaves out both gets nothing: see below.
-        watch.options.only = match options.filters.first() {
-            Some(0) => Some(EventKind::Delete),
-            Some(_) => Some(EventKind::Put),
-            None => None,
-        };
+        // The node takes one filter. `on_answer` applies all of them.
+        watch.options.only = options.filters().next().map(|filter| match filter {
+            FilterType::Noput => EventKind::Delete,
+            FilterType::Nodelete => EventKind::Put,
+        });
         // The client knows the writes that this node has answered. A watch from now on begins after
         // them.
         self.etcd.calls.catch_up().await;
@@ -143,6 +166,12 @@ impl<N: Node> Session<'_, N> {
         let (is_created, is_cancelled, events) = (false, false, Vec::new());
         self.watches.insert(number, Watching { id, options, is_created, is_cancelled, events });
         self.stream.create(number, watch);
+        self.uncreated += 1;
+        // The client will take the answer to an earlier question for this watch too.
+        if let Some(progress) = &mut self.progress {
+            progress.waiting.insert(number);
+            self.stream.request_progress(number);
+        }
         Ok(())
     }
 
@@ -176,6 +205,12 @@ impl<N: Node> Session<'_, N> {
             watch_id: watch.id,
             ..WatchResponse::default()
         };
+        if !watch.is_created {
+            self.uncreated -= 1;
+        }
+        if !matches!(answer.reply, WatchReply::Progress) {
+            self.reported = self.reported.max(header.revision);
+        }
         match answer.reply {
             WatchReply::Created => {
                 watch.is_created = true;
@@ -202,7 +237,9 @@ impl<N: Node> Session<'_, N> {
                 self.answers.send(&WatchResponse { events, ..response }).await
             }
             WatchReply::Progress => {
-                let is_notified = watch.options.progress_notify && !watch.is_cancelled;
+                let is_notified = watch.options.progress_notify
+                    && !watch.is_cancelled
+                    && watch.has_begun(header.revision);
                 if !self.has_progressed(number, header).await? && is_notified {
                     self.answers.send(&response).await?;
                 }
@@ -260,6 +297,9 @@ impl<N: Node> Session<'_, N> {
             _ => return Err(Status::new(Code::Unavailable, "etcdserver: the watch has ended")),
         }
         // It holds up the answer for all watches no more.
+        if let Some(progress) = &mut self.progress {
+            progress.waiting.remove(&number);
+        }
         self.settle_progress().await
     }
 
@@ -291,24 +331,19 @@ impl<N: Node> Session<'_, N> {
 
     /// Answers for all watches, if each of them has answered or ended.
     async fn settle_progress(&mut self) -> Result<()> {
-        let Some(progress) = &mut self.progress else { return Ok(()) };
-        progress.waiting.retain(|number| self.watches.contains_key(number));
-        if !progress.waiting.is_empty() {
-            return Ok(());
-        }
-        let (header, is_asked_again) = (progress.header, progress.is_asked_again);
-        self.progress = None;
-        // A watch of the future has not reported anything up to this revision.
-        let begins = |watch: &Watching| asked_revision(watch.options.start_revision);
-        let has_begun = |revision| {
-            self.watches.values().all(|watch| begins(watch) <= Some::<Revision>(revision))
-        };
-        if let Some(header) = header.filter(|header| has_begun(header.revision)) {
+        let settled = self.progress.take_if(|progress| progress.waiting.is_empty());
+        let Some(Progress { header, is_asked_again, .. }) = settled else { return Ok(()) };
+        // One watch has had an event after another one had answered.
+        let is_overtaken = header.is_some_and(|header| header.revision < self.reported);
+        if let Some(header) = header
+            && !is_overtaken
+            && self.watches.values().all(|watch| watch.has_begun(header.revision))
+        {
             let header = Some(self.etcd.header(&header));
             let answer = WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() };
             self.answers.send(&answer).await?;
         }
-        if is_asked_again {
+        if is_asked_again || is_overtaken {
             self.ask_for_progress();
         }
         Ok(())

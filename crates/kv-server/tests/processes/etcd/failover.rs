@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use kv_gateway::etcd::messages::{MoveLeaderRequest, MoveLeaderResponse, PutResponse};
+use kv_gateway::etcd::messages::{MoveLeaderRequest, MoveLeaderResponse, PutRequest, PutResponse};
 use kv_proto::LeaseCommand;
 
 use super::{PUT, connect, put, range, serve};
@@ -32,10 +32,18 @@ fn no_write_fails_or_counts_twice_when_leaders_die() {
         let mut own = connect(&served.cluster, OWN);
         let writes = thread::spawn(move || {
             let write = |_| {
-                let done: PutResponse = own.call(PUT, &put("key", "value")).unwrap();
-                done.header.unwrap().revision
+                // The store does not keep so long an answer for the second copy of a write.
+                let value = vec![b'v'; 2100].into();
+                let put = PutRequest { value, prev_kv: true, ..put("key", "") };
+                let done: PutResponse = own.call(PUT, &put).unwrap();
+                let revision = done.header.unwrap().revision;
+                assert_eq!(done.prev_kv.unwrap().mod_revision, revision - 1);
+                revision
             };
             (0..500).map(write).collect::<Vec<_>>()
+        });
+        wait_for("the first write", || {
+            (served.range(&range("key", "")).kvs[0].mod_revision > last).then_some(())
         });
         served.cluster.kill(leader);
         let revisions = writes.join().unwrap();

@@ -63,11 +63,11 @@ fn pages_of_other_origins_change_nothing() {
 }
 
 #[test]
-fn a_renewal_is_one_line() {
+fn each_renewal_is_one_line() {
     let served = serve(1);
     let address = served.cluster.client_address(1);
-    let stream = post(&address, "/v3/lease/keepalive", "", r#"{"ID":"7"}"#);
+    let stream = post(&address, "/v3/lease/keepalive", "", r#"{"ID":6} {"ID":"7"}"#);
     let lines: Vec<_> = BufReader::new(stream).lines().map(Result::unwrap).collect();
-    let line = lines.iter().find(|line| line.starts_with('{')).unwrap();
+    let line = lines.iter().filter(|line| line.starts_with('{')).nth(1).unwrap();
     assert!(line.starts_with(r#"{"result":{"header":{"#) && line.ends_with(r#"},"ID":"7"}}"#));
 }

@@ -61,7 +61,7 @@ fn ids_may_be_negative_and_short_times_are_raised() {
     let mut served = serve(1);
     let short = served.grant(-5, -1);
     assert_eq!(short.id, -5);
-    assert!(short.ttl >= 1, "{short:?}");
+    assert_eq!(short.ttl, 2);
     served.grant(7, 50);
     let mut refused = |id, ttl| {
         served.client.call::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { id, ttl }).unwrap_err()

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::io::Cursor;
 
 use kv_gateway::etcd::messages::{
-    AlarmRequest, AlarmResponse, AuthEnableRequest, AuthEnableResponse, AuthStatusRequest,
-    AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, DefragmentRequest,
-    DefragmentResponse, HashKVRequest, HashKVResponse, HealthCheckRequest, HealthCheckResponse,
-    LeaseGrantRequest, LeaseGrantResponse, MemberAddRequest, MemberAddResponse, MemberListRequest,
-    MemberListResponse, MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest,
-    MoveLeaderResponse, PutRequest, PutResponse, RangeStreamResponse, ServingStatus,
-    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthEnableRequest,
+    AuthEnableResponse, AuthStatusRequest, AuthStatusResponse, AuthenticateRequest,
+    AuthenticateResponse, DefragmentRequest, DefragmentResponse, HashKVRequest, HashKVResponse,
+    HealthCheckRequest, HealthCheckResponse, LeaseGrantRequest, LeaseGrantResponse,
+    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest, MoveLeaderResponse, PutRequest,
+    PutResponse, RangeStreamResponse, ServingStatus, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse,
 };
 
 use super::{PUT, connect, failure, keys, put, range, serve};
@@ -75,7 +76,7 @@ fn every_member_has_the_same_hash() {
         let hash: HashKVResponse = connect(&served.cluster, id)
             .call("/etcdserverpb.Maintenance/HashKV", &HashKVRequest { revision: 3 })
             .unwrap();
-        assert_eq!(hash.hash_revision, 3);
+        assert_eq!((hash.hash_revision, hash.compact_revision), (3, -1));
         hashes.insert(hash.hash);
     }
     assert_eq!(hashes.len(), 1);
@@ -172,7 +173,41 @@ fn a_long_range_can_come_as_a_stream() {
     let all = read(range("a", "z")).unwrap();
     assert_eq!((keys(&all), all.count), (vec!["a", "b", "c"], 3));
     assert_eq!(all.header.unwrap().revision, 4);
-    let sorted = kv_gateway::etcd::messages::RangeRequest { sort_order: 1, ..range("a", "z") };
+    let sorted = kv_gateway::etcd::messages::RangeRequest { sort_order: 2, ..range("a", "z") };
     let text = "RangeStream does not support custom sort orders";
     assert_eq!(read(sorted), Err(failure(12, text)));
+}
+
+/// Most libraries of gRPC refuse a message of more than 4 MiB.
+#[test]
+fn a_stream_has_short_messages_and_its_header_at_the_end() {
+    let mut served = serve(1);
+    served.put_long_values();
+    let mut stream = served.client.open("/etcdserverpb.KV/RangeStream", &[]).unwrap();
+    stream.send(&range("a", "z"));
+    stream.finish();
+    let mut chunks = Vec::new();
+    while let Some(RangeStreamResponse { range_response: Some(chunk) }) = stream.receive().unwrap()
+    {
+        chunks.push((chunk.kvs.len(), chunk.count, chunk.header.is_some()));
+    }
+    assert_eq!(chunks, [(1, 0, false), (1, 0, false), (1, 3, true)]);
+}
+
+#[test]
+fn a_raised_alarm_refuses_puts_until_it_is_disarmed() {
+    let served = serve(1);
+    let mut client = connect(&served.cluster, 1);
+    let alarm = AlarmType::Nospace as i32;
+    let full = Some(failure(8, "etcdserver: mvcc: database space exceeded"));
+    for (action, refusal) in [
+        (AlarmAction::Activate, &full),
+        (AlarmAction::Get, &full),
+        (AlarmAction::Deactivate, &None),
+    ] {
+        let request = AlarmRequest { action: action as i32, member_id: 1, alarm };
+        let done: AlarmResponse = client.call("/etcdserverpb.Maintenance/Alarm", &request).unwrap();
+        assert_eq!(done.alarms, [AlarmMember { member_id: 1, alarm }]);
+        assert_eq!(&client.call::<PutResponse>(PUT, &put("a", "")).err(), refusal);
+    }
 }

@@ -1,11 +1,12 @@
-//! etcd's API, from its clients to real nodes.
+//! etcd's API, from its clients to real nodes. `cargo xtask etcd` has the tests that need etcd's
+//! own programs.
 
-mod etcdctl;
 mod failover;
 mod json;
 mod kv;
 mod leases;
 mod maintenance;
+mod members;
 mod queues;
 mod transactions;
 mod watches;
@@ -36,9 +37,20 @@ fn connect(cluster: &Cluster, id: usize) -> Client {
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 
+const LONG_BYTES: usize = 1_570_000;
+
 impl Served {
     fn put(&mut self, key: &'static str, value: &'static str) -> PutResponse {
         self.client.call(PUT, &put(key, value)).unwrap()
+    }
+
+    /// Stores the keys `a`, `b` and `c`. Each value nearly fills a request, and all of them do not
+    /// fit into one answer of the node.
+    fn put_long_values(&mut self) {
+        for key in ["a", "b", "c"] {
+            let put = PutRequest { value: vec![b'v'; LONG_BYTES].into(), ..put(key, "") };
+            wait_for("the feature level", || self.client.call::<PutResponse>(PUT, &put).ok());
+        }
     }
 
     fn range(&mut self, request: &RangeRequest) -> RangeResponse {

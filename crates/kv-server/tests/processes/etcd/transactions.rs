@@ -2,11 +2,12 @@
 
 use kv_gateway::etcd::client::Failure;
 use kv_gateway::etcd::messages::{
-    Compare, CompareResult, CompareTarget, CompareTargetUnion, DeleteRangeRequest, PutRequest,
-    RequestOp, RequestOpRequest, ResponseOpResponse, TxnRequest, TxnResponse,
+    Compare, CompareResult, CompareTarget, CompareTargetUnion, DeleteRangeRequest,
+    DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, RequestOpRequest,
+    ResponseOpResponse, TxnRequest, TxnResponse,
 };
 
-use super::{Served, failure, put, range, serve};
+use super::{LONG_BYTES, Served, failure, keys, put, range, serve};
 
 fn operation(request: RequestOpRequest) -> RequestOp {
     RequestOp { request: Some(request) }
@@ -171,4 +172,48 @@ fn refused_transactions_change_nothing() {
         ..TxnRequest::default()
     };
     assert_eq!(served.txn(&request).unwrap().header.unwrap().revision, 1);
+}
+
+/// Returns the answers to the reads of a transaction.
+fn reads(response: TxnResponse) -> Vec<RangeResponse> {
+    let reads = response.responses.into_iter().filter_map(|it| match it.response {
+        Some(ResponseOpResponse::ResponseRange(read)) => Some(read),
+        _ => None,
+    });
+    reads.collect()
+}
+
+#[test]
+fn a_write_may_read_an_earlier_revision() {
+    let mut served = serve(1);
+    served.put("a", "1");
+    served.put("a", "2");
+    let old = RequestOpRequest::RequestRange(RangeRequest { revision: 2, ..range("a", "") });
+    let success = vec![put_operation("a", "3"), operation(old)];
+    let done = served.txn(&TxnRequest { success, ..TxnRequest::default() }).unwrap();
+    assert_eq!(reads(done)[0].kvs[0].value, "1");
+}
+
+#[test]
+fn answers_to_writes_have_no_limit() {
+    let mut served = serve(1);
+    served.put_long_values();
+    served.put("d", "");
+    let all = || operation(RequestOpRequest::RequestRange(range("a", "z")));
+    let success = vec![
+        all(),
+        delete_operation("d", ""),
+        put_operation("e", ""),
+        all(),
+        put_operation("f", ""),
+    ];
+    let reads = reads(served.txn(&TxnRequest { success, ..TxnRequest::default() }).unwrap());
+    assert_eq!(keys(&reads[0]), ["a", "b", "c", "d"]);
+    assert_eq!(keys(&reads[1]), ["a", "b", "c", "e"]);
+    let delete = DeleteRangeRequest { key: "a".into(), range_end: "f".into(), prev_kv: true };
+    let done: DeleteRangeResponse =
+        served.client.call("/etcdserverpb.KV/DeleteRange", &delete).unwrap();
+    let sizes: Vec<_> = done.prev_kvs.iter().map(|pair| pair.value.len()).collect();
+    assert_eq!(sizes, [LONG_BYTES, LONG_BYTES, LONG_BYTES, 0]);
+    assert_eq!((done.deleted, done.header.unwrap().revision), (4, 7));
 }

@@ -1,15 +1,16 @@
 //! Watches.
 
+use std::thread;
 use std::time::Duration;
 
 use kv_gateway::etcd::client::Stream;
 use kv_gateway::etcd::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, EventType,
-    FilterType, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-    WatchRequestRequestUnion as Asked, WatchResponse,
+    FilterType, PutResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest,
+    WatchRequest, WatchRequestRequestUnion as Asked, WatchResponse,
 };
 
-use super::{Served, connect, serve};
+use super::{PUT, Served, connect, put, serve};
 
 /// How long to wait for an answer that must not come.
 const SILENCE: Duration = Duration::from_millis(300);
@@ -166,4 +167,70 @@ fn watches_outlive_the_requests() {
     assert!(next(&mut stream).created);
     served.put("a", "1");
     assert_eq!(events(&next(&mut stream)), [(EventType::Put, "a", 2)]);
+}
+
+#[test]
+fn a_refusal_does_not_overtake_the_answer_to_an_earlier_request() {
+    let mut served = serve(1);
+    let mut stream = served.client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
+    ask(&mut stream, Asked::CreateRequest(keys("a", "")));
+    ask(&mut stream, Asked::CreateRequest(keys("b", "a")));
+    assert_eq!([next(&mut stream).watch_id, next(&mut stream).watch_id], [0, -1]);
+}
+
+/// After a broken connection, a client goes on from the last revision that it has heard of.
+#[test]
+fn progress_is_neither_behind_nor_ahead_of_the_events() {
+    const LAST: i64 = 200;
+    let mut served = serve(1);
+    let mut writer = connect(&served.cluster, 1);
+    let mut stream = served.client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
+    for key in ["quiet"; 20].into_iter().chain(["busy"]) {
+        create(&mut stream, keys(key, ""));
+    }
+    let load = thread::spawn(move || {
+        for _ in 1..LAST {
+            let _: PutResponse = writer.call(PUT, &put("busy", "")).unwrap();
+        }
+    });
+    let (mut event, mut progress) = (1, 1);
+    while progress < LAST {
+        ask(&mut stream, Asked::ProgressRequest(WatchProgressRequest::default()));
+        let response = next(&mut stream);
+        if let Some((_, _, revision)) = events(&response).pop() {
+            event = revision;
+        } else {
+            progress = response.header.unwrap().revision;
+            assert_eq!(progress, event);
+        }
+    }
+    load.join().unwrap();
+}
+
+#[test]
+fn a_long_revision_is_cut_only_on_request() {
+    let mut served = serve(1);
+    served.put_long_values();
+    served.delete("a", "z");
+    let mut stream = served.client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
+    let deletions = WatchCreateRequest { start_revision: 5, prev_kv: true, ..keys("a", "z") };
+    create(&mut stream, deletions.clone());
+    assert_eq!(next(&mut stream).events.len(), 3);
+    create(&mut stream, WatchCreateRequest { fragment: true, ..deletions });
+    let parts = [(); 3].map(|()| next(&mut stream)).map(|part| (part.events.len(), part.fragment));
+    assert_eq!(parts, [(1, true), (1, true), (1, false)]);
+}
+
+#[test]
+fn a_client_that_needs_a_leader_learns_that_there_is_none() {
+    let mut served = serve(2);
+    let (path, needs_leader) = ("/etcdserverpb.Watch/Watch", [("hasleader", "true")]);
+    let no_leader = Err(super::failure(14, "etcdserver: no leader"));
+    let mut stream = served.client.open(path, &needs_leader).unwrap();
+    ask(&mut stream, Asked::CreateRequest(keys("a", "")));
+    // On a busy machine, the leader may be gone already.
+    let created = stream.receive::<WatchResponse>();
+    served.cluster.kill(2);
+    assert_eq!(created.and_then(|_| stream.receive::<WatchResponse>()), no_leader);
+    assert_eq!(served.client.open(path, &needs_leader).unwrap().receive(), no_leader);
 }

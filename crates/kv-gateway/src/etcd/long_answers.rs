@@ -1,0 +1,191 @@
+//! Answers to writes whose pairs the node does not return. They are read from the history.
+//!
+//! The node limits the answer to a write, because every replica builds it while nothing else is
+//! applied. It keeps even less for a write that is repeated after a change of leader. etcd's
+//! clients know neither limit. But a write makes at most one revision, so each pair of its answer
+//! can be read at that revision or at the one before it.
+//!
+//! What this does not do: it does not hold back a compaction, and cannot tell the branches of
+//! nested transactions whose first answer was lost. The client then learns that the outcome is
+//! unknown.
+
+use kv_proto::span::Span;
+use kv_proto::{
+    AnyReply, Command, Delete, DeleteReply, Error, Header, KeyValue, Operation, OperationReply,
+    Part, PutReply, Query, Range, RangeReply, Reply, Revision, Transaction, TransactionReply,
+    Write, WriteOutcome,
+};
+
+use super::Etcd;
+use super::ranges::{read, sort_and_cut};
+use crate::calls::{Calls, Done, unexpected};
+use crate::node::Node;
+
+impl<N: Node> Etcd<N> {
+    /// Carries out a put, a delete or a transaction, and returns all pairs that it asks for.
+    pub(super) async fn write(&self, write: &Write<'_>) -> Done {
+        match self.calls.write(write).await {
+            done @ (Ok((_, AnyReply::Outcome(_)))
+            | Err(
+                Error::InvalidOptions { .. } | Error::TooLarge { part: Part::PreviousPairs, .. },
+            )) => Box::pin(complete(&self.calls, write, done)).await,
+            done => done,
+        }
+    }
+}
+
+/// Completes an answer without pairs, or a refusal that the pairs may have caused.
+async fn complete<N: Node>(calls: &Calls<N>, write: &Write<'_>, done: Done) -> Done {
+    let asked = match write {
+        Write::Transaction(transaction) => transaction.clone(),
+        Write::Command(Command::Put(put)) => Transaction::new([], [(*put).into()]),
+        Write::Command(Command::Delete(delete)) => Transaction::new([], [(*delete).into()]),
+        _ => return done,
+    };
+    let mut short = asked.clone();
+    leave_out_pairs(&mut short);
+    let (header, outline) = match done {
+        // A refusal has changed nothing. If it has another reason, it comes again.
+        Err(_) if short != asked => calls.write(&Write::Transaction(short)).await?,
+        done => done?,
+    };
+    let (outline, is_change) = match outline {
+        AnyReply::Transaction(outline) => {
+            let is_change = has_changed(&outline);
+            (outline, is_change)
+        }
+        AnyReply::Outcome(WriteOutcome::WithoutPairs { succeeded, deleted }) => {
+            let puts = branch(&asked, succeeded).iter().any(|it| matches!(it, Operation::Put(_)));
+            (TransactionReply::new(succeeded, Vec::new()), puts || deleted > 0)
+        }
+        _ => return Err(unexpected()),
+    };
+    let before = revision_before(&header, is_change);
+    let mut history = Replay { calls, before, after: header.revision, written: Vec::new() };
+    // The write is applied, so no failure may read as a refusal.
+    let mut reply =
+        history.transaction(&asked, &outline).await.map_err(|_| Error::LeadershipLost)?;
+    if let Write::Transaction(_) = write {
+        return Ok((header, AnyReply::Transaction(reply)));
+    }
+    match reply.replies.pop() {
+        Some(OperationReply::Put(put)) => Ok((header, Reply::Put(put).into())),
+        Some(OperationReply::Delete(delete)) => Ok((header, Reply::Delete(delete).into())),
+        _ => Err(unexpected()),
+    }
+}
+
+fn leave_out_pairs(transaction: &mut Transaction<'_>) {
+    for operation in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+        match operation {
+            Operation::Put(put) => put.prev = false,
+            Operation::Delete(delete) => delete.prev = false,
+            // The read stays, because its revision may fail the transaction.
+            Operation::Range(query) => query.range.options.count_only = true,
+            Operation::Transaction(nested) => leave_out_pairs(nested),
+            _ => {}
+        }
+    }
+}
+
+fn branch<'t>(transaction: &'t Transaction<'t>, succeeded: bool) -> &'t [Operation<'t>] {
+    if succeeded { &transaction.then } else { &transaction.otherwise }
+}
+
+/// Returns whether a transaction has changed a key.
+pub(super) fn has_changed(reply: &TransactionReply) -> bool {
+    reply.replies.iter().any(|reply| match reply {
+        OperationReply::Put(_) => true,
+        OperationReply::Delete(delete) => delete.deleted > 0,
+        OperationReply::Transaction(nested) => has_changed(nested),
+        _ => false,
+    })
+}
+
+/// Returns the revision that a write has found.
+pub(super) fn revision_before(header: &Header, is_change: bool) -> Revision {
+    Revision::new(header.revision.get().saturating_sub(u64::from(is_change)))
+}
+
+/// Goes through the operations of an applied transaction, and reads what each of them saw.
+struct Replay<'a, N: Node> {
+    calls: &'a Calls<N>,
+    before: Revision,
+    after: Revision,
+    /// The keys of the puts and deletes so far. No key changes twice, so these are as at `after`,
+    /// and all others as at `before`.
+    written: Vec<Span<'a>>,
+}
+
+impl<'a, N: Node> Replay<'a, N> {
+    /// `outline` says which branches were taken.
+    async fn transaction(
+        &mut self,
+        asked: &'a Transaction<'a>,
+        outline: &TransactionReply,
+    ) -> Result<TransactionReply, Error> {
+        let mut replies = Vec::new();
+        for (at, operation) in branch(asked, outline.succeeded).iter().enumerate() {
+            replies.push(match (operation, outline.replies.get(at)) {
+                (Operation::Put(put), _) => {
+                    let replaced = Delete { key: put.key, range_end: &[], prev: put.prev };
+                    OperationReply::Put(PutReply { prev: self.delete(replaced).await?.prev.pop() })
+                }
+                (Operation::Delete(delete), _) => {
+                    OperationReply::Delete(self.delete(*delete).await?)
+                }
+                (Operation::Range(query), _) => OperationReply::Range(self.range(query).await?),
+                (Operation::Transaction(nested), Some(OperationReply::Transaction(outline))) => {
+                    OperationReply::Transaction(Box::pin(self.transaction(nested, outline)).await?)
+                }
+                _ => return Err(unexpected()),
+            });
+        }
+        Ok(TransactionReply::new(outline.succeeded, replies))
+    }
+
+    async fn delete(&mut self, delete: Delete<'a>) -> Result<DeleteReply, Error> {
+        let mut range = Range::new(delete.key.to_vec(), delete.range_end.to_vec());
+        range.options.keys_only = !delete.prev;
+        let pairs = self.unwritten(range).await?;
+        self.written.push(Span::parse(delete.key, delete.range_end)?);
+        let deleted = pairs.len() as u64;
+        Ok(DeleteReply { deleted, prev: if delete.prev { pairs } else { Vec::new() } })
+    }
+
+    async fn range(&self, query: &Query) -> Result<RangeReply, Error> {
+        let Query { range, filters, .. } = query;
+        if range.options.revision.is_some() || self.written.is_empty() {
+            return self
+                .read_at(range.options.revision.unwrap_or(self.before), query.clone())
+                .await;
+        }
+        let whole = Range::new(range.key.clone(), range.range_end.clone());
+        let mut kvs = self.read_at(self.after, whole.clone().into()).await?.kvs;
+        kvs.retain(|pair| self.is_written(pair));
+        kvs.extend(self.unwritten(whole).await?);
+        let count = kvs.len() as u64;
+        kvs.retain(|pair| {
+            !range.options.count_only && filters.admit(pair.create_revision, pair.mod_revision)
+        });
+        Ok(sort_and_cut(RangeReply { kvs, count, ..RangeReply::default() }, &range.options))
+    }
+
+    /// Returns the pairs that no operation has changed so far.
+    async fn unwritten(&self, range: Range) -> Result<Vec<KeyValue>, Error> {
+        let mut pairs = self.read_at(self.before, range.into()).await?.kvs;
+        pairs.retain(|pair| !self.is_written(pair));
+        Ok(pairs)
+    }
+
+    fn is_written(&self, pair: &KeyValue) -> bool {
+        self.written.iter().any(|span| span.contains(&pair.key))
+    }
+
+    async fn read_at(&self, revision: Revision, mut query: Query) -> Result<RangeReply, Error> {
+        query.range.options.revision = Some(revision);
+        // This node may not have the revision yet.
+        query.range.options.consistency = kv_proto::Consistency::Linearizable;
+        Ok(read(self.calls, query).await?.1)
+    }
+}
