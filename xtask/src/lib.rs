@@ -8,6 +8,7 @@
 //! cargo xtask upgrade   upgrades a cluster of the released version node by node during writes
 //! cargo xtask sim       simulates whole clusters with all kinds of faults, one per seed
 //! cargo xtask model     checks every state that a small cluster can reach
+//! cargo xtask etcd      runs etcd's own clients and tools against real nodes
 //! cargo xtask bench     measures performance, next to other systems
 //! ```
 //!
@@ -23,6 +24,7 @@
 pub mod bench;
 pub mod ci;
 pub mod cluster;
+pub mod etcd;
 pub mod failure;
 pub mod install;
 pub mod members;

@@ -7,7 +7,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
-use xtask::{bench, ci, cluster, model, released, sim, tidy, torture};
+use xtask::{bench, ci, cluster, etcd, model, released, sim, tidy, torture};
 
 /// The project's own commands
 #[derive(Parser, Debug)]
@@ -47,6 +47,12 @@ enum Task {
     },
     /// Upgrade a cluster of the released version node by node, during writes
     Upgrade(torture::upgrade::Options),
+    /// Run etcd's own clients and tools against real nodes (needs Go and protoc)
+    Etcd {
+        /// Flags of `go test`, such as `-short` or `-run Etcdctl`
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// A process of `bench --peer floor`, which starts it
     #[command(hide = true)]
     Floor {
@@ -95,6 +101,7 @@ fn run(task: Task) -> Result<(), Failure> {
             let new = workspace::build_programs(Profile::Test)?.server;
             torture::upgrade::run(&released::server(&options.from)?, &new)
         }
+        Task::Etcd { arguments } => etcd::run(&arguments),
         Task::Floor { role } => bench::cluster::floor::play(&role),
         Task::Bench { part: None, options } => bench::cluster::run(&options),
         Task::Bench { part: Some(Bench::Core(options)), .. } => bench::core::run(&options),

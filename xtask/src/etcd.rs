@@ -1,0 +1,45 @@
+//! `cargo xtask etcd`: etcd's own clients and tools against real nodes, and a real etcd beside them.
+//!
+//! The tests are the Go module in `xtask/etcd`, which pins the tools. They are no part of `cargo
+//! xtask ci`, because they need Go and `protoc`, and take minutes.
+
+use std::process::Command;
+
+use crate::failure::{Context, Failure};
+use crate::workspace::{self, Profile, succeed};
+
+/// Each tool with the folder of the module that pins it, and its package.
+const TOOLS: [(&str, &str, &str); 4] = [
+    ("etcd", ".", "go.etcd.io/etcd/server/v3"),
+    ("etcdutl", ".", "go.etcd.io/etcd/etcdutl/v3"),
+    ("etcdctl-3.7", ".", "go.etcd.io/etcd/etcdctl/v3"),
+    ("etcdctl-3.5", "v3.5", "go.etcd.io/etcd/etcdctl/v3"),
+];
+
+/// Builds the programs, and runs `go test` with these arguments.
+///
+/// # Errors
+///
+/// If a build or a test fails.
+pub fn run(arguments: &[String]) -> Result<(), Failure> {
+    let metadata = workspace::metadata()?;
+    let sources = metadata.workspace_root.join("xtask/etcd");
+    let tools = metadata.target_directory.join("etcd");
+    let go = |folder: &str| {
+        let mut go = Command::new("go");
+        go.current_dir(sources.join(folder)).env("CGO_ENABLED", "0");
+        go
+    };
+    for (name, folder, package) in TOOLS {
+        succeed(go(folder).args(["build", "-o", tools.join(name).as_str(), package]))
+            .context(|| format!("cannot build {name}, which needs Go"))?;
+    }
+    let mut writer = workspace::cargo(&["build", "--locked", "--target-dir", tools.as_str()]);
+    succeed(writer.arg("--manifest-path").arg(sources.join("rust-client/Cargo.toml")))
+        .context(|| "cannot build the crate etcd-client, which needs protoc".to_owned())?;
+    let programs = workspace::build_programs(Profile::Test)?;
+    let mut tests = go(".");
+    tests.args(["test", "-v", "-count=1", "-vet=off", "-timeout=30m"]).args(arguments);
+    tests.env("TEST_SERVER", programs.server).env("TEST_CLI", programs.cli);
+    succeed(tests.env("TEST_TOOLS", tools))
+}
