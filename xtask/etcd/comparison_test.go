@@ -18,6 +18,7 @@ import (
 	_ "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	_ "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
+	_ "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -69,7 +70,10 @@ func (n *node) call(name string, requests ...string) string {
 	for {
 		answer := dynamicpb.NewMessage(method.Output())
 		if err := stream.RecvMsg(answer); err != nil {
-			return withoutOwnNumbers(answers.String()) + err.Error()
+			if err != io.EOF && ctx.Err() != context.Canceled {
+				answers.WriteString(err.Error())
+			}
+			return withoutOwnNumbers(answers.String())
 		}
 		fmt.Fprintln(&answers, answer)
 	}

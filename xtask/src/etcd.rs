@@ -1,4 +1,4 @@
-//! `cargo xtask etcd`: etcd's own clients and tools against real nodes, and a real etcd beside them.
+//! `cargo xtask etcd`: etcd's own clients and tools against real nodes.
 //!
 //! The tests are the Go module in `xtask/etcd`, which pins the tools. They are no part of `cargo
 //! xtask ci`, because they need Go and `protoc`, and take minutes.

@@ -1,5 +1,7 @@
 //! The service `KV`: reads, writes and compactions.
 
+use std::sync::atomic::Ordering;
+
 use kv_proto::{
     AnyReply, Command, Compact, CompactReply, Consistency, Delete, Direction, Error, Filters,
     Header, LeaseChange, Put, Query, Range, RangeReply, Reply, Revision, SortBy, Write,
@@ -119,6 +121,14 @@ impl<N: Node> Etcd<N> {
     }
 
     pub(super) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse> {
+        // A new store counts as compacted at its first revision. A new etcd does not.
+        if matches!(request.revision, 0 | 1)
+            && self.node.report().await?.store.compacted_revision <= 1
+            && self.first_compaction.fetch_max(request.revision, Ordering::Relaxed)
+                < request.revision
+        {
+            return Ok(CompactionResponse { header: Some(self.current_header().await?) });
+        }
         // Every store has reached revision 0, so that the answer is the same as for one below it.
         let revision = asked_revision(request.revision).unwrap_or(Revision::ZERO);
         let (header, mut reply) = self.compact_once(Compact::Revision(revision)).await?;

@@ -17,6 +17,9 @@ use crate::node::{NoAnswer, Node};
 /// The hash of an empty store. Clients take 0 for a missing hash.
 const EMPTY_HASH: u32 = 1;
 
+/// A transfer of leadership ends after one election timeout, which is much shorter than etcd's.
+const TRANSFER_ATTEMPTS: usize = 4;
+
 const BAD_VERSION: Status = Status::invalid("etcdserver: wrong downgrade target version format");
 
 impl From<NoAnswer> for Status {
@@ -79,7 +82,7 @@ impl<N: Node> Etcd<N> {
             hash,
             compact_revision: match self.node.report().await?.store.compacted_revision {
                 // This is how etcd says that nothing was compacted.
-                0 => -1,
+                0 | 1 => -1,
                 compacted => signed(compacted),
             },
             hash_revision: revision(asked.unwrap_or(header.revision)),
@@ -90,21 +93,24 @@ impl<N: Node> Etcd<N> {
         &self,
         request: MoveLeaderRequest,
     ) -> Result<MoveLeaderResponse> {
-        let (_, status) = self.calls.status().await?;
-        if status.node.leader != Some(self.member_id) {
+        let (report, target) = (self.node.report().await?, request.target_id);
+        if !report.raft.is_leader {
             return Err(NOT_LEADER);
         }
-        if status.members.iter().all(|member| member.id != request.target_id) {
+        if target == self.member_id {
+            return Ok(MoveLeaderResponse::default());
+        }
+        if !report.peers.iter().any(|peer| peer.id == target && !peer.is_learner) {
             return Err(BAD_TRANSFEREE);
         }
-        if request.target_id != self.member_id {
-            self.node.transfer_leadership(request.target_id).await.map_err(|why| match why {
-                NoAnswer::TimedOut => TIMED_OUT,
-                // A learner, for example, cannot lead.
-                NoAnswer::Refused => BAD_TRANSFEREE,
-            })?;
+        for _ in 0..TRANSFER_ATTEMPTS {
+            if self.node.transfer_leadership(target).await.is_ok()
+                || self.node.report().await?.raft.leader == Some(target)
+            {
+                return Ok(MoveLeaderResponse::default());
+            }
         }
-        Ok(MoveLeaderResponse::default())
+        Err(TIMED_OUT)
     }
 
     /// Every release reads the data of the one before it, and writes nothing that the other members

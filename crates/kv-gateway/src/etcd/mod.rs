@@ -36,7 +36,7 @@ mod watch;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper::body::{Bytes, Incoming};
@@ -83,6 +83,8 @@ pub(crate) struct Etcd<N: Node> {
     term: AtomicU64,
     renewals: Renewals,
     raised: RaisedAlarms,
+    /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
+    first_compaction: AtomicI64,
 }
 
 /// What an [`Etcd`] must know of its node.
@@ -105,6 +107,7 @@ impl<N: Node> Etcd<N> {
             term,
             renewals,
             raised: RaisedAlarms::default(),
+            first_compaction: AtomicI64::new(-1),
         }
     }
 

@@ -70,7 +70,7 @@ impl<N: Node> Etcd<N> {
 
     pub(super) async fn unlock(&self, request: UnlockRequest) -> Result<UnlockResponse> {
         let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
-        Ok(UnlockResponse { header: self.delete_range(delete).await?.header })
+        Ok(UnlockResponse { header: self.delete_range(delete).await.map_err(passed_on)?.header })
     }
 
     pub(super) async fn campaign(
@@ -153,7 +153,7 @@ impl<N: Node> Etcd<N> {
             success: vec![put(&key, &value, lease)],
             failure: vec![operation(RequestOpRequest::RequestRange(get))],
         };
-        let TxnResponse { header, responses, .. } = self.txn(request).await?;
+        let TxnResponse { header, responses, .. } = self.txn(request).await.map_err(passed_on)?;
         let found = responses.into_iter().next().and_then(|it| it.response);
         let found = match found {
             Some(ResponseOpResponse::ResponseRange(found)) => found.kvs.into_iter().next(),
@@ -163,10 +163,10 @@ impl<N: Node> Etcd<N> {
             Some(found) => found.create_revision,
             None => header.as_ref().map_or(0, |header| header.revision),
         };
-        let mut place =
+        let place =
             Place { etcd: Arc::clone(self), prefix, key, lease, created, header, is_kept: false };
         if let Some(found) = found.filter(|found| found.value != value) {
-            place.header = self.put_again(found.key, created, value, lease).await?;
+            self.put_again(found.key, created, value, lease).await?;
         }
         Ok(place)
     }
@@ -220,7 +220,7 @@ impl<N: Node> Etcd<N> {
             success: vec![put(&key, &value, lease)],
             failure: Vec::new(),
         };
-        let done = self.txn(request).await?;
+        let done = self.txn(request).await.map_err(passed_on)?;
         if done.succeeded { Ok(done.header) } else { Err(NOT_LEADER) }
     }
 
@@ -264,6 +264,12 @@ impl<N: Node> Changes<N> {
             }
         }
     }
+}
+
+/// etcd's locks are clients of its store, and pass a refusal on without its code. The code that
+/// lets a client try again stays.
+fn passed_on(status: Status) -> Status {
+    if status.code == Code::Unavailable { status } else { Status { code: Code::Unknown, ..status } }
 }
 
 /// Returns the revision that a read has seen.

@@ -58,7 +58,7 @@ struct Watching {
 }
 
 impl Watching {
-    /// Returns false for a watch of later revisions. Progress would make its client go on too early.
+    /// Returns false for a watch of later revisions. Its client would resume too early.
     fn has_begun(&self, revision: Revision) -> bool {
         asked_revision(self.options.start_revision) <= Some(revision)
     }

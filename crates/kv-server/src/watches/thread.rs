@@ -18,7 +18,8 @@ use super::hub::Hub;
 const MESSAGES_TOGETHER: usize = 1024;
 
 /// How often a watch without events reports its progress, if its client has asked for that.
-const PROGRESS_INTERVAL: Duration = Duration::from_mins(1);
+/// Kubernetes has its etcd do it as often.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The thread that reports changes. It belongs to the apply thread, and ends when this is dropped.
 #[derive(Debug)]

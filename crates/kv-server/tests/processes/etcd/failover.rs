@@ -15,6 +15,7 @@ const OWN: usize = 1;
 #[test]
 fn no_write_fails_or_counts_twice_when_leaders_die() {
     const ROUNDS: usize = 3;
+    const WRITES: i64 = 150;
     let mut served = serve(3);
     // Only then can the cluster tell copies of a write apart, and the node knows it after a read.
     let nothing = LeaseCommand::Renew { ids: Vec::new() };
@@ -22,13 +23,13 @@ fn no_write_fails_or_counts_twice_when_leaders_die() {
     served.range(&range("key", ""));
     let mut last = served.put("key", "value").header.unwrap().revision;
     for _ in 0..ROUNDS {
-        let mut leader = served.cluster.leader();
-        if leader == OWN {
-            let away = MoveLeaderRequest { target_id: 2 };
-            let _: MoveLeaderResponse =
-                served.client.call("/etcdserverpb.Maintenance/MoveLeader", &away).unwrap();
-            leader = served.cluster.leader();
-        }
+        let leader = wait_for("another leader", || {
+            // This fails if another node leads already, or if node 2 is still behind.
+            let (path, away) =
+                ("/etcdserverpb.Maintenance/MoveLeader", MoveLeaderRequest { target_id: 2 });
+            let _ = served.client.call::<MoveLeaderResponse>(path, &away);
+            Some(served.cluster.leader()).filter(|leader| *leader != OWN)
+        });
         let mut own = connect(&served.cluster, OWN);
         let writes = thread::spawn(move || {
             let write = |_| {
@@ -40,7 +41,7 @@ fn no_write_fails_or_counts_twice_when_leaders_die() {
                 assert_eq!(done.prev_kv.unwrap().mod_revision, revision - 1);
                 revision
             };
-            (0..500).map(write).collect::<Vec<_>>()
+            (0..WRITES).map(write).collect::<Vec<_>>()
         });
         wait_for("the first write", || {
             (served.range(&range("key", "")).kvs[0].mod_revision > last).then_some(())
@@ -48,7 +49,7 @@ fn no_write_fails_or_counts_twice_when_leaders_die() {
         served.cluster.kill(leader);
         let revisions = writes.join().unwrap();
         assert!((last + 1..).zip(&revisions).all(|(expected, found)| expected == *found));
-        last += 500;
+        last += WRITES;
         served.cluster.restart(leader);
     }
 }

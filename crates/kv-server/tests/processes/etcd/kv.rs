@@ -181,3 +181,11 @@ fn every_node_takes_writes_and_reads_its_own() {
     }
     assert_eq!(revisions, [2, 3, 4]);
 }
+
+#[test]
+fn a_new_store_can_be_compacted_once() {
+    let (mut served, first) = (serve(1), CompactionRequest { revision: 1, physical: false });
+    let mut compact =
+        || served.client.call::<CompactionResponse>("/etcdserverpb.KV/Compact", &first);
+    assert_eq!([compact().is_ok(), compact().is_ok()], [true, false]);
+}

@@ -91,3 +91,9 @@ fn an_election_has_one_leader_who_proclaims() {
     let nobody = client.call::<ResignResponse>("/v3electionpb.Election/Resign", &nobody);
     assert_eq!(nobody, Err(failure(2, "\"leader\" field must be provided")));
 }
+
+#[test]
+fn a_lock_needs_a_lease_that_exists() {
+    let refused = lock(&mut serve(1).client, 7);
+    assert_eq!(refused, Err(failure(2, "etcdserver: requested lease not found")));
+}
