@@ -4,7 +4,7 @@
 //! with the answer, so the methods wait for it. A new voter counts for the majority only when it
 //! has started and caught up, but is listed as a voter from the start.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kv_proto::{
     AnyCall, Call, ClusterCommand, Error, MemberCommand, MemberRecord, NewMember, StatusReply,
@@ -125,7 +125,16 @@ impl<N: Node> Etcd<N> {
     async fn change_members(&self, command: MemberCommand) -> std::result::Result<(), Error> {
         let mut bytes = Vec::new();
         ClusterCommand::Members(command).encode(&mut bytes)?;
-        self.calls.call(&AnyCall::Call(Call::Write(&bytes))).await.map(drop)
+        let started = Instant::now();
+        loop {
+            match self.calls.call(&AnyCall::Call(Call::Write(&bytes))).await {
+                // An earlier removal is under way.
+                Err(Error::Busy) if started.elapsed() < CHANGE_TIMEOUT => {
+                    tokio::time::sleep(CHANGE_PAUSE).await;
+                }
+                done => return done.map(drop),
+            }
+        }
     }
 
     async fn wait_until(&self, is_done: impl Fn(&Report) -> bool) -> Result<()> {
