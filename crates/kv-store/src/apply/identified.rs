@@ -34,6 +34,12 @@ impl Store {
         if let Some(outcome) = self.known(identity)? {
             return Err(Failure::Repeated(outcome.into()));
         }
+        self.check_until(identity)?;
+        self.make_room(MAX_ANSWER_BYTES)
+    }
+
+    /// Refuses an `until` that is too far ahead: nothing could remove its outcome before then.
+    fn check_until(&self, identity: &Identity) -> Result<(), Error> {
         let (now, until) = (self.timed.now, identity.until_millis);
         if until > now.saturating_add(MAX_VALID_MILLIS) {
             let seconds = MAX_VALID_MILLIS / 1000;
@@ -41,9 +47,9 @@ impl Store {
                 "the write is valid until {until}, more than {seconds} s after the time of the \
                  store, {now}: ask for that time"
             );
-            return Err(Error::InvalidOptions { reason }.into());
+            return Err(Error::InvalidOptions { reason });
         }
-        self.make_room(MAX_ANSWER_BYTES)
+        Ok(())
     }
 
     /// Answers what became of a write. One that was not applied never will be after this.
@@ -51,6 +57,7 @@ impl Store {
         if let Some(outcome) = self.known(identity)? {
             return Err(Failure::Repeated(outcome.into()));
         }
+        self.check_until(identity)?;
         self.make_room(0)?;
         self.change_table(TableChange::Outcome(*identity, Outcome::NotApplied));
         Ok(AnyReply::Outcome(WriteOutcome::NotApplied))
