@@ -1,6 +1,6 @@
 //! The one place through which every change of a key passes.
 
-use kv_proto::LeaseId;
+use kv_proto::{LeaseId, Revision};
 
 use crate::mvcc::version::{KeyId, Version};
 use crate::store::Store;
@@ -24,7 +24,7 @@ impl Store {
                 digest.bytes(put.value);
             }
         }
-        self.note_superseded(id);
+        self.note_superseded(id, record.modified);
         let lease = record.put.and_then(|put| put.lease);
         // Most stores have no leases.
         if lease.is_some() || !self.leased_keys.is_empty() {
@@ -38,11 +38,11 @@ impl Store {
     }
 
     /// Notes for watches which record the next one supersedes, if the key exists.
-    fn note_superseded(&mut self, id: KeyId) {
+    fn note_superseded(&mut self, id: KeyId, revision: Revision) {
         let latest = self.index.history(id).latest.as_ref();
         let superseded = latest.filter(|version| version.is_live()).map(|version| version.seq);
         if let Values::Disk(disk) = &mut self.values {
-            disk.note_superseded(superseded);
+            disk.note_superseded(revision, superseded);
         }
     }
 }

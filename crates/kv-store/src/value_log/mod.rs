@@ -56,7 +56,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
-use kv_proto::Bytes;
+use kv_proto::{Bytes, Revision};
 use redb::backends::FileBackend;
 
 use self::file::block_starts::BlockStarts;
@@ -204,9 +204,9 @@ impl ValueLog {
         self.sources.queue.set_lineage(lineage);
     }
 
-    /// Notes the number of the record that the next one supersedes, if there is such a record.
-    pub(crate) fn note_superseded(&mut self, superseded: Option<u64>) {
-        self.changes.superseded.push(superseded);
+    /// Notes the revision of the next record, and the number of the one that it supersedes, if any.
+    pub(crate) fn note_superseded(&mut self, revision: Revision, superseded: Option<u64>) {
+        self.changes.superseded.push((revision, superseded));
     }
 
     /// Returns everything that a reader needs, for the whole life of the file.

@@ -9,7 +9,7 @@
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kv_proto::Bytes;
+use kv_proto::{Bytes, Revision};
 
 use super::Bounds;
 use super::file::checkpoint::{Checkpoint, Position};
@@ -48,8 +48,9 @@ const NO_ROOM_FACTOR: usize = 8;
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) records: Chunk,
-    /// The number of the record that each of them superseded.
-    pub(crate) superseded: Vec<Option<u64>>,
+    /// The revision of each of them, and the number of the record that it superseded. The records
+    /// of an import have different revisions.
+    pub(crate) superseded: Vec<(Revision, Option<u64>)>,
     /// The number and the weight of each record that became garbage. It may be one of this entry.
     pub(crate) garbage: Vec<(u64, u64)>,
     /// All tables, if one of them changed.
@@ -346,9 +347,8 @@ impl Inner {
     fn add_lineage(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
         self.applied = checkpoint;
         let first = checkpoint.next_seq - changes.records.len() as u64;
-        for (seq, superseded) in (first..).zip(changes.superseded.drain(..)) {
-            // An entry makes at most one revision.
-            self.lineage.push(seq, checkpoint.revision, superseded);
+        for (seq, (revision, superseded)) in (first..).zip(changes.superseded.drain(..)) {
+            self.lineage.push(seq, revision, superseded);
         }
         self.lineage.forget(checkpoint.compacted, self.recent.first());
     }
@@ -381,8 +381,6 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
-    use kv_proto::Revision;
-
     use super::super::file::record::{PutRecord, Record};
     use super::*;
 
