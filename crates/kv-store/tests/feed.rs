@@ -9,9 +9,9 @@ use kv_proto::{
 };
 use kv_store::{Feed, FeedError, FeedPosition, Options, Previous, Store};
 
-use crate::support::sim_disk::Dice;
+use crate::support::sim_disk::{Dice, SimDisk};
 use crate::support::workload::{command, forgetful};
-use crate::support::{encode, entry};
+use crate::support::{Fed, at, encode, entry};
 
 /// All events of a store, found by comparing its pairs before and after each entry.
 #[derive(Default)]
@@ -46,13 +46,17 @@ impl Naive {
     }
 }
 
-fn deleted(key: Bytes, mod_revision: Revision) -> KeyValue {
+pub(crate) fn deleted(key: Bytes, mod_revision: Revision) -> KeyValue {
     let (value, lease) = (Bytes::default(), None);
     KeyValue { key, value, create_revision: Revision::ZERO, mod_revision, version: 0, lease }
 }
 
 /// Reads all changes from a position on, in steps of this size.
-fn read(feed: &Feed, mut at: FeedPosition, step_bytes: usize) -> Result<Vec<Event>, FeedError> {
+pub(crate) fn read(
+    feed: &Feed,
+    mut at: FeedPosition,
+    step_bytes: usize,
+) -> Result<Vec<Event>, FeedError> {
     let (mut events, mut previous) = (Vec::new(), feed.previous_pairs(true));
     loop {
         let changes = feed.read(at, step_bytes)?;
@@ -118,7 +122,7 @@ fn run(mut store: Store, mut reopen: impl FnMut(Store) -> Store) {
 }
 
 #[test]
-fn every_change_is_reported_after_restarts_too() {
+fn rule_20_every_change_is_reported_after_restarts_too() {
     let dir = tempfile::tempdir().expect("a directory for tests");
     let path = dir.path().join("state");
     let open = |path: &Path| Store::open(path, &forgetful()).expect("it opens");
@@ -131,7 +135,7 @@ fn every_change_is_reported_after_restarts_too() {
 /// The changes of one revision may be more than a reader takes at a time. It learns that the
 /// revision is incomplete.
 #[test]
-fn a_large_revision_is_read_in_parts_and_in_the_order_of_its_operations() {
+fn rule_20_a_large_revision_is_read_in_parts_and_in_the_order_of_its_operations() {
     let dir = tempfile::tempdir().expect("a directory for tests");
     let options = Options { cache_bytes: 0, ..forgetful() };
     let mut store = Store::open(&dir.path().join("state"), &options).expect("it opens");
@@ -156,4 +160,77 @@ fn a_large_revision_is_read_in_parts_and_in_the_order_of_its_operations() {
     let events = read(&feed, start, 10_000).expect("it is there");
     assert!(events[..100].iter().map(|event| event.kv.key.to_vec()).eq(keys.iter().cloned()));
     assert_eq!((events.len(), events[100].kind), (101, EventKind::Delete));
+}
+
+/// Revisions 2 and 3 put `a` and `b`, and revision 4 deletes both. Values are only in the file.
+fn two_puts_and_a_delete() -> (Fed, Feed) {
+    let options = Options { cache_bytes: 0, ..Options::default() };
+    let store = Store::open_on(SimDisk::default(), "state".as_ref(), &options);
+    let mut replica = Fed { store: store.expect("it is empty") };
+    replica.put("a", "1");
+    replica.put("b", "2");
+    replica.delete("a", "c");
+    replica.store.flush().expect("the disk works");
+    let feed = replica.store.feed().expect("it has a file");
+    (replica, feed)
+}
+
+/// The revisions of the events after this one.
+fn revisions_after(feed: &Feed, revision: u64) -> Result<Vec<u64>, FeedError> {
+    let events = read(feed, feed.after(Revision::new(revision))?, 1)?;
+    Ok(events.iter().map(|event| event.kv.mod_revision.get()).collect())
+}
+
+#[test]
+fn rule_19_changes_begin_at_any_revision_from_the_compacted_one_on() -> Result<(), FeedError> {
+    let (mut replica, feed) = two_puts_and_a_delete();
+    assert_eq!(revisions_after(&feed, 2)?, [3, 4, 4]);
+    replica.apply(Command::Compact(Compact::Keep(0)));
+    assert_eq!(revisions_after(&feed, 3)?, [4, 4]);
+    assert!(matches!(revisions_after(&feed, 2), Err(FeedError::Compacted(it)) if it.get() == 4));
+    Ok(())
+}
+
+#[test]
+fn rule_21_a_deletion_has_its_key_its_revision_and_the_pair_before() -> Result<(), FeedError> {
+    let (replica, feed) = two_puts_and_a_delete();
+    let before = replica.range(&at(Range::key("b"), 3)).kvs.remove(0);
+    let deletion = deleted(before.key.clone(), Revision::new(4));
+    let last = read(&feed, feed.after(Revision::FRESH)?, 1)?.pop();
+    assert_eq!(last, Some(Event::new(EventKind::Delete, deletion, Some(before))));
+    Ok(())
+}
+
+#[test]
+fn rule_22_no_change_comes_at_or_below_the_revision_of_the_end() -> Result<(), FeedError> {
+    let (mut replica, feed) = two_puts_and_a_delete();
+    let end = feed.end();
+    assert_eq!((end.revision.get(), feed.after(Revision::new(9))?), (4, end));
+    replica.put("c", "3");
+    let pairs = read(&feed, end, 1)?.into_iter().map(|event| event.kv);
+    assert!(pairs.eq(replica.get("c")));
+    Ok(())
+}
+
+#[test]
+fn rule_23_a_reader_that_is_behind_reads_from_the_file() -> Result<(), FeedError> {
+    let (mut replica, feed) = two_puts_and_a_delete();
+    let behind = feed.end();
+    for _ in 0..5 {
+        replica.put("c", &"long".repeat(50_000));
+        replica.store.flush()?;
+    }
+    assert!(feed.read_memory(behind, 1).is_none(), "nothing stays in memory for it");
+    assert_eq!(read(&feed, behind, 1)?.len(), 5);
+    Ok(())
+}
+
+#[test]
+fn rule_24_another_replica_continues_after_the_last_revision_seen() -> Result<(), FeedError> {
+    let ((_first, feed), (mut other, other_feed)) =
+        (two_puts_and_a_delete(), two_puts_and_a_delete());
+    other.put("c", "3");
+    assert_eq!(other_feed.after(feed.end().revision)?, feed.end());
+    assert_eq!(revisions_after(&other_feed, 4)?, [5]);
+    Ok(())
 }

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_proto::identity::{MAX_UNANSWERED, MAX_VALID_MILLIS};
 use kv_proto::{
-    AnyReply, Command, Compact, Delete, Error, Identity, Put, PutReply, Range, Reply, WriteOutcome,
+    AnyReply, Command, Compact, Delete, Error, Identity, LeaseCommand, LeaseId, Put, PutReply,
+    Range, Reply, WriteOutcome,
 };
 use kv_store::Applied;
 
 use crate::support::sim_disk::Dice;
-use crate::support::workload::tick;
+use crate::support::workload::{lease_command, tick};
 use crate::support::{Fed, encode};
 
 const MINUTE: u64 = 60_000;
@@ -45,7 +46,7 @@ fn is(applied: &Applied, outcome: WriteOutcome) -> bool {
 }
 
 #[test]
-fn copies_of_a_write_get_the_answer_of_the_first_one() {
+fn rule_33_copies_of_a_write_get_the_answer_of_the_first_one() {
     let mut fed = Fed::new();
     fed.put("key", "old");
     let put = Put { prev: true, ..Put::new(b"key", b"new") };
@@ -63,7 +64,7 @@ fn copies_of_a_write_get_the_answer_of_the_first_one() {
 }
 
 #[test]
-fn a_write_that_was_not_applied_never_is_once_its_client_knows() {
+fn rule_35_a_write_that_was_not_applied_never_is_once_its_client_knows() {
     let mut fed = Fed::new();
     assert!(is(&fed.ask(identity(7, 1)), WriteOutcome::NotApplied));
     assert!(is(&fed.put_as(identity(7, 1), b"late"), WriteOutcome::NotApplied));
@@ -72,7 +73,7 @@ fn a_write_that_was_not_applied_never_is_once_its_client_knows() {
 }
 
 #[test]
-fn a_write_is_not_applied_after_its_time_or_before_its_client_knows_the_time() {
+fn rule_32_a_write_is_not_applied_after_its_time_or_before_its_client_knows_the_time() {
     let mut fed = Fed::new();
     fed.put("key", "value");
     let early = Identity { until_millis: MAX_VALID_MILLIS + 1, ..identity(7, 1) };
@@ -84,7 +85,7 @@ fn a_write_is_not_applied_after_its_time_or_before_its_client_knows_the_time() {
 }
 
 #[test]
-fn outcomes_go_when_the_client_has_them_or_when_they_are_old() {
+fn rule_34_outcomes_go_when_the_client_has_them_or_when_they_are_old() {
     let mut fed = Fed::new();
     for number in 1..=3 {
         fed.put_as(identity(7, number), b"value");
@@ -104,7 +105,7 @@ fn outcomes_go_when_the_client_has_them_or_when_they_are_old() {
 }
 
 #[test]
-fn large_answers_lose_their_pairs() {
+fn rule_33_large_answers_lose_their_pairs() {
     let mut fed = Fed::new();
     let value = "value".repeat(500);
     fed.put("a", &value);
@@ -118,7 +119,7 @@ fn large_answers_lose_their_pairs() {
 }
 
 #[test]
-fn identities_beyond_the_limits_are_refused() {
+fn rule_32_identities_beyond_the_limits_are_refused() {
     let mut fed = Fed::new();
     let far = identity(7, MAX_UNANSWERED + 2);
     assert!(matches!(fed.put_as(far, b"x").result, Err(Error::InvalidOptions { .. })));
@@ -132,7 +133,7 @@ fn identities_beyond_the_limits_are_refused() {
 /// Copies come in any order and long after the client has gone on; time passes; clients ask. Each
 /// write has one answer in the end, and the keys are as these answers say.
 #[test]
-fn whatever_comes_twice_or_late_is_applied_once() {
+fn rule_32_whatever_comes_twice_or_late_is_applied_once() {
     let (mut fed, mut dice) = (Fed::new(), Dice(3));
     let (mut time, mut sent) = (0, Vec::<Identity>::new());
     let (mut applied, mut refused) = (BTreeMap::new(), BTreeSet::new());
@@ -187,4 +188,51 @@ fn whatever_comes_twice_or_late_is_applied_once() {
     assert_eq!(found.count, applied.len() as u64);
     assert!(found.kvs.iter().all(|kv| kv.version == 1), "a write was applied twice");
     assert!(applied.len() > 1000 && refused.len() > 1000);
+}
+
+#[test]
+fn rule_34_without_room_new_writes_wait_until_the_time_of_old_ones_is_over() {
+    let mut fed = Fed::new();
+    let put = Command::Put(Put { prev: true, ..Put::new(b"key", &[0; 1900]) });
+    let refused =
+        (1..40_000).find(|it| fed.write(identity(*it, 1), put).result == Err(Error::Busy));
+    let refused = refused.expect("outcomes have a limit");
+    assert_eq!(fed.revision(), refused, "the last write was not applied");
+    assert_eq!(fed.ask(identity(1, 1)).revision.get(), 2, "the first outcome is still there");
+    let renewal = lease_command(LeaseCommand::Renew { ids: vec![LeaseId::new(1)] });
+    assert!(fed.apply_bytes(&renewal).result.is_ok(), "renewals need no room");
+    fed.pass(2 * MINUTE + 1);
+    fed.write(Identity { until_millis: 4 * MINUTE, ..identity(refused, 2) }, put);
+    assert_eq!(fed.revision(), refused + 1);
+    assert!(is(&fed.write(identity(1, 1), put), WriteOutcome::Forgotten));
+}
+
+#[test]
+fn rule_34_a_question_with_a_time_far_ahead_is_refused_instead_of_kept_for_ever() {
+    let mut fed = Fed::new();
+    let asked = fed.ask(Identity { until_millis: u64::MAX, ..identity(7, 1) });
+    assert!(matches!(asked.result, Err(Error::InvalidOptions { .. })), "{asked:?}");
+    assert!(!fed.store.clock().is_awaited);
+}
+
+#[test]
+fn rule_35_a_client_that_was_cut_off_never_hears_that_its_applied_write_was_not() {
+    let mut fed = Fed::new();
+    let first = fed.put_as(identity(7, 1), b"value");
+    for minutes in 1..30 {
+        fed.pass(MINUTE);
+        for late in [fed.ask(identity(7, 1)), fed.put_as(identity(7, 1), b"value")] {
+            let is_right =
+                if minutes < 12 { late == first } else { is(&late, WriteOutcome::Forgotten) };
+            assert!(is_right, "after {minutes} minutes: {late:?}");
+        }
+    }
+    assert_eq!(fed.revision(), 2);
+}
+
+#[test]
+fn rule_36_a_write_without_an_identity_is_applied_each_time_and_leaves_no_outcome() {
+    let mut fed = Fed::new();
+    assert_eq!([fed.put("key", "value"), fed.put("key", "value")], [2, 3]);
+    assert!(!fed.store.clock().is_awaited);
 }

@@ -5,7 +5,7 @@ use kv_proto::{
     Range, Transaction, Write,
 };
 use kv_store::snapshot::Restore;
-use kv_store::{Options, Store};
+use kv_store::{Clock, Options, Store};
 
 use crate::support::workload::{assert_same, lease_command, tick};
 use crate::support::{Fed, entry};
@@ -53,7 +53,7 @@ impl Fed {
 }
 
 #[test]
-fn the_tick_that_reaches_its_end_deletes_all_keys_of_a_lease_in_one_revision() {
+fn rule_29_the_tick_that_reaches_its_end_deletes_all_keys_of_a_lease_in_one_revision() {
     let mut fed = Fed::new();
     fed.grant(7);
     for key in ["b", "a", "c"] {
@@ -72,7 +72,7 @@ fn the_tick_that_reaches_its_end_deletes_all_keys_of_a_lease_in_one_revision() {
 }
 
 #[test]
-fn a_renewed_lease_lives_for_its_whole_time_again() {
+fn rule_30_a_renewed_lease_lives_for_its_whole_time_again() {
     let mut fed = Fed::new();
     fed.grant(1);
     fed.grant(2);
@@ -84,7 +84,7 @@ fn a_renewed_lease_lives_for_its_whole_time_again() {
 }
 
 #[test]
-fn a_lease_is_granted_once_and_revoked_once() {
+fn rule_28_a_lease_is_granted_once_and_revoked_once() {
     let mut fed = Fed::new();
     fed.grant(1);
     fed.attach("a", 1).expect("the lease exists");
@@ -98,7 +98,7 @@ fn a_lease_is_granted_once_and_revoked_once() {
 }
 
 #[test]
-fn a_put_decides_which_lease_the_key_has() {
+fn rule_12_a_put_decides_which_lease_the_key_has() {
     let mut fed = Fed::new();
     fed.grant(1);
     fed.grant(2);
@@ -124,7 +124,7 @@ fn a_put_decides_which_lease_the_key_has() {
 
 /// Otherwise one entry could take seconds.
 #[test]
-fn a_tick_leaves_most_of_very_many_leases_to_the_next_one() {
+fn rule_29_a_tick_leaves_most_of_very_many_leases_to_the_next_one() {
     let mut fed = Fed::new();
     (1..=10_001).for_each(|id| fed.grant(id));
     fed.tick(2 * TTL);
@@ -188,4 +188,44 @@ fn the_leases_of_a_restored_cluster_live_for_their_whole_time_again() {
     drop(store);
     let store = Store::open(&path, &Options::default()).expect("it opens");
     assert_eq!(store.clock().next_end, Some(999 + TTL + 1));
+}
+
+#[test]
+fn rule_25_only_ticks_advance_the_clock_and_an_idle_store_needs_none() {
+    let mut fed = Fed::new();
+    fed.put("a", "1");
+    assert!(!fed.store.clock().is_awaited);
+    fed.grant(1);
+    fed.skip();
+    assert_eq!(fed.store.clock(), Clock { now: 0, next_end: Some(TTL + 1), is_awaited: true });
+    fed.tick(TTL + 1);
+    assert_eq!(fed.store.clock(), Clock { now: TTL + 1, next_end: None, is_awaited: false });
+}
+
+#[test]
+fn rule_26_a_tick_adds_its_time_and_rule_27_the_clock_never_goes_back() {
+    let mut fed = Fed::new();
+    for (millis, now) in [(70, 70), (0, 70), (5, 75), (u64::MAX, u64::MAX), (1, u64::MAX)] {
+        fed.tick(millis);
+        assert_eq!(fed.store.clock().now, now);
+    }
+}
+
+#[test]
+fn rule_28_the_store_neither_chooses_an_id_nor_raises_a_time_to_live() {
+    let (mut fed, id, ttl_millis) = (Fed::new(), LeaseId::new(1), 1);
+    assert!(fed.lease(LeaseCommand::Grant { id: None, ttl_millis }).is_err());
+    let granted = fed.lease(LeaseCommand::Grant { id: Some(id), ttl_millis });
+    assert_eq!(granted, Ok(LeaseReply::Granted { id, ttl_millis }));
+}
+
+#[test]
+fn rule_31_the_time_left_includes_the_leaders_count_and_a_revoked_lease_is_unknown() {
+    let (mut fed, id) = (Fed::new(), LeaseId::new(1));
+    fed.grant(1);
+    assert_eq!((fed.attach("a", 1), fed.attach("b", 1)), (Ok(()), Ok(())));
+    let left = fed.store.find_lease(&LeaseQuery::TimeToLive { id, keys: false }, 301);
+    assert!(matches!(left, LeaseReply::Remaining { remaining_millis: 700, .. }), "{left:?}");
+    assert_eq!(fed.lease(LeaseCommand::Revoke { id }), Ok(LeaseReply::Revoked { deleted: 2 }));
+    assert_eq!((fed.revision(), fed.left(1)), (4, None));
 }

@@ -7,6 +7,7 @@ mod damage;
 mod feed;
 mod full;
 mod fuzz;
+mod histories;
 mod identities;
 mod imports;
 mod leases;

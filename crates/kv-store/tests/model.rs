@@ -1,7 +1,7 @@
 //! The store against a model so simple that it can be seen to be right: a list of everything that
 //! ever happened, searched from one end to the other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use kv_proto::span::Span;
@@ -16,16 +16,18 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use crate::support::{self, encode, entry};
+use crate::support::{self, enclose, encode, entry};
 use crate::transactions::{self, Txn};
 
 /// Everything that ever happened.
 #[derive(Default)]
 pub(crate) struct Model {
     /// A key, the revision that changed it, and what it was from then on.
-    history: Vec<(Vec<u8>, u64, Option<KeyValue>)>,
+    pub(crate) history: Vec<(Vec<u8>, u64, Option<KeyValue>)>,
     /// How many revisions were made after the first.
-    made: u64,
+    pub(crate) made: u64,
+    /// The time to live of each lease, and when it was last renewed.
+    pub(crate) leases: BTreeMap<LeaseId, (u64, u64)>,
 }
 
 impl Model {
@@ -33,7 +35,7 @@ impl Model {
         1 + self.made
     }
 
-    fn get(&self, key: &[u8], revision: u64) -> Option<KeyValue> {
+    pub(crate) fn get(&self, key: &[u8], revision: u64) -> Option<KeyValue> {
         let before = |at: u64| at <= revision;
         let mut newest_first = self.history.iter().rev();
         newest_first.find(|(k, at, _)| k == key && before(*at))?.2.clone()
@@ -55,7 +57,7 @@ impl Model {
     }
 
     /// Applies a write to the store whose revisions before `compacted` cannot be read.
-    fn apply(&mut self, write: &Write, compacted: Revision) -> Result<AnyReply, Error> {
+    pub(crate) fn apply(&mut self, write: &Write, compacted: Revision) -> Result<AnyReply, Error> {
         let before = self.history.len();
         let result = match write {
             Write::Put { key, value, lease, prev } => {
@@ -83,7 +85,9 @@ impl Model {
         if key.is_empty() {
             return Err(Error::EmptyKey);
         }
-        if let LeaseChange::Attach(lease) = lease {
+        if let LeaseChange::Attach(lease) = lease
+            && !self.leases.contains_key(&lease)
+        {
             return Err(Error::LeaseNotFound { lease });
         }
         let old = self.get(key, u64::MAX);
@@ -100,7 +104,11 @@ impl Model {
             create_revision: old.as_ref().map_or(now, |old| old.create_revision),
             mod_revision: now,
             version: old.as_ref().map_or(1, |old| old.version + 1),
-            lease: None,
+            lease: match lease {
+                LeaseChange::Detach => None,
+                LeaseChange::Attach(id) => Some(id),
+                LeaseChange::Keep => old.as_ref().and_then(|old| old.lease),
+            },
         };
         self.history.push((key.to_vec(), now.get(), Some(new)));
         Ok(PutReply { prev: old.filter(|_| prev) })
@@ -202,14 +210,18 @@ pub(crate) enum Write {
 
 impl Write {
     fn encode(&self) -> Vec<u8> {
-        encode(&match self {
+        enclose(&self.borrowed(), None)
+    }
+
+    pub(crate) fn borrowed(&self) -> kv_proto::Write<'_> {
+        kv_proto::Write::Command(match self {
             Self::Put { key, value, lease, prev } => {
                 Command::Put(Put { key, value: value.as_deref(), lease: *lease, prev: *prev })
             }
             Self::Delete { key, range_end, prev } => {
                 Command::Delete(Delete { key, range_end, prev: *prev })
             }
-            Self::Txn(txn) => return txn.encode(),
+            Self::Txn(txn) => return kv_proto::Write::Transaction(txn.borrowed()),
         })
     }
 }
@@ -217,20 +229,33 @@ impl Write {
 /// Few enough that they meet often; some are empty, and some too long to stand in the index.
 pub(crate) fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
-        12 => vec(prop_oneof![Just(0), Just(b'a'), Just(b'b'), Just(0xff)], 0..3),
-        1 => Just(b"a key that is longer than most".to_vec()),
+        60 => vec(prop_oneof![Just(0), Just(b'a'), Just(b'b'), Just(0xff)], 1..3),
+        1 => Just(Vec::new()),
+        4 => Just(b"a key that is longer than most".to_vec()),
     ]
+}
+
+/// Every other one selects a single key.
+pub(crate) fn range_end() -> impl Strategy<Value = Vec<u8>> {
+    prop_oneof![Just(Vec::new()), key()]
+}
+
+/// The ids of leases.
+pub(crate) const LEASES: std::ops::Range<u64> = 1..4;
+
+pub(crate) fn lease_id() -> impl Strategy<Value = LeaseId> {
+    LEASES.prop_map(LeaseId::new)
 }
 
 fn lease() -> impl Strategy<Value = LeaseChange> {
     prop_oneof![
         8 => Just(LeaseChange::Detach),
         2 => Just(LeaseChange::Keep),
-        1 => Just(LeaseChange::Attach(LeaseId::new(1))),
+        4 => lease_id().prop_map(LeaseChange::Attach),
     ]
 }
 
-fn write() -> impl Strategy<Value = Write> {
+pub(crate) fn write() -> impl Strategy<Value = Write> {
     prop_oneof![3 => plain_write(), 1 => transactions::txn().prop_map(Write::Txn)]
 }
 
@@ -240,7 +265,7 @@ pub(crate) fn plain_write() -> impl Strategy<Value = Write> {
     prop_oneof![
         5 => (key(), value, lease(), any::<bool>())
             .prop_map(|(key, value, lease, prev)| Write::Put { key, value, lease, prev }),
-        2 => (key(), key(), any::<bool>())
+        2 => (key(), range_end(), any::<bool>())
             .prop_map(|(key, range_end, prev)| Write::Delete { key, range_end, prev }),
     ]
 }
@@ -257,7 +282,7 @@ pub(crate) fn range() -> impl Strategy<Value = Range> {
     let (limit, max_bytes) = (option::of(1..5u32), option::of(0..20u32));
     let revision = option::of((0..70u64).prop_map(Revision::new));
     let only = (any::<bool>(), proptest::bool::weighted(0.2));
-    (key(), key(), revision, limit, max_bytes, sort_by, direction, only).prop_map(
+    (key(), range_end(), revision, limit, max_bytes, sort_by, direction, only).prop_map(
         |(key, range_end, revision, limit, max_bytes, sort_by, direction, only)| {
             let mut range = Range::new(key, range_end);
             range.options.revision = revision;
@@ -279,16 +304,16 @@ fn retention() -> impl Strategy<Value = Retention> {
 }
 
 /// Checks the result of a write. The model does not say why a transaction is invalid.
-fn assert_as_expected(applied: &Applied, expected: &Result<AnyReply, Error>, write: &Write) {
+pub(crate) fn assert_as_expected(applied: &Applied, expected: &Result<AnyReply, Error>) {
     let is_invalid = matches!(expected, Err(Error::InvalidOptions { .. }));
     let is_refused = matches!(applied.result, Err(Error::InvalidOptions { .. } | Error::EmptyKey));
     if !(is_invalid && is_refused) {
-        assert_eq!(&applied.result, expected, "{write:?}");
+        assert_eq!(&applied.result, expected);
     }
 }
 
 /// Every pair there is, at each revision that can be read.
-fn assert_every_revision_reads_as_it_was(store: &Store, model: &Model) {
+pub(crate) fn assert_every_revision_reads_as_it_was(store: &Store, model: &Model) {
     for revision in store.compacted_revision().get()..=model.revision() {
         let range = support::at(Range::prefix(b""), revision);
         let reply = store.range(&range).expect("it can be read");
@@ -307,7 +332,7 @@ proptest! {
         for (index, (write, range, filters)) in (1..).zip(&steps) {
             let compacted = store.compacted_revision();
             let applied = store.apply(entry(index), &write.encode()).expect("no disk");
-            assert_as_expected(&applied, &model.apply(write, compacted), write);
+            assert_as_expected(&applied, &model.apply(write, compacted));
             prop_assert_eq!(applied.revision.get(), model.revision());
             prop_assert!(compacted <= store.compacted_revision());
             prop_assert!(store.compacted_revision() <= store.revision());
@@ -403,15 +428,18 @@ enum Step {
     Copy,
 }
 
-fn step() -> impl Strategy<Value = Step> {
-    let compact = prop_oneof![
+pub(crate) fn compact() -> impl Strategy<Value = Compact> {
+    prop_oneof![
         (0..70u64).prop_map(|revision| Compact::Revision(Revision::new(revision))),
         (0..20u64).prop_map(Compact::Keep),
-    ];
+    ]
+}
+
+fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         20 => write().prop_map(Step::Write),
         10 => range().prop_map(Step::Read),
-        2 => compact.prop_map(Step::Compact),
+        2 => compact().prop_map(Step::Compact),
         1 => Just(Step::Reopen),
         1 => Just(Step::Copy),
     ]
@@ -432,8 +460,11 @@ fn copy(store: &Store, path: &Path, options: &Options) -> Store {
 }
 
 /// The compacted revision after it.
-fn expected_of(compact: Compact, store: &Store) -> Result<Revision, Error> {
-    let (current, compacted) = (store.revision(), store.compacted_revision());
+pub(crate) fn compacted_by(
+    compact: Compact,
+    current: Revision,
+    compacted: Revision,
+) -> Result<Revision, Error> {
     let asked = match compact {
         Compact::Revision(asked) if asked > current => {
             return Err(Error::FutureRevision { asked, current });
@@ -466,14 +497,15 @@ proptest! {
                 Step::Write(write) => {
                     let compacted = store.compacted_revision();
                     let applied = store.apply(next, &write.encode()).expect("the disk works");
-                    assert_as_expected(&applied, &model.apply(write, compacted), write);
+                    assert_as_expected(&applied, &model.apply(write, compacted));
                 }
                 Step::Read(range) => {
                     let expected = model.range(range, store.compacted_revision());
                     prop_assert_eq!(store.range(range), expected, "{:?}", range);
                 }
                 Step::Compact(compact) => {
-                    let expected = expected_of(*compact, &store);
+                    let (current, compacted) = (store.revision(), store.compacted_revision());
+                    let expected = compacted_by(*compact, current, compacted);
                     let command = encode(&Command::Compact(*compact));
                     let applied = store.apply(next, &command).expect("the disk works");
                     let overdue = store.stats().overdue_versions;

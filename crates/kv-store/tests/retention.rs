@@ -121,7 +121,7 @@ fn compact(fed: &mut Fed, compact: Compact) -> Result<u64, Error> {
 }
 
 #[test]
-fn a_compaction_forgets_what_lies_before_the_revision_that_it_names() {
+fn rule_06_a_compaction_forgets_what_lies_before_the_revision_that_it_names() {
     let mut fed = Fed::new();
     for number in 0..100 {
         fed.put("a", &number.to_string());
@@ -185,7 +185,7 @@ fn compacted_by_log(dir: &Path, retention_by_log: Retention) -> Fed {
 }
 
 #[test]
-fn from_level_3_on_all_history_stays_until_the_log_compacts_it() {
+fn rule_07_from_level_3_on_all_history_stays_until_the_log_compacts_it() {
     let mut fed = Fed::with_retention(3, 0);
     fed.raise_feature_level(3);
     for number in 0..100 {
@@ -198,7 +198,7 @@ fn from_level_3_on_all_history_stays_until_the_log_compacts_it() {
 }
 
 #[test]
-fn the_store_says_what_to_compact_when_there_is_too_much_history() {
+fn rule_07_the_store_says_what_to_compact_when_there_is_too_much_history() {
     let dir = tempfile::tempdir().expect("a directory");
     let few = Retention { revisions: 50, ..Retention::BY_LOG };
     let mut fed = compacted_by_log(dir.path(), few);

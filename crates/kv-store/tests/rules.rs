@@ -1,9 +1,10 @@
 //! Tests the meaning of every call: at least one test for each rule of the data model, in its
-//! order.
+//! order. The tests of rules 6 and 7 are in `retention`, and those from 15 on in `transactions`,
+//! `feed`, `leases` and `identities`.
 
 use kv_proto::{
-    Command, Delete, Direction, Error, LeaseChange, LeaseId, Limits, Part, Put, Range, Revision,
-    SortBy,
+    Command, Consistency, Delete, Direction, Error, LeaseChange, LeaseId, Limits, Part, Put, Range,
+    Revision, SortBy,
 };
 
 use crate::support::{Fed, at, encode, text};
@@ -119,7 +120,7 @@ fn range(key: &str, range_end: &str) -> Range {
 }
 
 #[test]
-fn rule_07_a_range_end_says_which_keys_are_meant() {
+fn rule_08_a_range_end_says_which_keys_are_meant() {
     let fed = with_keys(&["a", "ab", "b", "c"]);
     assert_eq!(fed.keys(&range("a", "")), ["a"]);
     assert_eq!(fed.keys(&range("a", "b")), ["a", "ab"]);
@@ -129,7 +130,7 @@ fn rule_07_a_range_end_says_which_keys_are_meant() {
 }
 
 #[test]
-fn rule_07_a_prefix_is_the_key_and_its_successor() {
+fn rule_08_a_prefix_is_the_key_and_its_successor() {
     let mut fed = with_keys(&["a", "ab", "abc", "ac"]);
     fed.try_put(Put::new(b"a\xff\xff", b"")).expect("bytes need not be text");
     assert_eq!(fed.keys(&Range::prefix(b"ab")), ["ab", "abc"]);
@@ -139,7 +140,7 @@ fn rule_07_a_prefix_is_the_key_and_its_successor() {
 }
 
 #[test]
-fn rule_07_an_empty_key_is_an_error() {
+fn rule_08_an_empty_key_is_an_error() {
     let mut fed = Fed::new();
     assert_eq!(fed.store.range(&range("", "")), Err(Error::EmptyKey));
     assert_eq!(fed.store.range(&range("", "\0")), Err(Error::EmptyKey));
@@ -151,7 +152,7 @@ fn rule_07_an_empty_key_is_an_error() {
 }
 
 #[test]
-fn rule_08_the_count_ignores_the_limit_and_a_continuation_resumes_at_the_same_revision() {
+fn rule_09_the_count_ignores_the_limit_and_a_continuation_resumes_at_the_same_revision() {
     let mut fed = with_keys(&["a", "b", "c", "d", "e"]);
     let revision = fed.revision();
     let mut page = at(range("a", "\0"), revision);
@@ -173,7 +174,7 @@ fn rule_08_the_count_ignores_the_limit_and_a_continuation_resumes_at_the_same_re
 }
 
 #[test]
-fn rule_08_a_limit_in_bytes_cuts_the_answer_but_never_before_the_first_pair() {
+fn rule_09_a_limit_in_bytes_cuts_the_answer_but_never_before_the_first_pair() {
     let fed = with_keys(&["a", "b", "c"]);
     let mut page = range("a", "\0");
     for (max_bytes, expected) in [(0, 1), (3, 1), (4, 2), (5, 2), (6, 3)] {
@@ -190,7 +191,7 @@ fn rule_08_a_limit_in_bytes_cuts_the_answer_but_never_before_the_first_pair() {
 }
 
 #[test]
-fn rule_08_the_servers_own_limits_cut_an_answer_too() {
+fn rule_09_the_servers_own_limits_cut_an_answer_too() {
     let limits = Limits { max_reply_pairs: 2, ..Limits::default() };
     let mut fed = Fed::with_limits(limits);
     for key in ["a", "b", "c"] {
@@ -203,7 +204,7 @@ fn rule_08_the_servers_own_limits_cut_an_answer_too() {
 }
 
 #[test]
-fn rule_08_a_limit_of_zero_is_an_error_that_says_what_to_do() {
+fn rule_09_a_limit_of_zero_is_an_error_that_says_what_to_do() {
     let mut page = range("a", "\0");
     page.options.limit = Some(0);
     let error = Fed::new().store.range(&page).expect_err("nothing could be returned");
@@ -219,7 +220,7 @@ fn ordered(fed: &Fed, sort_by: SortBy, direction: Direction) -> String {
 }
 
 #[test]
-fn rule_09_order_is_by_key_unless_asked_otherwise() {
+fn rule_10_order_is_by_key_unless_asked_otherwise() {
     use Direction::{Ascending, Descending};
     let mut fed = Fed::new();
     for (key, value) in [("c", "1"), ("b", "3"), ("a", "2"), ("d", "3"), ("c", "1")] {
@@ -238,7 +239,7 @@ fn rule_09_order_is_by_key_unless_asked_otherwise() {
 }
 
 #[test]
-fn rule_09_an_order_chooses_before_the_limit_cuts() {
+fn rule_10_an_order_chooses_before_the_limit_cuts() {
     let fed = with_keys(&["b", "a", "c"]);
     let mut newest = range("\0", "\0");
     newest.options.sort_by = SortBy::ModRevision;
@@ -251,7 +252,7 @@ fn rule_09_an_order_chooses_before_the_limit_cuts() {
 }
 
 #[test]
-fn rule_09_keys_only_leaves_out_values_and_count_only_everything() {
+fn rule_10_keys_only_leaves_out_values_and_count_only_everything() {
     let fed = with_keys(&["a", "b"]);
     let mut keys = range("a", "\0");
     keys.options.keys_only = true;
@@ -265,7 +266,18 @@ fn rule_09_keys_only_leaves_out_values_and_count_only_everything() {
 }
 
 #[test]
-fn rule_11_keep_value_keeps_it_and_counts_as_a_put() {
+fn rule_11_the_store_answers_every_consistency_from_what_it_has_applied() {
+    let mut fed = Fed::new();
+    fed.put("a", "1");
+    for consistency in [Consistency::Linearizable, Consistency::Lease, Consistency::Stale] {
+        let mut range = Range::key("a");
+        range.options.consistency = consistency;
+        assert_eq!(fed.keys(&range), ["a"]);
+    }
+}
+
+#[test]
+fn rule_12_keep_value_keeps_it_and_counts_as_a_put() {
     let mut fed = Fed::new();
     fed.put("a", "1");
     let kept = Put { value: None, ..Put::new(b"a", b"") };
@@ -275,7 +287,7 @@ fn rule_11_keep_value_keeps_it_and_counts_as_a_put() {
 }
 
 #[test]
-fn rule_11_keep_options_are_errors_on_a_missing_key_and_change_nothing() {
+fn rule_12_keep_options_are_errors_on_a_missing_key_and_change_nothing() {
     let mut fed = Fed::new();
     fed.put("deleted", "1");
     fed.delete("deleted", "");
@@ -291,7 +303,7 @@ fn rule_11_keep_options_are_errors_on_a_missing_key_and_change_nothing() {
 }
 
 #[test]
-fn rule_11_keep_value_together_with_a_value_is_an_error() {
+fn rule_12_keep_value_together_with_a_value_is_an_error() {
     let mut fed = Fed::new();
     fed.put("a", "1");
     let keep = Put { value: None, ..Put::new(b"a", b"") };
@@ -303,7 +315,7 @@ fn rule_11_keep_value_together_with_a_value_is_an_error() {
 }
 
 #[test]
-fn rule_11_keep_lease_of_a_key_without_one_leaves_it_without_one() {
+fn rule_12_keep_lease_of_a_key_without_one_leaves_it_without_one() {
     let mut fed = Fed::new();
     fed.put("a", "1");
     let keep = Put { lease: LeaseChange::Keep, ..Put::new(b"a", b"2") };
@@ -313,7 +325,7 @@ fn rule_11_keep_lease_of_a_key_without_one_leaves_it_without_one() {
 }
 
 #[test]
-fn rule_12_prev_returns_the_pair_as_it_was_before() {
+fn rule_13_prev_returns_the_pair_as_it_was_before() {
     let mut fed = Fed::new();
     let put = Put { prev: true, ..Put::new(b"a", b"1") };
     assert_eq!(fed.try_put(put).map(|reply| reply.prev), Ok(None));
@@ -325,7 +337,7 @@ fn rule_12_prev_returns_the_pair_as_it_was_before() {
 }
 
 #[test]
-fn rule_12_prev_of_a_delete_returns_every_pair_in_the_order_of_the_keys() {
+fn rule_13_prev_of_a_delete_returns_every_pair_in_the_order_of_the_keys() {
     let mut fed = with_keys(&["b", "a", "c"]);
     let before = fed.range(&range("a", "c")).kvs;
     let delete = Delete { key: b"a", range_end: b"c", prev: true };
@@ -335,7 +347,7 @@ fn rule_12_prev_of_a_delete_returns_every_pair_in_the_order_of_the_keys() {
 }
 
 #[test]
-fn rule_12_a_delete_that_cannot_return_what_it_removes_removes_nothing() {
+fn rule_13_a_delete_that_cannot_return_what_it_removes_removes_nothing() {
     let limits = Limits { max_reply_bytes: 5, max_reply_pairs: 2, ..Limits::default() };
     let mut fed = Fed::with_limits(limits);
     fed.put("a", "long value");
@@ -358,7 +370,7 @@ fn rule_12_a_delete_that_cannot_return_what_it_removes_removes_nothing() {
 }
 
 #[test]
-fn rule_12_a_put_with_an_unknown_lease_fails_and_changes_nothing() {
+fn rule_13_a_put_with_an_unknown_lease_fails_and_changes_nothing() {
     let mut fed = Fed::new();
     fed.put("a", "1");
     let before = (fed.revision(), fed.get("a"), fed.store.stats());
@@ -372,7 +384,7 @@ fn rule_12_a_put_with_an_unknown_lease_fails_and_changes_nothing() {
 }
 
 #[test]
-fn rule_13_sizes_up_to_the_limits_are_taken_and_beyond_them_named() {
+fn rule_14_sizes_up_to_the_limits_are_taken_and_beyond_them_named() {
     let mut fed = Fed::new();
     let (key, value) = (vec![b'k'; 4 << 10], vec![b'v'; 1 << 20]);
     fed.try_put(Put::new(&key, &value)).expect("exactly the limits");
@@ -393,7 +405,7 @@ fn rule_13_sizes_up_to_the_limits_are_taken_and_beyond_them_named() {
 }
 
 #[test]
-fn rule_13_a_request_beyond_its_limit_is_not_even_looked_into() {
+fn rule_14_a_request_beyond_its_limit_is_not_even_looked_into() {
     let mut fed = Fed::new();
     let applied = fed.apply_bytes(&vec![0; (3 << 19) + 1]);
     let (size_bytes, limit_bytes) = ((3 << 19) + 1, 3 << 19);

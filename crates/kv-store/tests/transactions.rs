@@ -12,7 +12,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use crate::model::{self, Model, Write};
-use crate::support::{Fed, at};
+use crate::support::{Fed, at, enclose};
 
 /// A transaction that owns its keys and values.
 #[derive(Clone, Debug)]
@@ -50,11 +50,7 @@ enum Op {
 }
 
 impl Txn {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        encode(self.borrowed())
-    }
-
-    fn borrowed(&self) -> Transaction<'_> {
+    pub(crate) fn borrowed(&self) -> Transaction<'_> {
         let compare: Vec<_> = self.compare.iter().map(Comparison::borrowed).collect();
         let [then, otherwise] = [&self.then, &self.otherwise]
             .map(|branch| branch.iter().map(Op::borrowed).collect::<Vec<_>>());
@@ -63,11 +59,7 @@ impl Txn {
 }
 
 fn encode(transaction: Transaction<'_>) -> Vec<u8> {
-    let write = ProtoWrite::Transaction(transaction);
-    let (mut bytes, mut command) = (Vec::new(), Vec::new());
-    write.encode(&mut bytes).expect("it is short");
-    write.enclose(&bytes, &mut command).expect("it is short");
-    command
+    enclose(&ProtoWrite::Transaction(transaction), None)
 }
 
 impl Comparison {
@@ -100,7 +92,7 @@ impl Comparison {
             Property::Version => holds(kv.version),
             Property::Create => holds(kv.create_revision.get()),
             Property::Mod => holds(kv.mod_revision.get()),
-            Property::Lease => holds(0),
+            Property::Lease => holds(kv.lease.map_or(0, LeaseId::get)),
             Property::Value => self.operator.admits((*kv.value).cmp(&self.value)),
             Property::LastChange => unreachable!("it is not about single pairs"),
         }))
@@ -232,7 +224,7 @@ fn comparison() -> impl Strategy<Value = Comparison> {
         Just(Property::Value),
         Just(Property::LastChange),
     ];
-    let range_end = prop_oneof![2 => Just(Vec::new()), 1 => model::key()];
+    let range_end = model::range_end();
     let number = prop_oneof![3 => 0..6u64, 1 => 0..60u64];
     (model::key(), range_end, operator, property, number, vec(any::<u8>(), 0..3)).prop_map(
         |(key, range_end, operator, property, number, value)| Comparison {
@@ -320,7 +312,7 @@ fn a_guarded_put_changes_only_what_the_guard_has_seen() {
 }
 
 #[test]
-fn all_changes_share_a_revision_and_stay_in_their_order() {
+fn rule_01_all_changes_share_a_revision_and_stay_in_their_order() {
     let mut fed = Fed::new();
     fed.put("old", "1");
     let operations = [put("z", "1"), delete("old", ""), put("a", "1")];
@@ -331,7 +323,7 @@ fn all_changes_share_a_revision_and_stay_in_their_order() {
 }
 
 #[test]
-fn comparisons_see_the_store_before_and_operations_those_before_them() {
+fn rule_15_comparisons_see_the_store_before_and_operations_those_before_them() {
     let mut fed = Fed::new();
     let nested = Transaction::new([Compare::missing(b"k")], [put("nested", "1")]);
     let read = Range::key(*b"k");
@@ -354,7 +346,7 @@ fn a_failing_operation_leaves_no_trace_of_those_before_it() {
 }
 
 #[test]
-fn a_key_changes_once_in_a_branch() {
+fn rule_17_a_key_changes_once_in_a_branch() {
     let mut fed = Fed::new();
     let nested = |operation| Transaction::new([], [operation]).into();
     let either = Transaction::new([], [put("a", "1")]).or_else([put("a", "2")]);
@@ -410,7 +402,7 @@ fn a_lock_finds_the_holder_before_it() {
 }
 
 #[test]
-fn the_limits_of_a_transaction_are_named() {
+fn rule_17_the_limits_of_a_transaction_are_named() {
     let limits =
         Limits { max_reply_bytes: 64, max_value_bytes: 32, max_key_bytes: 8, ..Limits::default() };
     let mut fed = Fed::with_limits(limits);
@@ -449,7 +441,7 @@ fn an_earlier_revision_is_read_beside_a_write() {
 /// Below feature level 3, each replica forgets by itself. So they may only agree on what happened
 /// since.
 #[test]
-fn replicas_that_forgot_differently_agree_on_every_transaction() {
+fn rule_07_replicas_that_forgot_differently_agree_on_every_transaction() {
     let mut replicas = [5, 1_000].map(|revisions| Fed::with_retention(revisions, u64::MAX));
     for fed in &mut replicas {
         for number in 0..20 {
@@ -477,7 +469,7 @@ fn replicas_that_forgot_differently_agree_on_every_transaction() {
 }
 
 #[test]
-fn a_guard_over_a_range_sees_deletions() {
+fn rule_39_a_guard_over_a_range_sees_deletions() {
     let mut fed = Fed::new();
     fed.put("job/1", "a");
     fed.put("job/2", "b");
@@ -498,4 +490,43 @@ fn a_guard_over_a_range_sees_deletions() {
     fed.apply(Command::Compact(Compact::Revision(Revision::new(now)))).result.expect("it exists");
     assert!(!run(&mut fed, nothing(now)).succeeded, "legal at the compacted revision");
     assert!(refusal(&mut fed, nothing(now - 1)).contains("was compacted"));
+}
+
+#[test]
+fn rule_16_a_comparison_holds_for_every_key_and_a_missing_one_has_zeros_and_no_value() {
+    use Operator::{Equal, Greater, Less, NotEqual};
+    let mut fed = Fed::new();
+    for (key, value) in [("a", "x"), ("b", "x"), ("b", "y")] {
+        fed.put(key, value);
+    }
+    let mut holding = |key: &str, range_end: &str, target| {
+        let holds = |operator: &Operator| {
+            let compare = Compare::new(key.as_bytes(), *operator, target);
+            run(&mut fed, Transaction::new([compare.up_to(range_end.as_bytes())], [])).succeeded
+        };
+        [Equal, NotEqual, Less, Greater].into_iter().filter(holds).collect::<Vec<_>>()
+    };
+    assert_eq!(holding("b", "", Target::Version(2)), [Equal]);
+    assert_eq!(holding("b", "", Target::CreateRevision(Revision::new(4))), [NotEqual, Less]);
+    assert_eq!(holding("b", "", Target::ModRevision(Revision::new(3))), [NotEqual, Greater]);
+    assert_eq!(holding("b", "", Target::Value(b"xx")), [NotEqual, Greater]);
+    assert_eq!(holding("a", "c", Target::Version(3)), [NotEqual, Less]);
+    assert_eq!(holding("a", "c", Target::Version(2)), [], "each fails for one of the keys");
+    for range_end in ["", "z"] {
+        assert_eq!(holding("c", range_end, Target::Version(0)), [Equal]);
+        assert_eq!(holding("c", range_end, Target::CreateRevision(Revision::ZERO)), [Equal]);
+        assert_eq!(holding("c", range_end, Target::ModRevision(Revision::ZERO)), [Equal]);
+        assert_eq!(holding("c", range_end, Target::Lease(LeaseId::new(0))), [Equal]);
+        assert_eq!(holding("c", range_end, Target::Value(b"")), []);
+    }
+}
+
+#[test]
+fn rule_18_a_transaction_that_writes_nothing_does_not_advance_the_revision() {
+    let mut fed = Fed::new();
+    let before = fed.put("a", "1");
+    let transaction = Transaction::new([Compare::missing(b"a")], [put("a", "2")])
+        .or_else([delete("b", "z"), Range::key("a").into()]);
+    assert_eq!(run(&mut fed, transaction).replies.len(), 2);
+    assert_eq!(fed.revision(), before);
 }

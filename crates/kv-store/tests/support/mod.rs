@@ -6,8 +6,8 @@ pub(crate) mod sim_disk;
 pub(crate) mod workload;
 
 use kv_proto::{
-    AnyReply, ClusterCommand, Command, Delete, DeleteReply, Error, KeyValue, Limits, Put, PutReply,
-    Range, RangeReply, Reply, Revision,
+    AnyReply, ClusterCommand, Command, Delete, DeleteReply, Error, Identity, KeyValue, Limits, Put,
+    PutReply, Range, RangeReply, Reply, Revision, Write,
 };
 use kv_store::{Applied, Position, Retention, Store};
 
@@ -112,6 +112,17 @@ pub(crate) fn encode(command: &Command<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     command.encode(&mut bytes).expect("a short key");
     bytes
+}
+
+/// A write as the log has it.
+pub(crate) fn enclose(write: &Write<'_>, identity: Option<Identity>) -> Vec<u8> {
+    let (mut bytes, mut command) = (Vec::new(), Vec::new());
+    let enclosed = write.encode(&mut bytes).and_then(|()| match identity {
+        Some(identity) => identity.enclose(&bytes, &mut command),
+        None => write.enclose(&bytes, &mut command),
+    });
+    enclosed.expect("it is short");
+    command
 }
 
 /// The same range at an older revision.

@@ -9,7 +9,7 @@ use kv_proto::{
 use kv_store::{Options, Retention, Store, StoreError};
 
 use super::sim_disk::Dice;
-use super::{at, encode, entry};
+use super::{at, enclose, encode, entry};
 
 /// A store that forgets quickly, so that cleaning has something to do.
 pub(crate) fn forgetful() -> Options {
@@ -78,10 +78,7 @@ pub(crate) fn tick(millis: u64) -> Vec<u8> {
 
 /// A change of leases, as the log has it.
 pub(crate) fn lease_command(command: LeaseCommand) -> Vec<u8> {
-    let (write, mut bytes, mut enclosed) = (Write::Lease(command), Vec::new(), Vec::new());
-    write.encode(&mut bytes).expect("it is short");
-    write.enclose(&bytes, &mut enclosed).expect("it is short");
-    enclosed
+    enclose(&Write::Lease(command), None)
 }
 
 /// Applies the log of [`command`]s up to `last`; every seventh entry is none for the store.
