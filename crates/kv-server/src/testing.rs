@@ -13,4 +13,6 @@ pub use crate::snapshots::{
 };
 pub use crate::startup::boot;
 pub use crate::state_machine::{PendingRead, Read, StateMachine, version};
-pub use crate::watches::{Answer, ClientId, Outlet, Unfetched, WatchCall, WatchThread, Watches};
+pub use crate::watches::{
+    Answer, ClientId, Outlet, SteppedWatches, Unfetched, WatchCall, WatchThread, Watches,
+};

@@ -36,6 +36,12 @@ impl HistoryReader {
         Ok(Self { jobs: Some(jobs), thread: Some(thread) })
     }
 
+    /// Returns a reader whose jobs the caller has to run.
+    pub(super) fn without_thread() -> (Self, Receiver<Job>) {
+        let (jobs, work) = unbounded();
+        (Self { jobs: Some(jobs), thread: None }, work)
+    }
+
     /// Submits work. There is at most one job of each scan.
     pub(super) fn submit(&self, job: Job) {
         // The thread ends only after this sender is gone.
@@ -58,17 +64,23 @@ impl Drop for HistoryReader {
 
 fn read_all(work: &Receiver<Job>, messages: &Sender<Message>) {
     while let Ok(job) = work.recv() {
-        let done = match job {
-            Job::Read(scan, feed, from) => Message::Read(scan, feed.read(from, STEP_BYTES)),
-            Job::Complete(scan, feed, mut batch) => {
+        // An error means that the watches have ended.
+        let _ = messages.send(job.run());
+    }
+}
+
+impl Job {
+    /// Does the work, and returns its result for the hub.
+    pub(super) fn run(self) -> Message {
+        match self {
+            Self::Read(scan, feed, from) => Message::Read(scan, feed.read(from, STEP_BYTES)),
+            Self::Complete(scan, feed, mut batch) => {
                 if let Err(error) = batch.add_previous(&mut feed.previous_pairs(true)) {
                     // No node may answer from a store that has failed.
                     halt(&format_args!("this node stops at once: {error}"));
                 }
                 Message::Completed(scan, batch)
             }
-        };
-        // An error means that the watches have ended.
-        let _ = messages.send(done);
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::iter::Peekable;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_channel::Sender;
 use kv_proto::{Error, Event, EventKind, Header, Revision, Watch, WatchEnd, WatchReply};
@@ -170,6 +170,11 @@ impl Hub {
         has_more || !self.unplaced.is_empty()
     }
 
+    /// Acts as if other clients had taken all memory for unfetched events.
+    pub(super) fn exhaust_shared_memory(&self) {
+        self.unfetched_bytes.fetch_add(usize::MAX / 2, Ordering::Relaxed);
+    }
+
     fn header(&self, revision: Revision) -> Header {
         Header { revision, term: self.signal.term(), ..self.identity }
     }
@@ -252,7 +257,8 @@ impl Hub {
                 continue;
             };
             let scan = watch.scan.and_then(|scan| self.scans.get(&scan));
-            let reported = scan.map(|scan| scan.reported.revision);
+            // After a stall, a watch may have joined a scan that is behind it.
+            let reported = scan.map(|scan| scan.reported.revision.max(watch.at.revision));
             let Some(revision) = reported.filter(|it| *it >= asked && client.window.has_room())
             else {
                 self.asked.push(id);
@@ -416,12 +422,18 @@ impl Hub {
                 let first = self.unplaced.len();
                 self.dissolve(scan);
                 for id in self.unplaced.split_off(first) {
-                    let Some(watch) = self.watches.get(&id) else { continue };
+                    let Some(watch) = self.watches.get_mut(&id) else { continue };
+                    // A watch that began ahead of this node needs nothing before its start.
+                    let start = before(watch.selection.from);
+                    if watch.at.revision < start {
+                        watch.at = self.feed.after(start).unwrap_or(watch.at);
+                    }
                     if watch.at.revision.next() >= oldest {
                         self.unplaced.push(id);
                     } else {
                         let ended = WatchEnd::Compacted { compacted: oldest };
-                        self.end(watch.client, watch.id, ended);
+                        let (client, id) = (watch.client, watch.id);
+                        self.end(client, id, ended);
                     }
                 }
             }

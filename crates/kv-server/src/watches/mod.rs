@@ -27,9 +27,11 @@ mod history;
 mod hub;
 mod key_index;
 mod scan;
+mod stepped;
 mod thread;
 mod window;
 
 pub use handle::{Answer, ClientId, Outlet, WatchCall, Watches};
+pub use stepped::SteppedWatches;
 pub use thread::WatchThread;
 pub use window::Unfetched;
