@@ -47,6 +47,7 @@ pub(crate) fn observe(
     let node = Arc::clone(state.node(id));
     if node.status.role == RoleKind::Leader {
         observe_leader(&mut state.history, judge, &node);
+        observe_change(state, judge, before, node.raft.cluster());
     }
     if before.disk.newest.log() != node.disk.newest.log() {
         let others = state.nodes.iter().filter(|other| !Arc::ptr_eq(other, &node));
@@ -95,6 +96,18 @@ fn observe_leader(history: &mut History, judge: &mut Judge<'_>, node: &Node) {
         let has_all = earlier.all(|(entry, _)| node.disk.newest.holds(entry.at));
         judge.require(has_all, Rule::LeadersAreComplete);
     }
+}
+
+/// Checks the members of a leader against those before its step.
+fn observe_change(state: &State, judge: &mut Judge<'_>, before: &Node, new: &ClusterConfig) {
+    let old = &before.raft.cluster().voters;
+    for id in new.voters.difference(old) {
+        let mut committed = state.history.committed().take(place(before.status.commit.next()));
+        let has_all = committed.all(|entry| state.node(*id).disk.vouches_for(entry.at));
+        judge.require(has_all, Rule::NewVotersHaveCaughtUp);
+    }
+    let is_single = new.voters.symmetric_difference(old).count() <= 1;
+    judge.require(is_single || new.outgoing.as_ref() == Some(old), Rule::ReplacementsAreJoint);
 }
 
 /// Log Matching, for two logs that both begin at the origin.

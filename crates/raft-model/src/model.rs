@@ -183,10 +183,11 @@ impl Model for ClusterModel {
         if state.broken.is_some() {
             return;
         }
-        for id in self.scenario.ids() {
+        let runs = |id: &NodeId| self.scenario.dead != Some(*id);
+        for id in self.scenario.ids().filter(runs) {
             self.own_actions(state, id, actions);
         }
-        let messages = || state.network.iter().map(Arc::clone);
+        let messages = || state.network.iter().filter(|it| runs(&it.to)).map(Arc::clone);
         actions.extend(messages().map(Action::Deliver));
         if state.left.repeats > 0 {
             actions.extend(messages().map(Action::Repeat));
@@ -235,7 +236,7 @@ fn rules() -> Vec<Property<ClusterModel>> {
             state.broken != Some(Rule::ALL[RULE])
         })
     }
-    const { assert!(Rule::ALL.len() == 11, "each rule is listed below") };
+    const { assert!(Rule::ALL.len() == 13, "each rule is listed below") };
     vec![
         always::<0>(),
         always::<1>(),
@@ -248,6 +249,8 @@ fn rules() -> Vec<Property<ClusterModel>> {
         always::<8>(),
         always::<9>(),
         always::<10>(),
+        always::<11>(),
+        always::<12>(),
     ]
 }
 

@@ -27,11 +27,15 @@ pub enum Rule {
     NothingIsDropped,
     /// What a node has written it can start with.
     NodesStartAgain,
+    /// A node gets a vote only when everything that is committed is on its disk.
+    NewVotersHaveCaughtUp,
+    /// While one voter replaces another, every decision needs a majority of the old voters as well.
+    ReplacementsAreJoint,
 }
 
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::OwnInvariants,
         Self::OneLeaderATerm,
         Self::LogsMatch,
@@ -43,6 +47,8 @@ impl Rule {
         Self::OutcomesAreTrue,
         Self::NothingIsDropped,
         Self::NodesStartAgain,
+        Self::NewVotersHaveCaughtUp,
+        Self::ReplacementsAreJoint,
     ];
 
     /// What holds.
@@ -59,6 +65,8 @@ impl Rule {
             Self::OutcomesAreTrue => "every outcome is true",
             Self::NothingIsDropped => "no message of a member is nonsense",
             Self::NodesStartAgain => "a node can start with what it wrote",
+            Self::NewVotersHaveCaughtUp => "a new voter has all that is committed",
+            Self::ReplacementsAreJoint => "a replacement needs the old majority and the new one",
         }
     }
 }

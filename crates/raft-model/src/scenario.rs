@@ -45,6 +45,8 @@ pub struct Scenario {
     pub founders: u64,
     /// How it begins.
     pub start: Start,
+    /// A node that does nothing after the start, and receives nothing.
+    pub dead: Option<NodeId>,
     /// No node enters a later term.
     pub max_term: u64,
     /// What comes from outside, but for the changes.
@@ -119,6 +121,7 @@ impl Scenario {
             nodes: 3,
             founders: 3,
             start: Start::Empty,
+            dead: None,
             max_term: 2,
             budget: Budget {
                 proposals: 1,
@@ -137,8 +140,8 @@ impl Scenario {
     }
 
     /// Those whose members change.
-    fn changing(basis: &Self) -> [Self; 5] {
-        let [leader, other, third] = [1, 2, 3].map(NodeId::new);
+    fn changing(basis: &Self) -> [Self; 6] {
+        let [leader, other, third, fourth] = [1, 2, 3, 4].map(NodeId::new);
         let of_two = Self { founders: 2, alike: 0..0, ..basis.clone() };
         let swap =
             ConfigChange::Replace { voters: [leader, third].into(), learners: [other].into() };
@@ -167,6 +170,22 @@ impl Scenario {
                 about: "one of two nodes gives its vote to a third, in a joint configuration",
                 changes: vec![ConfigChange::AddLearner(third), swap],
                 ..of_two.clone()
+            },
+            Self {
+                name: "replace",
+                about: "one of three nodes is dead, and a fourth takes over its vote",
+                nodes: 4,
+                dead: Some(third),
+                budget: Budget { proposals: 0, ..basis.budget },
+                changes: vec![
+                    ConfigChange::AddLearner(fourth),
+                    ConfigChange::Replace {
+                        voters: [leader, other, fourth].into(),
+                        learners: [].into(),
+                    },
+                ],
+                alike: 0..0,
+                ..basis.clone()
             },
             Self {
                 name: "part",

@@ -61,3 +61,16 @@ fn an_entry_of_an_earlier_term_that_is_committed_by_counting_is_lost() {
     assert_eq!(rule, Rule::LeadersAreComplete);
     println!("{transcript}");
 }
+
+#[test]
+fn a_replacement_waits_for_the_new_node_and_keeps_the_old_majority() {
+    for (mutation, rule) in [
+        ("promoted-too-early", Rule::NewVotersHaveCaughtUp),
+        ("never-joint", Rule::ReplacementsAreJoint),
+    ] {
+        let scenario = Scenario::named("replace").expect("a scenario of this name");
+        let model = ClusterModel::with(scenario, None, vec![rule]).with_core_mutation(mutation);
+        let found = explore(model, Limits::default()).counterexample;
+        assert_eq!(found.map(|(broken, _)| broken), Some(rule), "{mutation}");
+    }
+}

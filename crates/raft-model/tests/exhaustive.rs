@@ -123,3 +123,10 @@ fn one_of_two_nodes_gives_its_vote_to_a_third() {
     (scenario.budget.proposals, scenario.budget.step_downs) = (0, 1);
     check(without_crashes(scenario));
 }
+
+#[test]
+fn a_dead_node_of_three_is_replaced() {
+    let mut scenario = scenario("replace");
+    scenario.budget.step_downs = 1;
+    check(without_crashes(scenario));
+}
