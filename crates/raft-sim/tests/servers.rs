@@ -19,13 +19,21 @@ fn found(mistake: Mistake, seeds: u64) -> &'static str {
 }
 
 /// What has to be reached by a few seeds: a simulation that does not get there proves nothing.
-const WANTED: [&str; 34] = [
+const WANTED: [&str; 49] = [
     "answers not waited for",
+    "answers with events",
+    "answers with progress",
+    "applied writes repeated after ten minutes",
+    "applied writes repeated after their time",
+    "applied writes repeated in time",
     "changes of members accepted",
     "disks filled",
     "disks slowed",
     "elections won",
+    "guards failed",
+    "guards held",
     "hand-overs for room",
+    "keys expired",
     "leaders whose disk stalled",
     "leases ended",
     "leases renewed",
@@ -36,11 +44,14 @@ const WANTED: [&str; 34] = [
     "logs with hardly any room",
     "logs with little room",
     "logs with room again",
+    "long silences",
     "members removed",
     "nodes with room again",
     "nodes without room",
+    "old revisions read",
     "power losses",
     "processes killed",
+    "processes paused",
     "servers stopped",
     "slow disks noticed",
     "snapshots installed",
@@ -49,10 +60,14 @@ const WANTED: [&str; 34] = [
     "stale reads",
     "state files without room",
     "values read beside",
+    "watches compacted",
+    "watches resumed",
     "what can be done with full disks was done",
     "writes acknowledged",
     "writes overwritten",
     "writes refused for room",
+    "writes settled unapplied",
+    "writes too late",
     "writes unknown: leadership lost",
 ];
 

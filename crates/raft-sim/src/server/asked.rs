@@ -1,8 +1,9 @@
-//! What clients ask, as commands and ranges that can be told from each other.
+//! What clients ask, and the calls that a server gets for it.
 
 use kv_proto::{
-    ClusterCommand, Command, Compact, Consistency, Delete, KeyValue, LeaseChange, LeaseCommand,
-    LeaseId, MemberCommand, NewMember, Put, Range, RangeReply, Write,
+    ClusterCommand, Command, Compact, Compare, Consistency, Delete, Identity, LeaseChange,
+    LeaseCommand, LeaseId, LeaseQuery, MemberCommand, NewMember, Operator, Put, Range, Revision,
+    Target, Transaction, Write,
 };
 use kv_server::testing::{Call, Query};
 use raft_core::NodeId;
@@ -10,180 +11,205 @@ use raft_core::NodeId;
 use super::node::{client_address, raft_address};
 
 /// The most keys there can be: each is one byte.
-pub(super) const KEYS: u8 = 6;
+const KEYS: u8 = 6;
 
-/// What a key holds: the number of the request that put it there; nothing if it does not exist.
-pub(super) type Value = Option<u64>;
+/// The leases of the clients have the ids from 1 to this one.
+pub(super) const LEASES: u64 = 3;
 
-/// Something that is asked.
+/// A request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
-    /// To put the request's own number at a key.
-    Put { key: u8, value_bytes: usize },
-    /// To put it there under a lease that does not exist: it fails when it is applied.
-    PutLeased { key: u8 },
-    /// To delete a key.
-    Delete { key: u8 },
-    /// To delete all keys.
-    DeleteAll,
-    /// To forget all revisions but the last so many.
-    Compact { keep: u64 },
-    /// To add a node, which takes over the vote of another one if there is one to replace.
+    /// A write without an identity.
+    Write(Change),
+    /// One copy of a write with an identity.
+    Identified(Identified),
+    /// Asks for the outcome of such a write.
+    Outcome(Identified),
+    /// Discards old revisions.
+    Compact(Compact),
+    /// Renews a lease.
+    Renew(LeaseId),
+    /// Lets minutes pass at once, which would take long to simulate. No real client can ask this.
+    SkipTime { millis: u64 },
+    /// Adds a node, which takes over the vote of another one if there is one to replace.
     AddMember { id: u64, replaces: Option<u64> },
-    /// To remove a member.
+    /// Removes a member.
     RemoveMember { id: u64 },
-    /// What a key holds.
-    Read { key: u8, consistency: Consistency },
-    /// What all keys hold.
-    ReadAll { consistency: Consistency },
-    /// To grant a lease, and to attach no key to it.
-    Grant { lease: u64 },
-    /// To renew a lease.
-    Renew { lease: u64 },
-    /// How the node is.
+    /// Reads one key or all, at an old revision or the current one.
+    Read { key: Option<u8>, revision: Option<Revision>, consistency: Consistency },
+    /// Reads all keys in a transaction, if one of them was not changed after a revision.
+    GuardedRead { key: u8, seen: Revision },
+    /// Lists the leases.
+    Leases,
+    /// Asks for the time of the store.
+    Time,
+    /// Asks for the status of the node.
     Status,
-    /// Which digests its state had.
+    /// Asks for earlier digests of its state.
     Digests,
 }
 
-impl What {
-    /// Whether it changes something, or tries to.
-    pub(super) fn is_write(self) -> bool {
-        use What::{Compact, Delete, DeleteAll, Grant, Put, PutLeased, Renew};
-        matches!(self, Put { .. } | PutLeased { .. } | Delete { .. } | DeleteAll | Compact { .. })
-            || matches!(self, Grant { .. } | Renew { .. })
-            || self.changes_members()
-    }
+/// A write that can have an identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Put {
+        key: u8,
+        value_bytes: usize,
+        lease: LeaseChange,
+    },
+    /// Deletes one key, or all.
+    Delete {
+        key: Option<u8>,
+    },
+    /// Puts a key if it was not put after a revision, and reads it otherwise.
+    CompareAndSwap {
+        key: u8,
+        seen: Revision,
+    },
+    /// Deletes all keys if none was changed after a revision.
+    GuardedDelete {
+        seen: Revision,
+    },
+    /// Reads an old revision, puts a key, and creates or deletes the next key in a nested
+    /// transaction.
+    Nested {
+        key: u8,
+        seen: Revision,
+    },
+    Grant(LeaseId),
+    Revoke(LeaseId),
+}
 
+/// A write with an identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Identified {
+    pub(super) identity: Identity,
+    /// A number that no other write has. It stays when the write gets another identity.
+    pub(super) name: u64,
+    pub(super) change: Change,
+}
+
+impl What {
     /// Whether it changes the members.
     pub(super) fn changes_members(self) -> bool {
         matches!(self, Self::AddMember { .. } | Self::RemoveMember { .. })
     }
 
-    /// Whether it can be told from every other one in the log.
-    pub(super) fn is_numbered(self) -> bool {
-        use What::{Compact, Grant, Renew};
-        self.is_write()
-            && !matches!(self, Compact { .. } | Grant { .. } | Renew { .. })
-            && !self.changes_members()
-    }
-
-    /// The keys that it is about.
-    pub(super) fn keys(self) -> Vec<u8> {
-        match self {
-            Self::Put { key, .. }
-            | Self::PutLeased { key }
-            | Self::Delete { key }
-            | Self::Read { key, .. } => vec![key],
-            Self::DeleteAll | Self::ReadAll { .. } => (0..KEYS).collect(),
-            _ => Vec::new(),
-        }
-    }
-
-    /// What the server is asked. The number is in the value of a put, in the name of a lease that
-    /// there is not, and behind the end of what a delete removes.
+    /// Returns the call of the request with this number. Where a command has room for the number,
+    /// it contains it, so that few commands of the log are equal.
     pub(super) fn call(self, number: u64) -> Call {
-        let name = number.to_le_bytes();
         match self {
-            Self::Put { key, value_bytes } => {
-                let mut value = name.to_vec();
-                value.resize(name.len() + value_bytes, key);
-                write(&Command::Put(Put { prev: true, ..Put::new(&[key], &value) }))
+            Self::Write(change) => change.call(number, None),
+            Self::Identified(write) => write.change.call(write.name, Some(write.identity)),
+            Self::Outcome(write) => {
+                Call::Write(encoded(|out| write.identity.encode_question(out)).into())
             }
-            Self::PutLeased { key } => {
-                let lease = LeaseChange::Attach(LeaseId::new(number + 1));
-                write(&Command::Put(Put { lease, ..Put::new(&[key], b"never there") }))
+            Self::Compact(compact) => write(&Write::Command(Command::Compact(compact)), None),
+            Self::Renew(id) => {
+                let ids = vec![id, LeaseId::new(LEASES + 1 + number)];
+                write(&Write::Lease(LeaseCommand::Renew { ids }), None)
             }
-            Self::Delete { key } => {
-                let range_end = [&[key, 0], name.as_slice()].concat();
-                write(&Command::Delete(Delete { key: &[key], range_end: &range_end, prev: true }))
+            Self::SkipTime { millis } => of_cluster(&ClusterCommand::Tick { millis }),
+            Self::AddMember { id, replaces } => {
+                of_cluster(&ClusterCommand::Members(MemberCommand::Add {
+                    id,
+                    raft_address: raft_address(id),
+                    client_address: client_address(NodeId::new(id)),
+                    role: replaces.map_or(NewMember::Voter, NewMember::ReplacementOf),
+                }))
             }
-            Self::DeleteAll => {
-                let range_end = [&[KEYS], name.as_slice()].concat();
-                write(&Command::Delete(Delete { key: &[0], range_end: &range_end, prev: true }))
+            Self::RemoveMember { id } => {
+                of_cluster(&ClusterCommand::Members(MemberCommand::Remove { id }))
             }
-            Self::Compact { keep } => write(&Command::Compact(Compact::Keep(keep))),
-            Self::AddMember { id, replaces } => change_members(MemberCommand::Add {
-                id,
-                raft_address: raft_address(id),
-                client_address: client_address(NodeId::new(id)),
-                role: replaces.map_or(NewMember::Voter, NewMember::ReplacementOf),
-            }),
-            Self::RemoveMember { id } => change_members(MemberCommand::Remove { id }),
-            Self::Read { key, consistency } => read(range_of(key), consistency),
-            Self::ReadAll { consistency } => read(Range::new(vec![0], vec![KEYS]), consistency),
-            Self::Grant { lease } => {
-                let id = Some(lease_id(lease));
-                // The server raises it to the shortest one.
-                change_leases(LeaseCommand::Grant { id, ttl_millis: 1 })
+            Self::Read { key, revision, consistency } => {
+                let mut range = range(key, revision);
+                range.options.consistency = consistency;
+                Query::Range(range.into()).into_call()
             }
-            Self::Renew { lease } => {
-                change_leases(LeaseCommand::Renew { ids: vec![lease_id(lease)] })
+            Self::GuardedRead { key, seen } => {
+                let key = [key];
+                let read =
+                    Transaction::new([not_put_after(&key, seen)], [range(None, None).into()]);
+                Query::Transaction(encoded(|out| read.encode(out)).into()).into_call()
             }
+            Self::Leases => Query::Lease(LeaseQuery::List { after: None }, 0).into_call(),
+            Self::Time => Query::Time.into_call(),
             Self::Status => Query::Status(None).into_call(),
             Self::Digests => Query::Digests(None).into_call(),
         }
     }
 }
 
-fn write(command: &Command<'_>) -> Call {
-    let mut bytes = Vec::new();
-    // It fails for keys of 4 GiB.
-    let _ = command.encode(&mut bytes);
-    Call::Write(bytes.into())
-}
-
-fn change_members(command: MemberCommand) -> Call {
-    let mut bytes = Vec::new();
-    // It fails for addresses of megabytes.
-    let _ = ClusterCommand::Members(command).encode(&mut bytes);
-    Call::Write(bytes.into())
-}
-
-fn change_leases(command: LeaseCommand) -> Call {
-    let (write, mut bytes, mut enclosed) = (Write::Lease(command), Vec::new(), Vec::new());
-    // Only long commands fail.
-    let _ = write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut enclosed));
-    Call::Write(enclosed.into())
-}
-
-/// How many leases the clients use.
-pub(super) const LEASES: u64 = 3;
-
-/// The id of a lease: none of those that [`What::PutLeased`] names.
-pub(super) fn lease_id(lease: u64) -> LeaseId {
-    LeaseId::new(u64::MAX - lease)
-}
-
-fn read(mut range: Range, consistency: Consistency) -> Call {
-    range.options.consistency = consistency;
-    Query::Range(range.into()).into_call()
-}
-
-/// The range of one key.
-pub(super) fn range_of(key: u8) -> Range {
-    Range::key([key])
-}
-
-/// The number of the request that this command came from.
-pub(super) fn number_of(command: &Command<'_>) -> Option<u64> {
-    let name = |bytes: &[u8]| bytes.first_chunk().map(|name| u64::from_le_bytes(*name));
-    match command {
-        Command::Put(Put { lease: LeaseChange::Attach(lease), .. }) => Some(lease.get() - 1),
-        Command::Put(put) => put.value.and_then(name),
-        Command::Delete(delete) => {
-            delete.range_end.len().checked_sub(8).and_then(|at| name(&delete.range_end[at..]))
+impl Change {
+    fn call(self, number: u64, identity: Option<Identity>) -> Call {
+        let name = &number.to_le_bytes()[..];
+        let command = |command: Command<'_>| write(&Write::Command(command), identity);
+        let transaction = |it: Transaction<'_>| write(&Write::Transaction(it), identity);
+        let end_after = |last: u8| [&[last], name].concat();
+        match self {
+            Self::Put { key, value_bytes, lease } => {
+                let value = [name, &vec![key; value_bytes]].concat();
+                command(Command::Put(Put { prev: true, lease, ..Put::new(&[key], &value) }))
+            }
+            Self::Delete { key } => command(Command::Delete(Delete {
+                key: &[key.unwrap_or(0)],
+                range_end: &end_after(key.unwrap_or(KEYS)),
+                prev: true,
+            })),
+            Self::CompareAndSwap { key, seen } => transaction(
+                Transaction::new([not_put_after(&[key], seen)], [Put::new(&[key], name).into()])
+                    .or_else([range(Some(key), None).into()]),
+            ),
+            Self::GuardedDelete { seen } => {
+                let range_end = &end_after(KEYS);
+                let guard = Compare::untouched_since(&[0], seen).up_to(range_end);
+                let delete = Delete { key: &[0], range_end, prev: false };
+                transaction(Transaction::new([guard], [delete.into()]))
+            }
+            Self::Nested { key, seen } => {
+                let (key, next) = (&[key], &[key + 1]);
+                let toggle =
+                    Transaction::new([Compare::missing(next)], [Put::new(next, name).into()])
+                        .or_else([Delete::key(next).into()]);
+                let (read, put) = (range(None, Some(seen)), Put::new(key, name));
+                transaction(Transaction::new([], [read.into(), put.into(), toggle.into()]))
+            }
+            Self::Grant(id) => {
+                // At least the shortest time to live, so the leader leaves the command as it is.
+                let ttl_millis = 1000 + number % 500;
+                write(&Write::Lease(LeaseCommand::Grant { id: Some(id), ttl_millis }), identity)
+            }
+            Self::Revoke(id) => write(&Write::Lease(LeaseCommand::Revoke { id }), identity),
         }
-        Command::Compact(_) => None,
     }
 }
 
-/// What a pair tells of its key.
-pub(super) fn value_of(kv: &KeyValue) -> Value {
-    kv.value.first_chunk().map(|name| u64::from_le_bytes(*name))
+/// Returns the range of one key, or of all.
+pub(super) fn range(key: Option<u8>, revision: Option<Revision>) -> Range {
+    let mut range = key.map_or_else(|| Range::prefix(b""), |key| Range::key([key]));
+    range.options.revision = revision;
+    range
 }
 
-/// What a range tells of this key.
-pub(super) fn value_in(range: &RangeReply, key: u8) -> Value {
-    range.kvs.iter().find(|kv| *kv.key == [key]).and_then(value_of)
+fn not_put_after(key: &[u8], revision: Revision) -> Compare<'_> {
+    Compare::new(key, Operator::Less, Target::ModRevision(revision.next()))
+}
+
+fn write(write: &Write<'_>, identity: Option<Identity>) -> Call {
+    let bytes = encoded(|out| write.encode(out));
+    let command = encoded(|out| match identity {
+        Some(identity) => identity.enclose(&bytes, out),
+        None => write.enclose(&bytes, out),
+    });
+    Call::Write(command.into())
+}
+
+fn of_cluster(command: &ClusterCommand) -> Call {
+    Call::Write(encoded(|out| command.encode(out)).into())
+}
+
+fn encoded(encode: impl FnOnce(&mut Vec<u8>) -> Result<(), kv_proto::Error>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode(&mut bytes).expect("only commands of megabytes fail");
+    bytes
 }

@@ -2,22 +2,24 @@
 
 use std::time::Duration;
 
-use kv_proto::{AnyReply, Consistency, Error, Header, Outcome, Reply as ProtoReply};
-use kv_server::testing::{Event, Reply, Request, RequestId};
+use kv_proto::{AnyReply, Consistency, Error, Header, Outcome, Reply as ProtoReply, Revision};
+use kv_server::testing::{Call, Event, Reply, Request, RequestId};
+use kv_store::Applied;
 use raft_core::{NodeId, Time};
 
-use super::asked::{self, Value, What};
+use super::asked::What;
 use super::driver_mutations::DriverMutation;
 use super::node::client_address;
 use super::plan::Plan;
 use super::schedule::ScheduledEvent;
 use super::world::World;
-use crate::linearizability::{Answer, Call, Operation};
 use crate::rng::Rng;
 use crate::violation::{Checked, Violation, check};
 
 /// How much longer than it said a client waits before it goes on.
 const GRACE: Duration = Duration::from_secs(1);
+
+const LINEARIZABLE: &str = "the history of the clients is linearizable";
 
 /// All clients, and all that they ever asked.
 #[derive(Debug)]
@@ -31,8 +33,9 @@ pub(super) struct Clients {
 /// One request.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
-    number: u64,
+    number: usize,
     what: What,
+    is_write: bool,
     /// Whose next question waits for it, if anybody's does.
     client: Option<usize>,
     at: usize,
@@ -48,10 +51,10 @@ pub(super) struct Asked {
 pub(super) enum Fate {
     /// It waits.
     Open,
-    /// It was answered then: each key that it is about held this, or this was replaced.
-    Answered { at: u64, found: Vec<(u8, Value)> },
-    /// It failed when it was applied, or is none of which a history tells.
-    Over,
+    /// It has succeeded.
+    Answered,
+    /// The store has answered it with an error.
+    Failed,
     /// It never took and will never take effect.
     Refused,
     /// Nobody knows: its server said so, or is gone.
@@ -81,68 +84,8 @@ impl Clients {
         self.asked.iter().filter(|asked| asked.fate == Fate::Open).count()
     }
 
-    fn draw(&mut self, plan: &Plan) -> What {
-        let rng = &mut self.rng;
-        let key = u8::try_from(rng.below(u64::from(plan.workload.keys))).unwrap_or(0);
-        if rng.chance(plan.workload.read_per_mille) {
-            let consistency = rng.pick(&[
-                Consistency::Linearizable,
-                Consistency::Linearizable,
-                Consistency::Linearizable,
-                Consistency::Lease,
-                Consistency::Stale,
-            ]);
-            return match rng.below(20) {
-                0 => What::Status,
-                1 => What::Digests,
-                2..5 => What::ReadAll { consistency },
-                _ => What::Read { key, consistency },
-            };
-        }
-        match rng.below(100) {
-            0..8 => What::Delete { key },
-            8..11 => What::DeleteAll,
-            11..14 => What::PutLeased { key },
-            14..17 => What::Compact { keep: rng.below(20) },
-            17..20 => What::Grant { lease: rng.below(asked::LEASES) },
-            20..30 => What::Renew { lease: rng.below(asked::LEASES) },
-            _ => {
-                let longest = plan.workload.value_bytes;
-                let length = if rng.chance(100) { longest } else { rng.below(longest / 8 + 1) };
-                What::Put { key, value_bytes: usize::try_from(length).unwrap_or(0) }
-            }
-        }
-    }
-
-    /// What the clients have seen.
-    pub(super) fn history(&self) -> Vec<Operation> {
-        self.asked.iter().flat_map(Asked::operations).collect()
-    }
-}
-
-impl Asked {
-    /// One operation for each key. A stale read promises nothing that a history could tell of.
-    fn operations(&self) -> Vec<Operation> {
-        let number = self.number;
-        let call = match self.what {
-            What::Put { .. } => Some(Call::Write(Some(number))),
-            What::Delete { .. } | What::DeleteAll => Some(Call::Write(None)),
-            What::Read { consistency, .. } | What::ReadAll { consistency } => {
-                (consistency != Consistency::Stale).then_some(Call::Read)
-            }
-            _ => None,
-        };
-        let answer = |key: u8| match &self.fate {
-            Fate::Answered { at, found } => {
-                let value = found.iter().find(|(of, _)| *of == key).and_then(|(_, value)| *value);
-                Some(Some(Answer { at: *at, value }))
-            }
-            Fate::Open | Fate::Unknown => Some(None),
-            Fate::Over | Fate::Refused => None,
-        };
-        let invoked = self.invoked;
-        let of_key = |key: u8| Some(Operation { key, call: call?, invoked, answer: answer(key)? });
-        self.what.keys().into_iter().filter_map(of_key).collect()
+    pub(super) fn is_open(&self, number: usize) -> bool {
+        self.asked[number].fate == Fate::Open
     }
 }
 
@@ -158,7 +101,13 @@ impl World {
         if self.recovery.as_ref().is_some_and(|recovery| !recovery.is_loaded()) {
             return Ok(());
         }
-        let what = self.clients.draw(&self.plan);
+        let (workload, rng) = (&self.plan.workload, &mut self.clients.rng);
+        let what = match workload.request(rng, self.ledger.copy().revision()) {
+            What::Write(change) if rng.chance(workload.identified_per_mille) => {
+                self.sessions.request(client, change)
+            }
+            other => other,
+        };
         let anybody = self.clients.rng.place(self.nodes.len());
         let is_faithful = self.clients.rng.chance(900);
         let at = self.clients.leaders[client].filter(|_| is_faithful).unwrap_or(anybody);
@@ -182,14 +131,17 @@ impl World {
         let Some(process) = &mut self.nodes[at].process else { return Ok(None) };
         let (start, number) = (process.start, self.clients.asked.len());
         let mut sent = what;
-        if let (true, What::Read { consistency, .. } | What::ReadAll { consistency }) =
+        if let (true, What::Read { consistency, .. }) =
             (self.plan.has(DriverMutation::StaleRead), &mut sent)
         {
             *consistency = Consistency::Stale;
         }
+        let call = sent.call(number as u64);
+        self.ledger.open(number, what, now);
         self.clients.asked.push(Asked {
-            number: number as u64,
+            number,
             what,
+            is_write: matches!(call, Call::Write(_)),
             client,
             at,
             start,
@@ -203,7 +155,7 @@ impl World {
             self.later(timeout + GRACE, ScheduledEvent::ClientTimeout(number));
         }
         let tag = RequestId { connection: 1, request: number as u64, ..RequestId::default() };
-        let request = Request { waiter: tag, timeout, call: sent.call(number as u64) };
+        let request = Request { waiter: tag, timeout, call };
         self.turn(at, vec![Event::Requests(vec![request])])?;
         Ok(Some(number))
     }
@@ -237,13 +189,30 @@ impl World {
                 self.check_redirect(*leader, client_address.as_ref())?;
                 usize::try_from(*leader - 1).ok()
             }
+            // The store has answered, so the node works.
+            Err(
+                Error::Compacted { .. }
+                | Error::FutureRevision { .. }
+                | Error::KeyNotFound
+                | Error::LeaseNotFound { .. },
+            )
+            | Ok(_) => Some(at),
             Err(_) => None,
-            Ok(_) => Some(at),
         };
-        let fate = match result {
-            Ok((header, reply)) => self.check_reply(&asked, &header, &reply)?,
-            Err(error) => self.check_failure(&asked, &error)?,
+        let revision = result.as_ref().map_or(Revision::ZERO, |(header, _)| header.revision);
+        let answer = Applied { revision, result: result.map(|(_, reply)| reply) };
+        let fate = match &answer.result {
+            Ok(_) => self.check_reply(&asked, &answer).map(|()| Fate::Answered)?,
+            Err(_) if self.ledger.allows(number, &answer) => Fate::Failed,
+            Err(error) => self.check_failure(&asked, error)?,
         };
+        self.ledger.close(number, fate == Fate::Refused)?;
+        // A refusal speaks of one copy only.
+        if let What::Identified(write) | What::Outcome(write) = asked.what
+            && matches!(fate, Fate::Answered | Fate::Failed)
+        {
+            self.sessions.hear(&write.identity, &answer.result);
+        }
         let asked = &mut self.clients.asked[number];
         asked.fate = fate;
         if let Some(client) = asked.client.take() {
@@ -264,77 +233,55 @@ impl World {
     }
 
     /// What was asked for was done, and this came of it.
-    fn check_reply(
-        &mut self,
-        asked: &Asked,
-        header: &Header,
-        reply: &AnyReply,
-    ) -> Result<Fate, Violation> {
-        let (at, number) = (self.steps, asked.number);
-        let revision = header.revision.get();
-        if asked.what.is_numbered() {
-            let outcome = self.ledger.outcome(number).map(|applied| &applied.result);
-            check(
-                outcome == Some(&Ok(reply.clone())),
-                "a write is answered with what it did",
-                || format!("#{number} is answered with {reply:?}, and came to {outcome:?}"),
-            )?;
-            self.tally.reach("writes acknowledged");
-        }
-        if let AnyReply::Lease(reply) = reply {
-            return self.lease_answered(asked.what, asked.since, reply).map(|()| Fate::Over);
-        }
-        let AnyReply::Reply(reply) = reply else {
-            let detail = format!("#{number} is answered with {reply:?}");
-            return Err(Violation { rule: "an answer fits the question", detail });
-        };
-        let found = match (&asked.what, reply) {
-            (What::Put { key, .. }, ProtoReply::Put(put)) => {
-                vec![(*key, put.prev.as_ref().and_then(asked::value_of))]
+    fn check_reply(&mut self, asked: &Asked, answer: &Applied) -> Checked {
+        let Asked { number, what, .. } = *asked;
+        let detail = || format!("#{number} {what:?} is answered with {answer:?}");
+        match (what, &answer.result) {
+            (What::Status, Ok(AnyReply::Reply(ProtoReply::Status(_)))) => return Ok(()),
+            (What::Digests, Ok(AnyReply::Reply(ProtoReply::Digests(digests)))) => {
+                let mut all = digests.checkpoints.iter().chain([&digests.applied]);
+                return all
+                    .try_for_each(|it| self.ledger.check_digest(asked.at, (it.index, it.digest)));
             }
-            (What::Delete { .. } | What::DeleteAll, ProtoReply::Delete(delete)) => {
-                let pairs = delete
-                    .prev
-                    .iter()
-                    .filter_map(|kv| Some((*kv.key.first()?, asked::value_of(kv))));
-                pairs.collect()
+            (What::Time, Ok(AnyReply::Time(time))) => {
+                if let Some(client) = asked.client {
+                    self.sessions.learn_time(client, *time);
+                }
+                return Ok(());
             }
             (
-                What::Read { consistency, .. } | What::ReadAll { consistency },
-                ProtoReply::Range(range),
+                What::Read { key, revision, consistency },
+                Ok(AnyReply::Reply(ProtoReply::Range(range))),
             ) => {
-                self.tally.reach(match consistency {
-                    Consistency::Stale => "stale reads",
-                    _ => "linearizable reads",
-                });
-                let keys = asked.what.keys();
-                self.ledger.check_range(revision, &keys, range)?;
-                keys.iter().map(|key| (*key, asked::value_in(range, *key))).collect()
-            }
-            (what, ProtoReply::Compact(_)) if what.changes_members() => {
-                self.tally.reach("changes of members accepted");
-                return Ok(Fate::Over);
-            }
-            (What::Compact { .. }, ProtoReply::Compact(_))
-            | (What::Status, ProtoReply::Status(_)) => return Ok(Fate::Over),
-            (What::Digests, ProtoReply::Digests(digests)) => {
-                let told = digests.checkpoints.iter().chain([&digests.applied]);
-                for digest in told {
-                    self.ledger.check_digest(asked.at, (digest.index, digest.digest))?;
+                let all = self.ledger.history().at(revision.unwrap_or(answer.revision));
+                let held = all.iter().filter(|pair| key.is_none_or(|key| *pair.key == [key]));
+                check(held.eq(&range.kvs), "a read shows one state that there was", detail)?;
+                if revision.is_some_and(|revision| revision < answer.revision) {
+                    self.tally.reach("old revisions read");
                 }
-                return Ok(Fate::Over);
+                if consistency == Consistency::Stale {
+                    self.tally.reach("stale reads");
+                    return Ok(());
+                }
             }
-            (what, reply) => {
-                let detail = format!("#{number} {what:?} is answered with {reply:?}");
-                return Err(Violation { rule: "an answer fits the question", detail });
+            (What::Write(_), Ok(AnyReply::Transaction(reply))) => {
+                self.tally.reach(if reply.succeeded { "guards held" } else { "guards failed" });
             }
+            _ if what.changes_members() => self.tally.reach("changes of members accepted"),
+            _ => {}
+        }
+        let (reached, rule) = if asked.is_write {
+            ("writes acknowledged", "a write is answered with what it did")
+        } else {
+            ("linearizable reads", LINEARIZABLE)
         };
-        Ok(Fate::Answered { at, found })
+        self.tally.reach(reached);
+        check(self.ledger.allows(number, answer), rule, detail)
     }
 
     /// The request failed, for this reason.
     fn check_failure(&mut self, asked: &Asked, error: &Error) -> Result<Fate, Violation> {
-        let (number, is_write) = (asked.number, asked.what.is_write());
+        let (number, is_write) = (asked.number, asked.is_write);
         let deposed = self.process(asked.at).map_or(0, |it| it.deposed_at) >= asked.invoked;
         let stops = self.process(asked.at).is_some_and(|it| it.is_stopping);
         let is_late = self.now.since(asked.since) >= asked.timeout;
@@ -362,25 +309,24 @@ impl World {
             // Such as too few voters that run, or a feature level that has not risen yet.
             Error::InvalidOptions { .. } if asked.what.changes_members() => {
                 self.tally.reach("changes of members refused");
-                Some(Fate::Over)
+                Some(Fate::Failed)
             }
-            Error::LeaseNotFound { .. } if asked.what.is_numbered() => {
-                let outcome = self.ledger.outcome(number).map(|applied| &applied.result);
-                (outcome == Some(&Err(error.clone()))).then_some(Fate::Over)
+            // The single copy has not failed like this, so only a stale read may.
+            Error::Compacted { .. } | Error::FutureRevision { .. } => {
+                let is_stale =
+                    matches!(asked.what, What::Read { consistency: Consistency::Stale, .. });
+                check(is_stale, LINEARIZABLE, || format!("#{number} fails with {error:?}"))?;
+                Some(Fate::Failed)
             }
             // The nodes have yet to agree on a feature level.
             error if error.is_level_missing() => Some(Fate::Refused),
             _ => None,
         };
         let rule = "a failure is of a kind that was promised";
-        let fate = fate.ok_or_else(|| Violation {
+        fate.ok_or_else(|| Violation {
             rule,
             detail: format!("#{number} {:?} fails with {error:?}", asked.what),
-        })?;
-        if fate == Fate::Refused && asked.what.is_numbered() {
-            self.ledger.refuse(number)?;
-        }
-        Ok(fate)
+        })
     }
 
     /// A server that has stopped has answered everybody.
@@ -388,18 +334,19 @@ impl World {
         let start = self.process(at).map_or(0, |process| process.start);
         let asked = self.clients.asked.iter();
         let open = asked.filter(|it| it.at == at && it.start == start && it.fate == Fate::Open);
-        let open: Vec<u64> = open.map(|asked| asked.number).collect();
+        let open: Vec<_> = open.map(|asked| asked.number).collect();
         check(open.is_empty(), "a server that stops has answered everybody", || {
             format!("node {} has not answered {open:?}", at + 1)
         })
     }
 
     /// The process of a node is gone: nobody will answer what it was asked.
-    pub(super) fn forget_requests(&mut self, at: usize, start: u64) {
+    pub(super) fn forget_requests(&mut self, at: usize, start: u64) -> Checked {
         let mut free = Vec::new();
         for asked in &mut self.clients.asked {
             if asked.at == at && asked.start == start && asked.fate == Fate::Open {
                 asked.fate = Fate::Unknown;
+                self.ledger.close(asked.number, false)?;
                 free.extend(asked.client.take());
             }
         }
@@ -407,6 +354,7 @@ impl World {
             self.clients.leaders[client] = None;
             self.think(client);
         }
+        Ok(())
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::node::End;
+use kv_server::testing::Event;
+
+use super::node::{End, Pause};
 use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::network::Links;
@@ -24,12 +26,21 @@ pub enum ServerFault {
     FullDisks,
     /// A disk takes its time.
     SlowDisks,
+    /// A process stands still, and does not know it afterwards.
+    Pauses,
 }
 
 impl ServerFault {
     /// Every kind.
-    pub const ALL: [Self; 6] =
-        [Self::Cuts, Self::Crashes, Self::Kills, Self::Stops, Self::FullDisks, Self::SlowDisks];
+    pub const ALL: [Self; 7] = [
+        Self::Cuts,
+        Self::Crashes,
+        Self::Kills,
+        Self::Stops,
+        Self::FullDisks,
+        Self::SlowDisks,
+        Self::Pauses,
+    ];
 }
 
 /// The end of some trouble.
@@ -43,6 +54,8 @@ pub(super) enum FaultEnd {
     Room(usize),
     /// The disk of this node is as quick as others.
     Quick(usize),
+    /// The process of this node goes on.
+    Resume(usize),
 }
 
 /// How much room a disk is left that is called full, in bytes.
@@ -73,12 +86,14 @@ impl World {
             ServerFault::Stops => "servers stopped",
             ServerFault::FullDisks => "disks filled",
             ServerFault::SlowDisks => "disks slowed",
+            ServerFault::Pauses => "processes paused",
         });
         match fault {
             ServerFault::Cuts => self.cut(at, lasts),
             ServerFault::Crashes => self.strike_down(at, End::Power, lasts)?,
             ServerFault::Kills => self.strike_down(at, End::Kill, lasts)?,
             ServerFault::Stops => self.ask_to_stop(at, lasts)?,
+            ServerFault::Pauses => self.pause(at, lasts),
             ServerFault::FullDisks => self.fill(at, lasts),
             ServerFault::SlowDisks => {
                 self.nodes[at].is_slow = true;
@@ -112,6 +127,25 @@ impl World {
         Ok(())
     }
 
+    fn pause(&mut self, at: usize, lasts: Duration) {
+        // A server that stops must be gone when its next start is due.
+        if let Some(process) = self.process(at).filter(|process| !process.is_stopping) {
+            process.pause.get_or_insert_default();
+            self.schedule_end(lasts, FaultEnd::Resume(at));
+        }
+    }
+
+    fn resume(&mut self, at: usize) -> Checked {
+        let pause = self.process(at).and_then(|process| process.pause.take());
+        let Some(Pause { mut events, steps }) = pause else { return Ok(()) };
+        // The worst order: an old leader sees the requests before the news of its successor.
+        if self.rng.coin() {
+            events.sort_by_key(|event| !matches!(event, Event::Requests(_)));
+        }
+        self.turn(at, events)?;
+        steps.into_iter().try_for_each(|step| self.step(at, step))
+    }
+
     /// Hardly any room is left for this node, a majority, or all of them.
     fn fill(&mut self, at: usize, lasts: Duration) {
         let count = match self.rng.below(4) {
@@ -135,6 +169,7 @@ impl World {
         match *end {
             FaultEnd::Links(links) => self.network.heal(links),
             FaultEnd::Start(at) => self.start(at)?,
+            FaultEnd::Resume(at) => self.resume(at)?,
             FaultEnd::Quick(at) => self.nodes[at].is_slow = false,
             FaultEnd::Room(at) => {
                 let is_left = self.recovery.as_ref().is_some_and(|it| it.leaves_full(at));

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use kv_proto::{ClusterCommand, Header, Limits, Revision};
 use kv_server::testing::{
     ApplyWork, ClusterCommands, Deadline, Event, KvApplication, MemberAddresses, Members,
-    PendingRead, Replica, StateMachine, boot, version,
+    PendingRead, Replica, StateMachine, SteppedWatches, boot, version,
 };
 use kv_store::{Clock, Options, Retention, Steps, Store, StoreError};
 use raft_core::{ClusterConfig, Config, NodeId, Raft, Time};
@@ -17,6 +17,7 @@ use raft_storage::{Disk, Log, LogQueue, LogWork, OpenError, Room};
 
 use super::driver_mutations::DriverMutation;
 use super::plan::Plan;
+use super::schedule::Step;
 use super::snapshots::SnapshotReceiver;
 use super::state_file::StateFile;
 use crate::disk::SimDisk;
@@ -64,6 +65,10 @@ pub(super) struct Process {
     pub(super) requests: LogQueue,
     pub(super) is_logging: bool,
     pub(super) looks_for_room: bool,
+    /// It keeps the state file open, so it is dropped before the store.
+    pub(super) hub: SteppedWatches,
+    pub(super) is_hub_awake: bool,
+    pub(super) pause: Option<Pause>,
     pub(super) machine: StateMachine,
     pub(super) reports: Reports,
     /// How often the members had changed when the loop heard of it last.
@@ -88,6 +93,13 @@ pub(super) struct Process {
     pub(super) room: Known,
     /// What the replica last said of its disk.
     pub(super) is_full: bool,
+}
+
+/// The work that waits for a paused process.
+#[derive(Debug, Default)]
+pub(super) struct Pause {
+    pub(super) events: Vec<Event>,
+    pub(super) steps: Vec<Step>,
 }
 
 /// What a replica knows of the room on its disk, and how much of commands it has taken since there
@@ -158,6 +170,11 @@ impl Node {
         Self { id, disk, process: None, is_used, starts: 0, is_slow: false, is_bounded: false }
     }
 
+    /// Returns whether this start of its process still runs.
+    pub(super) fn runs(&self, start: u64) -> bool {
+        self.process.as_ref().is_some_and(|process| process.start == start)
+    }
+
     /// There is room for so many more bytes, or as many as anybody wants.
     pub(super) fn set_room(&mut self, more_bytes: Option<usize>) {
         self.disk.set_room(more_bytes);
@@ -226,6 +243,9 @@ impl Node {
             reports: Reports::new(version(&store)),
             known_clock: Clock::default(),
             known_members: 0,
+            hub: SteppedWatches::new(store.feed().expect("it has a file"), identity),
+            is_hub_awake: false,
+            pause: None,
             machine: StateMachine::new(store, identity),
             works: VecDeque::new(),
             is_applying: false,

@@ -38,6 +38,8 @@ pub struct Plan {
     /// So many nodes stay full when all other trouble is over, until the rest has shown what it
     /// can do without them.
     pub left_full: usize,
+    /// Whether the clients are silent in the end, until the store has forgotten them.
+    pub has_long_silence: bool,
     /// A mistake that is made on purpose: none, but to see that it is found.
     pub mistake: Option<Mistake>,
 }
@@ -55,6 +57,10 @@ pub struct Workload {
     pub timeout: Duration,
     /// So many of a thousand questions are reads.
     pub read_per_mille: u64,
+    /// So many of a thousand writes have an identity.
+    pub identified_per_mille: u64,
+    /// Whether minutes pass at once now and then.
+    pub skips_time: bool,
     /// The longest value, in bytes.
     pub value_bytes: u64,
 }
@@ -111,6 +117,7 @@ impl Plan {
             sizes: Sizes::draw(&mut rng),
             // Who has to have room for a write depends on the members.
             left_full: if spares == 0 { rng.place(nodes + 1) } else { 0 },
+            has_long_silence: rng.chance(40),
             mistake: None,
         }
     }
@@ -128,6 +135,8 @@ impl Workload {
             think: Duration::from_millis(rng.pick(&[5, 20, 80])),
             timeout: Duration::from_millis(rng.pick(&[100, 1000, 5000])),
             read_per_mille: rng.pick(&[100, 400]),
+            identified_per_mille: rng.pick(&[0, 500, 900]),
+            skips_time: rng.chance(300),
             value_bytes: rng.pick(&[30, 300, 3000]),
         }
     }

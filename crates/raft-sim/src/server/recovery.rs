@@ -10,11 +10,11 @@
 
 use std::time::Duration;
 
-use kv_proto::Consistency;
+use kv_proto::{Consistency, LeaseChange};
 use raft_core::Time;
 use raft_storage::Room;
 
-use super::asked::What;
+use super::asked::{Change, What};
 use super::clients::Fate;
 use super::node::Node;
 use super::schedule::ScheduledEvent;
@@ -138,7 +138,10 @@ impl World {
                 Part::Write => Part::Read(0),
                 Part::Read(at) if at + 1 < self.nodes.len() => Part::Read(at + 1),
                 Part::Read(_) => Part::Quiet,
-                Part::Quiet => return Ok(true),
+                Part::Quiet => {
+                    self.recovery = Some(recovery);
+                    return Ok(true);
+                }
             };
             self.note(|| format!("reached; now {:?}", recovery.part));
         }
@@ -152,7 +155,7 @@ impl World {
         if let Some(number) = recovery.question {
             match self.clients.fate(number) {
                 Fate::Open => return Ok(false),
-                Fate::Answered { .. } => {
+                Fate::Answered => {
                     recovery.question = None;
                     return Ok(true);
                 }
@@ -163,10 +166,12 @@ impl World {
         let somebody = recovery.tries % self.nodes.len();
         let (at, what) = match wish {
             Wish::Write => {
-                (self.leader().unwrap_or(somebody), What::Put { key: 0, value_bytes: 100 })
+                let put = Change::Put { key: 0, value_bytes: 100, lease: LeaseChange::Detach };
+                (self.leader().unwrap_or(somebody), What::Write(put))
             }
             Wish::Read(at) => {
-                let what = What::ReadAll { consistency: Consistency::Linearizable };
+                let consistency = Consistency::Linearizable;
+                let what = What::Read { key: None, revision: None, consistency };
                 (at.unwrap_or(somebody), what)
             }
         };

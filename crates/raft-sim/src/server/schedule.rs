@@ -13,6 +13,8 @@ pub(super) enum ScheduledEvent {
     Step { at: usize, start: u64, step: Step },
     /// A client asks the next thing.
     Ask(usize),
+    /// A watcher fetches its answers.
+    Watch(usize),
     /// The client of this request waits no longer.
     ClientTimeout(usize),
     /// The next piece of a snapshot arrives.
@@ -38,6 +40,8 @@ pub(super) enum Step {
     LookForRoom,
     /// The apply thread comes to its queue.
     Apply,
+    /// The hub reports changes to watches.
+    Hub,
     /// Values are read for clients.
     ReadValues,
     /// The state is written behind, or looks for room.

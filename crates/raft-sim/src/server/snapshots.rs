@@ -253,6 +253,7 @@ impl World {
                 Ok::<_, Refusal>((state_room, steps))
             });
             (process.state_room, process.steps) = replaced?;
+            process.hub.replaced(process.machine.store().feed().expect("it has a file"));
             process.reports.replaced(process.machine.stored());
             // The members of the snapshot may be others.
             process.known_members = u64::MAX;
@@ -299,8 +300,7 @@ impl World {
     /// Tells senders what became of their snapshots.
     pub(super) fn hand_out_receipts(&mut self) -> Checked {
         while let Some(Receipt { sender, start, to, arrived }) = self.receipts.pop() {
-            let process = self.nodes[sender].process.as_ref();
-            if process.is_some_and(|process| process.start == start) {
+            if self.nodes[sender].runs(start) {
                 self.turn(sender, vec![Event::SnapshotSent { to, arrived }])?;
             }
         }
@@ -325,9 +325,7 @@ impl World {
 
     fn is_connected(&self, transfer: &Transfer) -> bool {
         let Transfer { from, to, starts, .. } = *transfer;
-        let runs = |at: usize, start| {
-            self.nodes[at].process.as_ref().is_some_and(|process| process.start == start)
-        };
+        let runs = |at: usize, start| self.nodes[at].runs(start);
         let carries = |link| self.network.delivers(link, self.now);
         runs(from, starts.0) && runs(to, starts.1) && carries((from, to)) && carries((to, from))
     }

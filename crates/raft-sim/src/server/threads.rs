@@ -1,5 +1,5 @@
-//! What the real server has threads for, as steps: the loop, the log, the apply thread, and the one
-//! that writes the state.
+//! What the real server has threads for, as steps: the loop, the log, the apply thread, the hub of
+//! the watches, and the one that writes the state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +30,10 @@ impl World {
     pub(super) fn turn(&mut self, at: usize, events: Vec<Event>) -> Checked {
         let now = self.now;
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+        if let Some(pause) = &mut process.pause {
+            pause.events.extend(events);
+            return Ok(());
+        }
         let mut effects = Vec::new();
         for event in events {
             process.room.hear(&event);
@@ -153,6 +157,10 @@ impl World {
 
     /// The process of a node does a step.
     pub(super) fn step(&mut self, at: usize, step: Step) -> Checked {
+        if let Some(pause) = self.process(at).and_then(|process| process.pause.as_mut()) {
+            pause.steps.push(step);
+            return Ok(());
+        }
         match step {
             Step::Wake(due) => {
                 let is_due = self.process(at).is_some_and(|it| it.wakes_at == Some(due));
@@ -164,6 +172,10 @@ impl World {
             Step::Log => self.log_step(at, false),
             Step::LookForRoom => self.log_step(at, true),
             Step::Apply => self.apply_step(at),
+            Step::Hub => {
+                self.hub_step(at);
+                Ok(())
+            }
             Step::ReadValues => self.read_values(at),
             Step::Save => self.save_step(at),
         }
@@ -174,6 +186,23 @@ impl World {
             let start = process.start;
             self.schedule.push(self.now + after, ScheduledEvent::Step { at, start, step });
         }
+    }
+
+    /// Schedules a step of the hub, if it has work.
+    pub(super) fn wake_hub(&mut self, at: usize) {
+        let Some(process) = self.process(at) else { return };
+        if process.hub.has_work() && !std::mem::replace(&mut process.is_hub_awake, true) {
+            let takes = self.rng.around(Duration::from_millis(20));
+            self.schedule(at, takes, Step::Hub);
+        }
+    }
+
+    fn hub_step(&mut self, at: usize) {
+        let reads_history = self.rng.coin();
+        let Some(process) = self.process(at) else { return };
+        process.is_hub_awake = false;
+        process.hub.step(reads_history);
+        self.wake_hub(at);
     }
 
     fn ask_log(&mut self, at: usize, request: LogRequest) {
@@ -250,7 +279,7 @@ impl World {
         if let (ApplyWork::Entries { entries, waiters }, true) =
             (&mut work, self.plan.has(DriverMutation::AnsweredUnapplied))
         {
-            self.ledger.note(at, entries)?;
+            self.ledger.note(at, entries, self.now, &mut self.tally)?;
             for (_, request_id) in std::mem::take(waiters) {
                 let reply = kv_proto::Reply::Put(kv_proto::PutReply { prev: None });
                 let result = Ok((kv_proto::Header::default(), reply.into()));
@@ -295,6 +324,7 @@ impl World {
             events.push(Event::Notice(Notice::Clock(clock)));
         }
         let store = process.machine.store();
+        process.hub.applied(store.position().term);
         if store.member_changes() != process.known_members {
             process.known_members = store.member_changes();
             events.push(Event::Notice(Notice::Members(Arc::clone(store.member_records()))));
@@ -308,6 +338,7 @@ impl World {
             let pause = self.rng.between(Duration::from_millis(1), Duration::from_millis(600));
             self.schedule(at, pause, Step::Save);
         }
+        self.wake_hub(at);
         self.turn(at, events)
     }
 
@@ -319,8 +350,9 @@ impl World {
         let mut answers = Vec::new();
         match work {
             ApplyWork::Entries { entries, waiters } => {
-                self.ledger.note(at, &entries).map_err(Refusal::Broken)?;
-                self.check_leases().map_err(Refusal::Broken)?;
+                self.ledger
+                    .note(at, &entries, self.now, &mut self.tally)
+                    .map_err(Refusal::Broken)?;
                 let Some(process) = self.nodes[at].process.as_mut() else { return Ok(None) };
                 process.machine.apply(&entries, &waiters, &mut answers)?;
             }
@@ -371,11 +403,14 @@ impl World {
             Query::Lease(query, time) => {
                 answers.push(process.machine.lease(request_id, &query, time, term));
             }
+            Query::Transaction(bytes) => {
+                let may = may_read(deadline, now);
+                answers.push(process.machine.read_transaction(request_id, &bytes, term, may));
+            }
             Query::Time => answers.push(process.machine.time(request_id, term)),
             // Nobody asks for these here: a backup has a thread of its own and waits for the disk,
-            // and no simulated node serves HTTP, transactions or operators.
-            Query::Transaction(_)
-            | Query::Backup(_)
+            // and no simulated node serves HTTP or operators.
+            Query::Backup(_)
             | Query::Admin(_)
             | Query::Trace(_)
             | Query::Report(..)

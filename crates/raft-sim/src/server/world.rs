@@ -10,14 +10,14 @@ use raft_core::{Message, Time};
 use super::Tally;
 use super::clients::Clients;
 use super::faults::{self, FaultEnd};
-use super::leases::Leases;
 use super::ledger::Ledger;
 use super::node::{End, Node, Refusal, client_address};
 use super::plan::Plan;
 use super::recovery::Recovery;
 use super::schedule::{Schedule, ScheduledEvent};
+use super::sessions::Sessions;
 use super::snapshots::{Receipt, Transfer};
-use crate::linearizability;
+use super::watchers::{WATCHERS, Watchers};
 use crate::network::{self, Network};
 use crate::node::seat;
 use crate::rng::Rng;
@@ -40,7 +40,8 @@ pub(super) struct World {
     pub(super) network: Network,
     pub(super) clients: Clients,
     pub(super) ledger: Ledger,
-    pub(super) leases: Leases,
+    pub(super) sessions: Sessions,
+    pub(super) watchers: Watchers,
     pub(super) rng: Rng,
     /// Draws the changes of the members.
     pub(super) operator: Rng,
@@ -68,7 +69,8 @@ impl World {
             network: network::with(plan.seed, plan.network, plan.faults, lateness),
             clients: Clients::new(plan),
             ledger: Ledger::new(plan.sizes.revisions),
-            leases: Leases::default(),
+            sessions: Sessions::new(plan),
+            watchers: Watchers::new(plan),
             rng: faults::rng(plan.seed),
             operator: Rng::new(plan.seed, "operator"),
             transfers: BTreeMap::new(),
@@ -82,8 +84,7 @@ impl World {
         }
     }
 
-    /// Lets the whole run happen: the part with faults, the recovery, and the judgement of what the
-    /// clients have seen.
+    /// Lets the whole run happen: the part with faults, the recovery, and the aftermath.
     pub(super) fn run(&mut self) -> Checked {
         for at in 0..self.nodes.len() {
             self.start(at)?;
@@ -91,24 +92,28 @@ impl World {
         for client in 0..self.clients.count() {
             self.think(client);
         }
+        (0..WATCHERS).try_for_each(|watcher| self.watch(watcher))?;
         self.later(self.plan.gap, ScheduledEvent::Strike);
         if self.plan.spares > 0 {
             self.later(self.plan.gap, ScheduledEvent::Operate);
         }
-        let ends = self.now + self.plan.span;
+        self.pass(self.plan.span)?;
+        self.begin_recovery()?;
+        while !self.happen()? {}
+        self.aftermath()
+    }
+
+    /// Lets this much time pass.
+    pub(super) fn pass(&mut self, span: Duration) -> Checked {
+        let ends = self.now + span;
         while self.now < ends {
             self.happen()?;
         }
-        self.begin_recovery()?;
-        while !self.happen()? {}
-        linearizability::check(&self.clients.history()).map_err(|refusal| Violation {
-            rule: "the history of the clients is linearizable",
-            detail: refusal.to_string(),
-        })
+        Ok(())
     }
 
-    /// Lets the next thing happen; `true` when everything is over.
-    fn happen(&mut self) -> Result<bool, Violation> {
+    /// Lets the next thing happen; `true` when the cluster has recovered.
+    pub(super) fn happen(&mut self) -> Result<bool, Violation> {
         let Some((at, event)) = self.schedule.pop() else {
             let detail = format!("after {} steps", self.steps);
             return Err(Violation { rule: "a cluster is never still for ever", detail });
@@ -121,11 +126,12 @@ impl World {
         match event {
             ScheduledEvent::Arrival { message, sent } => self.arrive(message, sent)?,
             ScheduledEvent::Step { at, start, step } => {
-                if self.nodes[at].process.as_ref().is_some_and(|it| it.start == start) {
+                if self.nodes[at].runs(start) {
                     self.step(at, step)?;
                 }
             }
             ScheduledEvent::Ask(client) => self.ask(client)?,
+            ScheduledEvent::Watch(watcher) => self.watch(watcher)?,
             ScheduledEvent::ClientTimeout(number) => self.time_out(number),
             ScheduledEvent::Piece(transfer) => self.piece(transfer)?,
             ScheduledEvent::Operate => self.operate()?,
@@ -231,7 +237,7 @@ impl World {
         self.note(|| format!("the process of node {} ends: {end:?}", at + 1));
         self.break_transfers(at);
         self.nodes[at].end(end, &mut self.rng);
-        self.forget_requests(at, start);
+        self.forget_requests(at, start)?;
         let gone = self.nodes[at].id;
         for other in 0..self.nodes.len() {
             if other != at && self.rng.coin() {
@@ -243,7 +249,7 @@ impl World {
 
     /// A server is asked to stop, and is started again some time after it has.
     pub(super) fn ask_to_stop(&mut self, at: usize, lasts: Duration) -> Checked {
-        let Some(process) = self.process(at) else { return Ok(()) };
+        let Some(process) = self.process(at).filter(|it| it.pause.is_none()) else { return Ok(()) };
         process.is_stopping = true;
         self.later(Duration::from_secs(3) + lasts, ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
         self.turn(at, vec![Event::Stop])

@@ -1,17 +1,27 @@
 //! [`Ledger`]: what the cluster has done, as a single copy would have done it, and what every node
 //! and every answer is held to.
+//!
+//! `requests` checks that answers are linearizable. The single copy is a real store, so `leases`
+//! and `outcomes` check its rules in turn, and `history` remembers what it has compacted.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod history;
+mod leases;
+mod outcomes;
+mod requests;
 
-use kv_proto::{
-    Command, LeaseId, LeaseQuery, LeaseReply, Limits, MemberRecord, MemberRecords, RangeReply,
-    Wanted,
-};
+use std::collections::BTreeMap;
+
+use kv_proto::{Limits, MemberRecord, MemberRecords, Wanted};
 use kv_server::testing::{read_members, write_members};
 use kv_store::{Applied, Position, Retention, Store};
-use raft_core::{ClusterConfig, Entries, Entry, NodeId, Payload};
+use raft_core::{ClusterConfig, Command, Entries, Entry, NodeId, Payload, Time};
 
-use super::asked::{self, KEYS, Value};
+use self::history::History;
+use self::leases::Leases;
+use self::outcomes::Outcomes;
+use self::requests::{Origin, Requests};
+use super::Tally;
+use super::asked::{self, What};
 use super::node::bootstrap_members;
 use super::plan::Plan;
 use crate::violation::{Checked, Violation, check};
@@ -24,12 +34,10 @@ pub(super) struct Ledger {
     entries: Vec<Entry>,
     /// The digest after each of them.
     digests: Vec<u64>,
-    /// What became of each command that can be told from the others.
-    outcomes: BTreeMap<u64, Applied>,
-    /// What each key held from which revision on.
-    past: BTreeMap<u8, Vec<(u64, Value)>>,
-    /// Commands of which somebody was told that they never take effect.
-    dead: BTreeSet<u64>,
+    requests: Requests,
+    history: History,
+    leases: Leases,
+    outcomes: Outcomes,
     /// Who led in which term.
     leaders: BTreeMap<u64, u64>,
 }
@@ -41,19 +49,26 @@ impl Ledger {
             copy: Store::with_retention(Limits::default(), retention),
             entries: Vec::new(),
             digests: Vec::new(),
-            outcomes: BTreeMap::new(),
-            past: BTreeMap::new(),
-            dead: BTreeSet::new(),
+            requests: Requests::default(),
+            history: History::default(),
+            leases: Leases::default(),
+            outcomes: Outcomes::default(),
             leaders: BTreeMap::new(),
         }
     }
 
     /// A node is about to apply these entries.
-    pub(super) fn note(&mut self, node: usize, entries: &Entries) -> Checked {
+    pub(super) fn note(
+        &mut self,
+        node: usize,
+        entries: &Entries,
+        now: Time,
+        tally: &mut Tally,
+    ) -> Checked {
         for entry in entries.iter() {
             let place = usize::try_from(entry.at.index.get() - 1).unwrap_or(usize::MAX);
             let Some(known) = self.entries.get(place) else {
-                self.add(node, entry)?;
+                self.add(node, entry, now, tally)?;
                 continue;
             };
             let rule = "all nodes apply one log";
@@ -64,28 +79,14 @@ impl Ledger {
         Ok(())
     }
 
-    fn add(&mut self, node: usize, entry: &Entry) -> Checked {
+    fn add(&mut self, node: usize, entry: &Entry, now: Time, tally: &mut Tally) -> Checked {
         let due = self.entries.len() as u64 + 1;
         check(entry.at.index.get() == due, "entries are applied one after the other", || {
             format!("node {} applies {}, and {due} comes next", node + 1, entry.at)
         })?;
         let at = Position { term: entry.at.term.get(), index: due };
-        let broken = |error: kv_store::StoreError| Violation {
-            rule: "a store in memory applies everything",
-            detail: error.to_string(),
-        };
-        if let Payload::Command(bytes) = &entry.payload {
-            let applied = self.copy.apply(at, bytes).map_err(broken)?;
-            self.remember(&applied);
-            let number = Command::decode(bytes).ok().and_then(|it| asked::number_of(&it));
-            if let Some(number) = number {
-                let is_dead = self.dead.contains(&number);
-                check(!is_dead, "what was refused never takes effect", || {
-                    format!("#{number} was refused, and node {} applies it at {due}", node + 1)
-                })?;
-                let before = self.outcomes.insert(number, applied);
-                check(before.is_none(), "a command takes effect once", || format!("#{number}"))?;
-            }
+        if let Payload::Command(command) = &entry.payload {
+            self.apply(at, command, now, tally)?;
         } else if let Payload::Config(members) = &entry.payload {
             self.copy.set_members(at, &write_members(members)).map_err(broken)?;
         } else {
@@ -96,15 +97,25 @@ impl Ledger {
         Ok(())
     }
 
-    fn remember(&mut self, applied: &Applied) {
-        for key in 0..KEYS {
-            let range = self.copy.range(&asked::range_of(key)).ok();
-            let now = range.as_ref().and_then(|range| asked::value_in(range, key));
-            let past = self.past.entry(key).or_insert_with(|| vec![(1, None)]);
-            if past.last().is_some_and(|(_, value)| *value != now) {
-                past.push((applied.revision.get(), now));
-            }
+    fn apply(&mut self, at: Position, command: &Command, now: Time, tally: &mut Tally) -> Checked {
+        let (before, leases_before) = (self.copy.revision(), self.leases.count());
+        let answer = self.copy.apply(at, command).map_err(broken)?;
+        let (revision, origin) = (self.copy.revision(), self.requests.origin(command));
+        if revision != before {
+            let all = self.copy.range(&asked::range(None, None)).map_err(broken)?;
+            self.history.push(revision, all.kvs);
         }
+        self.requests.observe(command, &answer, &self.copy)?;
+        self.leases.observe(&self.copy, origin, now, tally)?;
+        self.leases.check_keys(self.history.at(revision))?;
+        let Some(Origin { what, .. }) = origin else {
+            if revision != before {
+                tally.reach("keys expired");
+            }
+            return Ok(());
+        };
+        let has_changed = revision != before || self.leases.count() != leases_before;
+        self.outcomes.observe(what, &answer, has_changed, self.copy.clock().now, tally)
     }
 
     /// The members after the last applied entry.
@@ -132,15 +143,13 @@ impl Ledger {
         members.outgoing.is_none() && self.member_records().0.iter().all(is_done)
     }
 
-    /// The clock of the store, in milliseconds.
-    pub(super) fn clock(&self) -> u64 {
-        self.copy.clock().now
+    /// The state after the last applied entry.
+    pub(super) fn copy(&self) -> &Store {
+        &self.copy
     }
 
-    /// Whether there is a lease.
-    pub(super) fn has_lease(&self, id: LeaseId) -> bool {
-        let query = LeaseQuery::TimeToLive { id, keys: false };
-        self.copy.find_lease(&query, 0) != LeaseReply::Unknown
+    pub(super) fn history(&self) -> &History {
+        &self.history
     }
 
     /// How many entries were applied.
@@ -157,33 +166,19 @@ impl Ledger {
         })
     }
 
-    /// Somebody is told that this command never takes effect.
-    pub(super) fn refuse(&mut self, number: u64) -> Checked {
-        self.dead.insert(number);
-        let applied = self.outcomes.get(&number);
-        check(applied.is_none(), "what was refused never takes effect", || {
-            format!("#{number} was refused, and had come to {applied:?}")
-        })
+    /// A client sends a request.
+    pub(super) fn open(&mut self, number: usize, what: What, now: Time) {
+        self.requests.open(number, Origin { what, sent: self.leases.real_time(now) }, &self.copy);
     }
 
-    /// What this command has come to, if it was applied.
-    pub(super) fn outcome(&self, number: u64) -> Option<&Applied> {
-        self.outcomes.get(&number)
+    /// Returns whether this answer to an open request is linearizable.
+    pub(super) fn allows(&self, number: usize, answer: &Applied) -> bool {
+        self.requests.allows(number, answer)
     }
 
-    /// A read of these keys was answered with this, at this revision.
-    pub(super) fn check_range(&self, revision: u64, keys: &[u8], reply: &RangeReply) -> Checked {
-        keys.iter()
-            .try_for_each(|key| self.check_read(*key, revision, asked::value_in(reply, *key)))
-    }
-
-    fn check_read(&self, key: u8, revision: u64, found: Value) -> Checked {
-        let past = self.past.get(&key).map(Vec::as_slice).unwrap_or_default();
-        let upto = past.partition_point(|(from, _)| *from <= revision);
-        let held = upto.checked_sub(1).and_then(|last| past[last].1);
-        check(held == found, "a read shows one state that there was", || {
-            format!("key {key} held {held:?} at revision {revision}, and {found:?} was found")
-        })
+    /// A request gets no further answer. If it is refused, it must never take effect.
+    pub(super) fn close(&mut self, number: usize, is_refused: bool) -> Checked {
+        self.requests.close(number, is_refused)
     }
 
     /// A node leads from now on.
@@ -194,4 +189,8 @@ impl Ledger {
             format!("node {id} and node {leader} lead in term {term}")
         })
     }
+}
+
+fn broken(error: impl std::error::Error) -> Violation {
+    Violation { rule: "a store in memory applies everything", detail: error.to_string() }
 }

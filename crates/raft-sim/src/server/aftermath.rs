@@ -1,0 +1,68 @@
+//! The end of a run, after the cluster has recovered: clients that were cut off come back, and the
+//! last duplicates arrive. With some seeds, that takes a quarter of an hour.
+
+use std::time::Duration;
+
+use super::asked::What;
+use super::sessions::Sessions;
+use super::world::World;
+use crate::violation::{Checked, check};
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+impl World {
+    pub(super) fn aftermath(&mut self) -> Checked {
+        if self.plan.has_long_silence {
+            self.stay_silent()?;
+        }
+        self.ask_leader(1000, Sessions::repetition)?;
+        let left = self.sessions.repetition();
+        check(left.is_none(), "every client learns its outcomes", || format!("{left:?}"))?;
+        self.ask_leader(10, Sessions::late_duplicate)?;
+        self.wait_for("every watcher catches up", 10 * MINUTE, |world| {
+            world.watchers.are_caught_up(&world.ledger)
+        })
+    }
+
+    /// Waits until the leader's own ticks have ended all leases and outcomes.
+    fn stay_silent(&mut self) -> Checked {
+        self.pass(3 * MINUTE)?;
+        self.ask_leader(3, Sessions::repetition)?;
+        self.wait_for("no lease or outcome is kept for ever", 11 * MINUTE, |world| {
+            !world.ledger.copy().clock().is_awaited
+        })?;
+        let entries = self.ledger.len();
+        self.pass(MINUTE)?;
+        self.tally.reach("long silences");
+        check(self.ledger.len() == entries, "an idle cluster writes nothing", || {
+            format!("the log has grown from {entries} to {}", self.ledger.len())
+        })
+    }
+
+    /// Sends up to `most` requests, each after the answer to the one before.
+    fn ask_leader(&mut self, most: usize, next: fn(&mut Sessions) -> Option<What>) -> Checked {
+        for _ in 0..most {
+            let Some(what) = next(&mut self.sessions) else { break };
+            self.wait_for("a sound cluster has a leader", MINUTE, |it| it.leader().is_some())?;
+            let leader = self.leader().unwrap_or_default();
+            if let Some(number) = self.ask_of(leader, what, Duration::from_secs(2), None)? {
+                self.wait_for("a request is answered", MINUTE, |it| !it.clients.is_open(number))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn wait_for(
+        &mut self,
+        rule: &'static str,
+        limit: Duration,
+        is_reached: impl Fn(&Self) -> bool,
+    ) -> Checked {
+        let deadline = self.now + limit;
+        while !is_reached(self) {
+            check(self.now < deadline, rule, || format!("not within {limit:?}"))?;
+            self.happen()?;
+        }
+        Ok(())
+    }
+}

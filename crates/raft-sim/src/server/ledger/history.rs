@@ -1,0 +1,46 @@
+//! [`History`]: every state of the keys, and the events in between. It is never compacted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_proto::{Bytes, Event, EventKind, KeyValue, Revision};
+
+/// All revisions.
+#[derive(Debug, Default)]
+pub(in crate::server) struct History {
+    states: BTreeMap<Revision, Vec<KeyValue>>,
+    events: Vec<Event>,
+}
+
+impl History {
+    /// Adds the next revision. Its events are in the order of their keys, as the operations of all
+    /// simulated transactions are.
+    pub(super) fn push(&mut self, revision: Revision, pairs: Vec<KeyValue>) {
+        let before = self.states.values().next_back().map_or(&[][..], Vec::as_slice);
+        let keys: BTreeSet<_> = before.iter().chain(&pairs).map(|pair| &pair.key).collect();
+        for key in keys {
+            let [old, new] = [before, &pairs].map(|all| all.iter().find(|it| it.key == *key));
+            let (kind, pair) = match new {
+                _ if new == old => continue,
+                Some(new) => (EventKind::Put, new.clone()),
+                None => (EventKind::Delete, deletion(key, revision)),
+            };
+            self.events.push(Event::new(kind, pair, old.cloned()));
+        }
+        self.states.insert(revision, pairs);
+    }
+
+    /// Returns the pairs at a revision.
+    pub(in crate::server) fn at(&self, revision: Revision) -> &[KeyValue] {
+        self.states.get(&revision).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the events of this revision and all later ones.
+    pub(in crate::server) fn events_from(&self, revision: Revision) -> &[Event] {
+        &self.events[self.events.partition_point(|event| event.kv.mod_revision < revision)..]
+    }
+}
+
+fn deletion(key: &Bytes, mod_revision: Revision) -> KeyValue {
+    let (key, value) = (key.clone(), Bytes::default());
+    KeyValue { key, value, create_revision: Revision::ZERO, mod_revision, version: 0, lease: None }
+}

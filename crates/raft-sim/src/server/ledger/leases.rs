@@ -1,0 +1,86 @@
+//! The rules of time and leases.
+//!
+//! 1. The clock of the store never falls, and never runs ahead of real time.
+//! 2. No lease expires before its time to live has passed since its last renewal was sent.
+//! 3. No key outlives its lease.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply};
+use kv_store::Store;
+use raft_core::Time;
+
+use super::requests::Origin;
+use crate::server::Tally;
+use crate::server::asked::{Change, Identified, LEASES, What};
+use crate::violation::{Checked, check};
+
+/// The leases as their holders see them.
+#[derive(Debug, Default)]
+pub(super) struct Leases {
+    /// The real time until which each existing lease must live.
+    promised: BTreeMap<LeaseId, Duration>,
+    clock: Duration,
+    /// The time that has passed without being simulated.
+    skipped: Duration,
+}
+
+impl Leases {
+    pub(super) fn real_time(&self, now: Time) -> Duration {
+        now.since(Time::ZERO) + self.skipped
+    }
+
+    /// Checks the store after a command, which has no origin if a leader has issued it.
+    pub(super) fn observe(
+        &mut self,
+        store: &Store,
+        origin: Option<Origin>,
+        now: Time,
+        tally: &mut Tally,
+    ) -> Checked {
+        let what = origin.map(|origin| match origin.what {
+            What::Identified(Identified { change, .. }) => What::Write(change),
+            other => other,
+        });
+        if let Some(What::SkipTime { millis }) = what {
+            self.skipped += Duration::from_millis(millis);
+        }
+        let (now, clock) = (self.real_time(now), Duration::from_millis(store.clock().now));
+        let rule = "the clock of the store neither falls nor runs ahead";
+        check((self.clock..=now).contains(&clock), rule, || {
+            format!("it goes from {:?} to {clock:?} at {now:?}", self.clock)
+        })?;
+        self.clock = clock;
+        for id in (1..=LEASES).map(LeaseId::new) {
+            let lease = store.find_lease(&LeaseQuery::TimeToLive { id, keys: false }, 0);
+            if let LeaseReply::Remaining { granted_millis, .. } = lease {
+                let starts = what == Some(What::Renew(id)) || !self.promised.contains_key(&id);
+                if let Some(origin) = origin.filter(|_| starts) {
+                    tally.reach("leases renewed");
+                    let until = self.promised.entry(id).or_default();
+                    *until = (origin.sent + Duration::from_millis(granted_millis)).max(*until);
+                }
+            } else if let Some(until) = self.promised.remove(&id)
+                && what != Some(What::Write(Change::Revoke(id)))
+            {
+                tally.reach("leases ended");
+                check(now >= until, "a lease lives as long as its client counts on it", || {
+                    format!("lease {id} ends at {now:?}, and is held until {until:?}")
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the pairs that exist now.
+    pub(super) fn check_keys(&self, pairs: &[KeyValue]) -> Checked {
+        let has_ended = |id| !self.promised.contains_key(&id);
+        let left = pairs.iter().find(|pair| pair.lease.is_some_and(has_ended));
+        check(left.is_none(), "no key outlives its lease", || format!("{left:?}"))
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.promised.len()
+    }
+}

@@ -1,0 +1,235 @@
+//! Clients that watch keys through the real hub of a node. They stall, ask for progress, and resume
+//! on other nodes, which may be far behind.
+//!
+//! 1. A watch gets every event once, in order, after the confirmation of its creation.
+//! 2. The revision of an answer never falls, and no event at or below it comes later.
+//! 3. A watch ends as compacted only if a revision that it needs is compacted.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+use kv_proto::{Event, EventKind, Revision, Watch, WatchEnd, WatchReply};
+use kv_server::testing::{Answer, ClientId, WatchCall};
+
+use super::Tally;
+use super::ledger::Ledger;
+use super::plan::Plan;
+use super::schedule::ScheduledEvent;
+use super::workload::revision_near;
+use super::world::World;
+use crate::rng::Rng;
+use crate::violation::{Checked, check};
+
+/// The number of watchers. Two at a time are one client, and share its window on a node.
+pub(super) const WATCHERS: usize = 4;
+
+/// All watchers.
+#[derive(Debug)]
+pub(super) struct Watchers {
+    rng: Rng,
+    all: [Option<Watcher>; WATCHERS],
+    last_id: u64,
+    outlet: Sender<Answer>,
+    answers: Receiver<Answer>,
+}
+
+/// One watch on one process.
+#[derive(Debug)]
+struct Watcher {
+    id: u64,
+    at: usize,
+    start: u64,
+    /// Its `from` is the first revision that is not reported completely.
+    watch: Watch,
+    /// The number of events that have arrived from there on.
+    received: usize,
+    /// The revision of the last answer; zero after the first. `None` before that.
+    reported: Option<Revision>,
+    unfetched: VecDeque<Answer>,
+}
+
+impl Watchers {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let (outlet, answers) = channel();
+        let rng = Rng::new(plan.seed, "watchers");
+        Self { rng, all: Default::default(), last_id: 0, outlet, answers }
+    }
+
+    /// Returns whether every watcher has all its events.
+    pub(super) fn are_caught_up(&self, ledger: &Ledger) -> bool {
+        self.all.iter().flatten().all(|watcher| watcher.missing(ledger).next().is_none())
+    }
+
+    /// Passes the answers of all hubs on, and drops those of abandoned watches.
+    fn deliver(&mut self) {
+        for answer in self.answers.try_iter() {
+            if let Some(watcher) = self.all.iter_mut().flatten().find(|it| it.id == answer.id) {
+                watcher.unfetched.push_back(answer);
+            }
+        }
+    }
+}
+
+impl World {
+    /// A watcher fetches its answers, and decides what to do next.
+    pub(super) fn watch(&mut self, place: usize) -> Checked {
+        let rng = &mut self.watchers.rng;
+        // In the end watchers only wait, so that nothing wakes a hub that has forgotten them.
+        let choice = self.recovery.is_none().then(|| rng.below(20));
+        let stalls = choice.is_none() || rng.chance(50);
+        let pause = rng.around(Duration::from_millis(if stalls { 1000 } else { 50 }));
+        self.later(pause, ScheduledEvent::Watch(place));
+        self.watchers.deliver();
+        self.fetch(place)?;
+        let watcher = self.watchers.all[place].as_ref();
+        let is_connected = watcher.is_some_and(|it| self.nodes[it.at].runs(it.start));
+        match (watcher.map(|it| it.watch.clone()), choice) {
+            (None, _) | (_, Some(0)) => {
+                let watch = self.draw_watch();
+                self.begin_watch(place, watch);
+            }
+            (Some(watch), _) if !is_connected || choice == Some(1) => {
+                self.tally.reach("watches resumed");
+                self.begin_watch(place, watch);
+            }
+            (_, Some(2..6)) => self.call_hub(place, WatchCall::Progress),
+            _ => {}
+        }
+        // Answers were dropped, so windows may have room.
+        (0..self.nodes.len()).for_each(|at| self.wake_hub(at));
+        Ok(())
+    }
+
+    fn fetch(&mut self, place: usize) -> Checked {
+        while let Some(watcher) = &mut self.watchers.all[place]
+            && let Some(Answer { id, header, reply, .. }) = watcher.unfetched.pop_front()
+        {
+            let revision = header.revision;
+            self.trace.note(self.now, || format!("watch {id} at {revision}: {}", brief(&reply)));
+            watcher.take(revision, &reply, &self.ledger, &mut self.tally)?;
+            if matches!(reply, WatchReply::Ended(_)) {
+                self.watchers.all[place] = None;
+            }
+        }
+        Ok(())
+    }
+
+    fn draw_watch(&mut self) -> Watch {
+        let (rng, copy) = (&mut self.watchers.rng, self.ledger.copy());
+        let key = self.plan.workload.key(rng);
+        let mut watch = Watch::new([key], rng.pick(&[&[][..], &[key + 2], &[0], &[0]]));
+        let near = revision_near(rng, copy.revision());
+        watch.options.from = rng.pick(&[None, Some(near), Some(copy.compacted_revision())]);
+        watch.options.prev = rng.coin();
+        let kind = rng.pick(&[EventKind::Put, EventKind::Delete]);
+        watch.options.only = rng.chance(200).then_some(kind);
+        watch
+    }
+
+    /// Replaces the watch of a watcher by this one, on any node.
+    fn begin_watch(&mut self, place: usize, watch: Watch) {
+        self.call_hub(place, WatchCall::Cancel);
+        self.watchers.last_id += 1;
+        let (id, at) = (self.watchers.last_id, self.watchers.rng.place(self.nodes.len()));
+        self.note(|| format!("watch {id} asks node {} for {watch:?}", at + 1));
+        let (start, unfetched) = (self.nodes[at].starts, VecDeque::new());
+        let call = WatchCall::Create(watch.clone());
+        self.watchers.all[place] =
+            Some(Watcher { id, at, start, watch, received: 0, reported: None, unfetched });
+        self.call_hub(place, call);
+    }
+
+    fn call_hub(&self, place: usize, call: WatchCall) {
+        let Some(watcher) = &self.watchers.all[place] else { return };
+        let Some(process) = &self.nodes[watcher.at].process else { return };
+        let outlet = self.watchers.outlet.clone();
+        let outlet = Box::new(move |answer| _ = outlet.send(answer));
+        process.hub.watches().call(
+            ClientId::Connection(place as u64 / 2),
+            watcher.id,
+            call,
+            outlet,
+        );
+    }
+}
+
+impl Watcher {
+    /// Returns the events that have happened, and have not arrived yet.
+    fn missing<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a Event> {
+        let options = self.watch.options;
+        let all = options.from.into_iter().flat_map(|from| ledger.history().events_from(from));
+        all.filter(|event| self.watch.span().is_ok_and(|span| span.contains(&event.kv.key)))
+            .filter(move |event| options.only.is_none_or(|only| event.kind == only))
+            .skip(self.received)
+    }
+
+    /// Checks an answer with this revision in its header.
+    fn take(
+        &mut self,
+        revision: Revision,
+        reply: &WatchReply,
+        ledger: &Ledger,
+        tally: &mut Tally,
+    ) -> Checked {
+        let (id, from) = (self.id, *self.watch.options.from.get_or_insert(revision.next()));
+        let detail = || format!("watch {id} needs {from}, and gets {} at {revision}", brief(reply));
+        let is_first = self.reported.is_none();
+        check(is_first == (*reply == WatchReply::Created), "a watch is confirmed first", detail)?;
+        match reply {
+            WatchReply::Created => {
+                self.reported = Some(Revision::ZERO);
+                return Ok(());
+            }
+            WatchReply::Ended(end) => {
+                tally.reach("watches compacted");
+                let lost = from.next()..=ledger.copy().compacted_revision();
+                let must =
+                    matches!(end, WatchEnd::Compacted { compacted } if lost.contains(compacted));
+                return check(must, "a watch ends only if its history is compacted", detail);
+            }
+            WatchReply::Events { events, continues } => {
+                tally.reach("answers with events");
+                self.check_events(events, ledger)?;
+                self.received += events.len();
+                let is_whole = events.iter().all(|event| event.kv.mod_revision <= revision);
+                check(is_whole || *continues, "a part of a revision says that it is one", detail)?;
+            }
+            _ => tally.reach("answers with progress"),
+        }
+        let next = self.missing(ledger).next();
+        let next = next.map_or(ledger.copy().revision().next(), |event| event.kv.mod_revision);
+        check(revision < next, "progress is never ahead of its events", detail)?;
+        check(self.reported <= Some(revision), "a watch never goes back in time", detail)?;
+        self.reported = Some(revision);
+        // Only the events of an incomplete revision stay counted.
+        let received = std::mem::take(&mut self.received);
+        let is_beyond = |event: &&Event| event.kv.mod_revision > revision;
+        self.received = self.missing(ledger).take(received).filter(is_beyond).count();
+        self.watch.options.from = Some(from.max(revision.next()));
+        Ok(())
+    }
+
+    fn check_events(&self, events: &[Event], ledger: &Ledger) -> Checked {
+        let mut missing = self.missing(ledger).cloned();
+        events.iter().try_for_each(|event| {
+            let mut due = missing.next();
+            let is_compacted = event.kv.mod_revision < ledger.copy().compacted_revision();
+            if let Some(due) = &mut due
+                && (!self.watch.options.prev || is_compacted && event.prev.is_none())
+            {
+                due.prev = None;
+            }
+            check(due.as_ref() == Some(event), "a watch gets every event once, in order", || {
+                format!("watch {} gets {event:?} instead of {due:?}", self.id)
+            })
+        })
+    }
+}
+
+/// An answer in few words.
+fn brief(reply: &WatchReply) -> String {
+    let WatchReply::Events { events, .. } = reply else { return format!("{reply:?}") };
+    let revisions: Vec<_> = events.iter().map(|event| event.kv.mod_revision.get()).collect();
+    format!("events of {revisions:?}")
+}

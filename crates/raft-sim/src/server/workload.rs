@@ -1,0 +1,73 @@
+//! The mixture of requests.
+
+use kv_proto::{Compact, Consistency, LeaseChange, LeaseId, Revision};
+
+use super::asked::{Change, LEASES, What};
+use super::plan::Workload;
+use crate::rng::Rng;
+
+impl Workload {
+    /// Draws a request to a cluster whose revision is `current`.
+    pub(super) fn request(&self, rng: &mut Rng, current: Revision) -> What {
+        let (key, seen) = (self.key(rng), revision_near(rng, current));
+        if rng.chance(self.read_per_mille) {
+            return read(rng, key, seen);
+        }
+        let lease = LeaseId::new(1 + rng.below(LEASES));
+        What::Write(match rng.below(100) {
+            // Beyond the `until` of every write so far, or beyond the ten minutes after that.
+            0 if self.skips_time => {
+                return What::SkipTime { millis: rng.pick(&[130_000, 730_000]) };
+            }
+            1 => return What::Compact(Compact::Keep(rng.below(100))),
+            2..4 => return What::Compact(Compact::Revision(seen)),
+            4..12 => return What::Renew(lease),
+            12..17 => Change::Grant(lease),
+            17 => Change::Revoke(lease),
+            18..26 => Change::Delete { key: Some(key) },
+            26..28 => Change::Delete { key: None },
+            28..36 => Change::CompareAndSwap { key, seen },
+            36..39 => Change::GuardedDelete { seen },
+            39..45 => Change::Nested { key, seen },
+            other => {
+                let lease = match other {
+                    45..55 => LeaseChange::Attach(lease),
+                    55..60 => LeaseChange::Keep,
+                    _ => LeaseChange::Detach,
+                };
+                let longest = self.value_bytes;
+                let length = if rng.chance(150) { longest } else { rng.below(longest / 8 + 1) };
+                Change::Put { key, value_bytes: usize::try_from(length).unwrap_or(0), lease }
+            }
+        })
+    }
+
+    pub(super) fn key(&self, rng: &mut Rng) -> u8 {
+        u8::try_from(rng.below(u64::from(self.keys))).unwrap_or(0)
+    }
+}
+
+fn read(rng: &mut Rng, key: u8, seen: Revision) -> What {
+    let consistency = match rng.below(5) {
+        0 => Consistency::Stale,
+        1 => Consistency::Lease,
+        _ => Consistency::Linearizable,
+    };
+    match rng.below(20) {
+        0 => What::Status,
+        1 => What::Digests,
+        2 => What::Leases,
+        3..5 => What::GuardedRead { key, seen },
+        _ => What::Read {
+            key: rng.chance(700).then_some(key),
+            revision: rng.chance(300).then_some(seen),
+            consistency,
+        },
+    }
+}
+
+/// Draws a revision that is mostly recent, and sometimes compacted or still to come.
+pub(super) fn revision_near(rng: &mut Rng, current: Revision) -> Revision {
+    let revision = current.get().saturating_add_signed(rng.pick(&[3, 0, 0, 0, -1, -2, -8, -40]));
+    Revision::new(revision).max(Revision::FRESH)
+}
