@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
+use mutations::etcd::{BUGS, Finder};
 use mutations::{PATCHES, Patch, SETUP};
 
 use crate::failure::{Context, Failure};
@@ -20,20 +21,51 @@ use crate::workspace::{self, succeed};
 /// What cargo needs to build a member of the workspace.
 const COPIED: [&str; 4] = ["Cargo.toml", "Cargo.lock", "crates", "xtask"];
 
-/// Tries mistakes that are found quickly, of every part that has any. `cargo xtask sim --mutations`
-/// tries all of them.
+/// A part of the name of the test in which the simulations look for the bugs of etcd.
+const ETCD_TEST: &str = "bugs_of_etcd";
+
+/// Tries mistakes that are found quickly. `cargo xtask sim --mutations` tries all of them.
 ///
 /// # Errors
 ///
 /// If a patch no longer applies, the copy does not compile, or a mistake is not found.
 pub fn run_briefly() -> Result<(), Failure> {
-    let mut test = cargo(&["test", "--workspace", "--test", "product_mutations"])?;
+    succeed(test("product_mutations", Patch::is_cheap)?.args(["--", "--skip", ETCD_TEST]))
+}
+
+/// Makes the mistakes that stand for the bugs of etcd, and shows what finds each.
+///
+/// # Errors
+///
+/// As [`run_briefly`].
+pub fn find_etcd_bugs() -> Result<(), Failure> {
+    let mut simulations = test("product_mutations", |_| true)?;
+    succeed(simulations.args(["--", ETCD_TEST, "--nocapture"]))?;
+    for (bug, name, finder) in BUGS {
+        let Finder::Test(program, filter) = finder else { continue };
+        let mut test = test(program, |_| true)?;
+        // A failure proves something only if the test passes without the mistake.
+        succeed(test.arg(filter))?;
+        let output = test.env(mutations::VARIABLE, name).output();
+        if output.context(|| "cannot run cargo".into())?.status.success() {
+            return Err(Failure::new(format!(
+                "the test {filter} does not find the mistake {name}"
+            )));
+        }
+        println!("{bug}\n    {name}: the test {filter} fails");
+    }
+    Ok(())
+}
+
+/// Returns the command that runs a test program in a copy with these patches.
+fn test(program: &str, is_applied: fn(&Patch) -> bool) -> Result<Command, Failure> {
+    let mut test = cargo_with(&["test", "--workspace", "--test", program], is_applied)?;
     test.args(["--features", "raft-sim/product-mutations"]);
     // To optimise these would take longer than the few runs that use them.
     for package in ["kv-server", "raft-net-tcp", "raft-node"] {
         test.arg("--config").arg(format!("profile.dev.package.{package}.opt-level=0"));
     }
-    succeed(&mut test)
+    Ok(test)
 }
 
 /// Makes the copy, and returns a cargo command that runs there.
@@ -42,10 +74,14 @@ pub fn run_briefly() -> Result<(), Failure> {
 ///
 /// If a patch no longer applies, or a file cannot be copied.
 pub fn cargo(args: &[&str]) -> Result<Command, Failure> {
+    cargo_with(args, |_| true)
+}
+
+fn cargo_with(args: &[&str], is_applied: fn(&Patch) -> bool) -> Result<Command, Failure> {
     let metadata = workspace::metadata()?;
     let target = metadata.target_directory.as_std_path();
     let copy = target.join("mutations");
-    make(metadata.workspace_root.as_std_path(), &copy)?;
+    make(metadata.workspace_root.as_std_path(), &copy, is_applied)?;
     let mut cargo = workspace::test_cargo(args);
     cargo.current_dir(copy).env("CARGO_TARGET_DIR", target);
     Ok(cargo)
@@ -55,7 +91,7 @@ pub fn cargo(args: &[&str]) -> Result<Command, Failure> {
 ///
 /// A file that has not changed since the last copy gets the same time again, because cargo builds
 /// again what is newer than its last result.
-fn make(sources: &Path, copy: &Path) -> Result<(), Failure> {
+fn make(sources: &Path, copy: &Path, is_applied: fn(&Patch) -> bool) -> Result<(), Failure> {
     let cannot_write = || format!("cannot write to {}", copy.display());
     if copy.exists() {
         fs::remove_dir_all(copy).context(cannot_write)?;
@@ -67,7 +103,7 @@ fn make(sources: &Path, copy: &Path) -> Result<(), Failure> {
         fs::copy(&from, &to).context(|| format!("cannot copy {}", from.display()))?;
         set_time(&to, *time).context(cannot_write)?;
     }
-    for patch in [&SETUP].into_iter().chain(&PATCHES) {
+    for patch in [&SETUP].into_iter().chain(&PATCHES).filter(|patch| is_applied(patch)) {
         apply(patch, copy)?;
     }
     // What git has written depends on the original and on the patches.
@@ -198,8 +234,8 @@ mod tests {
     fn every_patch_applies_and_unchanged_files_keep_their_times() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let (root, copy) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), folder.path());
-        make(&root, &copy.join("first")).expect("every patch applies");
-        make(&root, &copy.join("second")).expect("every patch applies");
+        make(&root, &copy.join("first"), |_| true).expect("every patch applies");
+        make(&root, &copy.join("second"), |_| true).expect("every patch applies");
         let first = files(&copy.join("first")).expect("the files");
         assert_eq!(files(&copy.join("second")), Ok(first));
         let election = copy.join("first/crates/raft-core/src/election.rs");

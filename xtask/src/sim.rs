@@ -8,9 +8,11 @@ use crate::mutations;
 use crate::workspace::{self, succeed};
 
 /// Arguments of [`run_briefly`], for clusters and for whole servers. Each run takes about fifteen
-/// seconds.
-const BRIEFLY: [&[&str]; 2] =
-    [&["--seeds", "1000", "--minutes", "1"], &["--server", "--seeds", "100", "--minutes", "1"]];
+/// seconds. The tests of `raft-sim` run the first 80 seeds of servers.
+const BRIEFLY: [&[&str]; 2] = [
+    &["--seeds", "1000", "--minutes", "1"],
+    &["--server", "--from", "80", "--seeds", "30", "--minutes", "1"],
+];
 
 /// Runs `raft-sim` with these arguments. `--help` lists them.
 ///
@@ -18,6 +20,9 @@ const BRIEFLY: [&[&str]; 2] =
 ///
 /// If it does not build, or if a seed violates an invariant.
 pub fn run(arguments: &[String]) -> Result<(), Failure> {
+    if arguments == ["--etcd-bugs"] {
+        return mutations::find_etcd_bugs();
+    }
     let build = ["run", "--profile", "sim", "--package", "raft-sim"];
     let names_mistakes = |it: &String| it.starts_with("--mutation") || it.starts_with("--plant");
     let mut sim = if arguments.iter().any(names_mistakes) {

@@ -32,6 +32,9 @@ const RUNS_PER_SIGN: u64 = 1000;
 /// Run Raft clusters in simulation, one per seed, until one breaks a rule
 #[derive(Parser, Debug)]
 #[command(bin_name = "cargo xtask sim")]
+#[command(
+    after_help = "With --etcd-bugs alone, it makes the recorded bugs of etcd and finds each."
+)]
 struct Arguments {
     /// Replay this seed and show all that happens
     #[arg(long, conflicts_with_all = ["seeds", "from", "minutes", "jobs"])]

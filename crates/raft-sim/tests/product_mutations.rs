@@ -7,10 +7,11 @@
 use std::thread;
 use std::time::Duration;
 
+use mutations::etcd::{BUGS, Finder};
 use raft_sim::campaign::Campaign;
 use raft_sim::driver_mutations::Mistake;
 use raft_sim::scenario::Overrides;
-use raft_sim::server;
+use raft_sim::{Violation, server};
 
 /// Mistakes that take more than 250 short runs.
 const RARE: [&str; 29] = [
@@ -49,9 +50,8 @@ const RARE: [&str; 29] = [
 fn every_mistake_that_is_not_rare_is_noticed() {
     let names: Vec<_> = Mistake::all().iter().map(ToString::to_string).collect();
     assert!(RARE.iter().all(|rare| names.iter().any(|name| name == rare)), "{names:?}");
-    let jobs = thread::available_parallelism().map_or(1, usize::from);
     let overrides = Overrides { steps: Some(3_000), ..Overrides::default() };
-    let campaign = Campaign { from: 0, seeds: 250, time: Duration::MAX, jobs, overrides };
+    let campaign = Campaign { from: 0, seeds: 250, time: Duration::MAX, jobs: jobs(), overrides };
     for mistake in Mistake::all() {
         if RARE.contains(&mistake.to_string().as_str()) {
             continue;
@@ -63,17 +63,51 @@ fn every_mistake_that_is_not_rare_is_noticed() {
     }
 }
 
+fn jobs() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Returns the first of these seeds of servers that finds the mistake.
+fn find_in_servers(name: &str, seeds: u64) -> Option<(u64, Violation)> {
+    let mistake = Some(server::Mistake::named(name).expect("a mistake of this name"));
+    let (from, time) = (0, Duration::MAX);
+    let campaign = server::campaign::Campaign { from, seeds, time, jobs: jobs(), mistake };
+    let (seed, violation) = campaign.run().failure?;
+    assert_eq!(server::run(&server::Plan::draw(seed), false).result, Ok(()), "without {name}");
+    Some((seed, violation))
+}
+
+fn find_in_clusters(name: &str, seeds: u64) -> Option<(u64, Violation)> {
+    let mistake = Mistake::named(name).expect("a mistake of this name");
+    let overrides = Overrides::default();
+    let campaign = Campaign { from: 0, seeds, time: Duration::MAX, jobs: jobs(), overrides };
+    campaign.hunting(mistake).run(|_| {}).failure
+}
+
 #[test]
-fn a_mistake_of_servers_is_noticed() {
-    let mistake = server::Mistake::named("budget-uncounted").expect("a mistake of this name");
-    let jobs = thread::available_parallelism().map_or(1, usize::from);
-    let campaign = server::campaign::Campaign {
-        // The first seeds do not find it.
-        from: 60,
-        seeds: 100,
-        time: Duration::MAX,
-        jobs,
-        mistake: Some(mistake),
-    };
-    assert!(campaign.run().failure.is_some(), "{mistake} was not found");
+fn mistakes_of_servers_are_noticed() {
+    for name in [
+        "budget-uncounted",
+        "future-watch-starts-now",
+        "progress-ahead",
+        "starved-events-dropped",
+        "renewal-without-tick",
+        "unheard-reads-skipped",
+    ] {
+        assert!(find_in_servers(name, 100).is_some(), "{name} was not found");
+    }
+}
+
+/// This needs the patches of the store, so only `cargo xtask sim --etcd-bugs` runs it.
+#[test]
+fn the_simulations_find_their_share_of_the_bugs_of_etcd() {
+    for (bug, name, finder) in BUGS {
+        let found = match finder {
+            Finder::Clusters => find_in_clusters(name, 5000),
+            Finder::Servers => find_in_servers(name, 500),
+            Finder::Test(..) => continue,
+        };
+        let (seed, violation) = found.unwrap_or_else(|| panic!("{name} was not found"));
+        println!("{bug}\n    {name}: seed {seed} breaks the rule: {}", violation.rule);
+    }
 }

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kv_proto::{
-    AnyReply, ClusterCommand, Command, Event, EventKind, FEATURE_LEVEL, Identity, Import,
-    ImportedChange, ImportedPut, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Reply, Revision,
-    Write,
+    AnyReply, ClusterCommand, Command, Compact, Event, EventKind, FEATURE_LEVEL, Identity, Import,
+    ImportedChange, ImportedPut, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Reply,
+    Revision, Write,
 };
 use kv_store::snapshot::Restore;
 use kv_store::{Applied, FeedError, Options, Steps, Store};
@@ -22,7 +22,7 @@ use proptest::prelude::*;
 use self::naive::Naive;
 use self::steps::{Change, Step};
 use crate::feed;
-use crate::model::{LEASES, assert_as_expected, assert_every_revision_reads_as_it_was};
+use crate::model::{self, LEASES, assert_as_expected, assert_every_revision_reads_as_it_was};
 use crate::support::sim_disk::{Dice, SimDisk};
 use crate::support::workload::{assert_same, lease_command, tick};
 use crate::support::{Fed, enclose, encode, entry};
@@ -51,6 +51,20 @@ fn the_feed_tells_the_revisions_of_one_import_apart() {
     let mut run = Run::new();
     run.step(&Step::Import { keys, gap: 1, is_last: true });
     run.check_everything();
+}
+
+/// No key is left that has the latest revision: only the deletion tells of it.
+#[test]
+fn a_compaction_at_a_delete_keeps_its_event_and_its_revision_through_a_crash() {
+    let (key, lease, prev) = (b"a".to_vec(), LeaseChange::Detach, false);
+    let put = model::Write::Put { key: key.clone(), value: Some(Vec::new()), lease, prev };
+    let delete = model::Write::Delete { key, range_end: Vec::new(), prev };
+    let [put, delete] = [put, delete].map(|write| Step::Change(Change::Keys(write)));
+    let mut run = Run::new();
+    for step in [put, delete, Step::Compact(Compact::Keep(0)), Step::Save] {
+        run.step(&step);
+    }
+    run.crash(0, Dice(0));
 }
 
 struct Run {

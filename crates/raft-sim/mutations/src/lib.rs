@@ -17,7 +17,13 @@
 //! Mistakes of simulated drivers and disks need no patch: they are ordinary code of `raft-sim` and
 //! `raft-model`.
 
+pub mod etcd;
+
 use std::cell::Cell;
+use std::sync::LazyLock;
+
+/// The environment variable that names a mistake for all threads of a process: for ordinary tests.
+pub const VARIABLE: &str = "MUTATION";
 
 /// Whether the product can make these mistakes. `setup.patch` changes this in the copy.
 pub const IN_PRODUCT: bool = false;
@@ -31,7 +37,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 13] = {
+pub const PATCHES: [Patch; 18] = {
     use Level::{Clusters, Model, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -50,12 +56,17 @@ pub const PATCHES: [Patch; 13] = {
         patch!("leases", Clusters),
         patch!("members", Clusters),
         patch!("transfers", Clusters),
+        patch!("snapshots", Test),
         patch!("applying", Clusters),
         patch!("recovery", Clusters),
         patch!("reserved-votes", Model),
         patch!("log", Clusters),
         patch!("records", Test),
         patch!("full-disks", Servers),
+        patch!("server", Servers),
+        patch!("store", Servers),
+        patch!("state-file", Test),
+        patch!("client", Test),
     ]
 };
 
@@ -79,7 +90,7 @@ pub enum Level {
     Servers,
     /// The model checker, `raft-model`.
     Model,
-    /// A test that the patch itself brings along.
+    /// A test that the patch itself brings along, or that [`etcd::BUGS`] names.
     Test,
 }
 
@@ -95,6 +106,12 @@ pub struct Mutation {
 }
 
 impl Patch {
+    /// Returns whether the patch changes only crates that depend on the core. The copy has to build
+    /// those again in any case.
+    pub fn is_cheap(&self) -> bool {
+        !["b/crates/kv-store/", "b/crates/kv-client/"].iter().any(|path| self.text.contains(path))
+    }
+
     /// Returns the mistakes that the text before the first hunk lists.
     pub fn mutations(&self) -> impl Iterator<Item = Mutation> + use<> {
         let patch = self.name;
@@ -107,13 +124,20 @@ impl Patch {
     }
 }
 
+static OF_PROCESS: LazyLock<Option<String>> = LazyLock::new(|| std::env::var(VARIABLE).ok());
+
 thread_local! {
-    static CURRENT: Cell<Option<&'static str>> = const { Cell::new(None) };
+    static CURRENT: Cell<Option<&'static str>> = Cell::new(OF_PROCESS.as_deref());
 }
 
 /// Has this thread make the mistake of this name from now on, and no other; or none.
 pub fn select(name: Option<&'static str>) {
     CURRENT.set(name);
+}
+
+/// Returns the mistake that this thread makes.
+pub fn current() -> Option<&'static str> {
+    CURRENT.get()
 }
 
 /// Returns whether this thread makes the mistake of this name.
@@ -150,6 +174,13 @@ mod tests {
                 .filter_map(|rest| rest.split('"').next())
                 .collect();
             assert_eq!(listed, made, "{}.patch", patch.name);
+        }
+    }
+
+    #[test]
+    fn every_bug_of_etcd_has_a_mistake() {
+        for (bug, name, _) in etcd::BUGS {
+            assert!(PATCHES.iter().flat_map(Patch::mutations).any(|it| it.name == name), "{bug}");
         }
     }
 
