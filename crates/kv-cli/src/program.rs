@@ -4,7 +4,8 @@
 //! 2. It is asked to end while the lock is still held, if the lease cannot be renewed, and is
 //!    killed before another one can get the lock. The clock of the lease is that of the client
 //!    library.
-//! 3. It is killed with this program: [`run_with_parent`] arranges that.
+//! 3. It is killed with this program: [`run_with_parent`] arranges that, and [`GroupGuard`] does
+//!    the same for its children.
 //! 4. Signals that ask this program to end are passed on.
 
 use std::env;
@@ -12,7 +13,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use kv_client::recipes::Held;
@@ -51,6 +52,7 @@ pub(crate) fn run(held: &Held, command: &[OsString]) -> Result<(), Failure> {
     }
     let mut program =
         Program { child: child.spawn().map_err(|error| cannot_run(&error))?, has_group };
+    let _guard = has_group.then(|| GroupGuard::start(&program.child));
     let mut is_asked = false;
     loop {
         if let Some(status) = program.child.try_wait().map_err(|error| cannot_run(&error))? {
@@ -107,6 +109,30 @@ impl Program {
         if let Err(error) = sent {
             debug!("{signal:?} does not reach the program: {error}");
         }
+    }
+}
+
+/// A shell in the group of a program, which kills that group if this process is killed. It notices
+/// that by the end of its input. Dropping the guard ends only the shell.
+struct GroupGuard(Child);
+
+impl GroupGuard {
+    fn start(program: &Child) -> Option<Self> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", "trap '' HUP INT TERM; read -r line; kill -s KILL 0"]);
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let started = shell.process_group(program.id().cast_signed()).spawn();
+        started
+            .inspect_err(|error| debug!("its children may outlive the lock: {error}"))
+            .ok()
+            .map(Self)
+    }
+}
+
+impl Drop for GroupGuard {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 

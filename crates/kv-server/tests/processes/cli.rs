@@ -111,9 +111,10 @@ fn holders_of_a_lock_that_are_killed_paused_and_cut_off_write_nothing_late() {
             assert_eq!(write_as(&held), code(ExitCode::ComparisonFailed), "{fault:?}");
             if fault != Fault::Kill {
                 send_signal(holder.child.id(), "-CONT");
-                assert_eq!(holder.line(), None, "the job and its child end");
-                assert_eq!(holder.child.wait().unwrap().code(), code(ExitCode::Unavailable));
+                let end = wait_for("the holder to end", || holder.child.try_wait().unwrap());
+                assert_eq!(end.code(), code(ExitCode::Unavailable));
             }
+            assert_eq!(holder.line(), None, "the job and its child end");
             uplinks[0].heal();
             uplinks.swap(0, 1);
             (holder, held) = (rival, next);
