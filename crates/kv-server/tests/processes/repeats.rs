@@ -5,11 +5,11 @@ use std::thread;
 use std::time::Duration;
 
 use kv_client::{Kv, Options, Settled, Unanswered};
-use kv_proto::AnyReply;
 use kv_proto::identity::MAX_VALID_MILLIS;
+use kv_proto::{AnyReply, Watch};
 
 use crate::faults::{BRIEFLY, Fault, FaultyCluster, Uplink, call_or_settle, outcome, sized};
-use crate::node::{Cluster, TIMEOUT, wait_for};
+use crate::node::{Cluster, TIMEOUT, free_ports, wait_for};
 use crate::snapshots::wait_until_equal;
 
 /// Adds 1 to the counter. Counts the calls that ended without an answer, and were applied.
@@ -136,4 +136,20 @@ fn a_shared_connection_that_has_gone_silent_is_replaced() {
     uplink.forget_connections();
     let kv = kv.and_options(Options { timeout: BRIEFLY });
     wait_for("a write", || kv.put("key", "").ok());
+}
+
+#[test]
+fn neither_writes_nor_watches_go_on_at_another_cluster() {
+    let mut cluster = Cluster::start(1);
+    let kv = cluster.kv();
+    let mut watcher = kv.watch(Watch::key("key")).unwrap();
+    // A new cluster serves at the same client address.
+    cluster.kill(1);
+    std::fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.set_raft_port(1, free_ports(1)[0]);
+    cluster.restart(1);
+    let end = watcher.next_within(TIMEOUT).unwrap_err();
+    assert!(end.to_string().contains("another cluster"), "{end}");
+    kv.and_options(Options { timeout: BRIEFLY }).put("key", "").unwrap_err();
+    assert_eq!(cluster.kv().get("key"), Ok(None));
 }

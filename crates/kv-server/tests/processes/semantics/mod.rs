@@ -6,6 +6,7 @@
 mod identities;
 mod keys;
 mod leases;
+mod long;
 mod transactions;
 mod watches;
 

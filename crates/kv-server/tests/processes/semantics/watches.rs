@@ -38,7 +38,7 @@ impl Watching {
         self.0.say(&frame);
     }
 
-    fn next(&mut self) -> (Revision, WatchReply) {
+    pub(super) fn next(&mut self) -> (Revision, WatchReply) {
         match AnyResponse::decode(&self.0.hear().expect("an answer")).unwrap() {
             AnyResponse::Watch { header, reply, .. } => (header.revision, reply),
             other => panic!("{other:?}"),
