@@ -166,7 +166,18 @@ impl<N: Node> Calls<N> {
         let written = self.written.load(Ordering::Relaxed);
         if self.applied.load(Ordering::Relaxed) < written {
             // If it fails, the node has lost the others, and the client gets what there is.
-            let _ = self.confirm().await;
+            let leader_lost = async {
+                loop {
+                    sleep(RETRY_PAUSE).await;
+                    if !self.status().await.is_ok_and(|(_, it)| it.node.leader.is_some()) {
+                        break;
+                    }
+                }
+            };
+            tokio::select! {
+                _ = self.confirm() => {}
+                () = leader_lost => {}
+            }
         }
     }
 

@@ -53,7 +53,7 @@ const PATHS: &[(&str, &str)] = &[
     ("maintenance/alarm", "etcdserverpb.Maintenance/Alarm"),
     ("maintenance/status", "etcdserverpb.Maintenance/Status"),
     ("maintenance/defragment", "etcdserverpb.Maintenance/Defragment"),
-    ("maintenance/hash", "etcdserverpb.Maintenance/HashKV"),
+    ("maintenance/hash", "etcdserverpb.Maintenance/Hash"),
     ("maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
     ("maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
     ("maintenance/transfer-leadership", "etcdserverpb.Maintenance/MoveLeader"),

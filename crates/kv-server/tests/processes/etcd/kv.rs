@@ -189,3 +189,17 @@ fn a_new_store_can_be_compacted_once() {
         || served.client.call::<CompactionResponse>("/etcdserverpb.KV/Compact", &first);
     assert_eq!([compact().is_ok(), compact().is_ok()], [true, false]);
 }
+
+#[test]
+fn a_serializable_read_does_not_wait_for_a_lost_leader() {
+    let mut served = serve(2);
+    let leader = served.cluster.leader();
+    let mut follower = connect(&served.cluster, 3 - leader);
+    let _: PutResponse = follower.call(PUT, &put("key", "value")).unwrap();
+    served.cluster.kill(leader);
+    // The time that `etcdctl` waits.
+    let mut read = follower.open(RANGE, &[("grpc-timeout", "5S")]).unwrap();
+    read.send(&RangeRequest { serializable: true, ..range("key", "") });
+    read.finish();
+    assert!(read.receive::<RangeResponse>().unwrap().is_some());
+}
