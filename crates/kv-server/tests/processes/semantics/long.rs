@@ -7,12 +7,15 @@ use kv_proto::{
 
 use super::watches::Watching;
 use super::{HOUR_MILLIS, Servers, check, encoded, leased};
+use crate::faults::sized;
 use crate::node::wait_for;
 use crate::stranger::Stranger;
 
 #[test]
-#[ignore = "takes three minutes"]
 fn rules_of_long_times_and_large_numbers() {
+    if sized(true, false) {
+        return eprintln!("skipped: this takes three minutes; set FULL_SIZE=1");
+    }
     check(&[
         an_idle_store_ticks_and_reports_progress,
         a_tick_leaves_leases_to_the_next_one_after_ten_thousand_keys,
