@@ -55,7 +55,7 @@ pub(crate) fn run(
     match action {
         ConfigAction::List => {
             let [set, in_force] = client.settings()?.reply;
-            let rows = Setting::ALL.map(|setting| row(setting, &set, &in_force));
+            let rows: Vec<_> = Setting::ALL.iter().map(|it| row(*it, &set, &in_force)).collect();
             written(match format {
                 Format::Json => output::json(out, &rows),
                 _ => rows.iter().try_for_each(|Row { name, value, is_set }| {

@@ -1,6 +1,6 @@
 //! Calls of operators, which concern the cluster and not its keys.
 
-use kv_proto::admin::Stage;
+use kv_proto::admin::{Membership, Stage};
 use kv_proto::{
     AdminCall, AdminReply, AnyCall, AnyReply, Call, ClusterCommand, ClusterSettings, Command, Put,
     Reply, SettingsChange,
@@ -33,6 +33,21 @@ impl Client {
         self.call(&AnyCall::Admin(AdminCall::Settings), |reply| match reply {
             AnyReply::Admin(reply) => match *reply {
                 AdminReply::Settings { set, in_force } => Some([set, in_force]),
+                _ => None,
+            },
+            _ => None,
+        })
+    }
+
+    /// Returns the roles of the members, as the answering node knows them. Needs no majority.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`].
+    pub fn membership(&mut self) -> Result<Answer<Membership>, Error> {
+        self.call(&AnyCall::Admin(AdminCall::Membership), |reply| match reply {
+            AnyReply::Admin(reply) => match *reply {
+                AdminReply::Membership(membership) => Some(membership),
                 _ => None,
             },
             _ => None,

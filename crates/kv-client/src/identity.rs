@@ -76,6 +76,6 @@ impl Identities {
         let until_millis = time?.saturating_add(MAX_VALID_MILLIS);
         self.last_number += 1;
         let Self { client, last_number: number, .. } = *self;
-        Some(Identity { client, number, lowest_unanswered: number, until_millis })
+        Some(Identity::new(client, number, number, until_millis))
     }
 }

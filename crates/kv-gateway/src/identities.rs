@@ -72,12 +72,12 @@ impl Identities {
         let number = series.next;
         series.next += 1;
         series.unanswered.insert(number);
-        let identity = Identity {
-            client: series.client,
+        let identity = Identity::new(
+            series.client,
             number,
-            lowest_unanswered: series.lowest_unanswered(),
-            until_millis: time + MAX_VALID_MILLIS,
-        };
+            series.lowest_unanswered(),
+            time + MAX_VALID_MILLIS,
+        );
         Some(Named { identity, identities: self })
     }
 

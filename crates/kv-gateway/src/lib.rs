@@ -43,6 +43,7 @@ pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use gateway::{Gateway, Settings};
 pub use node::{Answer, MAX_QUESTIONS, Node};
 pub use report::{
-    ClientReport, Durations, LogReport, PeerReport, RaftReport, Report, RequestReport, StoreReport,
+    ClientReport, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report, RequestReport,
+    StoreReport, WatchReport,
 };
 pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender, WatchStream};

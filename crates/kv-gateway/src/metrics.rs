@@ -14,7 +14,8 @@ use prometheus_client::registry::Registry;
 
 use crate::process::Process;
 use crate::report::{
-    ClientReport, Durations, LogReport, PeerReport, RaftReport, Report, StoreReport,
+    ClientReport, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report, StoreReport,
+    WatchReport,
 };
 
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
@@ -51,6 +52,8 @@ impl Collector for Numbers {
             page.histogram(name, help, once((None, commits)))?;
         }
         page.clients(clients)?;
+        page.watches(&self.report.watches)?;
+        page.leases(&self.report.leases)?;
         page.process(&self.process)
     }
 }
@@ -183,7 +186,12 @@ impl Page<'_> {
     }
 
     fn store(&mut self, store: &StoreReport) -> fmt::Result {
-        self.gauge(&["kv_store_keys"], "The number of keys", store.keys)?;
+        self.gauge(
+            &["kv_store_keys", "etcd_debugging_mvcc_keys_total"],
+            "The number of keys",
+            store.keys,
+        )?;
+        self.gauge(&["kv_store_history_bytes"], "The size of old versions", store.history_bytes)?;
         self.gauge(
             &["kv_store_old_versions"],
             "Overwritten and deleted versions that are kept",
@@ -264,6 +272,53 @@ impl Page<'_> {
         )
     }
 
+    fn watches(&mut self, watches: &WatchReport) -> fmt::Result {
+        self.gauge(
+            &["kv_watches", "etcd_debugging_mvcc_watcher_total"],
+            "The number of watches",
+            watches.watches,
+        )?;
+        self.gauge(
+            &["kv_watch_streams", "etcd_debugging_mvcc_watch_stream_total"],
+            "Connections and streams that carry watches",
+            watches.streams,
+        )?;
+        self.gauge(
+            &["kv_watches_stalled", "etcd_debugging_mvcc_slow_watcher_total"],
+            "Watches whose clients do not keep up",
+            watches.stalled,
+        )?;
+        self.counter(
+            &["kv_watch_events", "etcd_debugging_mvcc_events"],
+            "Events sent to watches",
+            watches.events,
+        )
+    }
+
+    fn leases(&mut self, leases: &LeaseReport) -> fmt::Result {
+        self.gauge(&["kv_leases"], "The number of leases", leases.live)?;
+        self.counter(
+            &["kv_leases_granted", "etcd_debugging_lease_granted"],
+            "Leases that were granted",
+            leases.granted,
+        )?;
+        self.counter(
+            &["kv_leases_renewed", "etcd_debugging_lease_renewed"],
+            "Renewals of leases",
+            leases.renewed,
+        )?;
+        self.counter(
+            &["kv_leases_ended", "etcd_debugging_lease_revoked"],
+            "Leases that were revoked or have expired",
+            leases.ended,
+        )?;
+        self.counter(
+            &["kv_leases_expired", "etcd_debugging_server_lease_expired"],
+            "Leases that were not renewed in time",
+            leases.expired,
+        )
+    }
+
     fn process(&mut self, process: &Process) -> fmt::Result {
         let mut encoder = self.0.encode_descriptor(
             "process_cpu_seconds",
@@ -300,7 +355,11 @@ fn labels(name: &'static str, peer: &PeerReport) -> [(&'static str, String); 1] 
 impl Page<'_> {
     fn gauge(&mut self, names: &[&str], help: &str, value: u64) -> fmt::Result {
         for name in names {
-            let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            // Some gauges of etcd are named like counters. Prometheus' checks allow that only for
+            // metrics without a type.
+            let kind =
+                if name.ends_with("_total") { MetricType::Unknown } else { MetricType::Gauge };
+            let mut encoder = self.0.encode_descriptor(name, help, None, kind)?;
             encoder.encode_gauge(&value)?;
         }
         Ok(())

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::{AnyRequest, Error};
+use kv_proto::{AnyRequest, ClusterSettings, Error, Setting};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -28,6 +28,11 @@ pub trait Node: Send + Sync + 'static {
 
     /// Lets another voter lead, and answers when it does. This node must lead.
     fn transfer_leadership(&self, to: u64, answer: Answer<()>);
+
+    /// Returns the value that a limit of the cluster has now. Cheap enough for every request.
+    fn limit(&self, setting: Setting) -> u64 {
+        ClusterSettings::default().limit(setting)
+    }
 
     /// A request that the node has checked.
     type Request: Send;

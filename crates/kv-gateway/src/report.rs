@@ -27,6 +27,10 @@ pub struct Report {
     pub commits: Durations,
     /// The clients.
     pub clients: ClientReport,
+    /// The watches of its clients.
+    pub watches: WatchReport,
+    /// The leases of the cluster.
+    pub leases: LeaseReport,
 }
 
 /// The part of the node in consensus.
@@ -99,6 +103,8 @@ pub struct StoreReport {
     pub keys: u64,
     /// The older versions that can still be read, or are not removed yet.
     pub old_versions: u64,
+    /// The size of these versions.
+    pub history_bytes: u64,
     /// The current revision.
     pub revision: u64,
     /// The oldest revision that can be read.
@@ -111,6 +117,34 @@ pub struct StoreReport {
     pub is_disk_full: bool,
     /// A majority has another state than this node.
     pub is_corrupt: bool,
+}
+
+/// The watches of the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WatchReport {
+    /// The watches that exist.
+    pub watches: u64,
+    /// The connections and streams that carry them.
+    pub streams: u64,
+    /// The watches that wait until their client fetches earlier events.
+    pub stalled: u64,
+    /// The events that were sent.
+    pub events: u64,
+}
+
+/// The leases, as the node has applied them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseReport {
+    /// The leases that exist.
+    pub live: u64,
+    /// Grants.
+    pub granted: u64,
+    /// Renewals.
+    pub renewed: u64,
+    /// Leases that were revoked or have expired.
+    pub ended: u64,
+    /// Leases that have expired.
+    pub expired: u64,
 }
 
 /// The clients of the node.

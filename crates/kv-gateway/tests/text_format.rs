@@ -35,8 +35,9 @@ impl Page {
             } else if let Some(kind) = line.strip_prefix("# TYPE ") {
                 let (name, kind) = kind.split_once(' ').unwrap_or_else(|| panic!("{line}"));
                 assert!(name == family.name && family.kind.is_empty(), "{line}");
-                assert!(["counter", "gauge", "histogram"].contains(&kind), "{line}");
-                assert_eq!(name.ends_with("_total"), kind == "counter", "{line}");
+                assert!(["counter", "gauge", "histogram", "untyped"].contains(&kind), "{line}");
+                let has_fitting_name = name.ends_with("_total") == (kind == "counter");
+                assert!(has_fitting_name || kind == "untyped", "{line}");
                 kind.clone_into(&mut family.kind);
             } else {
                 page.read_sample(line, &mut family);
@@ -55,7 +56,7 @@ impl Page {
         };
         let part = name.strip_prefix(&family.name).unwrap_or_else(|| panic!("{line}"));
         match (family.kind.as_str(), part) {
-            ("counter" | "gauge", "") | ("histogram", "_sum") => {}
+            ("counter" | "gauge" | "untyped", "") | ("histogram", "_sum") => {}
             ("histogram", "_bucket") => family.read_bucket(&labels["le"], value, line),
             ("histogram", "_count") => {
                 let last = family.bucket.take().unwrap_or_else(|| panic!("{line}"));

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::members::MemberRecords;
 use crate::settings::ClusterSettings;
 
 /// A request of an operator. The order of the variants and fields is the format.
@@ -15,6 +16,8 @@ pub enum AdminCall {
     },
     /// Requests the settings of the cluster.
     Settings,
+    /// Requests the roles of the members. A node answers from its own state.
+    Membership,
 }
 
 /// Answers an [`AdminCall`]. The order of the variants and fields is the format.
@@ -32,15 +35,51 @@ pub enum AdminReply {
     },
     /// A traced write was applied. These are its stages, in their order.
     Traced(Vec<Stage>),
+    /// The roles of the members.
+    Membership(Membership),
+}
+
+/// The roles of the members of a cluster. The order of the fields is the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Membership {
+    /// The last index that the answering node has applied. Of two answers, the higher one counts.
+    pub index: u64,
+    /// The members that vote.
+    pub voters: Vec<u64>,
+    /// The members that only follow.
+    pub learners: Vec<u64>,
+    /// The members that were added, removed or moved since the cluster began.
+    pub records: MemberRecords,
+}
+
+impl Membership {
+    /// Creates the answer.
+    pub const fn new(
+        index: u64,
+        voters: Vec<u64>,
+        learners: Vec<u64>,
+        records: MemberRecords,
+    ) -> Self {
+        Self { index, voters, learners, records }
+    }
 }
 
 /// A step of a write on its way through the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Stage {
     /// What has happened.
     pub event: StageEvent,
     /// How long after the leader has taken the write, in microseconds of its clock.
     pub after_micros: u64,
+}
+
+impl Stage {
+    /// Creates a stage.
+    pub const fn new(event: StageEvent, after_micros: u64) -> Self {
+        Self { event, after_micros }
+    }
 }
 
 /// What happens to a write. The order of the variants is the format.

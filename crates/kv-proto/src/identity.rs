@@ -30,6 +30,7 @@ pub const MAX_VALID_MILLIS: u64 = 120_000;
 
 /// Identifies a write. The order of the fields is the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Identity {
     /// The random number of the client.
     pub client: u64,
@@ -43,6 +44,11 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Creates an identity.
+    pub const fn new(client: u64, number: u64, lowest_unanswered: u64, until_millis: u64) -> Self {
+        Self { client, number, lowest_unanswered, until_millis }
+    }
+
     /// Checks everything that does not depend on the contents of the store.
     ///
     /// # Errors

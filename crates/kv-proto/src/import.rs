@@ -33,6 +33,7 @@ pub struct Import<'a> {
 
 /// A change of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ImportedChange<'a> {
     /// The revision that made the change.
     pub revision: Revision,
@@ -44,8 +45,21 @@ pub struct ImportedChange<'a> {
     pub put: Option<ImportedPut<'a>>,
 }
 
+impl<'a> ImportedChange<'a> {
+    /// Creates a change.
+    pub const fn new(
+        revision: Revision,
+        sub: u32,
+        key: &'a [u8],
+        put: Option<ImportedPut<'a>>,
+    ) -> Self {
+        Self { revision, sub, key, put }
+    }
+}
+
 /// The value and the metadata of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ImportedPut<'a> {
     /// The revision that created the key.
     pub create_revision: Revision,
@@ -55,6 +69,18 @@ pub struct ImportedPut<'a> {
     pub lease: Option<LeaseId>,
     /// The value.
     pub value: &'a [u8],
+}
+
+impl<'a> ImportedPut<'a> {
+    /// Creates a value with its metadata.
+    pub const fn new(
+        create_revision: Revision,
+        version: u64,
+        lease: Option<LeaseId>,
+        value: &'a [u8],
+    ) -> Self {
+        Self { create_revision, version, lease, value }
+    }
 }
 
 /// The metadata of an import. The order of the fields is the format. The raw bytes are the key and

@@ -28,6 +28,20 @@ pub enum Setting {
     LogKeepSize = 3,
     /// The most bytes per second for sending a snapshot to another node; 0 for no limit.
     SnapshotRate = 4,
+    /// The most bytes of superseded versions. Beyond it the oldest are compacted.
+    KeepSize = 5,
+    /// The most comparisons of a transaction, and operations in each of its branches.
+    MaxTxnOps = 6,
+    /// The most leases of the cluster.
+    MaxLeases = 7,
+    /// The most watches of a node.
+    MaxWatches = 8,
+    /// The most watches of one connection, or its streams if it speaks HTTP/2.
+    MaxStreams = 9,
+    /// The most bytes of incomplete requests on all native connections of a node.
+    MaxRequestMemory = 10,
+    /// The most bytes of answers that the native clients of a node have not fetched.
+    MaxAnswerMemory = 11,
 }
 
 /// What the value of a setting counts.
@@ -43,16 +57,23 @@ pub enum Unit {
 }
 
 impl Setting {
-    /// All settings.
-    pub const ALL: [Self; 5] = [
+    /// All settings, in the order of their numbers.
+    pub const ALL: &[Self] = &[
         Self::KeepRevisions,
         Self::KeepTime,
         Self::LogKeepEntries,
         Self::LogKeepSize,
         Self::SnapshotRate,
+        Self::KeepSize,
+        Self::MaxTxnOps,
+        Self::MaxLeases,
+        Self::MaxWatches,
+        Self::MaxStreams,
+        Self::MaxRequestMemory,
+        Self::MaxAnswerMemory,
     ];
 
-    /// Returns the name, which is also that of the flag of a server.
+    /// Returns the name. If a server has a flag for the setting, that has the same name.
     pub fn name(self) -> &'static str {
         match self {
             Self::KeepRevisions => "keep-revisions",
@@ -60,16 +81,62 @@ impl Setting {
             Self::LogKeepEntries => "log-keep-entries",
             Self::LogKeepSize => "log-keep-size",
             Self::SnapshotRate => "snapshot-rate",
+            Self::KeepSize => "keep-size",
+            Self::MaxTxnOps => "max-txn-ops",
+            Self::MaxLeases => "max-leases",
+            Self::MaxWatches => "max-watches",
+            Self::MaxStreams => "max-streams",
+            Self::MaxRequestMemory => "max-request-memory",
+            Self::MaxAnswerMemory => "max-answer-memory",
         }
     }
 
     /// Returns what the value counts.
     pub fn unit(self) -> Unit {
         match self {
-            Self::KeepRevisions | Self::LogKeepEntries => Unit::Count,
+            Self::KeepRevisions
+            | Self::LogKeepEntries
+            | Self::MaxTxnOps
+            | Self::MaxLeases
+            | Self::MaxWatches
+            | Self::MaxStreams => Unit::Count,
             Self::KeepTime => Unit::Millis,
-            Self::LogKeepSize | Self::SnapshotRate => Unit::Bytes,
+            Self::LogKeepSize
+            | Self::SnapshotRate
+            | Self::KeepSize
+            | Self::MaxRequestMemory
+            | Self::MaxAnswerMemory => Unit::Bytes,
         }
+    }
+
+    /// Returns the value while the cluster has set none. `None` if a flag of each server gives it.
+    pub fn default_value(self) -> Option<u64> {
+        match self {
+            Self::KeepRevisions
+            | Self::KeepTime
+            | Self::LogKeepEntries
+            | Self::LogKeepSize
+            | Self::SnapshotRate => None,
+            // Replicas check these two when they apply a command. So other defaults would need a
+            // new feature level.
+            Self::MaxTxnOps => Some(128),
+            Self::MaxLeases => Some(2_000_000),
+            // A watch takes about half a kibibyte.
+            Self::MaxWatches => Some(1 << 18),
+            Self::MaxStreams => Some(1 << 16),
+            Self::MaxRequestMemory => Some(256 << 20),
+            Self::KeepSize | Self::MaxAnswerMemory => Some(1 << 30),
+        }
+    }
+
+    /// Builds the error for a request beyond this setting, whose value is `limit`. `excess` says
+    /// what is too much, and `remedy` what the client can do by itself.
+    pub fn exceeded(self, limit: u64, excess: &str, remedy: &str) -> Error {
+        let reason = format!(
+            "{excess}, above the limit of {limit}: {remedy}, or raise the limit with 'kv-cli \
+             config set {self}'"
+        );
+        Error::InvalidOptions { reason }
     }
 }
 
@@ -84,8 +151,8 @@ impl FromStr for Setting {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let written = name.to_ascii_lowercase().replace('_', "-");
-        Self::ALL.into_iter().find(|it| it.name() == written).ok_or_else(|| {
-            let names = Self::ALL.map(Self::name);
+        Self::ALL.iter().copied().find(|it| it.name() == written).ok_or_else(|| {
+            let names: Vec<_> = Self::ALL.iter().map(|it| it.name()).collect();
             format!("the settings are {}", names.join(", "))
         })
     }
@@ -99,6 +166,11 @@ impl ClusterSettings {
     /// Returns the value of a setting, if it has one.
     pub fn get(&self, setting: Setting) -> Option<u64> {
         self.0.get(&(setting as u8)).copied()
+    }
+
+    /// Returns the value of a limit: the one that is set, or its default.
+    pub fn limit(&self, setting: Setting) -> u64 {
+        self.get(setting).or(setting.default_value()).unwrap_or(u64::MAX)
     }
 
     /// Returns these values, and those of `others` for settings that have none here.
@@ -144,7 +216,7 @@ impl FromIterator<(Setting, u64)> for ClusterSettings {
     }
 }
 
-/// New values of settings. Without a value, each node follows its own flags again.
+/// New values of settings. Without a value, each node follows its flag or the default again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsChange(BTreeMap<u8, Option<u64>>);
 
@@ -187,7 +259,8 @@ mod tests {
 
     #[test]
     fn settings_have_the_names_of_flags_in_any_spelling() {
-        for setting in Setting::ALL {
+        for (number, &setting) in Setting::ALL.iter().enumerate() {
+            assert_eq!(setting as usize, number);
             assert_eq!(setting.name().parse(), Ok(setting));
         }
         assert_eq!("KEEP_TIME".parse(), Ok(Setting::KeepTime));

@@ -15,10 +15,8 @@ use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 use crate::range::{Range, RangeOptions};
 use crate::reply::{DeleteReply, PutReply, RangeReply};
+use crate::settings::Setting;
 use crate::span::Span;
-
-/// Maximum number of comparisons, and of operations in each branch.
-pub const MAX_BRANCH: usize = 128;
 
 /// Maximum number of transactions inside each other, the outermost included.
 pub const MAX_DEPTH: usize = 8;
@@ -447,6 +445,26 @@ impl<'a> Transaction<'a> {
         self.check_duplicates()
     }
 
+    /// Checks the number of comparisons, and of operations in each branch, against `limit`: the
+    /// value of [`Setting::MaxTxnOps`].
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidOptions`] with the number and the limit.
+    pub fn check_operations(&self, limit: u64) -> Result<(), Error> {
+        let operations = self.then.len().max(self.otherwise.len());
+        for (what, count) in [("comparisons", self.compare.len()), ("operations", operations)] {
+            if count as u64 > limit {
+                let excess = format!("the transaction has {count} {what}");
+                return Err(Setting::MaxTxnOps.exceeded(limit, &excess, "split it"));
+            }
+        }
+        self.then.iter().chain(&self.otherwise).try_for_each(|operation| match operation {
+            Operation::Transaction(nested) => nested.check_operations(limit),
+            _ => Ok(()),
+        })
+    }
+
     /// Returns whether neither branch can change a key. Such a transaction is a read.
     pub fn is_read_only(&self) -> bool {
         self.then.iter().chain(&self.otherwise).all(|operation| match operation {
@@ -501,13 +519,7 @@ impl<'a> Transaction<'a> {
         if depth > MAX_DEPTH {
             return Err(too_many("transactions inside each other", depth, MAX_DEPTH));
         }
-        let counts = [self.compare.len(), self.then.len(), self.otherwise.len()];
-        for (what, count) in ["comparisons", "operations", "operations"].iter().zip(counts) {
-            if count > MAX_BRANCH {
-                return Err(too_many(what, count, MAX_BRANCH));
-            }
-            *steps += count;
-        }
+        *steps += self.compare.len() + self.then.len() + self.otherwise.len();
         for Compare { key, range_end, target, .. } in &self.compare {
             limits.check_key(key)?;
             limits.check_range_end(range_end)?;

@@ -146,6 +146,8 @@ pub struct Event {
 }
 
 /// What happened to a key. The order of the variants is the format.
+///
+/// A key exists after a change or does not, so there will be no further variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
     /// It was put.

@@ -3,16 +3,11 @@
 use kv_proto::{Error, Import, ImportedChange, ImportedPut, LeaseId, Revision, Write};
 
 pub(crate) fn example() -> Write<'static> {
-    let put = ImportedPut {
-        create_revision: Revision::new(5),
-        version: 2,
-        lease: Some(LeaseId::new(9)),
-        value: b"value",
-    };
+    let put = ImportedPut::new(Revision::new(5), 2, Some(LeaseId::new(9)), b"value");
     let revision = Revision::new(7);
     let changes = [
-        ImportedChange { revision, sub: 0, key: b"key", put: Some(put) },
-        ImportedChange { revision, sub: 1, key: b"gone", put: None },
+        ImportedChange::new(revision, 0, b"key", Some(put)),
+        ImportedChange::new(revision, 1, b"gone", None),
     ];
     Write::Import(Import::new(changes, Revision::new(8)).last())
 }

@@ -7,8 +7,7 @@ use kv_proto::{
 };
 use wire::frame::HEADER_BYTES;
 
-const IDENTITY: Identity =
-    Identity { client: u64::MAX, number: 7, lowest_unanswered: 6, until_millis: 5 };
+const IDENTITY: Identity = Identity::new(u64::MAX, 7, 6, 5);
 const HEADER: Header = Header { cluster_id: 1, node_id: 2, revision: Revision::new(9), term: 3 };
 
 fn key_value(version: u64) -> KeyValue {

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use kv_gateway::Durations;
+use kv_proto::admin::Membership;
 use kv_proto::{AdminCall, AdminReply, AnyReply, Error, Header, Setting};
 use kv_store::{Clock as StoreClock, Store, StoreError};
-use raft_core::{Entries, Index, SendSnapshot, Snapshot};
+use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
 use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem};
 
@@ -140,10 +141,12 @@ impl KvBackend {
     fn follow_settings(&mut self) {
         let Some(settings) = &self.settings else { return };
         let values = settings.values(&self.state_machine.store().settings());
-        // Except for this one, the flags give every setting a value.
+        // Except for this one, every setting has a value.
         self.state_machine.store_mut().keep_revisions(values.get(Setting::KeepRevisions));
         let value = |setting| values.get(setting).unwrap_or_default();
-        settings.set_keep_time(value(Setting::KeepTime));
+        self.state_machine.store_mut().keep_bytes(value(Setting::KeepSize));
+        settings.follow(&values);
+        self.watches.iter().for_each(|watches| watches.follow(values.clone()));
         let bytes = value(Setting::LogKeepSize);
         let retention = LogRetention { entries: value(Setting::LogKeepEntries), bytes };
         // An error means that the loop has stopped; then the event is not needed.
@@ -161,8 +164,23 @@ impl KvBackend {
                 let in_force = self.settings.as_ref().map(|settings| settings.values(&set));
                 Ok(AdminReply::Settings { in_force: in_force.unwrap_or_default(), set })
             }
+            AdminCall::Membership => self.membership().map(AdminReply::Membership),
             other => Err(Error::Internal { reason: format!("{other:?} has no answer") }),
         }
+    }
+
+    fn membership(&self) -> Result<Membership, Error> {
+        let store = self.state_machine.store();
+        let members = read_members(store.members(), &self.file.bootstrap_members)
+            .map_err(|reason| Error::Internal { reason })?;
+        let voters = members.members().filter(|id| !members.learners.contains(id));
+        let learners = members.learners.iter().copied();
+        Ok(Membership::new(
+            store.applied_index(),
+            voters.map(NodeId::get).collect(),
+            learners.map(NodeId::get).collect(),
+            store.member_records().as_ref().clone(),
+        ))
     }
 
     /// Notifies the loop if the members or their addresses have changed, and follows the settings.
@@ -402,7 +420,7 @@ fn proto_stage(stage: &Stage) -> kv_proto::admin::Stage {
         StageEvent::Applied => kv_proto::admin::StageEvent::Applied,
     };
     let after_micros = u64::try_from(stage.after.as_micros()).unwrap_or(u64::MAX);
-    kv_proto::admin::Stage { event, after_micros }
+    kv_proto::admin::Stage::new(event, after_micros)
 }
 
 /// The store has failed. Its memory may hold a half-applied entry, so the node must not answer from

@@ -12,12 +12,12 @@ use kv_gateway::{
     Answer, Arrivals, ClientReport, Connections, Durations, Gateway, LogReport, Node, PeerReport,
     Report, RequestReport, StoreReport, WatchAnswer, WatchCall,
 };
-use kv_proto::{AnyCall, AnyRequest, Error, Limits, Part};
+use kv_proto::{AnyCall, AnyRequest, Error, Limits, Part, Setting};
 use raft_core::NodeId;
 use raft_net_tcp::PeerStats;
 use raft_node::{Histogram, Meters};
 
-use crate::clients::{ClientCounters, HELLO_TIMEOUT, Reply, check};
+use crate::clients::{Bounds, ClientCounters, HELLO_TIMEOUT, Reply, check};
 use crate::config::Timing;
 use crate::replica::{Call, Event, Query, Request, RequestId};
 use crate::watches::{self, ClientId, Watches};
@@ -38,7 +38,7 @@ pub(crate) struct Observer {
     pub(crate) events: Sender<Event>,
     pub(crate) meters: Meters,
     pub(crate) clients: Arc<ClientCounters>,
-    pub(crate) max_connections: usize,
+    pub(crate) bounds: Bounds,
     pub(crate) limits: Limits,
     pub(crate) http: Connections,
     pub(crate) watches: Watches,
@@ -109,7 +109,7 @@ impl Observer {
         ClientReport {
             connections: count(&self.clients.connections),
             http_connections: self.http.open() as u64,
-            max_connections: self.max_connections as u64,
+            max_connections: self.bounds.max_connections as u64,
             refused_connections: count(&self.clients.refused_connections),
             received_bytes: count(&self.clients.received_bytes),
             sent_bytes: count(&self.clients.sent_bytes),
@@ -147,6 +147,10 @@ impl Node for Observer {
         check(RequestId::GATEWAY, request, &self.limits)
     }
 
+    fn limit(&self, setting: Setting) -> u64 {
+        self.bounds.settings.get(setting)
+    }
+
     fn submit(&self, requests: Vec<Request>) {
         if let Err(SendError(Event::Requests(refused))) =
             self.events.send(Event::Requests(requests))
@@ -174,6 +178,7 @@ impl Node for Observer {
                 ..StoreReport::default()
             },
             clients: self.clients(),
+            watches: self.watches.report(),
             ..Report::default()
         };
         self.ask(Query::Report(Box::new(report), answer));

@@ -90,7 +90,9 @@ impl Server {
         let events = senders.inside.clone();
         let stopper = Stopper(events.clone());
         let (http, http_arrivals) = kv_gateway::connections();
-        let bounds = bounds();
+        let flags = cluster_settings::of_flags(settings);
+        let in_force = SettingsInForce::new(&flags);
+        let bounds = bounds(&in_force);
         let watch_thread = WatchThread::start(&store, identity)?;
         let watches = watch_thread.watches();
         let clients = Clients::start(
@@ -98,7 +100,7 @@ impl Server {
             Elsewhere { http: http.clone(), watches: watches.clone() },
             welcome,
             settings.timing.client_delay,
-            bounds,
+            bounds.clone(),
             senders.clients.clone(),
             move || stopper.stop(),
         )?;
@@ -113,9 +115,7 @@ impl Server {
             bootstrap_members: settings.bootstrap_members(),
             started_with: settings.members.clone(),
         };
-        let flags = cluster_settings::of_flags(settings);
         let changed_flags = ChangedFlags::find(&settings.data_dir, &flags);
-        let in_force = SettingsInForce::new(flags);
         let news = NodeNews { moved, changed_flags, settings: in_force.clone() };
         let parts = Parts {
             replica,
@@ -147,7 +147,7 @@ impl Server {
             events: engine.events().clone(),
             meters: engine.meters().clone(),
             clients: Arc::clone(clients.counters()),
-            max_connections: bounds.max_connections,
+            bounds,
             limits,
             http,
             watches: watches.clone(),
@@ -214,11 +214,11 @@ impl Server {
 }
 
 /// Limits the number of clients to the file descriptors that the log and the other nodes leave.
-fn bounds() -> Bounds {
+fn bounds(settings: &SettingsInForce) -> Bounds {
     let usual = Bounds::default();
     let max_connections =
         descriptors::max_clients(descriptors::raise_limit(), usual.max_connections);
-    Bounds { max_connections, ..usual }
+    Bounds { max_connections, settings: settings.clone(), ..usual }
 }
 
 /// Describes the data directory, so that an operator notices a node that starts empty because of a

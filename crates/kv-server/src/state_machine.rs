@@ -3,13 +3,13 @@
 //! The apply thread has one, and so does a simulator. It handles calls in order, and this order
 //! makes reads linearizable.
 
-use kv_gateway::Report;
+use kv_gateway::{LeaseReport, Report};
 use kv_proto::identity::IDENTITY_LEVEL;
 use kv_proto::{
     AnyReply, Difference, DigestsReply, Error, Header, LeaseQuery, Query, Reply as ProtoReply,
     StatusReply, Transaction,
 };
-use kv_store::{AHEAD, PendingRange, Position, Store, StoreError};
+use kv_store::{AHEAD, LeaseCounts, PendingRange, Position, Store, StoreError};
 use raft_core::{Entries, Entry, Index, Payload};
 use raft_node::ClusterVersion;
 
@@ -185,8 +185,11 @@ impl StateMachine {
         report.raft.applied_index = self.store.applied_index();
         report.store.keys = stats.live_keys;
         report.store.old_versions = stats.superseded_versions;
+        report.store.history_bytes = stats.superseded_bytes;
         report.store.revision = self.store.revision().get();
         report.store.compacted_revision = self.store.compacted_revision().get();
+        let LeaseCounts { live, granted, renewed, ended, expired } = self.store.lease_counts();
+        report.leases = LeaseReport { live, granted, renewed, ended, expired };
     }
 
     /// Answers with earlier digests of the state, and with its known difference from other nodes.

@@ -2,6 +2,7 @@
 
 pub use crate::apply::KvBackend;
 pub use crate::clients::{Bounds, Clients, Elsewhere, FREE_HELD_BYTES, Reply, parse};
+pub use crate::cluster_settings::SettingsInForce;
 pub use crate::config::{Members, Timing, TimingMode};
 pub use crate::replica::{
     ApplyWork, Call, ClusterCommands, Deadline, Effect, Event, KvApplication, MemberAddresses,

@@ -67,6 +67,7 @@ mod store;
 mod tables;
 mod value_log;
 
+pub use apply::LeaseCounts;
 pub use error::StoreError;
 pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Previous, PreviousPairs};
 pub use mvcc::retention::Retention;

@@ -13,6 +13,7 @@ use kv_proto::{
 };
 use redb::StorageBackend;
 
+use crate::apply::LeaseCounts;
 use crate::digest::Digest;
 use crate::error::{Failure, StoreError};
 use crate::feed::Feed;
@@ -55,6 +56,7 @@ pub struct Store {
     pub(crate) revision: Revision,
     pub(crate) digest: Digest,
     pub(crate) leased_keys: LeasedKeys,
+    pub(crate) lease_counts: LeaseCounts,
     pub(crate) values: Values,
     /// The number of the next record.
     pub(crate) next_seq: u64,
@@ -157,6 +159,7 @@ impl Store {
             revision: Revision::FRESH,
             digest: Digest::EMPTY,
             leased_keys: LeasedKeys::default(),
+            lease_counts: LeaseCounts::default(),
             values: Values::Memory(BTreeMap::new()),
             next_seq: 0,
             position: Position::default(),
@@ -409,6 +412,11 @@ impl Store {
     pub fn keep_revisions(&mut self, revisions: Option<u64>) {
         self.retention.revisions = revisions.unwrap_or(Retention::default().revisions);
         self.retention_by_log.revisions = revisions.unwrap_or(Retention::BY_LOG.revisions);
+    }
+
+    /// Sets the size of history beyond which [`excess`](Self::excess) asks for a compaction.
+    pub fn keep_bytes(&mut self, history_bytes: u64) {
+        self.retention_by_log.history_bytes = history_bytes;
     }
 
     /// Makes the store the initial state of a new cluster. Removes the members of the old cluster,

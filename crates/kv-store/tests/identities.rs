@@ -16,7 +16,7 @@ use crate::support::{Fed, encode};
 const MINUTE: u64 = 60_000;
 
 fn identity(client: u64, number: u64) -> Identity {
-    Identity { client, number, lowest_unanswered: 1, until_millis: MAX_VALID_MILLIS }
+    Identity::new(client, number, 1, MAX_VALID_MILLIS)
 }
 
 impl Fed {
@@ -76,7 +76,7 @@ fn rule_35_a_write_that_was_not_applied_never_is_once_its_client_knows() {
 fn rule_32_a_write_is_not_applied_after_its_time_or_before_its_client_knows_the_time() {
     let mut fed = Fed::new();
     fed.put("key", "value");
-    let early = Identity { until_millis: MAX_VALID_MILLIS + 1, ..identity(7, 1) };
+    let early = Identity::new(7, 1, 1, MAX_VALID_MILLIS + 1);
     assert!(matches!(fed.put_as(early, b"x").result, Err(Error::InvalidOptions { .. })));
     let first = fed.put_as(identity(7, 1), b"first");
     fed.pass(MAX_VALID_MILLIS + 1);
@@ -90,7 +90,7 @@ fn rule_34_outcomes_go_when_the_client_has_them_or_when_they_are_old() {
     for number in 1..=3 {
         fed.put_as(identity(7, number), b"value");
     }
-    let third = Identity { lowest_unanswered: 3, ..identity(7, 3) };
+    let third = Identity::new(7, 3, 3, MAX_VALID_MILLIS);
     assert!(fed.put_as(third, b"value").result.is_ok());
     assert!(is(&fed.put_as(identity(7, 2), b"late"), WriteOutcome::Forgotten));
     assert!(is(&fed.ask(identity(7, 1)), WriteOutcome::Forgotten));
@@ -123,7 +123,7 @@ fn rule_32_identities_beyond_the_limits_are_refused() {
     let mut fed = Fed::new();
     let far = identity(7, MAX_UNANSWERED + 2);
     assert!(matches!(fed.put_as(far, b"x").result, Err(Error::InvalidOptions { .. })));
-    let answered = Identity { lowest_unanswered: 2, ..identity(7, 1) };
+    let answered = Identity::new(7, 1, 2, MAX_VALID_MILLIS);
     assert!(matches!(fed.put_as(answered, b"x").result, Err(Error::InvalidOptions { .. })));
     let compact = fed.write(identity(7, 1), Command::Compact(Compact::Keep(1)));
     assert!(matches!(compact.result, Err(Error::InvalidOptions { .. })));
@@ -152,12 +152,12 @@ fn rule_32_whatever_comes_twice_or_late_is_applied_once() {
                 let client = dice.roll(4);
                 let number = &mut next[usize::try_from(client).unwrap()];
                 *number += 1;
-                let identity = Identity {
+                let identity = Identity::new(
                     client,
-                    number: *number,
-                    lowest_unanswered: number.saturating_sub(dice.roll(5)),
-                    until_millis: time + dice.roll(MAX_VALID_MILLIS + 1),
-                };
+                    *number,
+                    number.saturating_sub(dice.roll(5)),
+                    time + dice.roll(MAX_VALID_MILLIS + 1),
+                );
                 sent.push(identity);
                 identity
             }
@@ -202,7 +202,7 @@ fn rule_34_without_room_new_writes_wait_until_the_time_of_old_ones_is_over() {
     let renewal = lease_command(LeaseCommand::Renew { ids: vec![LeaseId::new(1)] });
     assert!(fed.apply_bytes(&renewal).result.is_ok(), "renewals need no room");
     fed.pass(2 * MINUTE + 1);
-    fed.write(Identity { until_millis: 4 * MINUTE, ..identity(refused, 2) }, put);
+    fed.write(Identity::new(refused, 2, 1, 4 * MINUTE), put);
     assert_eq!(fed.revision(), refused + 1);
     assert!(is(&fed.write(identity(1, 1), put), WriteOutcome::Forgotten));
 }
@@ -210,7 +210,7 @@ fn rule_34_without_room_new_writes_wait_until_the_time_of_old_ones_is_over() {
 #[test]
 fn rule_34_a_question_with_a_time_far_ahead_is_refused_instead_of_kept_for_ever() {
     let mut fed = Fed::new();
-    let asked = fed.ask(Identity { until_millis: u64::MAX, ..identity(7, 1) });
+    let asked = fed.ask(Identity::new(7, 1, 1, u64::MAX));
     assert!(matches!(asked.result, Err(Error::InvalidOptions { .. })), "{asked:?}");
     assert!(!fed.store.clock().is_awaited);
 }

@@ -11,13 +11,13 @@ use crate::support::{Fed, encode, entry};
 
 fn put(revision: u64, key: &'static str, created: u64, version: u64) -> ImportedChange<'static> {
     let create_revision = Revision::new(created);
-    let put = ImportedPut { create_revision, version, lease: None, value: b"value" };
+    let put = ImportedPut::new(create_revision, version, None, b"value");
     let key = key.as_bytes();
-    ImportedChange { revision: Revision::new(revision), sub: 0, key, put: Some(put) }
+    ImportedChange::new(Revision::new(revision), 0, key, Some(put))
 }
 
 fn deletion(revision: u64, key: &'static str) -> ImportedChange<'static> {
-    ImportedChange { put: None, ..put(revision, key, 2, 1) }
+    ImportedChange::new(Revision::new(revision), 0, key.as_bytes(), None)
 }
 
 fn import<const N: usize>(changes: [ImportedChange<'static>; N], revision: u64) -> Import<'static> {
@@ -85,7 +85,7 @@ fn what_does_not_continue_the_import_is_refused() {
         assert!(error.contains(says), "{says}: {error}");
     }
     let mut leased = put(42, "b", 42, 1);
-    leased.put = leased.put.map(|put| ImportedPut { lease: Some(LeaseId::new(7)), ..put });
+    leased.put.as_mut().unwrap().lease = Some(LeaseId::new(7));
     assert!(refusal(&mut fed, import([leased], 42)).contains("lease 7"));
     // A revision that was split.
     apply(&mut fed, import([put(40, "b", 7, 9)], 40)).expect("it continues");
@@ -98,7 +98,7 @@ fn leases_do_not_end_before_the_import_does() {
     let grant = LeaseCommand::Grant { id: Some(lease), ttl_millis: 1_000 };
     fed.apply_bytes(&lease_command(grant)).result.expect("the id is free");
     let mut leased = put(42, "a", 42, 1);
-    leased.put = leased.put.map(|put| ImportedPut { lease: Some(lease), ..put });
+    leased.put.as_mut().unwrap().lease = Some(lease);
     apply(&mut fed, import([leased], 42)).expect("the store is new");
     fed.apply_bytes(&tick(5_000)).result.expect("a tick cannot fail");
     let revoked = fed.apply_bytes(&lease_command(LeaseCommand::Revoke { id: lease })).result;

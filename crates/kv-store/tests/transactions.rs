@@ -406,7 +406,7 @@ fn rule_17_the_limits_of_a_transaction_are_named() {
     let limits =
         Limits { max_reply_bytes: 64, max_value_bytes: 32, max_key_bytes: 8, ..Limits::default() };
     let mut fed = Fed::with_limits(limits);
-    let many = vec![put("a", "1"); 129];
+    let many = vec![kv_proto::Delete::key(b"a").into(); 129];
     assert!(refusal(&mut fed, Transaction::new([], many)).contains("limit of 128"));
     let mut deep = Transaction::new([], [put("a", "1")]);
     for _ in 0..8 {

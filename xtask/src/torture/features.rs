@@ -114,7 +114,7 @@ fn expect(refused_as: Option<&str>, try_it: impl Fn() -> Tried) -> Tried {
 fn ask_for_outcome(node: &str) -> Tried {
     let deadline = Deadline::after(TIMEOUT);
     let mut connection = Connection::open(node, &deadline)?;
-    let identity = Identity { client: 1, number: 1, lowest_unanswered: 1, until_millis: 1 };
+    let identity = Identity::new(1, 1, 1, 1);
     connection.send_any(AnyCall::Outcome(identity), &deadline)?;
     connection.flush(&deadline)?;
     match connection.receive_any(&deadline)?.into_result() {

@@ -266,18 +266,15 @@ impl<'a> Takeover<'a> {
             if modified > self.revision {
                 (self.revision, self.sub) = (modified, 0);
             }
-            let put = pair.map(|pair| ImportedPut {
-                create_revision: Revision::new(pair.created),
-                version: pair.version,
-                lease: Some(pair.lease).filter(|lease| *lease != 0).map(LeaseId::new),
-                value: &pair.value,
+            let put = pair.map(|pair| {
+                ImportedPut::new(
+                    Revision::new(pair.created),
+                    pair.version,
+                    Some(pair.lease).filter(|lease| *lease != 0).map(LeaseId::new),
+                    &pair.value,
+                )
             });
-            batch.push(ImportedChange {
-                revision: Revision::new(modified),
-                sub: self.sub,
-                key,
-                put,
-            });
+            batch.push(ImportedChange::new(Revision::new(modified), self.sub, key, put));
             self.sub += 1;
             batch_bytes += bytes;
             done += 1;

@@ -1,8 +1,8 @@
 //! `Txn`: transactions.
 
 use kv_proto::{
-    AnyReply, Compare, Error, Operation, OperationReply, Operator, Revision, Target, Transaction,
-    TransactionReply, Write,
+    AnyReply, Compare, Error, Operation, OperationReply, Operator, Revision, Setting, Target,
+    Transaction, TransactionReply, Write,
 };
 
 use super::Etcd;
@@ -18,12 +18,11 @@ use super::status::{DUPLICATE_KEY, EMPTY_KEY, KEY_NOT_FOUND, Result, Status, TOO
 use crate::calls::unexpected;
 use crate::node::Node;
 
-/// The most comparisons, and operations of a branch. A nested transaction has what is left.
-const MAX_OPERATIONS: usize = 128;
-
 impl<N: Node> Etcd<N> {
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
-        let transaction = transaction(&request, MAX_OPERATIONS)?;
+        let most =
+            usize::try_from(self.calls.node().limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
+        let transaction = transaction(&request, most)?;
         if may_put(&transaction) {
             self.raised.check()?;
         }
@@ -59,7 +58,7 @@ fn refusal(write: &Write<'_>, error: Error) -> Status {
     }
 }
 
-/// Converts a transaction that may have this number of operations.
+/// Converts a transaction that may have this number of operations. A nested one has what is left.
 fn transaction(request: &TxnRequest, most: usize) -> Result<Transaction<'_>> {
     let TxnRequest { compare, success, failure } = request;
     let operations = compare.len().max(success.len()).max(failure.len());

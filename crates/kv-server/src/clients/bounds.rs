@@ -2,58 +2,54 @@
 
 use kv_proto::transaction::MAX_STEPS;
 use kv_proto::{
-    AnyCall, AnyReply, Call, Command, Delete, KeyValue, LeaseCommand, LeaseReply, Limits,
-    Operation, OperationReply, Put, Range, Reply as ProtoReply, Transaction, TransactionReply,
-    Write,
+    AnyCall, AnyReply, Call, ClusterSettings, Command, Delete, Error, KeyValue, LeaseCommand,
+    LeaseReply, Limits, Operation, OperationReply, Put, Range, Reply as ProtoReply, Setting,
+    Transaction, TransactionReply, Write,
 };
 
 use super::Reply;
+use crate::cluster_settings::SettingsInForce;
 
 /// The limits for one client, and for all clients together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Bounds {
     /// The most clients at once. An idle client takes a few KiB.
     pub max_connections: usize,
-    /// The memory of incomplete requests on all connections, in bytes. The first
-    /// [`FREE_HELD_BYTES`] of each connection are always allowed, so that clients with small
-    /// requests are served while others use up the rest.
-    pub max_held_bytes: usize,
     /// The memory of the answers to one client, in bytes: answers that it has not fetched, plus the
     /// largest possible answers to its requests in flight. At this limit its connection is not
     /// read, so the limit is exceeded by at most one answer.
     pub max_owed_bytes: usize,
-    /// The memory of answers that are not fetched on all connections, in bytes. The first
-    /// [`FREE_HELD_BYTES`] of each connection are always allowed. A value that several answers
-    /// share counts for each of them.
-    pub max_unfetched_bytes: usize,
+    /// Has the limits for all connections together: [`Setting::MaxRequestMemory`], and
+    /// [`Setting::MaxAnswerMemory`], for which a value counts in each answer that shares it.
+    pub settings: SettingsInForce,
 }
 
 impl Default for Bounds {
     fn default() -> Self {
         Self {
             max_connections: 16 << 10,
-            max_held_bytes: 256 << 20,
             max_owed_bytes: 64 << 20,
-            max_unfetched_bytes: 1 << 30,
+            settings: SettingsInForce::new(&ClusterSettings::default()),
         }
     }
 }
 
 /// The memory of incomplete requests, and of answers that are not fetched, that each connection may
-/// always use.
+/// always use. So clients with small requests are served while others use up the rest.
 pub const FREE_HELD_BYTES: usize = 64 << 10;
 
 /// The memory that all connections use together, and its limit.
 #[derive(Debug)]
 pub(super) struct Held {
     total_bytes: usize,
-    max_bytes: usize,
+    limit: Setting,
+    settings: SettingsInForce,
 }
 
 impl Held {
     /// Starts at zero.
-    pub(super) fn up_to(max_bytes: usize) -> Self {
-        Self { total_bytes: 0, max_bytes }
+    pub(super) fn up_to(limit: Setting, settings: &SettingsInForce) -> Self {
+        Self { total_bytes: 0, limit, settings: settings.clone() }
     }
 
     /// As [`change`](Self::change), for a connection that counts for `counted` bytes so far.
@@ -66,7 +62,20 @@ impl Held {
     pub(super) fn change(&mut self, before: usize, after: usize) -> bool {
         self.total_bytes = self.total_bytes.saturating_sub(before).saturating_add(after);
         let is_modest = after <= before || after <= FREE_HELD_BYTES;
-        is_modest || self.total_bytes <= self.max_bytes
+        is_modest || self.fits(self.total_bytes)
+    }
+
+    /// Returns whether this many bytes alone are within the limit.
+    pub(super) fn fits(&self, bytes: usize) -> bool {
+        bytes as u64 <= self.settings.get(self.limit)
+    }
+
+    /// Describes the excess after [`change`](Self::change) has returned false. `what` takes the
+    /// memory.
+    #[cold]
+    pub(super) fn exceeded(&self, what: &str, remedy: &str) -> Error {
+        let excess = format!("{what} take {} bytes", self.total_bytes);
+        self.limit.exceeded(self.settings.get(self.limit), &excess, remedy)
     }
 }
 
@@ -214,7 +223,9 @@ mod tests {
     /// Without a common limit, many requests whose last byte is missing would use up the memory.
     #[test]
     fn only_large_connections_are_closed_at_the_common_limit() {
-        let mut held = Held::up_to(3 << 20);
+        let limit = Setting::MaxRequestMemory;
+        let settings = SettingsInForce::new(&[(limit, 3 << 20)].into_iter().collect());
+        let mut held = Held::up_to(limit, &settings);
         assert!(held.change(0, 1 << 20));
         assert!(held.change(0, 2 << 20));
         assert!(!held.change(0, FREE_HELD_BYTES + 1), "there is no room");

@@ -10,9 +10,9 @@
 //! - Requests in flight on a connection (`Limits::max_in_flight`), and the size of its answers that
 //!   are expected or not fetched ([`Bounds::max_owed_bytes`]): the thread stops reading the
 //!   connection until there is space, so the client's sends block.
-//! - Incomplete requests on all connections ([`Bounds::max_held_bytes`]): the connection that
+//! - Incomplete requests on all connections ([`Setting::MaxRequestMemory`]): the connection that
 //!   exceeds the limit gets the answer "busy" and is closed.
-//! - Answers that clients do not fetch, on all connections ([`Bounds::max_unfetched_bytes`]): the
+//! - Answers that clients do not fetch, on all connections ([`Setting::MaxAnswerMemory`]): the
 //!   connection that exceeds the limit is closed.
 //! - Answers on their way to this thread ([`Replies::is_full`]): reads get the answer "busy".
 //! - The queue to the event loop: this thread blocks, and with it all clients.
@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{Connections, HttpVersion};
-use kv_proto::{Error, ServerHello, Welcome};
+use kv_proto::{Error, ServerHello, Setting, Welcome};
 use log::{debug, error};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -156,9 +156,9 @@ impl Clients {
             unsent: Vec::new(),
             delayed: VecDeque::new(),
             reply_delay,
+            held: Held::up_to(Setting::MaxRequestMemory, &bounds.settings),
+            unfetched: Held::up_to(Setting::MaxAnswerMemory, &bounds.settings),
             bounds,
-            held: Held::up_to(bounds.max_held_bytes),
-            unfetched: Held::up_to(bounds.max_unfetched_bytes),
             warnings: LogThrottle::new(WARNING_PAUSE),
             incoming: Incoming::default(),
             queue,
@@ -509,20 +509,37 @@ impl Server {
         if self.unfetched.update(&mut connection.counted_bytes, now) {
             return self.unsent.push(id);
         }
-        debug!("a client is closed: answers that are not fetched take too much memory");
+        self.close_for_answers(id);
+    }
+
+    /// Closes a connection whose answers exceed the common limit. The client does not read, so only
+    /// the log can tell the reason.
+    fn close_for_answers(&mut self, id: usize) {
+        let why = self.unfetched.exceeded("answers that are not fetched", "read less at once");
+        self.warn(&format_args!("a client is closed: {why}"));
         self.close(id);
+    }
+
+    /// Closes a connection whose incomplete request exceeds the common limit.
+    fn close_for_requests(&mut self, id: usize) {
+        let why = self.held.exceeded("incomplete requests", "send less at once");
+        self.warn(&format_args!("a client is closed: {why}"));
+        let Some(mut connection) = self.remove(id) else { return };
+        // Clients try again after "busy", which helps only if the request fits by itself.
+        let fits_later = self.held.fits(connection.held_bytes());
+        connection.say_goodbye(if fits_later { Error::Busy } else { why });
+        connection.send();
     }
 
     fn read_all(&mut self) {
         for id in std::mem::take(&mut self.readable) {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
             let before = connection.held_bytes();
-            let mut reading = connection.read(&self.welcome, &mut self.incoming);
+            let reading = connection.read(&self.welcome, &mut self.incoming);
             let has_room = self.held.change(before, connection.held_bytes());
             if !has_room && reading != Reading::Closed {
-                debug!("a client is closed: incomplete requests take too much memory");
-                connection.say_goodbye(Error::Busy);
-                reading = Reading::Closed;
+                self.close_for_requests(id);
+                continue;
             }
             match reading {
                 Reading::Done => {}
@@ -549,8 +566,10 @@ impl Server {
             let is_open = connection.send();
             let now = connection.unfetched_bytes();
             let has_room = self.unfetched.update(&mut connection.counted_bytes, now);
-            if !is_open || !has_room {
+            if !is_open {
                 self.close(id);
+            } else if !has_room {
+                self.close_for_answers(id);
             } else if connection.can_resume() {
                 self.readable.push(id);
             }

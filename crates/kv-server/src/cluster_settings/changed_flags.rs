@@ -33,7 +33,8 @@ impl ChangedFlags {
     /// Compares the flags with those of the last start. Without one, they are only recorded: a new
     /// node must not change its cluster.
     pub(crate) fn find(data_dir: &Path, flags: &ClusterSettings) -> Option<Self> {
-        let values = Setting::ALL.map(|setting| (setting, flags.get(setting)));
+        let with_flags = Setting::ALL.iter().filter(|it| it.default_value().is_none());
+        let values: Vec<_> = with_flags.map(|it| (*it, flags.get(*it))).collect();
         let text = values.iter().fold(String::new(), |mut text, (setting, value)| {
             let value = value.map_or_else(|| UNSET.to_owned(), |value| value.to_string());
             // Writing to memory does not fail.

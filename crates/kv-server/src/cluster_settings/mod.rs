@@ -2,8 +2,8 @@
 //! that it does not.
 //!
 //! The apply thread learns of a change from the store, and passes the values on: to the store, the
-//! event loop, the sender of snapshots, and from here to the maintenance thread. [`ChangedFlags`]
-//! are proposed to the cluster.
+//! event loop, the sender of snapshots, and the watches. Other threads read them here.
+//! [`ChangedFlags`] are proposed to the cluster.
 
 mod changed_flags;
 
@@ -17,32 +17,43 @@ use crate::config::Settings;
 
 pub(crate) use changed_flags::ChangedFlags;
 
-/// The settings in force on this node.
+/// The settings in force on this node. Clones share them.
 #[derive(Clone, Debug)]
 pub struct SettingsInForce {
-    flags: ClusterSettings,
-    keep_time_millis: Arc<AtomicU64>,
+    /// The values that count where the cluster has set none.
+    own: ClusterSettings,
+    /// By the numbers of the settings.
+    current: Arc<[AtomicU64]>,
 }
 
 impl SettingsInForce {
-    /// Starts with the flags.
-    pub(crate) fn new(flags: ClusterSettings) -> Self {
-        let keep_time = flags.get(Setting::KeepTime).unwrap_or_default();
-        Self { flags, keep_time_millis: Arc::new(keep_time.into()) }
+    /// Starts with the flags, and the defaults of all other settings.
+    pub fn new(flags: &ClusterSettings) -> Self {
+        let defaults = Setting::ALL.iter().filter_map(|it| Some((*it, it.default_value()?)));
+        let own = flags.or(&defaults.collect());
+        Self { current: Setting::ALL.iter().map(|it| own.limit(*it).into()).collect(), own }
     }
 
     /// Returns the values in force when the cluster has set these.
     pub(crate) fn values(&self, set: &ClusterSettings) -> ClusterSettings {
-        set.or(&self.flags)
+        set.or(&self.own)
+    }
+
+    /// Puts the [`values`](Self::values) into force for all threads.
+    pub(crate) fn follow(&self, values: &ClusterSettings) {
+        for (setting, current) in Setting::ALL.iter().zip(&*self.current) {
+            current.store(values.limit(*setting), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the current value of a setting.
+    pub(crate) fn get(&self, setting: Setting) -> u64 {
+        self.current[setting as usize].load(Ordering::Relaxed)
     }
 
     /// Returns how long a superseded revision can be read; zero for no time limit.
     pub(crate) fn keep_time(&self) -> Duration {
-        Duration::from_millis(self.keep_time_millis.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn set_keep_time(&self, millis: u64) {
-        self.keep_time_millis.store(millis, Ordering::Relaxed);
+        Duration::from_millis(self.get(Setting::KeepTime))
     }
 }
 

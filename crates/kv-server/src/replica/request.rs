@@ -60,11 +60,8 @@ impl Query {
             Self::Range(query) => query.range.options.consistency == Consistency::Stale,
             Self::Backup(backup) => backup.piece > 0 || backup.consistency == Consistency::Stale,
             Self::Time | Self::Status(_) | Self::Digests(_) | Self::Report(..) => true,
-            Self::Lease(..)
-            | Self::Transaction(_)
-            | Self::Admin(_)
-            | Self::Trace(_)
-            | Self::ConfirmRead(_) => false,
+            Self::Admin(call) => *call == AdminCall::Membership,
+            Self::Lease(..) | Self::Transaction(_) | Self::Trace(_) | Self::ConfirmRead(_) => false,
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }
     }

@@ -1,11 +1,12 @@
 //! [`Watches`]: how the other threads reach the watches.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use crossbeam_channel::{SendError, Sender, unbounded};
-use kv_proto::{Error, Header, Watch, WatchEnd, WatchReply};
+use kv_gateway::WatchReport;
+use kv_proto::{ClusterSettings, Error, Header, Watch, WatchEnd, WatchReply};
 use kv_store::{Changes, Feed, FeedError};
 
 use super::scan::{Batch, ScanId};
@@ -55,7 +56,7 @@ pub struct Watches {
     pub(super) signal: Arc<Signal>,
 }
 
-/// What the apply thread and the hub tell each other without a message.
+/// What the hub and other threads tell each other without a message.
 #[derive(Debug, Default)]
 pub(super) struct Signal {
     /// Whether there are watches.
@@ -64,6 +65,8 @@ pub(super) struct Signal {
     is_woken: AtomicBool,
     /// The term of the last applied entry.
     term: AtomicU64,
+    /// The numbers of the hub after its last step.
+    report: Mutex<WatchReport>,
 }
 
 pub(super) enum Message {
@@ -87,6 +90,8 @@ pub(super) enum Message {
     Completed(ScanId, Batch),
     /// The node may not answer from its state, or may do so again.
     RefuseAll(Option<Error>),
+    /// The settings of the cluster have changed.
+    Settings(ClusterSettings),
     Stop,
 }
 
@@ -109,6 +114,11 @@ impl Watches {
     pub fn close(&self, client: ClientId) {
         // An error means that all watches have ended.
         let _ = self.messages.send(Message::Close(client));
+    }
+
+    /// Returns the numbers for the metrics.
+    pub(crate) fn report(&self) -> WatchReport {
+        *self.signal.report.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ends all watches with this error, and refuses new ones. `None` allows them again.
@@ -146,6 +156,10 @@ impl Signal {
         self.is_woken.swap(false, Ordering::AcqRel);
     }
 
+    pub(super) fn publish(&self, report: WatchReport) {
+        *self.report.lock().unwrap_or_else(PoisonError::into_inner) = report;
+    }
+
     pub(super) fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
     }
@@ -162,6 +176,7 @@ impl fmt::Debug for Message {
             Self::Read(..) => "Read",
             Self::Completed(..) => "Completed",
             Self::RefuseAll(_) => "RefuseAll",
+            Self::Settings(_) => "Settings",
             Self::Stop => "Stop",
         })
     }

@@ -6,7 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_channel::Sender;
-use kv_proto::{Error, Event, EventKind, Header, Revision, Watch, WatchEnd, WatchReply};
+use kv_gateway::WatchReport;
+use kv_proto::{
+    ClusterSettings, Error, Event, EventKind, Header, Revision, Setting, Watch, WatchEnd,
+    WatchReply,
+};
 use kv_store::{Changes, Feed, FeedError, FeedPosition};
 
 use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall};
@@ -27,12 +31,6 @@ const ANSWER_BYTES: usize = 64 << 10;
 
 /// An answer has no further event beyond this size.
 const MAX_REVISION_BYTES: usize = 1 << 20;
-
-/// The most watches of one client.
-const MAX_CLIENT_WATCHES: usize = 1 << 16;
-
-/// The most watches of a node. Each takes about half a kibibyte.
-const MAX_WATCHES: usize = 1 << 18;
 
 /// The state of all watches. A thread passes messages to it, and calls
 /// [`advance`](Self::advance).
@@ -58,6 +56,10 @@ pub(super) struct Hub {
     messages: Sender<Message>,
     /// Why no watch is allowed now.
     refusal: Option<Error>,
+    settings: ClusterSettings,
+    /// The sum of [`Client::stalled`] over all clients.
+    stalled: usize,
+    sent_events: u64,
 }
 
 struct Client {
@@ -120,6 +122,9 @@ impl Hub {
             unfetched_bytes: Arc::default(),
             messages,
             refusal: None,
+            settings: ClusterSettings::default(),
+            stalled: 0,
+            sent_events: 0,
         }
     }
 
@@ -135,6 +140,7 @@ impl Hub {
             Message::Close(client) => self.close(client),
             Message::HasRoom(client) => {
                 if let Some(client) = self.clients.get_mut(&client) {
+                    self.stalled -= client.stalled.len();
                     self.unplaced.append(&mut client.stalled);
                 }
             }
@@ -153,6 +159,7 @@ impl Hub {
                 }
                 self.refusal = why;
             }
+            Message::Settings(settings) => self.settings = settings,
             // The caller advances after every message, and ends after a stop.
             Message::Applied | Message::Stop => {}
         }
@@ -167,6 +174,12 @@ impl Hub {
             has_more |= self.advance_scan(id);
         }
         self.report_asked();
+        self.signal.publish(WatchReport {
+            watches: self.watches.len() as u64,
+            streams: self.clients.len() as u64,
+            stalled: self.stalled as u64,
+            events: self.sent_events,
+        });
         has_more || !self.unplaced.is_empty()
     }
 
@@ -193,7 +206,7 @@ impl Hub {
             stalled: Vec::new(),
         });
         let may = self.refusal.clone().map_or(Ok(()), Err);
-        let may = may.and_then(|()| may_create(client, id, self.watches.len()));
+        let may = may.and_then(|()| may_create(client, id, self.watches.len(), &self.settings));
         let span = match may.and_then(|()| watch.span()) {
             Ok(span) => span,
             Err(error) => {
@@ -297,8 +310,9 @@ impl Hub {
     }
 
     fn close(&mut self, client: ClientId) {
-        let client = self.clients.remove(&client);
-        for watch in client.into_iter().flat_map(|client| client.watches.into_values()) {
+        let Some(client) = self.clients.remove(&client) else { return };
+        self.stalled -= client.stalled.len();
+        for watch in client.watches.into_values() {
             self.remove(watch);
         }
     }
@@ -521,6 +535,7 @@ impl Hub {
                 watch.at = FeedPosition { next: next.number, revision: before(next.revision()) };
                 watch.scan = None;
                 scan.keys.remove(&watch.keys, id);
+                self.stalled += 1;
                 return client.stalled.push(id);
             }
             let max_bytes = ANSWER_BYTES.min(client.window.size_bytes());
@@ -534,6 +549,7 @@ impl Hub {
             };
             watch.incomplete = continues.then_some(last);
             watch.is_quiet = false;
+            self.sent_events += events.len() as u64;
             let reply = WatchReply::Events { events, continues };
             client.send(watch.id, Header { revision, ..header }, reply, bytes);
         }
@@ -545,20 +561,27 @@ impl Hub {
 const PROGRESS_BYTES: usize = 64;
 
 /// Checks the limits of a new watch.
-fn may_create(client: &Client, id: u64, all_watches: usize) -> Result<(), Error> {
-    let reason = if client.watches.contains_key(&id) {
-        format!("this client has a watch with the number {id} already")
-    } else if client.watches.len() >= MAX_CLIENT_WATCHES {
-        format!(
-            "this client has {MAX_CLIENT_WATCHES} watches, and more are not allowed: cancel some, \
-             or watch a range of keys"
-        )
-    } else if all_watches >= MAX_WATCHES {
-        format!("this node has {MAX_WATCHES} watches, and more are not allowed: use another node")
-    } else {
-        return Ok(());
-    };
-    Err(Error::InvalidOptions { reason })
+fn may_create(
+    client: &Client,
+    id: u64,
+    all_watches: usize,
+    settings: &ClusterSettings,
+) -> Result<(), Error> {
+    if client.watches.contains_key(&id) {
+        let reason = format!("this client has a watch with the number {id} already");
+        return Err(Error::InvalidOptions { reason });
+    }
+    for (setting, count, owner, remedy) in [
+        (Setting::MaxStreams, client.watches.len(), "connection", "watch a range of keys"),
+        (Setting::MaxWatches, all_watches, "node", "use another node"),
+    ] {
+        let limit = settings.limit(setting);
+        if count as u64 >= limit {
+            let excess = format!("this {owner} would have {} watches", count + 1);
+            return Err(setting.exceeded(limit, &excess, remedy));
+        }
+    }
+    Ok(())
 }
 
 /// Takes the events of the next answer. Returns them with their size. A revision is divided only if

@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
-use kv_proto::{Error, Header};
+use kv_proto::{ClusterSettings, Error, Header};
 use kv_store::Store;
 use log::error;
 
@@ -67,6 +67,11 @@ impl WatchThread {
         if let Some(feed) = store.feed() {
             self.send(Message::Replaced(feed));
         }
+    }
+
+    /// Follows the limits in these settings from now on. Existing watches stay.
+    pub(crate) fn follow(&self, settings: ClusterSettings) {
+        self.send(Message::Settings(settings));
     }
 
     fn send(&self, message: Message) {

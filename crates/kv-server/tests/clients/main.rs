@@ -12,11 +12,11 @@ use crossbeam_channel::Receiver;
 use handoff::Parker;
 use kv_proto::{
     Call, ClientHello, Error, Header, Limits, Outcome, Range, RangeReply, Request, Response,
-    Revision, Welcome,
+    Revision, Setting, Welcome,
 };
 use kv_server::testing::{
     self, Bounds, Clients, Deadline, Elsewhere, Event, FREE_HELD_BYTES, KvBackend,
-    OutboundSnapshots, PendingQuery, Query, Reply, StateFile, Watches,
+    OutboundSnapshots, PendingQuery, Query, Reply, SettingsInForce, StateFile, Watches,
 };
 use kv_store::Store;
 use raft_core::{ClusterConfig, NodeId, Time};
@@ -50,6 +50,11 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
     let clients =
         Clients::start(listener, elsewhere, welcome, Duration::ZERO, bounds, event_loop, || {});
     (clients.unwrap(), events)
+}
+
+fn limited(setting: Setting, value: u64) -> Bounds {
+    let settings = SettingsInForce::new(&[(setting, value)].into_iter().collect());
+    Bounds { settings, ..Bounds::default() }
 }
 
 /// Waits for the next requests on the way to the event loop.
@@ -188,7 +193,7 @@ fn a_client_is_not_read_beyond_its_limit_and_gets_all_answers_when_it_reads() {
 
 #[test]
 fn answers_that_are_not_fetched_have_a_limit_over_all_clients() {
-    let (clients, events) = start(Bounds { max_unfetched_bytes: 4 << 20, ..Bounds::default() });
+    let (clients, events) = start(limited(Setting::MaxAnswerMemory, 4 << 20));
     let mut client = Client::greeted(&clients);
     client.ask(64);
     answer(&clients, &events, 64, 1 << 20);
@@ -204,7 +209,7 @@ fn answers_that_are_not_fetched_have_a_limit_over_all_clients() {
 
 #[test]
 fn incomplete_requests_have_a_limit_over_all_clients_and_small_ones_are_still_served() {
-    let (clients, events) = start(Bounds { max_held_bytes: 2 << 20, ..Bounds::default() });
+    let (clients, events) = start(limited(Setting::MaxRequestMemory, 2 << 20));
     let mut frame = Vec::new();
     write_frame(&mut frame, &(), &[&vec![0; 1 << 20]]).unwrap();
     let half = &frame[..HEADER_BYTES + 8 * FREE_HELD_BYTES];

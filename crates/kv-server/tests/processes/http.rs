@@ -28,7 +28,7 @@ pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
-fn metrics(address: &str) -> Page {
+pub(crate) fn metrics(address: &str) -> Page {
     let (status, text) = get(address, "/metrics");
     assert_eq!(status, 200, "{text}");
     Page::read(&text)

@@ -22,6 +22,7 @@ mod http;
 mod interrupted;
 mod keepalive;
 mod leases;
+mod limits;
 mod linearizability;
 mod members;
 mod names;

@@ -18,9 +18,9 @@ impl Store {
     pub(super) fn import(&mut self, import: &Import<'_>) -> Result<CompactReply, Failure> {
         self.check_import(import)?;
         for change in &import.changes {
-            let ImportedChange { revision: modified, sub, key, put } = *change;
+            let ImportedChange { revision: modified, sub, key, put, .. } = *change;
             let put = put.map(|put| {
-                let ImportedPut { create_revision: created, version, lease, value } = put;
+                let ImportedPut { create_revision: created, version, lease, value, .. } = put;
                 PutRecord { created, version, lease, value }
             });
             let id = self.index.find_or_insert(key, None);

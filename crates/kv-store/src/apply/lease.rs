@@ -4,7 +4,7 @@
 //! leader puts a tick in front of each batch with such a command, so that this time includes all
 //! that the leader has counted.
 
-use kv_proto::{Error, LeaseCommand, LeaseId, LeaseQuery, LeaseReply};
+use kv_proto::{Error, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Setting};
 
 use crate::error::Failure;
 use crate::mvcc::key::Key;
@@ -17,7 +17,27 @@ use crate::value_log::Record;
 /// tick ends the remaining leases.
 const MAX_ENDED: usize = 10_000;
 
+/// The number of leases, and of their changes since the store was opened: for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseCounts {
+    /// The leases that exist.
+    pub live: u64,
+    /// Leases that were granted.
+    pub granted: u64,
+    /// Renewals of leases that existed.
+    pub renewed: u64,
+    /// Leases that have ended, for whatever reason.
+    pub ended: u64,
+    /// Leases that have ended because they were not renewed.
+    pub expired: u64,
+}
+
 impl Store {
+    /// The numbers of the leases.
+    pub fn lease_counts(&self) -> LeaseCounts {
+        LeaseCounts { live: self.timed.leases.len() as u64, ..self.lease_counts }
+    }
+
     /// The clock that ends leases.
     pub fn clock(&self) -> Clock {
         let clock = self.timed.clock();
@@ -74,6 +94,8 @@ impl Store {
                 Ok(LeaseReply::Exists { id })
             }
             LeaseCommand::Grant { id: Some(id), ttl_millis } => {
+                self.check_room_for_lease()?;
+                self.lease_counts.granted += 1;
                 self.change_table(TableChange::Lease(id, Lease::renewed(ttl_millis, now)));
                 Ok(LeaseReply::Granted { id, ttl_millis })
             }
@@ -91,10 +113,22 @@ impl Store {
         }
     }
 
+    /// The limit is part of the replicated state, so every replica refuses the same grants.
+    fn check_room_for_lease(&self) -> Result<(), Error> {
+        let count = self.timed.leases.len() as u64 + 1;
+        let limit = self.settings().limit(Setting::MaxLeases);
+        if count <= limit {
+            return Ok(());
+        }
+        let excess = format!("the cluster would have {count} leases");
+        Err(Setting::MaxLeases.exceeded(limit, &excess, "let keys share a lease"))
+    }
+
     /// Returns the time to live of the lease, or 0 if there is none.
     fn renew(&mut self, id: LeaseId) -> u64 {
         let Some(Lease { ttl, .. }) = self.timed.leases.get(id) else { return 0 };
         self.change_table(TableChange::Lease(id, Lease::renewed(ttl, self.timed.now)));
+        self.lease_counts.renewed += 1;
         ttl
     }
 
@@ -114,6 +148,7 @@ impl Store {
             ended.push(id);
             keys += self.leased_keys.of(id).count();
         }
+        self.lease_counts.expired += ended.len() as u64;
         self.end_leases(&ended);
         self.forget_old_outcomes();
     }
@@ -137,6 +172,7 @@ impl Store {
         for id in ended {
             self.change_table(TableChange::LeaseEnded(*id));
         }
+        self.lease_counts.ended += ended.len() as u64;
         keys.len() as u64
     }
 }

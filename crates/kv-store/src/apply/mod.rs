@@ -22,6 +22,8 @@ use kv_proto::{
 use crate::error::{Failure, StoreError};
 use crate::store::Store;
 
+pub use lease::LeaseCounts;
+
 impl Store {
     /// Executes a command, or changes nothing and returns the reason. `admitted` gets the identity
     /// of a write whose outcome is to be kept.

@@ -12,8 +12,8 @@ use std::iter;
 use kv_proto::span::Span;
 use kv_proto::{
     Bytes, Compare, Delete, DeleteReply, Direction, Error, LeaseId, Limits, Operation,
-    OperationReply, Operator, Put, PutReply, Query, RangeOptions, RangeReply, Revision, SortBy,
-    Target, Transaction, TransactionReply,
+    OperationReply, Operator, Put, PutReply, Query, RangeOptions, RangeReply, Revision, Setting,
+    SortBy, Target, Transaction, TransactionReply,
 };
 
 use super::kv::{read_old, successor};
@@ -43,6 +43,7 @@ impl Store {
         transaction: &Transaction<'_>,
     ) -> Result<TransactionReply, Error> {
         transaction.validate(&self.limits)?;
+        transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
         Plan::new(self).run(transaction).map_err(Failure::of_read)
     }
 
@@ -50,6 +51,7 @@ impl Store {
         &mut self,
         transaction: &Transaction<'_>,
     ) -> Result<TransactionReply, Failure> {
+        transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
         let mut plan = Plan::new(self);
         let reply = plan.run(transaction)?;
         let mut changes: Vec<_> = plan.changes.into_iter().collect();

@@ -161,7 +161,7 @@ impl Outcomes {
 
     /// Adds the outcome of a write, or replaces it.
     pub(crate) fn add(&mut self, identity: &Identity, outcome: Outcome) {
-        let Identity { client: id, number, lowest_unanswered, until_millis: until } = *identity;
+        let Identity { client: id, number, lowest_unanswered, until_millis: until, .. } = *identity;
         self.set_client(id, lowest_unanswered, until);
         let Some(client) = self.clients.get_mut(&id) else { return };
         if client.outcomes.back().is_none_or(|last| last.until != until) {
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     fn identity(client: u64, until_millis: u64) -> Identity {
-        Identity { client, number: 1, lowest_unanswered: 1, until_millis }
+        Identity::new(client, 1, 1, until_millis)
     }
 
     /// Clients that come once, send a write and go.

@@ -73,7 +73,7 @@ impl TableChange {
             Self::LeaseEnded(id) => put(LEASE_ENDED, &[id.get()]),
             Self::ClusterBegan => put(CLUSTER_BEGAN, &[]),
             Self::Outcome(
-                Identity { client, number, lowest_unanswered, until_millis },
+                Identity { client, number, lowest_unanswered, until_millis, .. },
                 outcome,
             ) => {
                 let numbers = [*client, *number, *lowest_unanswered, *until_millis];
@@ -124,12 +124,9 @@ impl TableChange {
             LEASE_ENDED => Self::LeaseEnded(LeaseId::new(cursor.number()?)),
             CLUSTER_BEGAN => Self::ClusterBegan,
             PUT_OUTCOME | NOT_APPLIED_OUTCOME | ANSWER_OUTCOME => {
-                let identity = Identity {
-                    client: cursor.number()?,
-                    number: cursor.number()?,
-                    lowest_unanswered: cursor.number()?,
-                    until_millis: cursor.number()?,
-                };
+                let (client, number) = (cursor.number()?, cursor.number()?);
+                let (lowest_unanswered, until) = (cursor.number()?, cursor.number()?);
+                let identity = Identity::new(client, number, lowest_unanswered, until);
                 let outcome = match kind {
                     PUT_OUTCOME => Outcome::Put(Revision::new(cursor.number()?)),
                     ANSWER_OUTCOME => Outcome::Answer(cursor.bytes()?.into()),
@@ -235,12 +232,7 @@ impl TimedTables {
             let (lowest_unanswered, until) = (client.lowest_unanswered, client.until);
             TableChange::Client { client: id, lowest_unanswered, until }.encode(out);
             for Entry { number, until, outcome } in &client.outcomes {
-                let identity = Identity {
-                    client: id,
-                    number: *number,
-                    lowest_unanswered,
-                    until_millis: *until,
-                };
+                let identity = Identity::new(id, *number, lowest_unanswered, *until);
                 TableChange::Outcome(identity, outcome.clone()).encode(out);
             }
             progress.client = Some(id);

@@ -116,7 +116,7 @@ impl Run {
                 let (place, until_millis) = (self.identified.len(), naive.now + valid_millis);
                 let number = place as u64 + 1;
                 let lowest_unanswered = number.saturating_sub(unanswered);
-                let identity = Identity { client, number, lowest_unanswered, until_millis };
+                let identity = Identity::new(client, number, lowest_unanswered, until_millis);
                 self.identified.push((identity, change.clone()));
                 if !is_delayed {
                     self.deliver(place, false);
@@ -258,8 +258,8 @@ fn import<'a>(naive: &Naive, keys: &'a BTreeMap<Vec<u8>, Option<LeaseId>>, gap: 
         let is_put = old.is_none() || lease.is_some();
         let (create_revision, version) =
             old.map_or((revision, 1), |old| (old.create_revision, old.version + 1));
-        let put = is_put.then_some(ImportedPut { create_revision, version, lease, value: key });
-        ImportedChange { revision, sub, key, put }
+        let put = is_put.then_some(ImportedPut::new(create_revision, version, lease, key));
+        ImportedChange::new(revision, sub, key, put)
     });
     Import::new(changes.collect::<Vec<_>>(), revision)
 }

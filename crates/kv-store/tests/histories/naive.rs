@@ -142,7 +142,7 @@ impl Naive {
 
     /// Takes a copy of a write, or without a change the question about its outcome.
     pub(super) fn identified(&mut self, identity: Identity, change: Option<&Change>) -> Applied {
-        let Identity { client, number, lowest_unanswered, until_millis: until } = identity;
+        let Identity { client, number, lowest_unanswered, until_millis: until, .. } = identity;
         if matches!(change, Some(Change::Keys(Write::Txn(txn))) if txn.borrowed().is_read_only()) {
             return self.applied(INVALID);
         }

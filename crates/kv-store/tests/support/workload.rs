@@ -53,12 +53,12 @@ pub(crate) fn command(index: u64) -> Vec<u8> {
         }
         15..=17 => {
             let number = index / 4;
-            let identity = Identity {
-                client: index % 3,
+            let identity = Identity::new(
+                index % 3,
                 number,
-                lowest_unanswered: number.saturating_sub(dice.roll(20)),
-                until_millis: 400 * index + dice.roll(60_000),
-            };
+                number.saturating_sub(dice.roll(20)),
+                400 * index + dice.roll(60_000),
+            );
             let mut bytes = Vec::new();
             let put =
                 encode(&Command::Put(Put { prev: dice.roll(2) == 0, ..Put::new(&name, &value) }));

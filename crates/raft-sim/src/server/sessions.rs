@@ -67,7 +67,7 @@ impl Sessions {
         let number = session.last_number;
         let lowest_unanswered = session.unanswered.keys().next().copied().unwrap_or(number);
         let until_millis = time + self.rng.pick(&[2000, MAX_VALID_MILLIS, MAX_VALID_MILLIS]);
-        let identity = Identity { client, number, lowest_unanswered, until_millis };
+        let identity = Identity::new(client, number, lowest_unanswered, until_millis);
         let write = Identified { identity, name, change };
         session.unanswered.insert(number, write);
         self.sent.push(write);

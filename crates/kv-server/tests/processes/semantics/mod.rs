@@ -72,7 +72,7 @@ impl Servers {
 
     fn identity_until(&self, until_millis: u64) -> Identity {
         self.clients.set(self.clients.get() + 1);
-        Identity { client: self.clients.get(), number: 1, lowest_unanswered: 1, until_millis }
+        Identity::new(self.clients.get(), 1, 1, until_millis)
     }
 
     fn write(&self, write: &Write<'_>) -> Answer {

@@ -41,7 +41,7 @@ impl Outcomes {
     ) -> Checked {
         let (What::Identified(write) | What::Outcome(write)) = what else { return Ok(()) };
         let Identified { identity, name, .. } = write;
-        let Identity { client, number, lowest_unanswered, until_millis } = identity;
+        let Identity { client, number, lowest_unanswered, until_millis, .. } = identity;
         let confirmed = self.confirmed.entry(client).or_default();
         *confirmed = lowest_unanswered.max(*confirmed);
         let first = self.first.get(&(client, number)).cloned();

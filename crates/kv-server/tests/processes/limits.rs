@@ -1,0 +1,148 @@
+//! The limits among the settings: each is in force at once, and its error names it.
+
+use std::fmt::{Debug, Display};
+
+use kv_gateway::etcd::messages::{
+    RangeRequest, RequestOp, RequestOpRequest, TxnRequest, TxnResponse,
+};
+use kv_proto::{
+    AnyCall, AnyRequest, AnyResponse, Delete, Error, LeaseCommand, LeaseId, Range, Setting,
+    Transaction, Watch, WatchEnd, WatchReply,
+};
+
+use crate::http::metrics;
+use crate::node::{Cluster, wait_for};
+use crate::snapshots::wait_until_equal;
+use crate::stranger::{Stranger, write_put};
+
+fn set(cluster: &Cluster, setting: Setting, value: u64) {
+    let mut client = cluster.client();
+    // The first attempts may come before all nodes know each other's releases.
+    wait_for("the change", || {
+        client.change_settings([(setting, Some(value))].into_iter().collect()).ok()
+    });
+}
+
+#[track_caller]
+fn assert_beyond(result: Result<impl Debug, impl Display>, setting: Setting, limit: u64) {
+    let said = result.expect_err("it is beyond the limit").to_string();
+    assert!(said.contains(&format!("limit of {limit}:")), "{said}");
+    assert!(said.contains(setting.name()), "{said}");
+}
+
+fn wait_for_metric(cluster: &Cluster, id: usize, name: &str, expected: f64) {
+    let value = || metrics(&cluster.client_address(id)).value(name);
+    wait_for(name, || ((value() - expected).abs() < 0.5).then_some(()));
+}
+
+#[test]
+fn every_replica_refuses_the_same_leases_and_transactions() {
+    let mut cluster = Cluster::start(3);
+    set(&cluster, Setting::MaxLeases, 2);
+    // This node applies all of it later, when the limits are others.
+    cluster.kill(3);
+    let mut client = cluster.client();
+    let grant = |id| LeaseCommand::Grant { id: Some(LeaseId::new(id)), ttl_millis: 3_600_000 };
+    client.change_leases(&grant(1)).unwrap();
+    client.change_leases(&grant(2)).unwrap();
+    assert_beyond(client.change_leases(&grant(3)), Setting::MaxLeases, 2);
+    client.change_leases(&LeaseCommand::Revoke { id: LeaseId::new(1) }).unwrap();
+    client.change_leases(&grant(4)).unwrap();
+
+    let deletes = |count| Transaction::new([], vec![Delete::key(b"key").into(); count]);
+    client.transaction(&deletes(128)).unwrap();
+    assert_beyond(client.transaction(&deletes(129)), Setting::MaxTxnOps, 128);
+    set(&cluster, Setting::MaxTxnOps, 200);
+    client.transaction(&deletes(200)).unwrap();
+    let nested = Transaction::new([], []).or_else([deletes(201).into()]);
+    assert_beyond(client.transaction(&nested), Setting::MaxTxnOps, 200);
+
+    set(&cluster, Setting::MaxLeases, 100);
+    cluster.restart(3);
+    wait_until_equal(&cluster, 3);
+    wait_for_metric(&cluster, 3, "kv_leases", 2.0);
+    wait_for_metric(&cluster, 3, "etcd_debugging_lease_granted_total", 3.0);
+    wait_for_metric(&cluster, 3, "etcd_debugging_lease_revoked_total", 1.0);
+}
+
+#[test]
+fn clients_of_etcd_have_the_same_limit_of_operations_also_after_a_restart() {
+    let mut cluster = Cluster::start(1);
+    set(&cluster, Setting::MaxTxnOps, 200);
+    cluster.stop(1);
+    cluster.restart(1);
+    cluster.client().get(b"key").unwrap();
+    let mut etcd = kv_gateway::etcd::client::Client::connect(&cluster.client_address(1)).unwrap();
+    let range = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+    let read = RequestOp { request: Some(RequestOpRequest::RequestRange(range)) };
+    let mut txn = |count| {
+        let request = TxnRequest { success: vec![read.clone(); count], ..TxnRequest::default() };
+        etcd.call::<TxnResponse>("/etcdserverpb.KV/Txn", &request)
+    };
+    txn(200).unwrap();
+    assert!(txn(201).unwrap_err().message.contains("too many operations"));
+}
+
+fn next_answer(connection: &mut Stranger) -> AnyResponse {
+    AnyResponse::decode(&connection.hear().expect("an answer")).unwrap()
+}
+
+fn watch(connection: &mut Stranger, id: u64) -> Result<(), Error> {
+    let mut frame = Vec::new();
+    AnyRequest::new(id, 30_000, AnyCall::Watch(Watch::key("key"))).write(&mut frame).unwrap();
+    connection.say(&frame);
+    match next_answer(connection) {
+        AnyResponse::Watch { reply: WatchReply::Created, .. } => Ok(()),
+        AnyResponse::Watch { reply: WatchReply::Ended(WatchEnd::Failed(error)), .. } => Err(error),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn watches_are_limited_on_each_connection_and_on_the_node() {
+    let cluster = Cluster::start(1);
+    set(&cluster, Setting::MaxStreams, 2);
+    set(&cluster, Setting::MaxWatches, 3);
+    let [mut first, mut second] = [(); 2].map(|()| Stranger::greeted(&cluster.client_address(1)));
+    watch(&mut first, 1).unwrap();
+    watch(&mut first, 2).unwrap();
+    assert_beyond(watch(&mut first, 3), Setting::MaxStreams, 2);
+    watch(&mut second, 1).unwrap();
+    assert_beyond(watch(&mut second, 2), Setting::MaxWatches, 3);
+    drop(first);
+    wait_for_metric(&cluster, 1, "etcd_debugging_mvcc_watcher_total", 1.0);
+    watch(&mut second, 2).unwrap();
+    cluster.client().put(b"key", b"value").unwrap();
+    wait_for_metric(&cluster, 1, "etcd_debugging_mvcc_events_total", 2.0);
+}
+
+#[test]
+fn bytes_in_flight_are_limited_and_the_limit_can_always_be_raised_again() {
+    let cluster = Cluster::start_with(1, &["--verbose"]);
+    let (address, value) = (cluster.client_address(1), vec![7; 500_000]);
+    set(&cluster, Setting::MaxRequestMemory, 0);
+    let (mut connection, mut frame) = (Stranger::greeted(&address), Vec::new());
+    write_put(&mut frame, 1, b"key", &value);
+    connection.say(&frame[..100_000]);
+    assert_beyond(next_answer(&mut connection).into_result(), Setting::MaxRequestMemory, 0);
+    wait_for("a warning", || cluster.said(1).contains("max-request-memory").then_some(()));
+    set(&cluster, Setting::MaxRequestMemory, 4 << 20);
+    cluster.client().put(b"key", &value).unwrap();
+}
+
+#[test]
+fn history_beyond_its_size_is_compacted() {
+    let cluster = Cluster::start(1);
+    set(&cluster, Setting::KeepSize, 50_000);
+    let mut client = cluster.client();
+    let mut put = || client.put(b"key", &[7; 10_000]).unwrap().header.revision;
+    let revisions: Vec<_> = (0..20).map(|_| put()).collect();
+    let mut read = |revision| {
+        let mut range = Range::key(b"key");
+        range.options.revision = Some(revision);
+        client.range(&range)
+    };
+    let error = wait_for("a compaction", || read(revisions[10]).err());
+    assert!(matches!(error, kv_client::Error::Server(Error::Compacted { .. })), "{error}");
+    read(revisions[18]).expect("the latest versions stay");
+}
