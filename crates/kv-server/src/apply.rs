@@ -18,9 +18,10 @@ use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem};
 use crate::backups::{Backups, Work};
 use crate::clients::{Replies, Reply, reply_bytes};
 use crate::cluster_settings::SettingsInForce;
+use crate::peers::Peers;
 use crate::readers::{QueuedRead, READS_TOGETHER, Readers};
 use crate::replica::{
-    Deadline, Event, KvApplication, Notice, PendingQuery, Query, RequestId, peers, read_error,
+    Deadline, Event, KvApplication, Notice, PendingQuery, Query, RequestId, read_error,
 };
 use crate::snapshots::{OutboundSnapshots, Pieces, Received, StateFile, offer, read_members};
 use crate::state_machine::{Read, StateMachine, version};
@@ -54,6 +55,7 @@ pub struct KvBackend {
     watches: Option<WatchThread>,
     outbound: OutboundSnapshots,
     events: Sender<Event>,
+    peers: Peers,
     /// How many changes of the members the event loop knows.
     known_changes: u64,
     /// The clock of the store as the event loop knows it.
@@ -87,6 +89,7 @@ impl KvBackend {
         outbound: OutboundSnapshots,
     ) -> io::Result<Self> {
         let backend = Self {
+            peers: Peers::new(identity.node_id, file.started_with.clone(), events.clone()),
             watched: WatchedFile::new(file.path.clone()),
             file,
             readers: Readers::start(replies.clone(), clock)?,
@@ -128,12 +131,13 @@ impl KvBackend {
         self.state_machine.store().on_full_disk(notify);
     }
 
-    /// Follows the settings of the cluster from now on. Without this call, the values stay those
-    /// with which the parts of the node were started.
+    /// Follows the settings and members of the cluster, beginning with those in the store. Without
+    /// this call, the settings stay those with which the parts of the node were started.
     #[must_use]
-    pub fn following(mut self, settings: SettingsInForce) -> Self {
-        self.settings = Some(settings);
-        self.follow_settings();
+    pub(crate) fn following(mut self, settings: SettingsInForce, peers: Peers) -> Self {
+        (self.settings, self.peers) = (Some(settings), peers);
+        self.known_changes = u64::MAX;
+        self.report_members();
         self
     }
 
@@ -193,19 +197,12 @@ impl KvBackend {
         self.follow_settings();
         let store = self.state_machine.store();
         let records = Arc::clone(store.member_records());
-        // A cluster whose members never changed connects as its nodes were started.
-        if records.0.is_empty() {
-            return;
-        }
-        // What cannot be decoded was decoded when this node started.
-        let Ok(members) = read_members(store.members(), &self.file.bootstrap_members) else {
-            return;
-        };
-        let own = self.state_machine.node_id();
-        let peers = peers(own, &self.file.started_with, &records, &members);
-        // An error means that the loop has stopped; then the events are not needed.
+        // An error means that the loop has stopped; then the event is not needed.
         let _ = self.events.send(Event::Notice(Notice::Members(records)));
-        let _ = self.events.send(Event::PeersChanged(peers));
+        // The members can be decoded, or this node would not have started.
+        if let Ok(membership) = self.membership() {
+            self.peers.follow(&membership);
+        }
     }
 
     /// Notifies the loop if the clock of the store has advanced, or is needed from now on.

@@ -23,11 +23,11 @@
 //! * `watches` reports the changes of the store to the clients that watch them.
 //! * `clients` serves the clients' sockets, and `snapshots` makes and takes in the state of other
 //!   nodes.
+//! * `maintenance` runs periodic tasks as a client of all nodes: it compares their states, and
+//!   removes old revisions. `peers` follows the members, also when this node was down meanwhile.
 //! * `replica` is the server's part in the loop, without I/O: which requests a node refuses, and
 //!   what a leader proposes by itself.
 //! * [`offline`] has the subcommands for stopped nodes.
-//! * `maintenance` runs periodic tasks as a client of all nodes: it compares their states, and
-//!   removes old revisions.
 //! * `cluster_settings` has the settings that the node follows.
 //! * `log_messages` has the texts for the log, and `config` turns flags into checked values.
 //! * [`console`] writes standard output and standard error without waiting for their readers, and
@@ -51,6 +51,7 @@ pub mod logging;
 mod maintenance;
 mod metrics;
 pub mod offline;
+mod peers;
 mod readers;
 mod replica;
 mod server;

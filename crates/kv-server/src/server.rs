@@ -20,6 +20,7 @@ use crate::console;
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews};
 use crate::metrics::{self, Observer};
+use crate::peers::Peers;
 use crate::replica::{Event, Notice, Replica, RequestId};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
@@ -116,7 +117,9 @@ impl Server {
             started_with: settings.members.clone(),
         };
         let changed_flags = ChangedFlags::find(&settings.data_dir, &flags);
-        let news = NodeNews { moved, changed_flags, settings: in_force.clone() };
+        let peers = Peers::new(settings.node_id, settings.members.clone(), events.clone());
+        let news =
+            NodeNews { moved, changed_flags, settings: in_force.clone(), peers: peers.clone() };
         let parts = Parts {
             replica,
             clock,
@@ -136,7 +139,7 @@ impl Server {
             let outbound = OutboundSnapshots::new(snapshots);
             let backend =
                 KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
-            Ok(backend.with_watches(watch_thread).following(in_force))
+            Ok(backend.with_watches(watch_thread).following(in_force, peers))
         })?;
         let observer = Observer {
             cluster_id,

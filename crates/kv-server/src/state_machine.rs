@@ -33,11 +33,6 @@ impl StateMachine {
         Self { store, identity, digest_history: DigestHistory::default() }
     }
 
-    /// Returns the id of this node.
-    pub fn node_id(&self) -> u64 {
-        self.identity.node_id
-    }
-
     /// Returns the store.
     pub fn store(&self) -> &Store {
         &self.store

@@ -73,7 +73,7 @@ impl<S: StateMachine> Node<S> {
             let timeout = ANSWER_TIMEOUTS * settings.election_timeout.1;
             // The network that asks the others listens as well, and shuts its socket.
             drop(listener);
-            rejoin.finish(&log_options, settings.network(listen, peers), 0, timeout)?;
+            rejoin.finish(&log_options, settings.network(listen, peers), 0, timeout, |_| None)?;
             listener = bind(&listen)?;
         }
         let restored = restore(&file)?;

@@ -107,6 +107,10 @@ impl Rejoin {
     /// `answer_timeout` to answer. `network` has the settings of the network, whose data directory
     /// is added, and `feature_level` is the one that this program knows.
     ///
+    /// The members may have changed since `network` was configured. `later_peers` gets the client
+    /// address of each member that is reached. If it learns more there than before, it returns all
+    /// other members with their addresses, and those have to answer.
+    ///
     /// # Errors
     ///
     /// If a member refuses this node, or does not answer in time, or the disk fails.
@@ -116,6 +120,7 @@ impl Rejoin {
         network: Config,
         feature_level: u32,
         answer_timeout: Duration,
+        later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<(), RejoinError> {
         let Self { dir, disk } = self;
         let own = options.node_id;
@@ -124,7 +129,7 @@ impl Rejoin {
         let directory =
             Directory { id: DirectoryId::new(log.id()), path: dir.clone(), rejoins: true };
         let network = Config { directory: Some(directory), ..network };
-        let term = ask_all(network, feature_level, answer_timeout)?;
+        let term = ask_all(network, feature_level, answer_timeout, later_peers)?;
         begin_again(own, &mut log, recovered.hard_state, term)?;
         drop(log);
         fs::remove_file(dir.join(MARKER))?;
@@ -181,6 +186,7 @@ fn ask_all(
     config: Config,
     feature_level: u32,
     answer_timeout: Duration,
+    later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
 ) -> Result<Term, RejoinError> {
     let (sender, events) = channel();
     // An error means that the receiver has all answers.
@@ -191,7 +197,7 @@ fn ask_all(
     let terms = config.peers.iter().map(|(id, _)| (*id, None)).collect();
     let introduction = Introduction::new(feature_level);
     let network = Network::start_introduced(listener, config, introduction, on_event)?;
-    let answers = Answers { own, terms }.gather(&network, &events, answer_timeout);
+    let answers = Answers { own, terms }.gather(&network, &events, answer_timeout, later_peers);
     network.shutdown();
     answers
 }
@@ -209,9 +215,10 @@ impl Answers {
         network: &Network,
         events: &Receiver<NetEvent>,
         timeout: Duration,
+        mut later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<Term, RejoinError> {
         let pause = timeout / MOST_QUESTIONS;
-        let give_up = Instant::now() + timeout;
+        let mut give_up = Instant::now() + timeout;
         let mut ask_at = Instant::now();
         loop {
             if let Some(terms) = self.terms.values().copied().collect::<Option<Vec<Term>>>() {
@@ -226,11 +233,36 @@ impl Answers {
                 ask_at = now + pause;
             }
             match events.recv_timeout(ask_at.saturating_duration_since(now)) {
+                // This comes before the member's answer, so no member is missed.
+                Ok(NetEvent::Connected { client_address: Some(address), .. }) => {
+                    let asked_at = Instant::now();
+                    if let Some(peers) = later_peers(&address) {
+                        self.follow(peers, network)?;
+                    }
+                    // No answer was read meanwhile.
+                    give_up += asked_at.elapsed();
+                }
                 Ok(event) => self.on_event(event)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Err(self.silence(timeout)),
             }
         }
+    }
+
+    /// Waits for the answers of `peers` from now on.
+    fn follow(
+        &mut self,
+        peers: BTreeMap<NodeId, String>,
+        network: &Network,
+    ) -> Result<(), StartError> {
+        for (gone, _) in self.terms.extract_if(.., |id, _| !peers.contains_key(id)) {
+            network.remove_peer(gone);
+        }
+        for (id, address) in peers {
+            self.terms.entry(id).or_default();
+            network.set_peer(id, address)?;
+        }
+        Ok(())
     }
 
     /// Sends a heartbeat of term 0. A member answers an outdated heartbeat with its current term.

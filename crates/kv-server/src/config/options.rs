@@ -45,14 +45,15 @@ pub struct NodeOptions {
     pub client_port_offset: u16,
 
     /// Start a member that has lost its data directory. It gets its data from the other members,
-    /// which must all be running, and does not vote until it has everything
+    /// which must all be running, and does not vote until it has everything. With --join, it
+    /// gets its id from them too
     #[arg(long)]
     pub rejoin: bool,
 
     /// Become a member of the running cluster to which the node at this Raft address belongs. This
     /// node gets its id and its data from there. With a data directory that has joined, the flag
     /// only says so
-    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["cluster", "cluster_id", "rejoin"])]
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["cluster", "cluster_id"])]
     pub join: Option<Address>,
 
     /// With --join: follow the cluster, and never vote

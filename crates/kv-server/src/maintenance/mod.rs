@@ -9,6 +9,7 @@
 //!   reports the difference in the node's status, and stops serving clients if the state is
 //!   corrupt.
 //! * A node whose flags have changed proposes their values as settings of the cluster.
+//! * A node without a leader asks the others whether the members have changed.
 //! * The leader removes revisions older than `--keep-time` (`revision_ages`), with a command in the
 //!   log.
 
@@ -30,6 +31,7 @@ use compare::{Comparison, compare};
 use revision_ages::RevisionAges;
 
 use crate::cluster_settings::{ChangedFlags, SettingsInForce};
+use crate::peers::{self, Peers};
 
 /// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -71,6 +73,8 @@ pub(crate) struct NodeNews {
     pub(crate) changed_flags: Option<ChangedFlags>,
     /// The settings in force.
     pub(crate) settings: SettingsInForce,
+    /// The nodes to which this one connects.
+    pub(crate) peers: Peers,
 }
 
 /// A handle to the thread, which ends when this is dropped.
@@ -111,6 +115,9 @@ impl Maintenance {
             let own = Client::new([self.own_address.clone()], Options { timeout });
             let Ok(mut own) = own else { continue };
             let Ok(status) = own.status(&self.own_address) else { continue };
+            if status.reply.node.leader.is_none() {
+                self.look_for_members(&status.reply.members, timeout);
+            }
             if let Some(moved) = self.news.moved.clone() {
                 match self.record_move(moved, &status.reply.members) {
                     Ok(()) => self.news.moved = None,
@@ -128,6 +135,16 @@ impl Maintenance {
                 log_difference(self.node_id, now.as_ref());
                 known.clone_from(&now);
                 on_change(now);
+            }
+        }
+    }
+
+    /// Connects to the members that other nodes know: one of them may lead.
+    fn look_for_members(&self, known: &[Member], timeout: Duration) {
+        let others = known.iter().filter(|member| member.id != self.node_id);
+        for address in others.filter_map(|member| member.client_address.as_ref()) {
+            if let Some(membership) = peers::ask(address, self.cluster_id, timeout) {
+                self.news.peers.follow(&membership);
             }
         }
     }
@@ -150,7 +167,9 @@ impl Maintenance {
     fn record_move(&self, moved: MemberCommand, members: &[Member]) -> Result<(), Error> {
         let others = members.iter().filter(|member| member.id != self.node_id);
         let others = others.filter_map(|member| member.client_address.clone());
-        Client::new(others, Options { timeout: MOVE_TIMEOUT })?.change_members(moved).map(drop)
+        // All others may have been removed.
+        let all = others.chain([self.own_address.clone()]);
+        Client::new(all, Options { timeout: MOVE_TIMEOUT })?.change_members(moved).map(drop)
     }
 
     fn compare(&self, client: &Client, members: &[Member]) -> Comparison {

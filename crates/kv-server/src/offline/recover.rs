@@ -188,12 +188,12 @@ impl<'a> Survivor<'a> {
     fn create_partial(mut self) -> Result<(), OfflineError> {
         let partial = self.dir.join(PARTIAL);
         files::remove(&partial)?;
-        let members = self.new_members()?;
         FileDisk::create(&partial)?;
         let state = partial.join(STATE_FILE);
         files::copy(&self.dir.join(STATE_FILE), &state)?;
         let mut store = Store::open(&state, &store_options())?;
         self.apply_rest(&mut store)?;
+        let members = self.new_members(&store)?;
         store.begin_cluster()?;
         let (at, (_, state_digest)) = (store.position(), store.digest());
         drop(store);
@@ -208,9 +208,14 @@ impl<'a> Survivor<'a> {
         files::sync(self.dir)
     }
 
-    /// Returns the members of the new cluster: this node, at its old address.
-    fn new_members(&self) -> Result<Members, OfflineError> {
+    /// Returns the members of the new cluster: this node, at its last address.
+    fn new_members(&self, store: &Store) -> Result<Members, OfflineError> {
         let LogIdentity { node_id, description, .. } = &self.identity;
+        // The log has the address with which the node began; the state knows if it has moved.
+        let record = store.member_records().0.get(&node_id.get());
+        if let Some(address) = record.and_then(|record| record.raft_address.parse().ok()) {
+            return Ok(Members::single(node_id.get(), address));
+        }
         let members: Members = description.parse().map_err(OfflineError::Refused)?;
         let address = members.address(node_id.get()).ok_or_else(|| {
             let node = node_id.get();

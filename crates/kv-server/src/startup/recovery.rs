@@ -10,6 +10,7 @@ use kv_store::snapshot::remove_partial;
 use kv_store::{Retention, Store, StoreError};
 use log::{error, info};
 use raft_core::{Boot, ClusterConfig, Config, NodeId, Raft, Time};
+use raft_net_tcp::PEERS_FILE;
 use raft_node::{Clock, OpenLogError, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Repaired};
 
@@ -100,7 +101,8 @@ fn moved(
     store: &Store,
 ) -> Result<Option<MemberCommand>, StartError> {
     let (id, members) = (settings.node_id, &settings.members);
-    let Some(own) = members.address(id).filter(|_| members.iter().count() > 1) else {
+    let has_others = members.iter().count() > 1 || !store.member_records().0.is_empty();
+    let Some(own) = members.address(id).filter(|_| has_others) else {
         return Ok(None);
     };
     let raft_address = own.to_string();
@@ -193,7 +195,9 @@ fn open(
     disk: &FileDisk,
     options: &raft_storage::Options,
 ) -> Result<(Log<FileDisk>, Recovered), StartError> {
-    let has_peers = settings.members.iter().count() > 1;
+    // The founder of a cluster that has grown is still alone in its flags.
+    let has_peers =
+        settings.members.iter().count() > 1 || settings.data_dir.join(PEERS_FILE).exists();
     let opened = raft_node::open_log(disk, options, has_peers).map_err(|error| match error {
         OpenLogError::Damaged(damage) => {
             StartError::Damaged { damage, dir: settings.data_dir.display().to_string() }

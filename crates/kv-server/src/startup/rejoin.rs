@@ -12,6 +12,7 @@ use super::peers::network_config;
 use super::recovery::log_options;
 use super::start_error::{RejoinError, StartError};
 use crate::config::Settings;
+use crate::peers;
 
 /// How many of the longest election timeouts the other members have to answer.
 const ANSWER_TIMEOUTS: u32 = 20;
@@ -30,7 +31,16 @@ pub(crate) fn prepare(settings: &Settings) -> Result<(), StartError> {
     let options = log_options(settings, rejoin.disk())?;
     let network = network_config(settings, options.cluster_id, None);
     let timeout = ANSWER_TIMEOUTS * settings.timing.election_timeout_max;
-    rejoin.finish(&options, network, FEATURE_LEVEL, timeout).map_err(explain)
+    // The flags name the members of long ago. One that has joined since may have the highest term,
+    // and one that was removed never answers.
+    let mut known_index = 0;
+    let later_peers = |address: &str| {
+        let membership =
+            peers::ask(address, options.cluster_id, timeout).filter(|it| it.index > known_index)?;
+        known_index = membership.index;
+        Some(peers::addresses(settings.node_id, &settings.members, &membership))
+    };
+    rejoin.finish(&options, network, FEATURE_LEVEL, timeout, later_peers).map_err(explain)
 }
 
 /// Adds the flags and addresses that an operator needs.

@@ -268,7 +268,8 @@ impl fmt::Display for RejoinError {
             Self::Alone => write!(
                 f,
                 "--rejoin gets the data from other members, but this cluster has none: restore a \
-                 backup, or start the node without --rejoin, with no data"
+                 backup, or start the node without --rejoin, with no data. If others have joined, \
+                 add --join with the address of one"
             ),
             Self::Unanswered { silent, timeout } => write!(
                 f,

@@ -76,7 +76,7 @@ fn a_check_ends_with_0_or_names_the_line() {
         ("node-id = 1\n[log]\nkeep = 5\n", "line 2: ", "remove the line in brackets"),
         // Values that are right by themselves, but not together.
         ("node-id = 3\ncluster = \"a:1,b:1\"\n", "line 1", "add it to the list"),
-        ("\nrejoin = true\njoin = \"a:1\"\n", "line 3", "cannot be used with"),
+        ("\ncluster-id = 7\njoin = \"a:1\"\n", "line 3", "cannot be used with"),
     ] {
         let (code, said) = check(text);
         assert_eq!(code, Some(2), "{text}: {said}");

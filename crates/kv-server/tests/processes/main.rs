@@ -2,6 +2,7 @@
 
 mod addresses;
 mod backups;
+mod changed_members;
 mod cli;
 mod compaction;
 mod configuration;

@@ -1,0 +1,157 @@
+//! Restarts, losses and recovery in a cluster whose members are not its founders any more.
+
+use std::fs;
+use std::process::Command;
+
+use kv_client::{Client, Options};
+use kv_proto::{Consistency, MemberCommand, Range};
+
+use crate::node::{Cluster, TIMEOUT, free_ports, refused, run, server, wait_for};
+
+/// Returns the command of the machine `at`, without the flags that say which member it is.
+fn machine(cluster: &Cluster, at: usize) -> Command {
+    let mut command = server();
+    command.args(["--bind", &cluster.raft_address(at)]);
+    command.args(["--client-bind", &cluster.client_address(at)]);
+    command.arg("--data-dir").arg(cluster.data(at)).env("RUST_LOG", "error");
+    command
+}
+
+/// Returns the command of one of the three founders.
+fn founder(cluster: &Cluster, id: usize) -> Command {
+    let founders = [1, 2, 3].map(|id| cluster.raft_address(id)).join(",");
+    let mut command = machine(cluster, id);
+    command.args(["--node-id", &id.to_string(), "--cluster", &founders]);
+    command
+}
+
+/// Returns the command of a machine that joins through the first one.
+fn joiner(cluster: &Cluster, at: usize, flags: &[&str]) -> Command {
+    let mut command = machine(cluster, at);
+    command.args(["--join", &cluster.client_address(1)]).args(flags);
+    command
+}
+
+fn client_of(cluster: &Cluster, at: usize) -> Client {
+    Client::new([cluster.client_address(at)], Options { timeout: TIMEOUT }).unwrap()
+}
+
+fn wait_for_voters(cluster: &Cluster, voters: &[u64]) {
+    let mut client = client_of(cluster, 1);
+    wait_for("the voters", || (client.membership().ok()?.reply.voters == voters).then_some(()));
+}
+
+/// Checks that a new write reaches this machine.
+fn assert_follows(cluster: &Cluster, at: usize) {
+    let revision = cluster.client().put(b"key", b"value").unwrap().header.revision;
+    let mut range = Range::key(b"key");
+    range.options.consistency = Consistency::Stale;
+    let mut client = client_of(cluster, at);
+    wait_for("the write", || {
+        (client.range(&range).ok()?.header.revision >= revision).then_some(())
+    });
+}
+
+fn remove(cluster: &mut Cluster, id: usize, voters: &[u64]) {
+    let mut client = cluster.client();
+    wait_for("the removal", || {
+        let _ = client.change_members(MemberCommand::Remove { id: id as u64 });
+        (client.membership().ok()?.reply.voters == voters).then_some(())
+    });
+    wait_for_voters(cluster, voters);
+    cluster.kill(id);
+}
+
+fn wipe(cluster: &mut Cluster, at: usize) {
+    cluster.kill(at);
+    fs::remove_dir_all(cluster.data(at)).unwrap();
+}
+
+/// Waits until the members can change.
+fn wait_for_features(cluster: &Cluster) {
+    let mut client = cluster.client();
+    wait_for("all features", || client.change_settings([].into_iter().collect()).ok());
+}
+
+/// Returns a cluster of these many machines, of which the first one has founded it alone.
+fn founded_alone(machines: usize) -> Cluster {
+    let mut cluster = Cluster::unstarted(machines);
+    cluster.restart_as(1, machine(&cluster, 1));
+    wait_for_features(&cluster);
+    cluster
+}
+
+#[test]
+fn founders_follow_a_leader_that_joined_later_and_rejoin_among_the_present_members() {
+    let mut cluster = Cluster::unstarted(4);
+    for id in 1..=3 {
+        cluster.restart_as(id, founder(&cluster, id));
+    }
+    wait_for_features(&cluster);
+    cluster.kill(3);
+    cluster.restart_as(4, joiner(&cluster, 4, &[]));
+    wait_for_voters(&cluster, &[1, 2, 3, 4]);
+    wait_for("node 4 to lead", || cluster.client().transfer_leadership(Some(4)).ok());
+    cluster.restart_as(3, founder(&cluster, 3));
+    assert_follows(&cluster, 3);
+
+    remove(&mut cluster, 2, &[1, 3, 4]);
+    wipe(&mut cluster, 3);
+    // Node 4 may know a term in which node 3 has voted. Node 2 does not matter any more.
+    cluster.kill(4);
+    let (_, said) = refused(founder(&cluster, 3).arg("--rejoin"));
+    assert!(said.contains("but n4 did not answer"), "{said}");
+    cluster.restart_as(4, joiner(&cluster, 4, &[]));
+    cluster.restart_as(3, founder(&cluster, 3));
+    assert_follows(&cluster, 3);
+}
+
+#[test]
+fn nodes_join_at_once_and_after_a_removal_and_return_without_their_data() {
+    let mut cluster = founded_alone(4);
+    cluster.restart_as(2, joiner(&cluster, 2, &[]));
+    wait_for_voters(&cluster, &[1, 2]);
+    remove(&mut cluster, 2, &[1]);
+    for at in [3, 4] {
+        cluster.spawn_as(at, joiner(&cluster, at, &[]));
+    }
+    wait_for_voters(&cluster, &[1, 3, 4]);
+    assert_follows(&cluster, 4);
+
+    let id = cluster.client().status(&cluster.client_address(3)).unwrap().header.node_id;
+    for flags in [&["--rejoin"][..], &["--replace", &id.to_string()]] {
+        wipe(&mut cluster, 3);
+        let (_, said) = refused(&mut joiner(&cluster, 3, &[]));
+        assert!(said.contains("add --rejoin"), "{said}");
+        cluster.restart_as(3, joiner(&cluster, 3, flags));
+        // Only a node that has everything back can lead.
+        wait_for("it to lead", || cluster.client().transfer_leadership(Some(id)).ok());
+    }
+}
+
+#[test]
+fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
+    let mut cluster = founded_alone(3);
+    for at in [2, 3] {
+        cluster.restart_as(at, joiner(&cluster, at, &[]));
+    }
+    wait_for_voters(&cluster, &[1, 2, 3]);
+    for at in [2, 3] {
+        assert_follows(&cluster, at);
+    }
+    // After a stop in order, only the state file has the changes.
+    for at in 1..=3 {
+        cluster.stop(at);
+    }
+    cluster.set_raft_port(1, free_ports(1)[0]);
+    for at in 1..=3 {
+        cluster.restart_as(at, machine(&cluster, at));
+    }
+    assert_follows(&cluster, 1);
+
+    cluster.kill_all();
+    let (_, out, err) = run(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data(1)));
+    assert!(out.contains(&format!("--bind {} ", cluster.raft_address(1))), "{out}{err}");
+    cluster.restart_as(1, machine(&cluster, 1));
+    assert!(client_of(&cluster, 1).get(b"key").unwrap().reply.is_some());
+}
