@@ -66,7 +66,8 @@ impl Server {
         // Ports are opened first and threads started last, so a port that is in use leaves no
         // thread behind.
         let raft_listener = listen_to_peers(settings.raft_bind)?;
-        let listener = listen(settings.client_bind)?;
+        let client_binds = [&settings.client_bind].into_iter().chain(&settings.more_client_binds);
+        let listeners = client_binds.copied().map(listen).collect::<Result<_, _>>()?;
         let Recovery { cluster_id, log, store, replica, clock, moved } = recover(settings)?;
         let data = describe(&settings.data_dir, &replica);
         let timing = LoopTiming {
@@ -97,7 +98,7 @@ impl Server {
         let watch_thread = WatchThread::start(&store, identity)?;
         let watches = watch_thread.watches();
         let clients = Clients::start(
-            listener,
+            listeners,
             Elsewhere { http: http.clone(), watches: watches.clone() },
             welcome,
             settings.timing.client_delay,

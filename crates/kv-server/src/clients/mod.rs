@@ -82,6 +82,7 @@ const WARNING_PAUSE: Duration = Duration::from_mins(1);
 /// number.
 const BACKLOG: i32 = 4096;
 
+/// Stands for all listeners: they are few, so each of them is tried.
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
 const FIRST_CONNECTION: usize = 2;
@@ -115,14 +116,14 @@ struct Closing {
 }
 
 impl Clients {
-    /// Starts to serve clients on `listener`. Requests go to `event_loop`, which may block. If the
+    /// Starts to serve clients on `listeners`. Requests go to `event_loop`, which may block. If the
     /// loop has ended, they are refused. `on_failure` is called if clients can no longer be served.
     ///
     /// # Errors
     ///
     /// If the operating system refuses a resource.
     pub fn start(
-        listener: std::net::TcpListener,
+        listeners: Vec<std::net::TcpListener>,
         elsewhere: Elsewhere,
         welcome: Welcome,
         reply_delay: Duration,
@@ -130,21 +131,17 @@ impl Clients {
         event_loop: Sender<Event>,
         on_failure: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
-        listener.set_nonblocking(true)?;
-        // The standard library sets a queue of 128 connections. A second `listen` changes its
-        // length.
-        SockRef::from(&listener).listen(BACKLOG)?;
-        let address = listener.local_addr()?;
-        let mut listener = TcpListener::from_std(listener);
+        let address = listeners.first().ok_or(io::ErrorKind::InvalidInput)?.local_addr()?;
         let poll = Poll::new()?;
-        poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
+        let listeners =
+            listeners.into_iter().map(|it| register(it, &poll)).collect::<io::Result<_>>()?;
         let waker = Waker::new(poll.registry(), WAKER)?;
         let (replies, queue) = replies::queue(waker, elsewhere.http.clone());
         let closing = Arc::new(Closing::default());
         let counters = Arc::new(ClientCounters::default());
         let server = Server {
             poll,
-            listener,
+            listeners,
             elsewhere,
             replies: replies.clone(),
             welcome,
@@ -177,7 +174,7 @@ impl Clients {
         Ok(Self { thread, replies, closing, address, counters })
     }
 
-    /// Returns the address at which it listens.
+    /// Returns the first address at which it listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -213,9 +210,18 @@ impl Clients {
     }
 }
 
+fn register(listener: std::net::TcpListener, poll: &Poll) -> io::Result<TcpListener> {
+    listener.set_nonblocking(true)?;
+    // The standard library sets a queue of 128 connections. A second `listen` changes its length.
+    SockRef::from(&listener).listen(BACKLOG)?;
+    let mut listener = TcpListener::from_std(listener);
+    poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
+    Ok(listener)
+}
+
 struct Server {
     poll: Poll,
-    listener: TcpListener,
+    listeners: Vec<TcpListener>,
     elsewhere: Elsewhere,
     /// For the answers to watches.
     replies: Replies,
@@ -389,10 +395,11 @@ impl Server {
 
     fn accept_all(&mut self) {
         self.accept_at = None;
-        loop {
-            match self.listener.accept() {
+        let mut drained = 0;
+        while let Some(listener) = self.listeners.get(drained) {
+            match listener.accept() {
                 Ok((stream, peer)) => self.accept(stream, peer),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained += 1,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     self.warn(&format_args!(

@@ -24,13 +24,14 @@ pub struct NodeOptions {
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]
     pub cluster_id: Option<u64>,
 
-    /// The address at which to listen for clients [default: the host of --bind, at the Raft port
-    /// plus --client-port-offset]
+    /// The address at which to listen for clients. Repeat the flag for further addresses, such as
+    /// 127.0.0.1:2379 [default: the host of --bind, at the Raft port plus --client-port-offset]
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "client_port_offset")]
-    pub client_bind: Option<Address>,
+    #[arg(value_delimiter = ',')]
+    pub client_bind: Vec<Address>,
 
     /// The address at which clients reach this node, if it differs from --client-bind, for example
-    /// behind a mapped port [default: --client-bind]
+    /// behind a mapped port [default: the first --client-bind]
     #[arg(long, value_name = "HOST:PORT")]
     pub client_advertise: Option<Address>,
 

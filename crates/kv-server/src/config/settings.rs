@@ -26,6 +26,8 @@ pub struct Settings {
     pub raft_bind: SocketAddr,
     /// The address at which to listen for clients.
     pub client_bind: SocketAddr,
+    /// Further addresses at which to listen for clients.
+    pub more_client_binds: Vec<SocketAddr>,
     /// The address that clients are given for this node.
     pub client_address: Address,
     /// Other origins whose web pages may use this node.
@@ -113,8 +115,8 @@ impl TryFrom<NodeOptions> for Settings {
             Some(id) => members.with_cluster_id(id),
             None => members,
         };
-        let client_bind = match options.client_bind {
-            Some(address) => address,
+        let client_bind = match options.client_bind.first() {
+            Some(address) => address.clone(),
             None => client_port(&bind, options.client_port_offset)?,
         };
         let client_address = match options.client_advertise {
@@ -136,6 +138,7 @@ impl TryFrom<NodeOptions> for Settings {
             node_id,
             raft_bind: resolve("--bind", &bind)?,
             client_bind: resolve("--client-bind", &client_bind)?,
+            more_client_binds: more_client_binds(&options.client_bind, &bind)?,
             client_address,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             members,
@@ -262,6 +265,19 @@ fn check_overlap(client: &Address, raft: &Address) -> Result<(), SettingsError> 
         "clients would be served at {client}, which overlaps with the Raft address {raft}: choose \
          another --client-port-offset, --client-bind or --client-advertise"
     )))
+}
+
+/// Checks and resolves every `--client-bind` but the first.
+fn more_client_binds(all: &[Address], raft: &Address) -> Result<Vec<SocketAddr>, SettingsError> {
+    let check = |(at, address): (usize, &Address)| {
+        check_overlap(address, raft)?;
+        if let Some(earlier) = all[..at].iter().find(|earlier| overlap(earlier, address)) {
+            let why = format!("--client-bind {address} overlaps with {earlier}: leave one out");
+            return Err(SettingsError(why));
+        }
+        resolve("--client-bind", address)
+    };
+    all.iter().enumerate().skip(1).map(check).collect()
 }
 
 /// Checks the size of a log file.
@@ -415,6 +431,7 @@ mod tests {
         let said = refusal("--client-port-offset 1 --cluster 127.0.0.1:8080,127.0.0.1:8081");
         assert!(said.contains("overlaps") && said.contains("127.0.0.1:8081"), "{said}");
         assert!(refusal("--client-bind 127.0.0.1:8080").contains("overlaps"));
+        assert!(refusal("--client-bind 0.0.0.0:7 --client-bind 127.0.0.1:7").contains("overlaps"));
         assert!(refusal("--bind 127.0.0.1:65000").contains("66000"));
         assert!(refusal("--cluster 1=127.0.0.1:1,1=127.0.0.1:2").contains("given twice"));
         let said = refusal("--heartbeat-interval 80ms");

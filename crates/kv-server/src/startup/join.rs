@@ -130,7 +130,9 @@ fn add(
         let options = as_member(id)?;
         let settings = Settings::try_from(options.clone()).map_err(|error| error.to_string())?;
         // A member that is recorded and cannot start would have to be removed by hand.
-        for address in [settings.raft_bind, settings.client_bind] {
+        for address in
+            [settings.raft_bind, settings.client_bind].iter().chain(&settings.more_client_binds)
+        {
             TcpListener::bind(address).map_err(|error| {
                 format!("it cannot listen at {address}: {error}; choose another --bind")
             })?;

@@ -47,8 +47,15 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
     let (event_loop, events) = Parker::new().unbounded();
     let (http, _) = kv_gateway::connections();
     let elsewhere = Elsewhere { http, watches: Watches::none() };
-    let clients =
-        Clients::start(listener, elsewhere, welcome, Duration::ZERO, bounds, event_loop, || {});
+    let clients = Clients::start(
+        vec![listener],
+        elsewhere,
+        welcome,
+        Duration::ZERO,
+        bounds,
+        event_loop,
+        || {},
+    );
     (clients.unwrap(), events)
 }
 

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use kv_client::Client;
 
-use crate::node::{Cluster, TIMEOUT, wait_for};
+use crate::node::{Cluster, TIMEOUT, free_ports, wait_for};
 use crate::stranger::Stranger;
 use crate::text_format::Page;
 
@@ -143,4 +143,15 @@ fn a_stop_ends_http_connections_in_order() {
     cluster.stop(1);
     let mut rest = Vec::new();
     idle.read_to_end(&mut rest).unwrap();
+}
+
+#[test]
+fn every_address_for_clients_speaks_everything_and_the_first_is_advertised() {
+    let more: Vec<_> = free_ports(2).iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let cluster = Cluster::start_with(1, &["--client-bind", &more.join(",")]);
+    for address in &more {
+        assert_eq!(get(address, "/livez").0, 200);
+        let node = cluster.client().status(address).unwrap().reply.node;
+        assert_eq!(node.member.client_address, Some(cluster.client_address(1)));
+    }
 }
