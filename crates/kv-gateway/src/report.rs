@@ -162,9 +162,9 @@ pub struct ClientReport {
     pub received_bytes: u64,
     /// Bytes sent to them.
     pub sent_bytes: u64,
-    /// Their successful requests.
+    /// The successful requests, with any protocol.
     pub requests: Vec<RequestReport>,
-    /// The number of their failed requests, for each reason.
+    /// The number of failed requests, for each reason.
     pub failures: Vec<(&'static str, u64)>,
 }
 

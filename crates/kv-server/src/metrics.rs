@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
@@ -151,7 +151,8 @@ impl Node for Observer {
         self.bounds.settings.get(setting)
     }
 
-    fn submit(&self, requests: Vec<Request>) {
+    fn submit(&self, mut requests: Vec<Request>) {
+        self.clients.arrived(&mut requests, Instant::now());
         if let Err(SendError(Event::Requests(refused))) =
             self.events.send(Event::Requests(requests))
         {

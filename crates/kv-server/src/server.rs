@@ -15,7 +15,7 @@ use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
 use crate::apply::KvBackend;
 use crate::clients::{Bounds, Clients, Elsewhere, Reply};
 use crate::cluster_settings::{self, ChangedFlags, SettingsInForce};
-use crate::config::Settings;
+use crate::config::{Settings, Timing};
 use crate::console;
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews};
@@ -94,7 +94,7 @@ impl Server {
         let (http, http_arrivals) = kv_gateway::connections();
         let flags = cluster_settings::of_flags(settings);
         let in_force = SettingsInForce::new(&flags);
-        let bounds = bounds(&in_force);
+        let bounds = bounds(&in_force, &settings.timing);
         let watch_thread = WatchThread::start(&store, identity)?;
         let watches = watch_thread.watches();
         let clients = Clients::start(
@@ -218,11 +218,12 @@ impl Server {
 }
 
 /// Limits the number of clients to the file descriptors that the log and the other nodes leave.
-fn bounds(settings: &SettingsInForce) -> Bounds {
+fn bounds(settings: &SettingsInForce, timing: &Timing) -> Bounds {
     let usual = Bounds::default();
     let max_connections =
         descriptors::max_clients(descriptors::raise_limit(), usual.max_connections);
-    Bounds { max_connections, settings: settings.clone(), ..usual }
+    let slow_after = timing.election_timeout_max;
+    Bounds { max_connections, slow_after, settings: settings.clone(), ..usual }
 }
 
 /// Describes the data directory, so that an operator notices a node that starts empty because of a

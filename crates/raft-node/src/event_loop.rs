@@ -209,6 +209,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                     trace(self.own, &event, &mut self.warnings, &self.problems);
                 }
                 Effect::Disk(notice) => warn!("{} {notice}", self.own),
+                Effect::SlowWrite(write) => warn!("{} {write}", self.own),
                 Effect::Stop => goes_on = false,
             }
         }

@@ -1,5 +1,7 @@
 //! [`Bounds`]: the limits for the memory and number of clients.
 
+use std::time::Duration;
+
 use kv_proto::transaction::MAX_STEPS;
 use kv_proto::{
     AnyCall, AnyReply, Call, ClusterSettings, Command, Delete, Error, KeyValue, LeaseCommand,
@@ -19,6 +21,8 @@ pub struct Bounds {
     /// largest possible answers to its requests in flight. At this limit its connection is not
     /// read, so the limit is exceeded by at most one answer.
     pub max_owed_bytes: usize,
+    /// A request that takes this long is logged.
+    pub slow_after: Duration,
     /// Has the limits for all connections together: [`Setting::MaxRequestMemory`], and
     /// [`Setting::MaxAnswerMemory`], for which a value counts in each answer that shares it.
     pub settings: SettingsInForce,
@@ -29,6 +33,7 @@ impl Default for Bounds {
         Self {
             max_connections: 16 << 10,
             max_owed_bytes: 64 << 20,
+            slow_after: Duration::MAX,
             settings: SettingsInForce::new(&ClusterSettings::default()),
         }
     }

@@ -1,17 +1,29 @@
-//! [`ClientCounters`]: what the thread that serves clients counts for the metrics.
+//! [`ClientCounters`]: counts the requests of clients for the metrics, and logs slow ones.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use kv_proto::{AnyReply, Error, Reply as ProtoReply};
+use log::warn;
+use pacing::LogThrottle;
 use raft_node::Histogram;
 
-use super::Reply;
+use super::{Reply, reply_bytes};
+use crate::replica::Request;
 
-/// Counters of the clients with the native protocol. One thread writes them, and any thread reads
-/// them.
-#[derive(Debug, Default)]
+/// The shortest time between two warnings about slow requests.
+const SLOW_PAUSE: Duration = Duration::from_secs(10);
+
+/// Counters of the clients. Connections and bytes are those of the native protocol; the requests
+/// include those of the gateway.
+#[derive(Debug)]
 pub(crate) struct ClientCounters {
+    /// Requests have the time since then.
+    started_at: Instant,
+    /// A request that takes this long is logged.
+    slow_after: Duration,
+    slow_warnings: Mutex<LogThrottle>,
     pub(crate) connections: AtomicU64,
     pub(crate) refused_connections: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
@@ -51,8 +63,31 @@ const REASONS: [&str; 21] = [
 ];
 
 impl ClientCounters {
-    /// Counts the answer to a request that came this long ago.
-    pub(super) fn answered(&self, reply: &Reply, took: Duration) {
+    pub(super) fn new(slow_after: Duration) -> Self {
+        Self {
+            started_at: Instant::now(),
+            slow_after,
+            slow_warnings: Mutex::new(LogThrottle::new(SLOW_PAUSE)),
+            connections: AtomicU64::new(0),
+            refused_connections: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
+            sent_bytes: AtomicU64::new(0),
+            requests: Default::default(),
+            failures: Default::default(),
+        }
+    }
+
+    /// Notes in requests when they have arrived.
+    pub(crate) fn arrived(&self, requests: &mut [Request], now: Instant) {
+        let since_start = now.saturating_duration_since(self.started_at).as_nanos();
+        let arrived_nanos = u64::try_from(since_start).unwrap_or(u64::MAX);
+        for request in requests {
+            request.waiter.arrived_nanos = arrived_nanos;
+        }
+    }
+
+    /// Counts the answer to a request.
+    pub(super) fn answered(&self, reply: &Reply, now: Instant) {
         let operation = match &reply.result {
             Ok((_, AnyReply::Reply(ProtoReply::Put(_)))) => 0,
             Ok((_, AnyReply::Reply(ProtoReply::Delete(_)))) => 1,
@@ -61,7 +96,23 @@ impl ClientCounters {
             Ok(_) => 4,
             Err(error) => return self.failed(error),
         };
+        let arrived_at = self.started_at + Duration::from_nanos(reply.request_id.arrived_nanos);
+        let took = now.saturating_duration_since(arrived_at);
         self.requests[operation].add(took);
+        // Requests of tools, such as backups, are expected to take long.
+        if took >= self.slow_after && operation < OPERATIONS.len() - 1 {
+            self.warn_of_slow(OPERATIONS[operation], reply, took);
+        }
+    }
+
+    /// If consensus has taken the time, the event loop logs the stages.
+    #[cold]
+    fn warn_of_slow(&self, operation: &str, reply: &Reply, took: Duration) {
+        let mut warnings = self.slow_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        if warnings.is_due((), Instant::now()) {
+            let (millis, bytes) = (took.as_millis(), reply_bytes(reply));
+            warn!("a slow {operation} took {millis} ms, for an answer of about {bytes} bytes");
+        }
     }
 
     /// Counts a request that has failed.
@@ -87,7 +138,7 @@ mod tests {
 
     #[test]
     fn failures_have_the_names_of_their_errors() {
-        let counters = ClientCounters::default();
+        let counters = ClientCounters::new(Duration::MAX);
         counters.failed(&Error::NoSpace { node: 1 });
         counters.failed(&Error::Busy);
         counters.failed(&Error::Busy);

@@ -136,9 +136,9 @@ impl Clients {
         let listeners =
             listeners.into_iter().map(|it| register(it, &poll)).collect::<io::Result<_>>()?;
         let waker = Waker::new(poll.registry(), WAKER)?;
-        let (replies, queue) = replies::queue(waker, elsewhere.http.clone());
+        let counters = Arc::new(ClientCounters::new(bounds.slow_after));
+        let (replies, queue) = replies::queue(waker, elsewhere.http.clone(), Arc::clone(&counters));
         let closing = Arc::new(Closing::default());
-        let counters = Arc::new(ClientCounters::default());
         let server = Server {
             poll,
             listeners,
@@ -146,7 +146,6 @@ impl Clients {
             replies: replies.clone(),
             welcome,
             counters: Arc::clone(&counters),
-            started_at: Instant::now(),
             connections: HashMap::new(),
             next_id: FIRST_CONNECTION,
             readable: Vec::new(),
@@ -227,8 +226,6 @@ struct Server {
     replies: Replies,
     welcome: Welcome,
     counters: Arc<ClientCounters>,
-    /// Requests have the time since then.
-    started_at: Instant,
     connections: HashMap<usize, Connection>,
     /// Ids are never reused, so a late reply cannot reach another client.
     next_id: usize,
@@ -322,11 +319,7 @@ impl Server {
             return;
         }
         let now = Instant::now();
-        let since_start = now.saturating_duration_since(self.started_at).as_nanos();
-        let arrived_nanos = u64::try_from(since_start).unwrap_or(u64::MAX);
-        for request in &mut self.incoming.requests {
-            request.waiter.arrived_nanos = arrived_nanos;
-        }
+        self.counters.arrived(&mut self.incoming.requests, now);
         let requests = Event::Requests(std::mem::take(&mut self.incoming.requests));
         let sent = match event_loop {
             Some(event_loop) => event_loop.send(requests),
@@ -509,8 +502,7 @@ impl Server {
         let Ok(id) = usize::try_from(reply.request_id.connection) else { return };
         // The client may have closed its connection.
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        let arrived_at = self.started_at + Duration::from_nanos(reply.request_id.arrived_nanos);
-        self.counters.answered(&reply, now.saturating_duration_since(arrived_at));
+        self.counters.answered(&reply, now);
         connection.reply(reply);
         let now = connection.unfetched_bytes();
         if self.unfetched.update(&mut connection.counted_bytes, now) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kv_gateway::Connections;
@@ -10,6 +11,7 @@ use log::warn;
 use mio::Waker;
 
 use super::bounds::reply_bytes;
+use super::counters::ClientCounters;
 use crate::replica::{Request, RequestId};
 use crate::watches::Answer;
 
@@ -48,6 +50,8 @@ pub struct Replies {
     sender: Sender<Vec<Reply>>,
     /// Takes the answers to its requests.
     http: Connections,
+    /// Counts those answers, because they do not pass the thread that serves clients.
+    counters: Arc<ClientCounters>,
     /// Answers to watches, each with its connection. The watches limit their size.
     of_watches: Sender<(u64, Answer)>,
     /// The size of the answers in the queue, as if they shared no values.
@@ -82,7 +86,11 @@ pub(super) struct ReplyQueue {
 }
 
 /// `http` takes the answers for its clients.
-pub(super) fn queue(waker: Waker, http: Connections) -> (Replies, ReplyQueue) {
+pub(super) fn queue(
+    waker: Waker,
+    http: Connections,
+    counters: Arc<ClientCounters>,
+) -> (Replies, ReplyQueue) {
     let (sender, receiver) = unbounded();
     let (watch_sender, watch_receiver) = unbounded();
     let is_woken = Arc::new(AtomicBool::new(false));
@@ -94,7 +102,8 @@ pub(super) fn queue(waker: Waker, http: Connections) -> (Replies, ReplyQueue) {
         is_woken: Arc::clone(&is_woken),
     };
     let waker = Arc::new(waker);
-    (Replies { sender, http, of_watches: watch_sender, under_way_bytes, waker, is_woken }, queue)
+    let of_watches = watch_sender;
+    (Replies { sender, http, counters, of_watches, under_way_bytes, waker, is_woken }, queue)
 }
 
 impl Replies {
@@ -103,6 +112,10 @@ impl Replies {
         let is_http = |reply: &mut Reply| reply.request_id.connection == RequestId::GATEWAY;
         let http: Vec<_> = replies.extract_if(.., is_http).collect();
         if !http.is_empty() {
+            let now = Instant::now();
+            for reply in &http {
+                self.counters.answered(reply, now);
+            }
             let reserved = self.reserve(all_bytes(&http));
             self.http.answer(http.into_iter().map(Reply::into_response).collect(), reserved);
         }
@@ -176,6 +189,7 @@ mod tests {
         let (replies, queue) = queue(
             Waker::new(poll.registry(), Token(0)).expect("a waker"),
             kv_gateway::connections().0,
+            Arc::new(ClientCounters::new(std::time::Duration::MAX)),
         );
         let bytes = vec![0; 1 << 20].into();
         let piece = BackupPiece { bytes, is_last: false, done: 0, total: 0 };

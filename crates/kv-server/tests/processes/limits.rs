@@ -80,6 +80,7 @@ fn clients_of_etcd_have_the_same_limit_of_operations_also_after_a_restart() {
         etcd.call::<TxnResponse>("/etcdserverpb.KV/Txn", &request)
     };
     txn(200).unwrap();
+    wait_for_metric(&cluster, 1, "kv_request_seconds_count{operation=\"transaction\"}", 1.0);
     assert!(txn(201).unwrap_err().message.contains("too many operations"));
 }
 

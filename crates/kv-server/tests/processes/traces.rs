@@ -27,3 +27,10 @@ fn a_traced_write_shows_every_disk_the_commit_and_the_application() {
     let stored = client.get(b"key").unwrap().reply.unwrap();
     assert_eq!(&*stored.value, b"value");
 }
+
+#[test]
+fn a_slow_request_is_logged() {
+    let cluster = Cluster::start_with(1, &["--client-delay", "310ms"]);
+    cluster.client().get(b"key").unwrap();
+    wait_for("a warning", || cluster.said(1).contains("a slow range took ").then_some(()));
+}

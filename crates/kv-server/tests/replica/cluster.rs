@@ -56,6 +56,7 @@ struct Node {
     has_stopped: bool,
     /// The messages about its disk.
     notices: Vec<DiskNotice>,
+    slow_writes: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -237,6 +238,11 @@ impl Cluster {
         std::mem::take(&mut self.node(node).notices)
     }
 
+    /// Returns the lines about slow writes since the last call.
+    pub(crate) fn take_slow_writes(&mut self, node: u64) -> Vec<String> {
+        std::mem::take(&mut self.node(node).slow_writes)
+    }
+
     /// Returns the term of a node.
     pub(crate) fn term(&self, node: u64) -> u64 {
         self.nodes[&node].replica.raft().term().get()
@@ -344,6 +350,7 @@ impl Cluster {
                 | Effect::FollowCluster(_)
                 | Effect::FollowPeers(_) => {}
                 Effect::Disk(notice) => node.notices.push(notice),
+                Effect::SlowWrite(write) => node.slow_writes.push(write.to_string()),
                 Effect::Stop => node.has_stopped = true,
             }
         }
@@ -385,6 +392,7 @@ impl Node {
             answers: BTreeMap::new(),
             has_stopped: false,
             notices: Vec::new(),
+            slow_writes: Vec::new(),
         }
     }
 

@@ -296,3 +296,23 @@ fn a_leader_whose_disk_stalls_gives_up_leadership_and_does_not_take_it_back() {
     cluster.pass(Duration::from_mins(1));
     assert_eq!(cluster.leader(), Some(1));
 }
+
+#[test]
+fn a_slow_write_is_reported_with_its_stages_and_the_next_one_is_not() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.cut_off(3);
+    let mut write_for = |request, millis| {
+        cluster.hold_disk(2);
+        cluster.put(1, request, "key", "value");
+        cluster.pass(Duration::from_millis(millis));
+        cluster.release_disk(2);
+        cluster.answer(1, request).expect("it is committed");
+        cluster.take_slow_writes(1).concat()
+    };
+    assert_eq!(write_for(1, 200), "");
+    let said = write_for(2, 400);
+    assert!(said.contains("on the disk of n1 within "), "{said}");
+    let rest = "on the disk of n2 after 400 ms, committed after 400 ms, applied after 400 ms";
+    assert!(said.ends_with(rest), "{said}");
+    assert_eq!(write_for(3, 400), "", "the log is not flooded");
+}

@@ -11,7 +11,7 @@ use raft_storage::Room;
 
 use super::disk_health::{DiskNotice, DiskState};
 use super::member_change::MemberChange;
-use super::{Application, ClusterVersion, RequestError};
+use super::{Application, ClusterVersion, RequestError, SlowWrite};
 
 /// Something that happened to the node.
 #[derive(Debug)]
@@ -130,6 +130,8 @@ pub enum Effect<A: Application> {
     Trace(TraceEvent),
     /// Log a change of the disk.
     Disk(DiskNotice),
+    /// Tell the operator of a write that took long.
+    SlowWrite(SlowWrite),
     /// Stop: every request has its answer.
     Stop,
 }

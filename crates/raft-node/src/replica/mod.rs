@@ -35,6 +35,7 @@ pub mod log_retention;
 mod member_change;
 mod pending;
 mod requests;
+mod slow_writes;
 mod trace;
 
 use std::collections::VecDeque;
@@ -55,6 +56,8 @@ pub use log_retention::LogRetention;
 use log_retention::LogSize;
 pub use member_change::{MemberChange, check_majority_without, replacement};
 use pending::PendingRequests;
+pub use slow_writes::SlowWrite;
+use slow_writes::SlowWrites;
 pub use trace::{Stage, StageEvent};
 use trace::{Traces, Waiting};
 
@@ -109,6 +112,7 @@ pub struct Replica<A: Application> {
     stop_by: Option<Time>,
     transfer: LeadershipTransfer,
     traces: Traces<A::Waiter, A::Query>,
+    slow_writes: SlowWrites,
     disk: DiskHealth,
     /// `None` after the first event of an election.
     first_election: Option<FirstElection>,
@@ -139,6 +143,7 @@ impl<A: Application> Replica<A> {
             stop_by: None,
             transfer: LeadershipTransfer::NotAsked,
             traces: Traces::new(election_timeout_max),
+            slow_writes: SlowWrites::new(election_timeout_max),
             disk: DiskHealth::new(election_timeout_max, FullDiskBudget::default()),
             first_election: None,
             actions: Vec::new(),
@@ -254,6 +259,10 @@ impl<A: Application> Replica<A> {
         if !self.traces.is_empty() {
             self.follow_traces(now, effects);
         }
+        if self.slow_writes.is_following() {
+            effects
+                .extend(self.slow_writes.observe(now, &self.raft.status()).map(Effect::SlowWrite));
+        }
         let is_idle = self.pending.is_empty()
             && self.traces.is_empty()
             && self.committed.is_empty()
@@ -344,6 +353,12 @@ impl<A: Application> Replica<A> {
     }
 
     fn on_wake(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
+        if self.was_leader
+            && self.pending.next_check().is_some_and(|at| at <= now)
+            && let Some(begun) = self.pending.oldest_write()
+        {
+            self.slow_writes.consider(now, begun, || self.raft.status());
+        }
         let elsewhere = || self.raft.status().leader.filter(|_| !self.was_leader);
         for (waiter, error) in self.pending.take_expired(now, elsewhere) {
             self.fail(waiter, error, effects);

@@ -78,6 +78,12 @@ impl<W, Q> PendingRequests<W, Q> {
         self.waiting.remove(&ticket)
     }
 
+    /// Returns since when the oldest write of the present leadership waits.
+    pub(crate) fn oldest_write(&self) -> Option<Time> {
+        let mut writes = self.waiting.values().filter(|it| matches!(it.kind, RequestKind::Write));
+        writes.find(|it| !it.is_orphan).map(|it| it.deadline.asked_at)
+    }
+
     /// Sets the time from which a read is redirected to the leader.
     pub(crate) fn redirect_at(&mut self, ticket: Ticket, at: Time) {
         if let Some(waiting) = self.waiting.get_mut(&ticket) {

@@ -101,7 +101,7 @@ impl<W, Q> Traces<W, Q> {
     ) -> Vec<(Waiting<W, Q>, Vec<Stage>)> {
         let grace = self.grace;
         for trace in &mut self.traces {
-            trace.observe(now, status);
+            note_stages(&mut trace.stages, trace.index, now.since(trace.begun), status);
         }
         let done = self.traces.extract_if(.., |trace| trace.is_done(now, grace, status));
         done.filter_map(|trace| Some((trace.client?, trace.stages))).collect()
@@ -114,22 +114,6 @@ impl<W, Q> Traces<W, Q> {
 }
 
 impl<W, Q> Trace<W, Q> {
-    fn observe(&mut self, now: Time, status: &Status) {
-        let followers = status.peers.iter().map(|peer| (peer.id, peer.matched));
-        let disks = followers.chain([(status.id, status.durable)]);
-        let mut events: Vec<StageEvent> = disks
-            .filter(|(_, durable)| *durable >= self.index)
-            .map(|(id, _)| StageEvent::Durable(id))
-            .collect();
-        events.extend((status.commit >= self.index).then_some(StageEvent::Committed));
-        events.extend((status.handed_out >= self.index).then_some(StageEvent::Applied));
-        for event in events {
-            if self.stages.iter().all(|stage| stage.event != event) {
-                self.stages.push(Stage { event, after: now.since(self.begun) });
-            }
-        }
-    }
-
     fn is_done(&self, now: Time, grace: Duration, status: &Status) -> bool {
         let applied = self.stages.iter().find(|stage| stage.event == StageEvent::Applied);
         // A write that another leader has replaced in the log is never applied.
@@ -137,5 +121,22 @@ impl<W, Q> Trace<W, Q> {
         // A follower that is down never has it, and a node that leads no more does not learn of it.
         let everywhere = status.peers.iter().all(|peer| peer.matched >= self.index);
         everywhere || now.since(self.begun) >= applied.after + grace
+    }
+}
+
+/// Adds the stages that the entry at `index` has newly reached, `after` its proposal.
+pub(super) fn note_stages(stages: &mut Vec<Stage>, index: Index, after: Duration, status: &Status) {
+    let followers = status.peers.iter().map(|peer| (peer.id, peer.matched));
+    let disks = followers.chain([(status.id, status.durable)]);
+    let mut events: Vec<StageEvent> = disks
+        .filter(|(_, durable)| *durable >= index)
+        .map(|(id, _)| StageEvent::Durable(id))
+        .collect();
+    events.extend((status.commit >= index).then_some(StageEvent::Committed));
+    events.extend((status.handed_out >= index).then_some(StageEvent::Applied));
+    for event in events {
+        if stages.iter().all(|stage| stage.event != event) {
+            stages.push(Stage { event, after });
+        }
     }
 }

@@ -109,8 +109,11 @@ impl World {
                     format!("node {} was told so by {from}", at + 1)
                 })?;
             }
-            Effect::FollowCluster(_) | Effect::FollowPeers(_) | Effect::Trace(_) | Effect::Stop => {
-            }
+            Effect::FollowCluster(_)
+            | Effect::FollowPeers(_)
+            | Effect::Trace(_)
+            | Effect::SlowWrite(_)
+            | Effect::Stop => {}
             Effect::Disk(notice) => self.hear_of_disk(at, notice),
         }
         Ok(())
