@@ -153,7 +153,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
 fn serve(settings: &Settings, configuration: Configuration) -> Outcome {
     let signals = SignalThread::start(configuration)?;
     let server = Server::start(settings)?;
-    signals.stop_with(server.stopper());
+    signals.control(&server);
     print_addresses(&server, settings.node_id);
     // Has no effect without a service manager that waits for it.
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {

@@ -14,11 +14,11 @@ use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
 
 use crate::apply::KvBackend;
 use crate::clients::{Bounds, Clients, Elsewhere, Reply};
-use crate::cluster_settings::{self, ChangedFlags, SettingsInForce};
+use crate::cluster_settings::{ChangedFlags, SettingsInForce};
 use crate::config::{Settings, Timing};
 use crate::console;
 use crate::log_messages;
-use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews};
+use crate::maintenance::{LaterFlags, Maintenance, MaintenanceThread, NodeNews};
 use crate::metrics::{self, Observer};
 use crate::peers::Peers;
 use crate::replica::{Event, Notice, Replica, RequestId};
@@ -92,8 +92,7 @@ impl Server {
         let events = senders.inside.clone();
         let stopper = Stopper(events.clone());
         let (http, http_arrivals) = kv_gateway::connections();
-        let flags = cluster_settings::of_flags(settings);
-        let in_force = SettingsInForce::new(&flags);
+        let in_force = SettingsInForce::new(&settings.flags);
         let bounds = bounds(&in_force, &settings.timing);
         let watch_thread = WatchThread::start(&store, identity)?;
         let watches = watch_thread.watches();
@@ -117,7 +116,7 @@ impl Server {
             bootstrap_members: settings.bootstrap_members(),
             started_with: settings.members.clone(),
         };
-        let changed_flags = ChangedFlags::find(&settings.data_dir, &flags);
+        let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.flags);
         let peers = Peers::new(settings.node_id, settings.members.clone(), events.clone());
         let news =
             NodeNews { moved, changed_flags, settings: in_force.clone(), peers: peers.clone() };
@@ -191,6 +190,11 @@ impl Server {
     /// Returns a handle that stops the server from another thread.
     pub fn stopper(&self) -> Stopper {
         Stopper(self.engine.events().clone())
+    }
+
+    /// Returns the place for flags that change while the node runs.
+    pub(crate) fn later_flags(&self) -> LaterFlags {
+        self.maintenance.later_flags.clone()
     }
 
     /// Waits until the server is stopped and all threads have ended in order: first the loop, so
@@ -280,6 +284,7 @@ fn start_maintenance(
         cluster_id,
         own_address: own_address(clients.address()).to_string(),
         client_delay: settings.timing.client_delay,
+        data_dir: settings.data_dir.clone(),
         news,
     };
     let node = settings.node_id;

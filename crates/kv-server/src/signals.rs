@@ -18,7 +18,8 @@ use signal_hook::iterator::{Handle, Signals};
 use crate::config::Options;
 use crate::console::{self, print_error, print_note};
 use crate::logging;
-use crate::server::Stopper;
+use crate::maintenance::LaterFlags;
+use crate::server::{Server, Stopper};
 
 /// The longest time that a node takes to stop. Without it, a disk that hangs would block the stop
 /// for ever.
@@ -27,7 +28,7 @@ const STOP_LIMIT: Duration = Duration::from_millis(2_800);
 /// The exit code of a node that ends before its requests have answers.
 const FAILURE: i32 = 1;
 
-/// The options that can change while the node runs.
+/// The options that can change while the node runs, besides the settings of the cluster.
 const CHANGEABLE: [&str; 1] = ["verbose"];
 
 /// The thread that waits for signals.
@@ -35,7 +36,7 @@ const CHANGEABLE: [&str; 1] = ["verbose"];
 pub struct SignalThread {
     handle: Handle,
     thread: JoinHandle<()>,
-    stopper: Arc<OnceLock<Stopper>>,
+    node: Arc<OnceLock<(Stopper, LaterFlags)>>,
 }
 
 impl SignalThread {
@@ -48,22 +49,22 @@ impl SignalThread {
         // Both are asked before the first signal is caught, which would change the answers.
         let stops_without_terminal = has_terminal() && !ignores_hangup();
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
-        let (handle, stopper) = (signals.handle(), Arc::new(OnceLock::new()));
+        let (handle, node) = (signals.handle(), Arc::new(OnceLock::new()));
         let watcher = Watcher {
             configuration,
             stops_without_terminal,
-            stopper: Arc::clone(&stopper),
+            node: Arc::clone(&node),
             is_stopping: false,
         };
         let thread = thread::Builder::new().name("signals".into());
         let thread = thread.spawn(move || watcher.run(signals))?;
-        Ok(Self { handle, thread, stopper })
+        Ok(Self { handle, thread, node })
     }
 
-    /// Lets signals stop the node in order. Until then, they end the process at once.
-    pub fn stop_with(&self, stopper: Stopper) {
+    /// Lets signals reach the node. Until then, those that stop it end the process at once.
+    pub fn control(&self, server: &Server) {
         // Only the first one counts, and there is only one.
-        let _ = self.stopper.set(stopper);
+        let _ = self.node.set((server.stopper(), server.later_flags()));
     }
 
     /// Ends the thread, after the node has stopped.
@@ -78,7 +79,7 @@ impl SignalThread {
 struct Watcher {
     configuration: Configuration,
     stops_without_terminal: bool,
-    stopper: Arc<OnceLock<Stopper>>,
+    node: Arc<OnceLock<(Stopper, LaterFlags)>>,
     is_stopping: bool,
 }
 
@@ -100,8 +101,8 @@ impl Watcher {
     /// Stops the node on the first signal. A second signal, or one that arrives before the node has
     /// started, ends the process at once; acknowledged writes are durable by then.
     fn stop(&mut self, name: &str, advice: &str) {
-        match self.stopper.get() {
-            Some(stopper) if !self.is_stopping => {
+        match self.node.get() {
+            Some((stopper, _)) if !self.is_stopping => {
                 limit_stop();
                 print_note(&format_args!(
                     "{name}: this node finishes the requests under way and stops{advice}"
@@ -135,19 +136,29 @@ impl Watcher {
                 return print_error(&format_args!("SIGHUP: nothing changes: {why}"));
             }
         };
-        let changes = self.configuration.changes(&later);
-        let (now, at_start): (Vec<String>, Vec<String>) =
-            changes.into_iter().partition(|name| CHANGEABLE.contains(&name.as_str()));
         logging::set_verbose(options.node.verbose);
-        let now = match &*now {
-            [] => "nothing changes".to_owned(),
-            names => format!("new values are in force: {}", names.join(", ")),
-        };
-        let at_start = match &*at_start {
-            [] => String::new(),
-            names => format!("; these need a restart: {}", names.join(", ")),
-        };
-        print_note(&format_args!("SIGHUP: the configuration was read again: {now}{at_start}"));
+        let flags = options.node.cluster_settings();
+        let is_sent = self.node.get().is_some_and(|(_, node)| node.send(flags.clone()).is_ok());
+        let (mut now, mut proposed, mut at_start) = (Vec::new(), Vec::new(), Vec::new());
+        for name in self.configuration.changes(&later) {
+            if CHANGEABLE.contains(&name.as_str()) {
+                now.push(name);
+            } else if is_sent && name.parse().is_ok_and(|setting| flags.get(setting).is_some()) {
+                proposed.push(name);
+            } else {
+                at_start.push(name);
+            }
+        }
+        let effects = [
+            ("new values are in force", now),
+            ("proposed to the cluster", proposed),
+            ("these need a restart", at_start),
+        ];
+        let effects = effects.iter().filter(|(_, names)| !names.is_empty());
+        let said: Vec<_> =
+            effects.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
+        let said = if said.is_empty() { "nothing changes".to_owned() } else { said.join("; ") };
+        print_note(&format_args!("SIGHUP: the configuration was read again: {said}"));
         self.configuration = later;
     }
 }

@@ -13,8 +13,6 @@ use std::time::Duration;
 
 use kv_proto::{ClusterSettings, Setting};
 
-use crate::config::Settings;
-
 pub(crate) use changed_flags::ChangedFlags;
 
 /// The settings in force on this node. Clones share them.
@@ -55,17 +53,4 @@ impl SettingsInForce {
     pub(crate) fn keep_time(&self) -> Duration {
         Duration::from_millis(self.get(Setting::KeepTime))
     }
-}
-
-/// Returns the values that the flags give to the cluster's settings.
-pub(crate) fn of_flags(settings: &Settings) -> ClusterSettings {
-    let keep_time = u64::try_from(settings.keep_time.as_millis()).unwrap_or(u64::MAX);
-    let keep_revisions = settings.keep_revisions.map(|value| (Setting::KeepRevisions, value));
-    let values = [
-        (Setting::KeepTime, keep_time),
-        (Setting::LogKeepEntries, settings.log_retention.entries),
-        (Setting::LogKeepSize, settings.log_retention.bytes),
-        (Setting::SnapshotRate, settings.snapshot_rate.map_or(0, std::num::NonZero::get)),
-    ];
-    values.into_iter().chain(keep_revisions).collect()
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use addresses::Address;
 use clap::{ArgAction, Args};
 use flags::{Size, whole};
+use kv_proto::{ClusterSettings, Setting};
 use raft_node::replica::LogRetention;
 
 use super::members::Members;
@@ -85,6 +86,22 @@ pub struct NodeOptions {
     /// How the log is written
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
     pub log_format: LogFormat,
+}
+
+impl NodeOptions {
+    /// Returns the values that the flags give to the cluster's settings.
+    pub(crate) fn cluster_settings(&self) -> ClusterSettings {
+        let Self { history, log, .. } = self;
+        let keep_time = u64::try_from(history.keep_time.0.as_millis()).unwrap_or(u64::MAX);
+        let keep_revisions = history.keep_revisions.map(|value| (Setting::KeepRevisions, value));
+        let values = [
+            (Setting::KeepTime, keep_time),
+            (Setting::LogKeepEntries, log.log_keep_entries),
+            (Setting::LogKeepSize, log.log_keep_size.0),
+            (Setting::SnapshotRate, log.snapshot_rate.0),
+        ];
+        values.into_iter().chain(keep_revisions).collect()
+    }
 }
 
 /// The identity of the node and its cluster.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use addresses::{Address, AddressError};
 use flags::Size;
+use kv_proto::ClusterSettings;
 use raft_core::ClusterConfig;
 use raft_node::replica::LogRetention;
 
@@ -36,8 +37,8 @@ pub struct Settings {
     pub data_dir: PathBuf,
     /// The number of revisions before the current one that can be read, if it is limited.
     pub keep_revisions: Option<u64>,
-    /// How long a superseded revision can be read; zero for no time limit.
-    pub keep_time: Duration,
+    /// The values of all flags that stand for settings of the cluster.
+    pub flags: ClusterSettings,
     /// Timeouts, intervals and delays.
     pub timing: Timing,
     /// This node was a member and has lost its data directory.
@@ -108,6 +109,7 @@ impl TryFrom<NodeOptions> for Settings {
     fn try_from(options: NodeOptions) -> Result<Self, SettingsError> {
         let timing = timing(&options.timing);
         timing.validate()?;
+        let flags = options.cluster_settings();
         let is_mapped = options.member.advertise.is_some();
         let MemberSettings { node_id, bind, members, data_dir } =
             MemberSettings::try_from(options.member)?;
@@ -144,7 +146,7 @@ impl TryFrom<NodeOptions> for Settings {
             members,
             data_dir,
             keep_revisions: options.history.keep_revisions,
-            keep_time: options.history.keep_time.0,
+            flags,
             timing,
             rejoins: options.rejoin,
             log_retention: LogRetention {
@@ -357,7 +359,9 @@ mod tests {
 
     #[test]
     fn revisions_are_kept_for_five_minutes_by_default() {
-        let kept = |flags| settings(flags).map(|node| (node.keep_revisions, node.keep_time));
+        let keep_time =
+            |node: &Settings| Duration::from_millis(node.flags.limit(kv_proto::Setting::KeepTime));
+        let kept = |flags| settings(flags).map(|node| (node.keep_revisions, keep_time(&node)));
         assert_eq!(kept(""), Ok((None, Duration::from_mins(5))));
         let set = kept("--keep-revisions 7 --keep-time 90s");
         assert_eq!(set, Ok((Some(7), Duration::from_secs(90))));

@@ -18,11 +18,14 @@ mod digest_history;
 mod revision_ages;
 
 use std::io;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Client, Error, Options};
-use kv_proto::{Compact, Difference, DigestsReply, Member, MemberCommand, Revision, Role};
+use kv_proto::{
+    ClusterSettings, Compact, Difference, DigestsReply, Member, MemberCommand, Revision, Role,
+};
 use log::{debug, error, info, warn};
 
 pub(crate) use digest_history::DigestHistory;
@@ -60,6 +63,8 @@ pub(crate) struct Maintenance {
     pub(crate) own_address: String,
     /// The artificial delay of answers to clients.
     pub(crate) client_delay: Duration,
+    /// The data directory, which records the flags.
+    pub(crate) data_dir: PathBuf,
     /// What the cluster must learn of this node, and the node of the cluster.
     pub(crate) news: NodeNews,
 }
@@ -77,11 +82,15 @@ pub(crate) struct NodeNews {
     pub(crate) peers: Peers,
 }
 
+/// Takes the values of the flags when the configuration was read again.
+pub(crate) type LaterFlags = Sender<ClusterSettings>;
+
 /// A handle to the thread, which ends when this is dropped.
 #[derive(Debug)]
 #[must_use = "the thread ends when this is dropped"]
 pub(crate) struct MaintenanceThread {
     _until_dropped: Sender<()>,
+    pub(crate) later_flags: LaterFlags,
 }
 
 impl Maintenance {
@@ -96,14 +105,20 @@ impl Maintenance {
         on_change: impl Fn(Option<Difference>) + Send + 'static,
     ) -> io::Result<MaintenanceThread> {
         let (until_dropped, stop) = bounded(0);
+        let (later_flags, flags) = unbounded();
         // The thread is not joined, because a stop must not wait for a late answer of another node.
         std::thread::Builder::new()
             .name("maintenance".into())
-            .spawn(move || self.run(&stop, &on_change))?;
-        Ok(MaintenanceThread { _until_dropped: until_dropped })
+            .spawn(move || self.run(&stop, &flags, &on_change))?;
+        Ok(MaintenanceThread { _until_dropped: until_dropped, later_flags })
     }
 
-    fn run(mut self, stop: &Receiver<()>, on_change: &impl Fn(Option<Difference>)) {
+    fn run(
+        mut self,
+        stop: &Receiver<()>,
+        flags: &Receiver<ClusterSettings>,
+        on_change: &impl Fn(Option<Difference>),
+    ) {
         let mut ages = RevisionAges::new(self.news.settings.keep_time());
         let mut known: Option<Difference> = None;
         // The others cannot reach a node that has moved before this is recorded.
@@ -111,6 +126,9 @@ impl Maintenance {
         while stop.recv_timeout(interval(self.news.moved.is_some()))
             == Err(RecvTimeoutError::Timeout)
         {
+            if let Some(flags) = flags.try_iter().last() {
+                self.news.changed_flags = ChangedFlags::find(&self.data_dir, &flags);
+            }
             let timeout = ANSWER_TIMEOUT + 2 * self.client_delay;
             let own = Client::new([self.own_address.clone()], Options { timeout });
             let Ok(mut own) = own else { continue };

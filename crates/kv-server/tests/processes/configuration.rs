@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
+use kv_client::{Client, Options};
+use kv_proto::Setting;
 use tempfile::TempDir;
 
 use crate::node::{ready, run, send_signal, server, single, terminate, wait_for};
@@ -104,7 +106,7 @@ fn wait_for_line(log: &Path, part: &str) -> String {
 #[test]
 fn sighup_reads_the_configuration_again_and_names_what_needs_a_restart() {
     let folder = TempDir::new().unwrap();
-    let (mut command, _) = single(&folder.path().join("data"));
+    let (mut command, port) = single(&folder.path().join("data"));
     let file = folder.path().join("node.toml");
     fs::write(&file, "verbose = false\nclient-delay = '0'\n").unwrap();
     let (mut node, log) = logged(command.arg("--config").arg(&file), &folder);
@@ -114,6 +116,15 @@ fn sighup_reads_the_configuration_again_and_names_what_needs_a_restart() {
     send_signal(node.id(), "-HUP");
     let said = wait_for_line(&log, "SIGHUP");
     assert!(said.contains("in force: verbose; these need a restart: client-delay"), "{said}");
+
+    fs::write(&file, "keep-time = '90s'\n").unwrap();
+    send_signal(node.id(), "-HUP");
+    wait_for_line(&log, "proposed to the cluster: keep-time");
+    let mut client = Client::new([format!("127.0.0.1:{port}")], Options::default()).unwrap();
+    wait_for("the setting", || {
+        let [set, _] = client.settings().ok()?.reply;
+        (set.get(Setting::KeepTime) == Some(90_000)).then_some(())
+    });
 
     fs::write(&file, "verbose = 3\n").unwrap();
     send_signal(node.id(), "-HUP");
