@@ -1,6 +1,6 @@
 //! `put` and `delete`, and the guards that refuse them.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::{
@@ -147,7 +147,7 @@ impl PutChange {
     /// Prints the result as text.
     pub(crate) fn print(&self, out: &mut impl Write, reply: &PutReply) -> io::Result<()> {
         match &reply.prev {
-            Some(prev) => output::line(out, &prev.value),
+            Some(prev) => Shown::Value.print(out, prev, io::stdout().is_terminal()),
             None if self.prev => Ok(()),
             None => output::line(out, b"ok"),
         }

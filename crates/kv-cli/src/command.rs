@@ -266,7 +266,7 @@ pub(crate) struct WatchArgs {
     /// Begin with the keys as they are now
     #[arg(long, conflicts_with = "since")]
     pub(crate) current: bool,
-    /// Print the previous value as well, with --output json
+    /// Print the previous value as well
     #[arg(long)]
     pub(crate) prev: bool,
     /// Run CMD for each change, instead of printing it. It reads the value from standard input, and
@@ -422,7 +422,7 @@ pub(crate) struct CompactArgs {
 /// Subcommands of `member`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberAction {
-    /// Print the id, the Raft address and the client address of each member
+    /// Print the id, the Raft address, the client address and the role of each member
     #[command(alias = "ls")]
     List,
     /// Print the command that adds a member: run it on the new machine

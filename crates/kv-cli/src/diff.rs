@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use crate::interrupt;
 use crate::output::{self, Format, written};
 use crate::pairs::{JsonPair, Shown};
+use crate::words;
 
 /// A key that differs between two revisions.
 struct Difference {
@@ -44,14 +45,19 @@ pub(crate) fn diff(
             return Err(Failure::Interrupted);
         }
         let difference = difference?;
-        if format == Format::Json {
-            differences.push(difference);
-        } else {
+        if format == Format::Text {
             written(print(out, &difference))?;
+        } else {
+            differences.push(difference);
         }
     }
-    if format != Format::Json {
-        return Ok(());
+    match format {
+        Format::Text => return Ok(()),
+        Format::Table => {
+            let header = ["key", "change", "before", "after"];
+            return written(output::rows(out, format, header, differences.iter().filter_map(row)));
+        }
+        Format::Json => {}
     }
     let pair = |pair: Option<KeyValue>| pair.map(|pair| JsonPair::new(&pair, true));
     let changes = differences
@@ -72,6 +78,18 @@ fn print(out: &mut impl Write, difference: &Difference) -> std::io::Result<()> {
         }
     }
     Ok(())
+}
+
+fn row(Difference { before, after }: &Difference) -> Option<[String; 4]> {
+    let key = &before.as_ref().or(after.as_ref())?.key;
+    let change = match (before, after) {
+        (None, _) => "created",
+        (_, None) => "deleted",
+        _ => "changed",
+    };
+    let [before, after] =
+        [before, after].map(|it| it.as_ref().map_or_else(String::new, |it| words::cell(&it.value)));
+    Some([words::cell(key), change.into(), before, after])
 }
 
 #[derive(Serialize)]

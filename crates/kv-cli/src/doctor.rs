@@ -1,6 +1,6 @@
 //! `doctor`: looks at the cluster, and names what to mend.
 //!
-//! Every node is asked in three ways: for its status, for the limits that it announces, and for its
+//! Every node is asked for its status, for the limits that it announces, for its settings and its
 //! metrics. [`examine`] compares the answers. A check has one sentence with the value that is
 //! wrong, and one with the remedy.
 
@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::{Duration, SystemTime};
 
-use kv_client::kv_proto::{DiskState, Limits};
-use kv_client::{Client, ClusterStatus, Connection, Deadline};
+use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, Setting};
+use kv_client::{Client, ClusterStatus, Connection, Deadline, Options};
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::metrics::{self, Metrics};
+use crate::metrics::{self, Metrics, Offset};
 use crate::output::{self, Format, size, written};
+use crate::settings;
 use crate::status;
 use crate::words;
 
@@ -32,6 +33,9 @@ const MAX_LAG_ENTRIES: u64 = 10_000;
 
 /// A cluster with more changes of its leader each day is not stable.
 const LEADER_CHANGES_PER_DAY: f64 = 10.0;
+
+/// A limit is reported when this part of it is used.
+const NEARLY_REACHED: f64 = 0.9;
 
 /// A problem and its remedy.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -55,6 +59,10 @@ struct Details {
     id: u64,
     limits: Option<Limits>,
     metrics: Option<Metrics>,
+    /// How its clock differed from that of this machine when the metrics arrived.
+    clock: Option<Offset>,
+    /// The settings in force. Only a node with a leader tells them.
+    settings: Option<ClusterSettings>,
 }
 
 /// Runs `doctor`. Fails if there is something to mend.
@@ -67,7 +75,7 @@ pub(crate) fn run(
     let can_serve = status::can_serve(client, &cluster);
     let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
     let addresses = up.filter_map(|row| Some((row.member.id, row.member.client_address.as_ref()?)));
-    let details: Vec<_> = addresses.map(|(id, address)| ask(id, address)).collect();
+    let details: Vec<_> = addresses.map(|(id, address)| ask(id, address, can_serve)).collect();
     let findings = examine(&cluster, can_serve, &details);
     print(&cluster, &findings, format, out)?;
     match findings.len() {
@@ -79,11 +87,21 @@ pub(crate) fn run(
 }
 
 /// Asks one node. What it does not answer is not checked: its status says whether it is up.
-fn ask(id: u64, address: &str) -> Details {
+fn ask(id: u64, address: &str, can_serve: bool) -> Details {
     let deadline = Deadline::after(NODE_TIMEOUT);
     let connection = Connection::open(address, &deadline).ok();
     let limits = connection.map(|connection| connection.welcome().limits);
-    Details { id, limits, metrics: metrics::fetch(address, &deadline).ok() }
+    let metrics = metrics::fetch(address, &deadline).ok();
+    let clock = metrics.as_ref().and_then(|metrics| metrics.clock_offset(SystemTime::now()));
+    let settings = can_serve.then(|| settings_of(id, address)).flatten();
+    Details { id, limits, metrics, clock, settings }
+}
+
+fn settings_of(id: u64, address: &str) -> Option<ClusterSettings> {
+    let answer = Client::new([address], Options { timeout: NODE_TIMEOUT }).ok()?.settings().ok()?;
+    let [_, in_force] = answer.reply;
+    // The client may have gone on to another node.
+    (answer.header.node_id == id).then_some(in_force)
 }
 
 fn print(
@@ -96,15 +114,17 @@ fn print(
         let nodes = cluster.nodes.len();
         return written(output::json(out, &Report { nodes, findings }));
     }
-    for Finding { node, problem, remedy } in findings {
+    let mut rows = findings.iter().map(|Finding { node, problem, remedy }| {
         let place = node.map_or_else(|| "cluster".into(), |id| format!("node {id}"));
-        let line = words::visible(format!("{place}: {problem}\n  {remedy}").as_bytes());
-        written(output::line(out, line.as_bytes()))?;
-    }
-    if findings.is_empty() {
-        written(writeln!(out, "all {} nodes are well", cluster.nodes.len()))?;
-    }
-    Ok(())
+        [&place, problem, remedy].map(|text| words::visible(text.as_bytes()))
+    });
+    written(match format {
+        _ if findings.is_empty() => writeln!(out, "all {} nodes are well", cluster.nodes.len()),
+        Format::Table => output::rows(out, format, ["place", "problem", "remedy"], rows),
+        _ => rows.try_for_each(|[place, problem, remedy]| {
+            writeln!(out, "{place}: {problem}\n  {remedy}")
+        }),
+    })
 }
 
 #[derive(Serialize)]
@@ -127,9 +147,11 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
     examine_members(cluster, &mut findings);
     for details in details {
         if let Some(metrics) = &details.metrics {
-            examine_metrics(details.id, metrics, &mut findings);
+            examine_metrics(details, metrics, &mut findings);
+            examine_limits(details, metrics, &mut findings);
         }
     }
+    examine_settings(details, &mut findings);
     let limits: BTreeSet<_> =
         details.iter().filter_map(|it| it.limits).map(|it| format!("{it:?}")).collect();
     if limits.len() > 1 {
@@ -213,16 +235,50 @@ fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
     findings.push(Finding::new(None, problem, remedy));
 }
 
+/// Looks for settings that differ, because the cluster has set none and the flags are not alike.
+fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
+    for &setting in Setting::ALL {
+        let all = details.iter().filter_map(|it| it.settings.as_ref());
+        let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
+        if values.len() > 1 {
+            let values: Vec<_> = values.iter().map(|it| settings::show(setting, *it)).collect();
+            findings.push(Finding::new(
+                None,
+                format!("its nodes differ in --{setting}: {}", values.join(", ")),
+                format!("set one value for all: kv-cli config set {setting} VALUE"),
+            ));
+        }
+    }
+}
+
+/// Looks for limits that a node has nearly reached.
+#[expect(clippy::cast_precision_loss, reason = "a rough comparison")]
+fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    let Some(settings) = &details.settings else { return };
+    for (setting, what) in [(Setting::MaxLeases, "leases"), (Setting::MaxWatches, "watches")] {
+        let limit = settings.limit(setting);
+        let used = metrics.number(&format!("kv_{what}")).unwrap_or_default();
+        if used > NEARLY_REACHED * limit as f64 {
+            findings.push(Finding::new(
+                Some(details.id),
+                format!("it has {used} of at most {limit} {what}"),
+                format!("look for a client that leaks them, or: kv-cli config set {setting} VALUE"),
+            ));
+        }
+    }
+}
+
 /// Looks at the numbers of a node.
-fn examine_metrics(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    let id = Some(id);
-    if let Some(offset) = metrics.clock_offset(SystemTime::now())
+fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    let id = Some(details.id);
+    if let Some(offset) = details.clock
         && offset.difference > CLOCK_TOLERANCE
     {
+        let seconds = offset.difference.as_secs();
         let direction = if offset.is_ahead { "ahead of" } else { "behind" };
         findings.push(Finding::new(
             id,
-            format!("its clock is {:?} {direction} the one of this machine", offset.difference),
+            format!("its clock is {seconds}s {direction} the one of this machine"),
             "let NTP set the clocks of all machines",
         ));
     }
@@ -231,7 +287,7 @@ fn examine_metrics(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
     {
         findings.push(Finding::new(
             id,
-            format!("one of a hundred syncs of its disk takes longer than {:.0} ms", sync * 1e3),
+            format!("one of a hundred syncs of its disk takes up to {:.0} ms", sync * 1e3),
             "give the data directory a faster disk: every write waits for it",
         ));
     }
@@ -258,5 +314,26 @@ fn examine_metrics(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
             format!("it has seen {changes} changes of the leader in {days:.1} days"),
             "see 'Timing' in docs/operations.md: the network or a disk is too slow for the flags",
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_that_differ_and_a_wrong_clock_are_found() {
+        let node = |id, keep_millis, seconds| Details {
+            id,
+            settings: Some([(Setting::KeepTime, keep_millis)].into_iter().collect()),
+            clock: Some(Offset { difference: Duration::from_secs(seconds), is_ahead: false }),
+            metrics: Some(Metrics::default()),
+            limits: None,
+        };
+        let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
+        let found = examine(&cluster, true, &[node(1, 90_000, 1), node(2, 300_000, 9)]);
+        let problems: Vec<_> = found.iter().map(|it| (it.node, it.problem.as_str())).collect();
+        let clock = (Some(2), "its clock is 9s behind the one of this machine");
+        assert_eq!(problems, [clock, (None, "its nodes differ in --keep-time: 90s, 5m")]);
     }
 }

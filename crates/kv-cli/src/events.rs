@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 
-use comfy_table::Table;
 use kv_client::kv_proto::{Event, EventKind};
 use serde::Serialize;
 
@@ -19,12 +18,17 @@ pub(crate) fn name(kind: EventKind) -> &'static str {
 }
 
 /// Prints a change: its revision, `put` or `delete`, the key and the value, separated by tabs.
+/// The previous value follows, if it was requested; then a deletion has an empty value.
 pub(crate) fn text(out: &mut impl Write, event: &Event) -> io::Result<()> {
     write!(out, "{}\t{}\t", event.kv.mod_revision, name(event.kind))?;
     out.write_all(&words::shown(&event.kv.key))?;
-    if event.kind == EventKind::Put {
+    if event.kind == EventKind::Put || event.prev.is_some() {
         out.write_all(b"\t")?;
         out.write_all(&words::shown(&event.kv.value))?;
+    }
+    if let Some(prev) = &event.prev {
+        out.write_all(b"\t")?;
+        out.write_all(&words::shown(&prev.value))?;
     }
     out.write_all(b"\n")
 }
@@ -55,19 +59,16 @@ pub(crate) fn print(out: &mut impl Write, format: Format, events: &[Event]) -> i
     match format {
         Format::Text => events.iter().try_for_each(|event| text(out, event)),
         Format::Json => output::json(out, &events.iter().map(JsonEvent::from).collect::<Vec<_>>()),
-        Format::Table => {
-            let mut table = output::table(["revision", "change", "key", "value"]);
-            for event in events {
-                add_row(&mut table, event);
-            }
-            output::fit(&mut table, output::terminal_columns());
-            output::line(out, table.to_string().as_bytes())
-        }
+        Format::Table => output::rows(
+            out,
+            format,
+            ["revision", "change", "key", "value"],
+            events.iter().map(row),
+        ),
     }
 }
 
-fn add_row(table: &mut Table, event: &Event) {
-    let text = |bytes| String::from_utf8_lossy(&words::shown(bytes)).into_owned();
-    let revision = event.kv.mod_revision.to_string();
-    table.add_row([revision, name(event.kind).into(), text(&event.kv.key), text(&event.kv.value)]);
+fn row(event: &Event) -> [String; 4] {
+    let Event { kind, kv, .. } = event;
+    [kv.mod_revision.to_string(), name(*kind).into(), words::cell(&kv.key), words::cell(&kv.value)]
 }

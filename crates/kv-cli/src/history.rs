@@ -90,7 +90,7 @@ pub(crate) fn undo(
         version: now.as_ref().map_or(0, |now| now.version) + 1,
         lease: None,
     };
-    let event = Event::new(kind, pair, now);
+    let event = Event::new(kind, pair, now.filter(|_| format == Format::Json));
     written(match format {
         Format::Json => output::json(out, &events::JsonEvent::from(&event)),
         Format::Text | Format::Table => events::text(out, &event),

@@ -102,8 +102,13 @@ fn time_to_live(
     else {
         return Err(Failure::NotFound);
     };
+    if more {
+        warn!("not all keys fit the answer");
+    }
     if format == Format::Json {
-        let keys = has_keys.then(|| keys.iter().map(|key| json_text(key).0).collect());
+        let keys = keys.iter().map(|key| json_text(key));
+        let keys = has_keys
+            .then(|| keys.map(|(key, key_encoding)| JsonKey { key, key_encoding }).collect());
         let remaining = JsonRemaining {
             lease: text(id),
             granted_ms: granted_millis,
@@ -116,9 +121,6 @@ fn time_to_live(
     written(writeln!(out, "{remaining:?} of {granted:?}"))?;
     for key in &keys {
         written(output::line(out, &words::shown(key)))?;
-    }
-    if more {
-        warn!("not all keys fit the answer");
     }
     Ok(())
 }
@@ -142,7 +144,9 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
     let ids: Vec<_> = all.into_iter().map(text).collect();
     written(match format {
         Format::Json => output::json(out, &Leases { leases: ids }),
-        Format::Text | Format::Table => ids.iter().try_for_each(|id| writeln!(out, "{id}")),
+        Format::Text | Format::Table => {
+            output::rows(out, format, ["lease"], ids.into_iter().map(|id| [id]))
+        }
     })
 }
 
@@ -184,7 +188,14 @@ struct JsonRemaining {
     granted_ms: u64,
     remaining_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    keys: Option<Vec<String>>,
+    keys: Option<Vec<JsonKey>>,
+}
+
+#[derive(Serialize)]
+struct JsonKey {
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_encoding: Option<&'static str>,
 }
 
 #[derive(Serialize)]

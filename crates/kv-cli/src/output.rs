@@ -8,8 +8,10 @@ use comfy_table::presets::{self, UTF8_BORDERS_ONLY};
 use kv_client::kv_proto::Revision;
 use rustix::termios::tcgetwinsize;
 use serde::Serialize;
+use serde_json::ser::{Formatter, Serializer};
 
 use crate::failure::Failure;
+use crate::words;
 
 /// Output format of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -35,8 +37,30 @@ pub(crate) fn line(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
 
 /// Prints a JSON object on one line.
 pub(crate) fn json(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-    serde_json::to_writer(&mut *out, value)?;
+    json_part(out, value)?;
     out.write_all(b"\n")
+}
+
+/// Prints JSON without ending the line.
+pub(crate) fn json_part(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
+    Ok(value.serialize(&mut Serializer::with_formatter(out, WithoutControls))?)
+}
+
+/// Escapes the control characters that JSON allows as they are, because terminals obey those too.
+struct WithoutControls;
+
+impl Formatter for WithoutControls {
+    fn write_string_fragment<W: ?Sized + Write>(
+        &mut self,
+        out: &mut W,
+        mut text: &str,
+    ) -> io::Result<()> {
+        while let Some((at, control)) = text.char_indices().find(|(_, it)| words::is_control(*it)) {
+            write!(out, "{}\\u{:04x}", &text[..at], u32::from(control))?;
+            text = &text[at + control.len_utf8()..];
+        }
+        out.write_all(text.as_bytes())
+    }
 }
 
 /// Prints the number of keys in a list without the list.
@@ -75,6 +99,22 @@ pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
     table.load_style(UTF8_BORDERS_ONLY);
     table.set_header(header);
     table
+}
+
+/// Prints rows as a table if that is the format, and otherwise as lines with tabs.
+pub(crate) fn rows<const N: usize>(
+    out: &mut impl Write,
+    format: Format,
+    header: [&str; N],
+    mut rows: impl Iterator<Item = [String; N]>,
+) -> io::Result<()> {
+    if format != Format::Table {
+        return rows.try_for_each(|row| line(out, row.join("\t").as_bytes()));
+    }
+    let mut table = table(header);
+    table.add_rows(rows);
+    fit(&mut table, terminal_columns());
+    line(out, table.to_string().as_bytes())
 }
 
 /// Leaves out the borders and the padding of a table that is too wide for the terminal.

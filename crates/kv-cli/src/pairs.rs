@@ -77,11 +77,10 @@ impl PairPrinter {
 }
 
 fn cells(pair: &KeyValue) -> [String; 6] {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(&words::shown(bytes)).into_owned();
     let lease = pair.lease.map_or_else(String::new, |lease| lease.to_string());
     [
-        text(&pair.key),
-        text(&pair.value),
+        words::cell(&pair.key),
+        words::cell(&pair.value),
         pair.mod_revision.to_string(),
         pair.create_revision.to_string(),
         pair.version.to_string(),
@@ -143,7 +142,7 @@ impl JsonList {
     fn add(&mut self, out: &mut impl Write, pairs: &[KeyValue]) -> io::Result<()> {
         for pair in pairs {
             out.write_all(self.before.as_bytes())?;
-            serde_json::to_writer(&mut *out, &JsonPair::new(pair, self.has_values))?;
+            output::json_part(out, &JsonPair::new(pair, self.has_values))?;
             self.before = ",".into();
         }
         Ok(())

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::failure::Failure;
 use crate::interrupt;
-use crate::output::{self, written};
-use crate::words;
+use crate::output::written;
 
 /// The time between two results.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -19,33 +18,28 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
 
 /// Prints a result every second until Ctrl-C. On a terminal, each one replaces the one before. A
-/// failure is printed in its place: the cluster may recover.
-pub(crate) fn every_second<W: Write>(
-    out: &mut W,
-    mut print: impl FnMut(&mut W) -> Result<(), Failure>,
+/// failure is reported, and does not end it: the cluster may recover.
+pub(crate) fn every_second(
+    out: &mut impl Write,
+    mut print: impl FnMut(&mut Vec<u8>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let _deferral = interrupt::defer();
     let is_terminal = io::stdout().is_terminal();
     loop {
         let next = Instant::now() + INTERVAL;
-        if is_terminal {
-            written(out.write_all(CLEAR))?;
+        // A node that is down delays the result. The last one stays on the screen meanwhile.
+        let mut page = if is_terminal { CLEAR.to_vec() } else { Vec::new() };
+        let result = print(&mut page);
+        written(out.write_all(&page).and_then(|()| out.flush()))?;
+        if let Err(failure) = result {
+            failure.report();
         }
-        match print(out) {
-            Err(Failure::Output(error)) => return Err(Failure::Output(error)),
-            Err(failure) => {
-                let text = failure.to_string();
-                written(output::line(out, words::visible(text.as_bytes()).as_bytes()))?;
-            }
-            Ok(()) => {}
-        }
-        written(out.flush())?;
-        while Instant::now() < next {
-            if interrupt::is_pending() {
-                // This is how the command ends, so it is no failure.
-                return Ok(());
-            }
+        while Instant::now() < next && !interrupt::is_pending() {
             thread::sleep(CHECK_INTERVAL);
+        }
+        if interrupt::is_pending() {
+            // This is how the command ends, so it is no failure.
+            return Ok(());
         }
     }
 }

@@ -16,6 +16,9 @@ use crate::output::{self, Format, written};
 /// Stands for the value that a node has without a setting.
 const DEFAULT: &str = "default";
 
+/// Stands for the highest number.
+const UNLIMITED: &str = "unlimited";
+
 /// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigAction {
@@ -31,8 +34,8 @@ pub(crate) enum ConfigAction {
     Set {
         /// The name of the setting, as 'config list' prints it
         name: Setting,
-        /// The value, as the flag of kv-server takes it; with 'default', each node follows its own
-        /// flag
+        /// A number, a size (32MiB), a time (90s) or 'unlimited'; with 'default', each node follows
+        /// its own flag, if there is one
         value: String,
     },
 }
@@ -41,8 +44,19 @@ pub(crate) enum ConfigAction {
 struct Row {
     name: &'static str,
     value: String,
-    /// Whether the cluster stores the value. Otherwise it is that of the answering node's flag.
-    is_set: bool,
+    /// `cluster` if that stores the value; otherwise the answering node's `flag`, or the `default`.
+    origin: &'static str,
+}
+
+impl Row {
+    fn new(setting: Setting, value: String, is_set: bool) -> Self {
+        let origin = match setting.default_value() {
+            _ if is_set => "cluster",
+            Some(_) => DEFAULT,
+            None => "flag",
+        };
+        Self { name: setting.name(), value, origin }
+    }
 }
 
 /// Runs a subcommand.
@@ -58,10 +72,15 @@ pub(crate) fn run(
             let rows: Vec<_> = Setting::ALL.iter().map(|it| row(*it, &set, &in_force)).collect();
             written(match format {
                 Format::Json => output::json(out, &rows),
-                _ => rows.iter().try_for_each(|Row { name, value, is_set }| {
-                    let origin = if *is_set { "cluster" } else { "flag" };
-                    writeln!(out, "{name}\t{value}\t{origin}")
-                }),
+                Format::Text | Format::Table => {
+                    let cells = |row: Row| [row.name.into(), row.value, row.origin.into()];
+                    output::rows(
+                        out,
+                        format,
+                        ["setting", "value", "origin"],
+                        rows.into_iter().map(cells),
+                    )
+                }
             })
         }
         ConfigAction::Get { name } => {
@@ -81,10 +100,7 @@ pub(crate) fn run(
             client.change_settings(change).map_err(Failure::Write)?;
             let value = number.map_or_else(|| DEFAULT.to_owned(), |value| show(*name, value));
             written(match format {
-                Format::Json => {
-                    let (name, is_set) = (name.name(), number.is_some());
-                    output::json(out, &Row { name, value, is_set })
-                }
+                Format::Json => output::json(out, &Row::new(*name, value, number.is_some())),
                 _ => writeln!(out, "{name} is {value}"),
             })
         }
@@ -92,13 +108,13 @@ pub(crate) fn run(
 }
 
 fn row(setting: Setting, set: &ClusterSettings, in_force: &ClusterSettings) -> Row {
-    let value = in_force.get(setting).map_or_else(|| DEFAULT.into(), |value| show(setting, value));
-    Row { name: setting.name(), value, is_set: set.get(setting).is_some() }
+    Row::new(setting, show(setting, in_force.limit(setting)), set.get(setting).is_some())
 }
 
 /// Reads a value as the flag of `kv-server` does.
 fn read(setting: Setting, text: &str) -> Result<u64, Failure> {
     let value = match setting.unit() {
+        _ if text == UNLIMITED => Ok(u64::MAX),
         Unit::Millis => {
             duration(text).map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
         }
@@ -109,8 +125,9 @@ fn read(setting: Setting, text: &str) -> Result<u64, Failure> {
 }
 
 /// Writes a value as [`read`] takes it.
-fn show(setting: Setting, value: u64) -> String {
+pub(crate) fn show(setting: Setting, value: u64) -> String {
     match setting.unit() {
+        _ if value == u64::MAX => UNLIMITED.into(),
         Unit::Millis => duration_text(Duration::from_millis(value)),
         Unit::Bytes => Size(value).to_string(),
         _ => value.to_string(),
@@ -127,6 +144,7 @@ mod tests {
             (Setting::KeepTime, "90s"),
             (Setting::SnapshotRate, "32MiB"),
             (Setting::KeepRevisions, "10000"),
+            (Setting::MaxLeases, "unlimited"),
         ] {
             assert_eq!(
                 read(setting, text).map(|value| show(setting, value)).ok().as_deref(),

@@ -76,15 +76,24 @@ pub(crate) fn run(
     };
     written(match format {
         Format::Json => output::json(out, &way),
-        _ => print(&way, out),
+        Format::Table => {
+            let stages = way.stages.iter().map(|it| {
+                [
+                    millis(it.after_micros),
+                    it.event.into(),
+                    it.node.unwrap_or(way.leader).to_string(),
+                ]
+            });
+            let answer = [millis(way.whole_micros), "answered".into(), "client".into()];
+            output::rows(out, format, ["ms", "event", "node"], stages.chain([answer]))
+        }
+        Format::Text => print(&way, out),
     })
 }
 
 fn print(way: &Way, out: &mut impl Write) -> std::io::Result<()> {
     let Way { leader, stages, whole_micros } = way;
-    let mut line = |micros: u64, what: &str| {
-        writeln!(out, "{:>6}.{:03} ms  {what}", micros / 1000, micros % 1000)
-    };
+    let mut line = |micros: u64, what: &str| writeln!(out, "{:>10} ms  {what}", millis(micros));
     line(0, &format!("node {leader}, which leads, takes the write and sends it to the others"))?;
     for Row { after_micros, event, node } in stages {
         let what = match (*event, node) {
@@ -98,10 +107,9 @@ fn print(way: &Way, out: &mut impl Write) -> std::io::Result<()> {
         };
         line(*after_micros, &what)?;
     }
-    writeln!(
-        out,
-        "{:>6}.{:03} ms  from the client and back, by its own clock",
-        whole_micros / 1000,
-        whole_micros % 1000
-    )
+    line(*whole_micros, "from the client and back, by its own clock")
+}
+
+fn millis(micros: u64) -> String {
+    format!("{}.{:03}", micros / 1000, micros % 1000)
 }

@@ -59,6 +59,11 @@ pub(crate) fn shown(word: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(quoted.into_bytes())
 }
 
+/// Returns [`shown`] as text, for a cell of a table.
+pub(crate) fn cell(word: &[u8]) -> String {
+    String::from_utf8_lossy(&shown(word)).into_owned()
+}
+
 /// Returns a key as a shell reads it.
 pub(crate) fn for_shell(word: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_.:=@%+,-".contains(byte);
@@ -105,7 +110,7 @@ fn escape(text: &[u8], out: &mut String, special: fn(char) -> Option<&'static st
 
 /// Returns whether a terminal interprets this character instead of displaying it: control
 /// characters, line separators, and characters that change the text direction.
-fn is_control(char: char) -> bool {
+pub(crate) fn is_control(char: char) -> bool {
     char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 

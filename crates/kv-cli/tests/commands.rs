@@ -387,19 +387,16 @@ fn a_snapshot_on_its_way_is_shown_with_how_far_it_is() {
 }
 
 #[test]
-fn members_are_listed_and_changed() {
+fn members_are_changed() {
     let server = Fake::store();
-    let line = format!("1\t127.0.0.1:8080\t{}\n", server.address);
-    expect(&at(&server, &["member", "list"]), 0, &line, "");
-    let list = parsed(&at(&server, &["member", "list", "-o", "json"]));
-    let row = json!({"id": 1, "raft_address": "127.0.0.1:8080", "client_address": server.address});
-    assert_eq!(list, json!([row]));
     expect(&at(&server, &["member", "remove", "1"]), 0, "node 1 is removed\n", "");
     let promoted = "node 4 votes as soon as it has caught up\n";
     expect(&at(&server, &["member", "promote", "4"]), 0, promoted, "");
-    let add = "kv-server --join 127.0.0.1:8080 --data-dir DIR --bind HOST:PORT\n";
-    expect(&at(&server, &["member", "add"]), 0, add, "");
-    let replace = "kv-server --join 127.0.0.1:8080 --replace 1 --data-dir DIR --bind HOST:PORT\n";
-    expect(&at(&server, &["member", "replace", "1"]), 0, replace, "");
+    // Its client port is not the usual one, so a new node would not find it by its Raft address.
+    let join = |flags| {
+        format!("kv-server --join {}{flags} --data-dir DIR --bind HOST:PORT\n", server.address)
+    };
+    expect(&at(&server, &["member", "add"]), 0, &join(""), "");
+    expect(&at(&server, &["member", "replace", "1"]), 0, &join(" --replace 1"), "");
     expect(&at(&server, &["member", "replace", "7"]), 2, "", "kv-cli: node 7 is no member\n");
 }

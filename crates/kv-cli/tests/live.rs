@@ -118,6 +118,8 @@ fn a_watch_reports_earlier_and_later_changes() {
     assert_eq!(watch.line(), "2\tput\ta1\tx\n");
     node.expect(&[(&["put", "a2", "z"], 0, "ok\n"), (&["delete", "a1"], 0, "1\n")]);
     assert_eq!([watch.line(), watch.line()], ["4\tput\ta2\tz\n", "5\tdelete\ta1\n"]);
+    let mut previous = node.spawn(&["watch", "a1", "--since", "5", "--prev"]);
+    assert_eq!(previous.line(), "5\tdelete\ta1\t\tx\n");
     let mut current = node.spawn(&["watch", "a", "--prefix", "--current", "--prev", "-o", "json"]);
     assert!(current.line().contains("\"key\":\"a2\""));
     node.expect(&[(&["put", "a2", "new"], 0, "ok\n")]);
@@ -144,7 +146,7 @@ fn keys_end_with_their_lease() {
         (&["lease", "keep-alive", &id, "--once"], 0, &format!("{id}\t600s\n")),
     ]);
     let ttl = parsed(&node.run(&["lease", "ttl", &id, "--keys", "-o", "json"]));
-    assert_eq!((&ttl["granted_ms"], &ttl["keys"]), (&json!(600_000), &json!(["k"])));
+    assert_eq!((&ttl["granted_ms"], &ttl["keys"]), (&json!(600_000), &json!([{"key": "k"}])));
     node.expect(&[
         (&["lease", "revoke", &id], 0, "1\n"),
         (&["get", "k"], 1, ""),
@@ -236,4 +238,11 @@ fn the_doctor_names_what_to_mend() {
     assert!(run.out.contains("cluster: it has one node, so a lost disk loses all data"), "{run:?}");
     let findings = parsed(&node.run(&["doctor", "-o", "json"]));
     assert_eq!(findings["nodes"], 1);
+    node.expect(&[
+        (&["config", "set", "max-leases", "1"], 0, "max-leases is 1\n"),
+        (&["lease", "grant", "1h", "--id", "7"], 0, "7\n"),
+        (&["lease", "grant", "1h"], 2, ""),
+    ]);
+    let run = node.run(&["doctor"]);
+    assert!(run.out.contains("it has 1 of at most 1 leases"), "{run:?}");
 }

@@ -6,6 +6,7 @@ mod commands;
 #[allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 #[path = "../../kv-client/tests/fake/mod.rs"]
 mod fake;
+mod formats;
 mod keys;
 mod live;
 mod local;

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, Command};
 use std::sync::mpsc::{Receiver, channel};
@@ -31,6 +32,10 @@ struct Person {
 
 impl Person {
     fn at(server: &Fake) -> Self {
+        Self::at_address(&server.address)
+    }
+
+    fn at_address(address: &str) -> Self {
         let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
         grantpt(&ours).expect("it is ours");
         unlockpt(&ours).expect("it is ours");
@@ -41,7 +46,7 @@ impl Person {
         let state = TempDir::new().expect("a directory");
         let twin = || theirs.try_clone().expect("a descriptor");
         let program = Command::new(env!("CARGO_BIN_EXE_kv-cli"))
-            .args(["--endpoints", &server.address, "--timeout", "20s"])
+            .args(["--endpoints", address, "--timeout", "20s"])
             .envs([("TERM", OsStr::new("xterm")), ("XDG_STATE_HOME", state.path().as_os_str())])
             .stdin(twin())
             .stdout(twin())
@@ -145,4 +150,25 @@ fn ctrl_c_ends_a_watch_and_not_the_prompt() {
     person.sees("kv> ");
     person.types(b"get colour\r");
     person.sees("green\r\n");
+}
+
+#[test]
+fn a_previous_value_does_not_control_the_terminal() {
+    let server = Fake::real_store();
+    let mut person = Person::at(&server);
+    person.sees("kv> ");
+    person.types(b"put a \"\\x41\\x1b[2J\"\rput a b --prev\r");
+    person.sees("A\\x1b[2J");
+}
+
+/// Without an answer, each result takes longer than the pause between two.
+#[test]
+fn ctrl_c_ends_a_watched_status_of_a_cluster_that_hangs() {
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let mut person = Person::at_address(&silent.local_addr().expect("it is bound").to_string());
+    person.sees("kv> ");
+    person.types(b"status --watch\r");
+    person.sees("kv-cli: ");
+    kill_process(Pid::from_child(&person.program), Signal::INT).expect("it runs");
+    person.sees("kv> ");
 }

@@ -1,0 +1,90 @@
+//! Tests the output formats of the commands, and the encodings of their files, with a real server.
+
+use std::fs;
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::local::Local;
+use crate::runs::{Run, kv_cli, parsed};
+
+/// Would clear a terminal in two ways, and turn the rest of the line around.
+const CONTROLS: &str = "k\x1b[2J\u{9b}2J\u{202e}\r\x7f";
+
+/// Commands in which `@` stands for [`CONTROLS`], and whether they print a list.
+const COMMANDS: [(&str, bool); 22] = [
+    ("lease grant 1h --id 7", false),
+    ("put @ @ --lease 7", false),
+    ("get k --prefix", true),
+    ("list", true),
+    ("history @", true),
+    ("diff --from 1", true),
+    ("lease list", true),
+    ("lease ttl 7 --keys", false),
+    ("lease keep-alive 7 --once", false),
+    ("delete @ --prev", false),
+    ("undo @", false),
+    ("lease revoke 7", false),
+    ("export", false),
+    ("txn then get k --prefix", false),
+    ("trace put @ @", true),
+    ("status", true),
+    ("doctor", true),
+    ("member list", true),
+    ("member add", false),
+    ("config list", true),
+    ("config set keep-time unlimited", false),
+    ("config get keep-size", false),
+];
+
+fn run(server: &Local, arguments: &[&str]) -> Run {
+    kv_cli(&[&["--endpoints", &server.address, "--timeout", "20s"], arguments].concat(), b"")
+}
+
+#[test]
+fn commands_print_every_format_and_no_control_characters() {
+    let server = Local::start();
+    for format in ["text", "json", "table"] {
+        for (command, is_list) in COMMANDS {
+            let line = format!("-o {format} {}", command.replace('@', CONTROLS));
+            let run = run(&server, &line.split(' ').collect::<Vec<_>>());
+            // The doctor wants more nodes.
+            assert_eq!(run.code, if command == "doctor" { 3 } else { 0 }, "{line:?}: {run:?}");
+            let controls = ['\x1b', '\u{9b}', '\u{202e}', '\r', '\x7f'];
+            assert!(!run.out.contains(controls), "{line:?}: {run:?}");
+            match format {
+                "json" => _ = parsed(&run),
+                "table" if is_list => assert!(run.out.starts_with('┌'), "{line:?}: {run:?}"),
+                _ => {}
+            }
+        }
+    }
+    assert_eq!(parsed(&run(&server, &["export"])), json!({"key": CONTROLS, "value": CONTROLS}));
+    let members = run(&server, &["member", "list"]).out;
+    assert!(members.ends_with(&format!("\t{}\tvoter\n", server.address)), "{members}");
+}
+
+#[test]
+fn files_are_read_as_windows_saves_them() {
+    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let encodings: [fn(&str) -> Vec<u8>; 3] = [
+        |text| text.into(),
+        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ];
+    let path = folder.path().join("file");
+    let file = path.to_str().expect("a plain path");
+    for encode in encodings {
+        let with = |text: &str, arguments: &[&str]| {
+            fs::write(file, encode(&format!("\u{feff}{text}\r\n"))).expect("there is room");
+            let run = run(&server, arguments);
+            assert_eq!(run.code, 0, "{run:?}");
+            run
+        };
+        with("if missing a\r\nthen put a é", &["txn", file]);
+        with(r#"{"key":"b","value":"ü"}"#, &["import", file]);
+        let deleted = with("output = 'json'", &["--config", file, "delete", "--all", "--prev"]);
+        let pairs = &parsed(&deleted)["prev"];
+        assert_eq!([&pairs[0]["value"], &pairs[1]["value"]], ["é", "ü"]);
+    }
+}
