@@ -65,7 +65,7 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     }
     console::print(&format_args!(
         "three nodes serve at {endpoints}\n\
-         try: list --values, status, put greeting hi, transfer-leader, help; quit removes it all"
+         try: list --values, status, trace put greeting hi, transfer-leader, help; quit ends it"
     ));
     let code = match prompt(&endpoints) {
         Ok(mut child) => {
@@ -95,6 +95,8 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
         }
         Err(error) => return Err(error.into()),
     };
+    // The nodes would warn that they lose each other.
+    log::set_max_level(log::LevelFilter::Error);
     for server in &servers {
         server.stopper().stop();
     }
