@@ -16,10 +16,6 @@ use crate::output::{self, Format, written};
 use crate::pairs::{JsonPair, Shown};
 use crate::words;
 
-/// The most keys that a guard over a range compares one by one. One comparison more is needed for
-/// the whole range.
-const MAX_GUARDED_KEYS: usize = 127;
-
 /// Runs `put`. The value is given apart, because it may come from standard input.
 pub(crate) fn put(
     args: &PutArgs,
@@ -65,15 +61,7 @@ pub(crate) fn delete(
     let Answer { header, reply } = match args.if_revision {
         None => client.delete_with(delete).map_err(Failure::Write)?,
         Some(revision) => {
-            let revision = Revision::new(revision);
-            let before = keys_at(client, &range, revision)?;
-            let last = Target::ModRevision(revision.next());
-            let unchanged = Compare::new(&range.key, Operator::Less, last).up_to(&range.range_end);
-            // A deleted key has no revision to compare, so each one that was there must still be.
-            let exists =
-                |key| Compare::new(key, Operator::Greater, Target::CreateRevision(Revision::ZERO));
-            let compare: Vec<_> =
-                [unchanged].into_iter().chain(before.iter().map(|kv| exists(&*kv.key))).collect();
+            let compare = unchanged(&range, Revision::new(revision));
             let transaction = Transaction::new(compare, [delete.into()]);
             guarded(client, transaction, &range.key, |reply| match reply {
                 OperationReply::Delete(reply) => Some(reply),
@@ -87,24 +75,15 @@ pub(crate) fn delete(
     })
 }
 
-/// Returns the keys that a range had at this revision.
-fn keys_at(
-    client: &mut Client,
-    range: &Range,
-    revision: Revision,
-) -> Result<Vec<KeyValue>, Failure> {
-    let mut range = range.clone();
-    range.options.revision = Some(revision);
-    range.options.keys_only = true;
-    let reply = client.range(&range)?.reply;
-    if reply.count > MAX_GUARDED_KEYS as u64 {
-        return Err(Failure::Usage(format!(
-            "{} keys are too many for --if-revision, which compares at most {MAX_GUARDED_KEYS}: \
-             delete a smaller range",
-            reply.count
-        )));
+/// Returns the comparisons that hold if nothing in the range has changed after this revision.
+fn unchanged(range: &Range, revision: Revision) -> Vec<Compare<'_>> {
+    let Range { key, range_end, .. } = range;
+    if !range_end.is_empty() {
+        return vec![Compare::untouched_since(key, revision).up_to(range_end)];
     }
-    Ok(reply.kvs)
+    // One key needs no history, so its revision may be compacted long ago.
+    let exists = Compare::new(key, Operator::Greater, Target::CreateRevision(Revision::ZERO));
+    vec![exists, Compare::new(key, Operator::Less, Target::ModRevision(revision.next()))]
 }
 
 /// Carries out a change if its guard holds. Otherwise fails with what is at `key` instead.

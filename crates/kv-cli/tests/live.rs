@@ -246,3 +246,20 @@ fn the_doctor_names_what_to_mend() {
     let run = node.run(&["doctor"]);
     assert!(run.out.contains("it has 1 of at most 1 leases"), "{run:?}");
 }
+
+#[test]
+fn a_guarded_delete_takes_many_keys_or_an_old_one() {
+    let node = Node::start();
+    let puts: Vec<_> = (0..200).map(|number| format!("put jobs/{number} x")).collect();
+    assert_eq!(node.run_with(&[], puts.join("\n").as_bytes()).code, 0);
+    node.expect(&[
+        (&["compact", "--keep", "0"], 0, "the oldest revision that can be read is 201\n"),
+        (&["delete", "jobs/1", "--if-revision", "2"], 3, ""),
+        (&["delete", "jobs/0", "--if-revision", "2"], 0, "1\n"),
+        // This key is there neither before nor afterwards.
+        (&["put", "jobs/brief", "x"], 0, "ok\n"),
+        (&["delete", "jobs/brief"], 0, "1\n"),
+        (&["delete", "jobs/", "--prefix", "--if-revision", "202"], 3, ""),
+        (&["delete", "jobs/", "--prefix", "--if-revision", "204"], 0, "199\n"),
+    ]);
+}
