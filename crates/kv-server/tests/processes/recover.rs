@@ -71,7 +71,8 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     let found = client.get(b"new").unwrap();
     assert!(found.reply.is_some());
     // No revision exists in both clusters after the recovery.
-    assert!(found.header.revision > first, "{} after {first}", found.header.revision);
+    let second = client.put(b"new", b"again").unwrap().header.revision;
+    assert!(second > first.next(), "{second} after {first}");
     terminate(&mut child, "-TERM");
 }
 
