@@ -28,10 +28,7 @@ pub(crate) fn problem(problem: &Problem, own: NodeId, members: &Members, dir: &P
         Problem::StateFailed(why) => format!("this node stops at once: {why}"),
         Problem::FileMissing(file) => missing_file(file),
         Problem::RefusedByMajority { peer } => other_directory(own, *peer, members, dir),
-        Problem::Removed { peer } => format!(
-            "{own} is no member of its cluster any more, {peer} says, so it stops. To use this \
-             machine again, start it with --join and an empty data directory"
-        ),
+        Problem::Removed { peer } => removed(own, *peer),
         Problem::RefusedByOne { peer } => refused_by_one(own, *peer, members),
         Problem::OtherCluster { peer } => other_cluster(own, *peer, dir),
         Problem::DistantPeer { peer, round_trip, longest } => {
@@ -39,6 +36,14 @@ pub(crate) fn problem(problem: &Problem, own: NodeId, members: &Members, dir: &P
         }
         other => other.to_string(),
     }
+}
+
+/// Explains why a node stops that `peer` does not count among the members.
+pub(crate) fn removed(own: NodeId, peer: NodeId) -> String {
+    format!(
+        "{own} is no member of its cluster any more, {peer} says, so it stops. To use this machine \
+         again, start it with --join and an empty data directory"
+    )
 }
 
 /// Explains why a node stops: its committed entries differ from those of its leader.

@@ -27,6 +27,7 @@ use kv_proto::{
     ClusterSettings, Compact, Difference, DigestsReply, Member, MemberCommand, Revision, Role,
 };
 use log::{debug, error, info, warn};
+use raft_core::NodeId;
 
 pub(crate) use digest_history::DigestHistory;
 
@@ -35,6 +36,7 @@ use revision_ages::RevisionAges;
 
 use crate::cluster_settings::{ChangedFlags, SettingsInForce};
 use crate::peers::{self, Peers};
+use crate::{console, log_messages};
 
 /// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -157,13 +159,19 @@ impl Maintenance {
         }
     }
 
-    /// Connects to the members that other nodes know: one of them may lead.
+    /// Connects to the members that other nodes know: one of them may lead. Ends the process if
+    /// this node was removed.
     fn look_for_members(&self, known: &[Member], timeout: Duration) {
-        let others = known.iter().filter(|member| member.id != self.node_id);
-        for address in others.filter_map(|member| member.client_address.as_ref()) {
-            if let Some(membership) = peers::ask(address, self.cluster_id, timeout) {
-                self.news.peers.follow(&membership);
+        let own = self.node_id;
+        for member in known.iter().filter(|member| member.id != own) {
+            let Some(address) = &member.client_address else { continue };
+            let Some(membership) = peers::ask(address, self.cluster_id, timeout) else { continue };
+            // The other node has applied this, so it is final. Until the vote is taken away, the
+            // cluster may still need it.
+            if membership.records.is_removed(own) && !membership.voters.contains(&own) {
+                console::halt(&log_messages::removed(NodeId::new(own), NodeId::new(member.id)));
             }
+            self.news.peers.follow(&membership);
         }
     }
 

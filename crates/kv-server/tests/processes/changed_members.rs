@@ -1,7 +1,7 @@
 //! Restarts, losses and recovery in a cluster whose members are not its founders any more.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use kv_client::{Client, Options};
 use kv_proto::{Consistency, MemberCommand, Range};
@@ -13,7 +13,7 @@ fn machine(cluster: &Cluster, at: usize) -> Command {
     let mut command = server();
     command.args(["--bind", &cluster.raft_address(at)]);
     command.args(["--client-bind", &cluster.client_address(at)]);
-    command.arg("--data-dir").arg(cluster.data(at)).env("RUST_LOG", "error");
+    command.arg("--data-dir").arg(cluster.data(at)).env("RUST_LOG", "error").stdout(Stdio::null());
     command
 }
 
@@ -52,14 +52,13 @@ fn assert_follows(cluster: &Cluster, at: usize) {
     });
 }
 
-fn remove(cluster: &mut Cluster, id: usize, voters: &[u64]) {
+fn remove(cluster: &Cluster, id: u64, voters: &[u64]) {
     let mut client = cluster.client();
     wait_for("the removal", || {
-        let _ = client.change_members(MemberCommand::Remove { id: id as u64 });
+        let _ = client.change_members(MemberCommand::Remove { id });
         (client.membership().ok()?.reply.voters == voters).then_some(())
     });
     wait_for_voters(cluster, voters);
-    cluster.kill(id);
 }
 
 fn wipe(cluster: &mut Cluster, at: usize) {
@@ -95,7 +94,8 @@ fn founders_follow_a_leader_that_joined_later_and_rejoin_among_the_present_membe
     cluster.restart_as(3, founder(&cluster, 3));
     assert_follows(&cluster, 3);
 
-    remove(&mut cluster, 2, &[1, 3, 4]);
+    remove(&cluster, 2, &[1, 3, 4]);
+    cluster.kill(2);
     wipe(&mut cluster, 3);
     // Node 4 may know a term in which node 3 has voted. Node 2 does not matter any more.
     cluster.kill(4);
@@ -111,7 +111,8 @@ fn nodes_join_at_once_and_after_a_removal_and_return_without_their_data() {
     let mut cluster = founded_alone(4);
     cluster.restart_as(2, joiner(&cluster, 2, &[]));
     wait_for_voters(&cluster, &[1, 2]);
-    remove(&mut cluster, 2, &[1]);
+    remove(&cluster, 2, &[1]);
+    cluster.kill(2);
     for at in [3, 4] {
         cluster.spawn_as(at, joiner(&cluster, at, &[]));
     }
@@ -154,4 +155,22 @@ fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
     assert!(out.contains(&format!("--bind {} ", cluster.raft_address(1))), "{out}{err}");
     cluster.restart_as(1, machine(&cluster, 1));
     assert!(client_of(&cluster, 1).get(b"key").unwrap().reply.is_some());
+}
+
+#[test]
+fn a_removed_node_stops_although_only_one_other_node_can_tell_it() {
+    let mut cluster = founded_alone(3);
+    for at in [2, 3] {
+        cluster.restart_as(at, joiner(&cluster, at, &[]));
+    }
+    wait_for_voters(&cluster, &[1, 2, 3]);
+    assert_follows(&cluster, 3);
+    cluster.stop(3);
+    remove(&cluster, 3, &[1, 2]);
+    wait_for("node 2 to know it", || {
+        (client_of(&cluster, 2).membership().ok()?.reply.voters == [1, 2]).then_some(())
+    });
+    cluster.kill(1);
+    let (_, said) = refused(&mut machine(&cluster, 3));
+    assert!(said.contains("n3 is no member of its cluster any more"), "{said}");
 }
