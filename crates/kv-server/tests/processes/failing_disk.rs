@@ -170,7 +170,12 @@ fn a_stop_that_waits_for_the_disk_has_a_time_limit() {
     };
     let pid = cluster.pid(1);
     let mut client = cluster.client_with_timeout(Duration::from_millis(200));
-    assert!(client.put(key(5).as_bytes(), b"on its way").is_err(), "the disk hangs");
+    // On a busy machine, an attempt may end before it has reached the node.
+    wait_for("a write that waits for the disk", || {
+        assert!(client.put(key(5).as_bytes(), b"on its way").is_err(), "the disk hangs");
+        let node = client.status(&cluster.client_address(1)).ok()?.reply.node;
+        (node.last_index > node.commit_index).then_some(())
+    });
     send_signal(pid, "-TERM");
     wait_for("the node to say that it stops", || {
         cluster.said(1).contains("SIGTERM: this node finishes").then_some(())
