@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::{Client, Connection, Deadline, Kv, Options};
 use kv_proto::{AnyCall, AnyResponse, Role};
+use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
 /// The timeout of operations that should take a moment.
@@ -356,8 +357,16 @@ pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T 
 pub(crate) fn free_ports(count: usize) -> Vec<u16> {
     let free = std::iter::repeat_with(next_port)
         .filter(|port| !crate::released::PORTS.contains(port))
-        .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
+        .filter(|port| is_free(*port));
     free.take(count).collect()
+}
+
+/// Tries a port without listening on it. A process that another test is just starting holds a copy
+/// of the socket for a moment, and a copy that listens would keep a node from its port.
+fn is_free(port: u16) -> bool {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into()).is_ok()
 }
 
 /// Returns another port each time, below the range for local ports (from 32768 on Linux). Each test
