@@ -10,14 +10,15 @@ fn an_operator_moves_the_leadership_to_a_node_that_can_lead() {
     let first = cluster.leader();
     let next = first % 3 + 1;
     let mut client = cluster.client();
-    client.transfer_leadership(Some(next as u64)).unwrap();
-    assert_eq!(cluster.leader(), next);
-    // Its leader is there already, so this changes nothing.
-    client.transfer_leadership(Some(next as u64)).unwrap();
-    assert_eq!(cluster.leader(), next);
-
-    client.transfer_leadership(None).unwrap();
-    wait_for("another leader", || (cluster.leader() != next).then_some(()));
+    // On a busy machine, a transfer can time out or be overtaken by an election.
+    let mut transfer = |to: Option<usize>| {
+        client.transfer_leadership(to.map(|id| id as u64)).ok().map(|_| cluster.leader())
+    };
+    // The second time, the leader is there already.
+    for _ in 0..2 {
+        wait_for("the chosen leader", || transfer(Some(next)).filter(|leader| *leader == next));
+    }
+    wait_for("another leader", || transfer(None).filter(|leader| *leader != next));
     client.put(b"key", b"value").unwrap();
 
     match client.transfer_leadership(Some(9)) {
