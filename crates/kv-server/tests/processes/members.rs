@@ -208,6 +208,9 @@ fn a_cluster_grows_to_three_and_five_and_shrinks_back_under_load() {
             cluster.shrink(&old);
             some_writes();
         }
+        // The ids of removed members are not used again.
+        cluster.grow(&[6]);
+        some_writes();
     });
 }
 
@@ -235,6 +238,9 @@ fn members_that_move_under_load_are_found_by_all() {
         // With --join, a node that has a data directory takes everything else from there.
         cluster.grow(&[3]);
         some_writes();
+        cluster.kill(1);
+        cluster.start(1, &[]);
+        cluster.wait_for_running_members();
         let_clients_learn(some_writes);
         cluster.kill(2);
         some_writes();
