@@ -2,11 +2,11 @@
 
 use kv_client::{Connection, Deadline};
 use kv_proto::{
-    AnyCall, Call, Consistency, Direction, Error, LeaseChange, LeaseId, Put, PutReply, Range,
-    RangeOptions, RangeReply, Reply, Revision, Setting, SortBy,
+    AnyCall, Call, Command, Consistency, Direction, Error, LeaseChange, LeaseId, Put, PutReply,
+    Range, RangeOptions, RangeReply, Reply, Revision, Setting, SortBy, Write,
 };
 
-use super::{HOUR_MILLIS, Servers, assert_refused, check, leased};
+use super::{HOUR_MILLIS, Servers, assert_refused, check, encoded, leased};
 use crate::node::{TIMEOUT, wait_for};
 
 #[test]
@@ -150,8 +150,14 @@ fn sizes_are_limited_as_the_handshake_says(servers: &mut Servers) {
     put(4096, 0).unwrap();
     assert_eq!(put(0, 0), Err(Error::EmptyKey));
     assert_refused(put(4097, 0), "limit of 4096");
+    // With an identity, a value may fill its request. Without one, the released limit holds.
     let largest = limits.max_value_bytes as usize;
-    assert_refused(put(1, largest + 1), &format!("limit of {largest}"));
+    put(1, largest + 1).unwrap();
+    let plain = encoded(&Write::Command(Command::Put(Put::new(b"z", &vec![0; largest + 1]))));
+    assert_refused(
+        servers.ask(&AnyCall::Call(Call::Write(&plain))),
+        &format!("limit of {largest}"),
+    );
 }
 
 fn the_leader_compacts_old_revisions_on_every_node(servers: &mut Servers) {
