@@ -19,9 +19,9 @@ fn machine(cluster: &Cluster, at: usize) -> Command {
 
 /// Returns the command of one of the three founders.
 fn founder(cluster: &Cluster, id: usize) -> Command {
-    let founders = [1, 2, 3].map(|id| cluster.raft_address(id)).join(",");
+    let members = [1, 2, 3].map(|id| cluster.raft_address(id)).join(",");
     let mut command = machine(cluster, id);
-    command.args(["--node-id", &id.to_string(), "--cluster", &founders]);
+    command.args(["--node-id", &id.to_string(), "--cluster", &members]);
     command
 }
 
@@ -81,7 +81,7 @@ fn founded_alone(machines: usize) -> Cluster {
 }
 
 #[test]
-fn founders_follow_a_leader_that_joined_later_and_rejoin_among_the_present_members() {
+fn first_members_follow_a_leader_that_joined_later_and_rejoin_among_the_present_members() {
     let mut cluster = Cluster::unstarted(4);
     for id in 1..=3 {
         cluster.restart_as(id, founder(&cluster, id));
