@@ -78,6 +78,10 @@ enum Bench {
     Instructions(bench::instructions::Options),
     /// Measure the log next to the bare disk, and the store
     Storage(bench::storage::Options),
+    /// Measure three nodes with a million leases
+    Leases,
+    /// Measure three nodes with ten thousand watchers, half of which never read
+    Watches,
 }
 
 fn main() -> ExitCode {
@@ -109,6 +113,8 @@ fn run(task: Task) -> Result<(), Failure> {
             bench::instructions::run(options)
         }
         Task::Bench { part: Some(Bench::Storage(options)), .. } => bench::storage::run(&options),
+        Task::Bench { part: Some(Bench::Leases), .. } => bench::cluster::run_leases(),
+        Task::Bench { part: Some(Bench::Watches), .. } => bench::cluster::run_watches(),
         Task::Torture { server: Some(server), options } => torture::run(&server, options),
         Task::Torture { server: None, options } => {
             torture::run(&workspace::build_programs(Profile::Release)?.server, options)

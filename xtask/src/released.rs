@@ -33,6 +33,22 @@ pub fn server(release: &str) -> Result<PathBuf, Failure> {
     Ok(program)
 }
 
+/// Builds the `kv-server` of the commit `release` with all optimisations, for measurements.
+///
+/// # Errors
+///
+/// As [`server`].
+pub fn optimised_server(release: &str) -> Result<PathBuf, Failure> {
+    let sources = target_directory()?.join("released").join(release).join("optimised");
+    let program = sources.join("target/release/kv-server");
+    if !program.exists() {
+        unpack(release, &sources)?;
+        let mut build = workspace::cargo(&["build", "--release", "--locked", "-p", "kv-server"]);
+        succeed(build.current_dir(&sources).env("CARGO_TARGET_DIR", sources.join("target")))?;
+    }
+    Ok(program)
+}
+
 /// The released libraries. Programs that were written for them must go on compiling.
 const LIBRARIES: [&str; 7] =
     ["wire", "handoff", "raft-core", "raft-storage", "raft-net-tcp", "kv-proto", "kv-client"];

@@ -26,6 +26,7 @@
 mod args;
 mod driver;
 mod files;
+mod identities;
 mod keys;
 mod link;
 mod nodes;

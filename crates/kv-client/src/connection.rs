@@ -219,8 +219,24 @@ impl Connection {
     ///
     /// As [`receive`](Self::receive), but never a timeout.
     pub fn try_receive(&mut self) -> Result<Option<Response>, ConnectionError> {
+        self.try_receive_with(Response::decode)
+    }
+
+    /// As [`try_receive`](Self::try_receive), for the answers of any protocol version.
+    ///
+    /// # Errors
+    ///
+    /// As [`receive`](Self::receive), but never a timeout.
+    pub fn try_receive_any(&mut self) -> Result<Option<AnyResponse>, ConnectionError> {
+        self.try_receive_with(AnyResponse::decode)
+    }
+
+    fn try_receive_with<T>(
+        &mut self,
+        decode: fn(&[u8]) -> Result<T, kv_proto::Error>,
+    ) -> Result<Option<T>, ConnectionError> {
         loop {
-            if let Some(response) = self.receive_buffered()? {
+            if let Some(response) = next_frame(&mut self.frames, decode)? {
                 return Ok(Some(response));
             }
             match self.frames.fill(&mut Interruptible(&self.stream)) {

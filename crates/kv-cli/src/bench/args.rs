@@ -50,6 +50,9 @@ pub(crate) struct BenchArgs {
     /// Keep the keys, named "bench/" and a number. The next run with this flag uses the same keys
     #[arg(long)]
     pub(crate) keep_keys: bool,
+    /// Give every put an identity, with which a client could repeat it safely
+    #[arg(long)]
+    pub(crate) identities: bool,
     /// Choice of the next key: all equally often, some far more often than others, or in order
     #[arg(long, value_enum, default_value = "uniform")]
     pub(crate) distribution: Distribution,

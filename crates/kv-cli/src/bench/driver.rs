@@ -105,7 +105,8 @@ impl<'a> Driver<'a> {
             .registry()
             .register(&mut SourceFd(&descriptor), Token(slot), both)
             .map_err(|error| no_poll(&error))?;
-        let link = Link::new(connection, self.plan.in_flight, self.plan.timeout);
+        let Plan { in_flight, timeout, has_identities, .. } = *self.plan;
+        let link = Link::new(connection, in_flight, timeout, has_identities);
         self.slots[slot].link = Some(link.map_err(|error| self.plan.refused(&error))?);
         self.has_room_again(slot);
         Ok(())

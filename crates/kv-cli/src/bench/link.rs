@@ -4,10 +4,12 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::{
-    self, Call, Command, Consistency, Outcome, Put, Range, Reply, Response, Revision,
+    self, AnyCall, AnyResponse, Call, Command, Consistency, Outcome, Put, Range, Reply, Response,
+    Revision,
 };
 use kv_client::{Connection, ConnectionError, Deadline};
 
+use crate::bench::identities::Identities;
 use crate::bench::keys::Keys;
 
 /// Time beyond the timeout until a connection without answers counts as lost. The server itself
@@ -34,6 +36,7 @@ pub(crate) struct Link {
     leader: Option<String>,
     /// Whether any request has succeeded on this connection.
     has_answered: bool,
+    identities: Option<Identities>,
     command: Vec<u8>,
     value: Vec<u8>,
 }
@@ -46,6 +49,8 @@ pub(crate) struct Waiting {
     pub(crate) due: Instant,
     sent: Instant,
     is_write: bool,
+    /// The number in its identity.
+    number: Option<u64>,
 }
 
 /// Result of a request.
@@ -69,7 +74,11 @@ impl Link {
         mut connection: Connection,
         in_flight: usize,
         timeout: Duration,
+        has_identities: bool,
     ) -> Result<Self, ConnectionError> {
+        let identities = has_identities
+            .then(|| Identities::new(&mut connection, &Deadline::after(timeout)))
+            .transpose()?;
         connection.set_nonblocking()?;
         let window = in_flight.min(connection.welcome().limits.max_in_flight as usize);
         let waiting = VecDeque::with_capacity(window);
@@ -81,6 +90,7 @@ impl Link {
             is_draining: false,
             leader: None,
             has_answered: false,
+            identities,
             command: Vec::new(),
             value: Vec::new(),
         })
@@ -130,6 +140,10 @@ impl Link {
         due: Instant,
         now: Instant,
     ) -> Result<(), ConnectionError> {
+        let deadline = Deadline::after(self.timeout);
+        if self.identities.as_mut().is_some_and(|identities| identities.wants_time(now)) {
+            self.connection.send_any(AnyCall::Time, &deadline)?;
+        }
         let name = keys.key(key);
         let call = match operation {
             Operation::Put => {
@@ -138,17 +152,25 @@ impl Link {
                 Command::Put(Put::new(&name, &self.value))
                     .encode(&mut self.command)
                     .map_err(ConnectionError::Refused)?;
-                Call::Write(&self.command)
+                match &mut self.identities {
+                    Some(identities) => {
+                        let oldest = self.waiting.iter().find_map(|asked| asked.number);
+                        AnyCall::Write(identities.next(oldest), &self.command)
+                    }
+                    None => AnyCall::Call(Call::Write(&self.command)),
+                }
             }
             Operation::Get(consistency) => {
                 let mut range = Range::key(name);
                 range.options.consistency = consistency;
-                Call::Range(range)
+                AnyCall::Call(Call::Range(range))
             }
         };
-        let id = self.connection.send(call, &Deadline::after(self.timeout))?;
+        let number =
+            if let AnyCall::Write(identity, _) = &call { Some(identity.number) } else { None };
+        let id = self.connection.send_any(call, &deadline)?;
         let is_write = operation == Operation::Put;
-        self.waiting.push_back(Waiting { id, key, due, sent: now, is_write });
+        self.waiting.push_back(Waiting { id, key, due, sent: now, is_write, number });
         Ok(())
     }
 
@@ -159,7 +181,19 @@ impl Link {
 
     /// Returns the next answer that has arrived.
     pub(crate) fn next_answer(&mut self) -> Result<Option<Answer>, ConnectionError> {
-        while let Some(response) = self.connection.try_receive()? {
+        while let Some(response) = self.connection.try_receive_any()? {
+            let response = match (response, &mut self.identities) {
+                (AnyResponse::Response(response), _) => response,
+                (AnyResponse::Time { millis: Some(millis), .. }, Some(identities)) => {
+                    identities.learn_time(millis);
+                    continue;
+                }
+                (other, _) => {
+                    let Some(asked) = other.id().and_then(|id| self.take(id)) else { continue };
+                    let why = "the identity of a put was too old".into();
+                    return Ok(Some(Answer::Failed { why, is_unknown: asked.is_write }));
+                }
+            };
             match response {
                 Response::Done { id, header, reply } => {
                     let Some(asked) = self.take(id) else { continue };

@@ -12,14 +12,17 @@
 //!
 //! Reading order: `shape` lists the workloads and `system` the systems. `usage` measures the
 //! processes and `disk` the disk. `floor` contains nodes that decide nothing, and `report` prints
-//! the table.
+//! the table. `leases` and `watches` are measurements of their own.
 
 mod disk;
 pub mod floor;
+mod leases;
+mod nodes;
 mod report;
 mod shape;
 mod system;
 mod usage;
+mod watches;
 
 use std::path::{Path, PathBuf};
 
@@ -28,10 +31,12 @@ use flags::whole;
 use tempfile::TempDir;
 
 use crate::failure::{Context, Failure};
-use crate::workspace::{self, Profile};
+use crate::released::{self, RELEASED};
+use crate::workspace::{self, Profile, Programs};
+use nodes::Nodes;
 use report::Report;
 use shape::{SHAPES, Shape};
-use system::{Etcd, Floor, Ours, Redis, System};
+use system::{Etcd, EtcdLoad, Floor, Gateway, Ours, Redis, System};
 
 /// Options of `cargo xtask bench`.
 #[derive(Clone, Debug, clap::Args)]
@@ -48,6 +53,9 @@ pub struct Options {
     /// Number of runs of every workload. Medians count
     #[arg(long, default_value_t = 1, value_parser = whole(1_u32..=100))]
     pub rounds: u32,
+    /// The protocol in which the load reaches our nodes
+    #[arg(long, value_enum, default_value = "native")]
+    pub api: Api,
     /// Compare with another system
     #[arg(long, value_enum)]
     pub peer: Option<Peer>,
@@ -65,6 +73,15 @@ pub struct Options {
     pub server: Option<PathBuf>,
 }
 
+/// A protocol of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Api {
+    /// Our own, from `kv-cli bench`
+    Native,
+    /// gRPC, from the client that also measures etcd
+    Etcd,
+}
+
 /// A system to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Peer {
@@ -75,6 +92,10 @@ pub enum Peer {
     /// The bare disk, and three nodes that only transfer the bytes: the lower bound for every
     /// system
     Floor,
+    /// Our released version, built from the history of the repository
+    Released,
+    /// Our nodes, with an identity on every put
+    Identities,
 }
 
 /// Runs every workload and prints the table.
@@ -90,21 +111,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         return Ok(());
     }
     let shapes = chosen(&options.shapes)?;
-    let mut programs = workspace::build_programs(Profile::Release)?;
-    if let Some(server) = &options.server {
-        programs.server.clone_from(server);
-    }
-    let mut systems: Vec<Box<dyn System>> = vec![Box::new(Ours { programs })];
-    match options.peer {
-        None => {}
-        Some(Peer::Etcd) => systems.push(Box::new(Etcd::build(options.peer_program.as_deref())?)),
-        Some(Peer::Redis) => systems.push(Box::new(Redis::find(options.peer_program.as_deref())?)),
-        Some(Peer::Floor) => {
-            for floor in Floor::all()? {
-                systems.push(Box::new(floor));
-            }
-        }
-    }
+    let systems = systems(options)?;
     let directory = match &options.directory {
         Some(directory) => directory.clone(),
         None => workspace::metadata()?.target_directory.into_std_path_buf(),
@@ -122,6 +129,72 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     options.json.as_deref().map_or(Ok(()), |path| report.write(path))
 }
 
+/// Builds our system, and the one to compare it with.
+fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
+    let Programs { server, cli } = workspace::build_programs(Profile::Release)?;
+    let server = options.server.clone().unwrap_or(server);
+    let native = |name, server, has_identities| {
+        Box::new(Ours { name, programs: Programs { server, cli: cli.clone() }, has_identities })
+    };
+    let mut systems: Vec<Box<dyn System>> = vec![match options.api {
+        Api::Native => native("ours", server.clone(), false),
+        Api::Etcd => Box::new(Gateway { server: server.clone(), load: EtcdLoad::build()? }),
+    }];
+    let program = options.peer_program.as_deref();
+    match options.peer {
+        None => {}
+        Some(Peer::Etcd) => systems.push(Box::new(Etcd::build(program)?)),
+        Some(Peer::Redis) => systems.push(Box::new(Redis::find(program)?)),
+        Some(Peer::Floor) => {
+            for floor in Floor::all()? {
+                systems.push(Box::new(floor));
+            }
+        }
+        Some(Peer::Released) => {
+            let server = match program {
+                Some(program) => program.to_owned(),
+                None => released::optimised_server(RELEASED)?,
+            };
+            systems.push(native("old", server, false));
+        }
+        Some(Peer::Identities) => systems.push(native("ids", server, true)),
+    }
+    Ok(systems)
+}
+
+/// Measures a million leases.
+///
+/// # Errors
+///
+/// If the nodes cannot be started, or a request failed.
+pub fn run_leases() -> Result<(), Failure> {
+    on_three_nodes(leases::measure)
+}
+
+/// Measures ten thousand watchers.
+///
+/// # Errors
+///
+/// If the nodes cannot be started, or an event is missing.
+pub fn run_watches() -> Result<(), Failure> {
+    on_three_nodes(watches::measure)
+}
+
+fn on_three_nodes(measure: fn(&Nodes) -> Result<(), Failure>) -> Result<(), Failure> {
+    let server = workspace::build_programs(Profile::Release)?.server;
+    let folder = new_folder(workspace::metadata()?.target_directory.as_std_path())?;
+    let outcome = Nodes::start(&server, 3, folder.path()).and_then(|nodes| {
+        nodes.wait_for_features()?;
+        measure(&nodes)
+    });
+    or_keep(outcome, folder, |kept| format!("the folder of the nodes is kept: {}", kept.display()))
+}
+
+fn new_folder(directory: &Path) -> Result<TempDir, Failure> {
+    let folder = tempfile::Builder::new().prefix("kv-bench-").tempdir_in(directory);
+    folder.context(|| format!("cannot make a folder in {}", directory.display()))
+}
+
 /// Runs a workload on a system, if the system supports it.
 fn measure(
     system: &dyn System,
@@ -133,8 +206,7 @@ fn measure(
     if !system.understands(shape) {
         return Ok(());
     }
-    let folder = tempfile::Builder::new().prefix("kv-bench-").tempdir_in(directory);
-    let folder = folder.context(|| format!("cannot make a folder in {}", directory.display()))?;
+    let folder = new_folder(directory)?;
     // Otherwise the kernel could write data of the previous run during this one.
     rustix::fs::sync();
     let sync_micros = disk::sync_micros(folder.path())?;

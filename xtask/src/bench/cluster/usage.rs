@@ -15,6 +15,13 @@ pub(super) struct Usage {
     pub(super) memory_kib: u64,
 }
 
+impl Usage {
+    /// Returns the memory in millions of bytes.
+    pub(super) fn megabytes(self) -> u64 {
+        self.memory_kib * 1024 / 1_000_000
+    }
+}
+
 /// Returns the resource usage of a process.
 pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
     let read = |file: &str| {

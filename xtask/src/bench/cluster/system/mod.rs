@@ -1,6 +1,7 @@
 //! The measured systems. Each one can start a cluster, measure it, and stop it.
 
 mod etcd;
+mod etcd_api;
 mod floor;
 mod monitor;
 mod ours;
@@ -16,6 +17,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::{Value, json};
 
 pub(super) use etcd::Etcd;
+pub(super) use etcd_api::{EtcdLoad, Gateway};
 pub(super) use floor::Floor;
 pub(super) use ours::Ours;
 pub(super) use redis::Redis;
@@ -182,6 +184,13 @@ struct Taken {
     cpu_micros: Vec<f64>,
     load_micros: f64,
     largest_mb: f64,
+}
+
+/// Runs a load generator that prints JSON, and returns its figures.
+fn figures(load: &mut Command, pids: &[u32]) -> Result<Figures, Failure> {
+    let (printed, taken) = loaded(load, pids)?;
+    let printed = serde_json::from_str(&printed);
+    Figures::new(&printed.context(|| "the load generator printed no JSON".into())?, &taken)
 }
 
 /// Runs `load` to its end, and returns its output and the resource usage of the processes.

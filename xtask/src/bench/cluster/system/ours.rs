@@ -2,31 +2,28 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use super::stalls::Stalls;
-use super::{Figures, System, loaded, monitor, saves};
+use super::{Figures, System, figures, monitor, saves};
+use crate::bench::cluster::nodes::Nodes;
 use crate::bench::cluster::shape::{Sequel, Shape};
-use crate::failure::{Context, Failure};
-use crate::members::Members;
-use crate::process::{Node, NodeSpec, Output};
+use crate::failure::Failure;
 use crate::workspace::Programs;
-
-/// Time limit for the election of the first leader.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum duration of the measurement at full load, before the one at half load.
 const FULL_SECONDS: u64 = 20;
 
 /// A cluster of our own nodes.
 pub(crate) struct Ours {
+    pub(crate) name: &'static str,
     pub(crate) programs: Programs,
+    /// Whether every put has an identity.
+    pub(crate) has_identities: bool,
 }
 
 impl System for Ours {
     fn name(&self) -> &'static str {
-        "ours"
+        self.name
     }
 
     fn understands(&self, _: &Shape) -> bool {
@@ -34,29 +31,18 @@ impl System for Ours {
     }
 
     fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure> {
-        let members = Members::on_free_ports(shape.nodes)?;
-        let mut nodes = Vec::new();
-        for member in members.iter() {
-            let spec = NodeSpec {
-                program: self.programs.server.clone(),
-                member,
-                members: members.clone(),
-                data_dir: folder.join(format!("n{}", member.id)),
-                flags: Vec::new(),
-                log_filter: Some("warn"),
-                is_shielded: false,
-            };
-            nodes.push(Node::start(&spec, &Output::File(folder.join("log")))?);
+        let nodes = Nodes::start(&self.programs.server, shape.nodes, folder)?;
+        if self.has_identities {
+            nodes.wait_for_features()?;
         }
-        let endpoints = members.client_addresses().join(",");
-        self.wait_for_a_leader(&endpoints)?;
+        let endpoints = nodes.endpoints.join(",");
         let cluster = Cluster {
             bench: self,
             shape,
             seconds,
             folder,
             endpoints: &endpoints,
-            pids: nodes.iter().map(Node::pid).collect(),
+            pids: nodes.pids(),
         };
         cluster.run()
     }
@@ -125,19 +111,13 @@ impl Cluster<'_> {
     }
 }
 
-/// Runs `kv-cli bench` and returns its figures.
-fn figures(load: &mut Command, pids: &[u32]) -> Result<Figures, Failure> {
-    let (printed, taken) = loaded(load, pids)?;
-    let printed = serde_json::from_str(&printed);
-    Figures::new(&printed.context(|| "kv-cli bench printed no JSON".into())?, &taken)
-}
-
 impl Ours {
     fn bench(&self, shape: &Shape, endpoints: &str) -> Command {
         let mut load = Command::new(&self.programs.cli);
         load.args(["--endpoints", endpoints, "--output", "json", "--timeout", "30s"]);
         // The next run reads the keys of this one.
         load.args(["bench", "--keep-keys"]);
+        load.args(self.has_identities.then_some("--identities"));
         load.args(["--workload", shape.workload.name()]);
         let numbers = [
             ("--connections", u64::from(shape.connections)),
@@ -150,20 +130,5 @@ impl Ours {
             load.arg(flag).arg(number.to_string());
         }
         load
-    }
-
-    fn wait_for_a_leader(&self, endpoints: &str) -> Result<(), Failure> {
-        let began = Instant::now();
-        while began.elapsed() < START_TIMEOUT {
-            let put = Command::new(&self.programs.cli)
-                .args(["--endpoints", endpoints, "--timeout", "1s", "put", "bench", "begins"])
-                .output();
-            let put = put.context(|| format!("cannot run {}", self.programs.cli.display()))?;
-            if put.status.success() {
-                return Ok(());
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
-        Err(Failure::new(format!("no node led within {START_TIMEOUT:?}")))
     }
 }

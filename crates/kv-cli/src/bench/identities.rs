@@ -1,0 +1,59 @@
+//! Identities for the puts of one connection. The bench repeats nothing: it measures their cost.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use kv_client::kv_proto::identity::MAX_VALID_MILLIS;
+use kv_client::kv_proto::{AnyCall, AnyReply, Error, Identity};
+use kv_client::{Connection, ConnectionError, Deadline};
+
+/// How long a time of the store is used for new identities.
+const TIME_VALID: Duration = Duration::from_millis(MAX_VALID_MILLIS / 2);
+
+/// The identities of one client.
+pub(crate) struct Identities {
+    client: u64,
+    last_number: u64,
+    until_millis: u64,
+    asked_at: Instant,
+}
+
+impl Identities {
+    /// Asks for the time of the store, and waits for the answer.
+    pub(crate) fn new(
+        connection: &mut Connection,
+        deadline: &Deadline,
+    ) -> Result<Self, ConnectionError> {
+        let asked_at = Instant::now();
+        connection.send_any(AnyCall::Time, deadline)?;
+        connection.flush(deadline)?;
+        let answer = connection.receive_any(deadline)?.into_result();
+        let (_, AnyReply::Time(Some(millis))) = answer.map_err(ConnectionError::Refused)? else {
+            let reason = "the cluster supports no identities yet: upgrade all its nodes".into();
+            return Err(ConnectionError::Refused(Error::InvalidOptions { reason }));
+        };
+        let client = RandomState::new().hash_one(0);
+        Ok(Self { client, last_number: 0, until_millis: millis + MAX_VALID_MILLIS, asked_at })
+    }
+
+    /// Returns true once whenever the time has to be asked for again.
+    pub(crate) fn wants_time(&mut self, now: Instant) -> bool {
+        let is_old = now.duration_since(self.asked_at) > TIME_VALID;
+        if is_old {
+            self.asked_at = now;
+        }
+        is_old
+    }
+
+    /// Notes the time of the store.
+    pub(crate) fn learn_time(&mut self, millis: u64) {
+        self.until_millis = millis + MAX_VALID_MILLIS;
+    }
+
+    /// Returns the next identity. `oldest` is the lowest earlier number without an answer.
+    pub(crate) fn next(&mut self, oldest: Option<u64>) -> Identity {
+        self.last_number += 1;
+        let Self { client, last_number: number, until_millis, .. } = *self;
+        Identity::new(client, number, oldest.unwrap_or(number), until_millis)
+    }
+}

@@ -1,0 +1,80 @@
+//! `cargo xtask bench watches`: what 10 000 watchers cost if half of them never read.
+//!
+//! Each watcher has a connection of its own to the leader. Those that read watch one key each.
+//! Those that stall watch all keys, so that every put is an event for all of them.
+
+use std::time::{Duration, Instant};
+
+use kv_client::kv_proto::{AnyCall, AnyResponse, Watch, WatchReply};
+use kv_client::{Connection, Deadline};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::nodes::{Nodes, TIMEOUT};
+use crate::failure::{Context, Failure};
+
+/// The number of watchers of each kind.
+const HALF: usize = 5000;
+
+/// How often each key is put for one measurement.
+const ROUNDS: usize = 4;
+
+pub(super) fn measure(nodes: &Nodes) -> Result<(), Failure> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // If this fails, the first connection above the limit says so.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let empty = nodes.usage()?;
+    let readers = (0..HALF).map(|number| watch(nodes, Watch::key(key(number))));
+    let mut readers = readers.collect::<Result<Vec<_>, _>>()?;
+    let mut report = |what: &str| {
+        let delays = delays(nodes, &mut readers)?;
+        println!(
+            "{what:<42} put to event: median {:.0?}, 99 % {:.0?}; {} MB more than an empty node",
+            delays[delays.len() / 2],
+            delays[delays.len() * 99 / 100],
+            nodes.growth(&empty)?.megabytes(),
+        );
+        Ok::<_, Failure>(())
+    };
+    report("5000 watchers")?;
+    let stalled = (0..HALF).map(|_| watch(nodes, Watch::prefix(b"watched/")));
+    let stalled = stalled.collect::<Result<Vec<_>, _>>()?;
+    report("and 5000 more, while their sockets fill")?;
+    report("when these have stalled")?;
+    drop(stalled);
+    report("when these have left")
+}
+
+fn key(number: usize) -> Vec<u8> {
+    format!("watched/{number:05}").into_bytes()
+}
+
+/// Opens a connection with one watch.
+fn watch(nodes: &Nodes, watch: Watch) -> Result<Connection, Failure> {
+    let deadline = Deadline::after(TIMEOUT);
+    let failed = || "cannot begin a watch".to_owned();
+    let mut connection = Connection::open(&nodes.leader, &deadline).context(failed)?;
+    connection.send_any(AnyCall::Watch(watch), &deadline).context(failed)?;
+    connection.flush(&deadline).context(failed)?;
+    match connection.receive_any(&deadline).context(failed)? {
+        AnyResponse::Watch { reply: WatchReply::Created, .. } => Ok(connection),
+        other => Err(Failure::new(format!("a watch was refused: {other:?}"))),
+    }
+}
+
+/// Puts one key after the other. Returns the times until their watchers had the event, sorted.
+fn delays(nodes: &Nodes, readers: &mut [Connection]) -> Result<Vec<Duration>, Failure> {
+    let mut delays = Vec::new();
+    for number in (0..HALF).cycle().take(ROUNDS * HALF) {
+        let began = Instant::now();
+        let put = nodes.client.put(key(number), [b'v'; 256]).context(|| "cannot put".into())?;
+        let answer = readers[number].receive_any(&Deadline::after(TIMEOUT));
+        match answer.context(|| "a watcher got no event".into())? {
+            AnyResponse::Watch { reply: WatchReply::Events { events, .. }, .. }
+                if events.iter().map(|event| event.kv.mod_revision).eq([put]) => {}
+            other => return Err(Failure::new(format!("not the event of {put}: {other:?}"))),
+        }
+        delays.push(began.elapsed());
+    }
+    delays.sort_unstable();
+    Ok(delays)
+}
