@@ -3,25 +3,32 @@
 use std::convert::Infallible;
 use std::io::{self, Cursor};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use hyper::server::conn::{http1, http2};
+use hyper::Request;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use log::{debug, error};
 use tokio::io::{AsyncReadExt, join};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::watch;
 
+use crate::body::Incoming;
 use crate::connections::{Arrival, Arrivals, Connections, Event, HttpVersion};
+use crate::http2::{self, Memory};
 use crate::node::Node;
 use crate::routes::Routes;
 
 /// The largest head of a request.
 const MAX_HEAD_BYTES: usize = 64 << 10;
+
+/// The memory that the requests and unsent answers of all connections with HTTP/2 share.
+const MAX_HELD_BYTES: usize = 512 << 20;
 
 /// How long a stopping gateway waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -95,54 +102,71 @@ async fn serve<N: Node>(
     head_timeout: Duration,
     routes: &Arc<Routes<N>>,
 ) {
-    let connections = GracefulShutdown::new();
+    let (stop, _) = watch::channel(());
+    let memory = Memory::new(MAX_HELD_BYTES);
     while let Some(Event::Arrived(arrival)) = events.recv().await {
-        let (watcher, routes) = (connections.watcher(), Arc::clone(routes));
+        let (stop, routes, memory) =
+            (stop.subscribe(), Arc::clone(routes), memory.for_connection());
         tokio::spawn(async move {
-            if let Err(why) = serve_connection(arrival, head_timeout, watcher, routes).await {
+            if let Err(why) = serve_connection(arrival, routes, memory, head_timeout, stop).await {
                 debug!("an HTTP connection has ended: {why}");
             }
         });
     }
     // Connections that arrive from now on are closed.
     drop(events);
-    if tokio::time::timeout(STOP_TIMEOUT, connections.shutdown()).await.is_err() {
+    stop.send_replace(());
+    // Each connection has a receiver until it ends.
+    if tokio::time::timeout(STOP_TIMEOUT, stop.closed()).await.is_err() {
         debug!("HTTP requests under way are cut off, because the node stops");
     }
 }
 
 async fn serve_connection<N: Node>(
     arrival: Arrival,
-    head_timeout: Duration,
-    watcher: Watcher,
     routes: Arc<Routes<N>>,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    memory: Memory,
+    head_timeout: Duration,
+    mut stop: watch::Receiver<()>,
+) -> io::Result<()> {
     let Arrival { stream, version, first_bytes, counted: _counted } = arrival;
     stream.set_nonblocking(true)?;
-    let (receiver, sender) = TcpStream::from_std(stream)?.into_split();
-    // The bytes that were read already come first.
-    let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
-    let service = service_fn(move |request| {
-        let routes = Arc::clone(&routes);
-        async move { Ok::<_, Infallible>(routes.answer(request).await) }
-    });
+    let (socket, stop) = (TcpStream::from_std(stream)?, stop.changed());
     match version {
         HttpVersion::Http1 => {
-            let connection = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(head_timeout)
-                .max_buf_size(MAX_HEAD_BYTES)
-                .serve_connection(stream, service);
-            watcher.watch(connection).await?;
+            let served = Box::pin(serve_http1(socket, first_bytes, routes, head_timeout, stop));
+            served.await.map_err(io::Error::other)
         }
         HttpVersion::Http2 => {
-            let connection = http2::Builder::new(TokioExecutor::new())
-                .timer(TokioTimer::new())
-                // Every watch and every waiting lock holds a stream, and etcd has no limit either.
-                .max_concurrent_streams(None)
-                .serve_connection(stream, service);
-            watcher.watch(connection).await?;
+            http2::serve(socket, first_bytes, routes, memory, head_timeout, stop).await
         }
     }
-    Ok(())
+}
+
+async fn serve_http1<N: Node>(
+    socket: TcpStream,
+    first_bytes: Vec<u8>,
+    routes: Arc<Routes<N>>,
+    head_timeout: Duration,
+    stop: impl Future,
+) -> hyper::Result<()> {
+    let (receiver, sender) = socket.into_split();
+    // The bytes that were read already come first.
+    let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
+    let service = service_fn(move |request: Request<_>| {
+        let routes = Arc::clone(&routes);
+        async move { Ok::<_, Infallible>(routes.answer(request.map(Incoming::Http1)).await) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(head_timeout)
+        .max_buf_size(MAX_HEAD_BYTES)
+        .serve_connection(stream, service);
+    let mut connection = pin!(connection);
+    tokio::select! {
+        ended = connection.as_mut() => return ended,
+        _ = stop => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    connection.await
 }

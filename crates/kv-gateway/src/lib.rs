@@ -29,6 +29,7 @@ mod connections;
 pub mod etcd;
 mod gateway;
 mod health;
+mod http2;
 mod identities;
 mod leader;
 mod metrics;

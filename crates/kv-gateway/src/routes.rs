@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use hyper::body::{Bytes, Incoming};
+use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::json;
 
-use crate::body::Body;
+use crate::body::{Body, Incoming};
 use crate::calls::Calls;
 use crate::etcd::{self, Etcd, Identity};
 use crate::gateway::Settings;
 use crate::health::{Parameters, Probe, health, probe};
+use crate::http2::Service;
 use crate::metrics;
 use crate::node::{Node, Questions};
 use crate::origin::{self, Origins, Refusal};
@@ -27,6 +28,12 @@ pub(crate) struct Routes<N: Node> {
     etcd: Arc<Etcd<N>>,
     origins: Origins,
     started_at: SystemTime,
+}
+
+impl<N: Node> Service for Routes<N> {
+    fn answer(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send {
+        self.answer(request)
+    }
 }
 
 impl<N: Node> Routes<N> {

@@ -6,14 +6,14 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
-use hyper::body::{Bytes, Incoming};
+use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use prost::Message;
 use prost::bytes::{Buf, BufMut, BytesMut};
 
 use super::status::{Code, Result, Status};
-use crate::body::Body;
+use crate::body::{Body, Incoming};
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -124,17 +124,23 @@ pub(crate) struct Messages {
     body: Incoming,
     /// What has arrived of the next message, and perhaps more.
     arrived: Arrived,
+    /// The size of the latest message. Its caller is done with it when it asks for the next one.
+    held_bytes: usize,
 }
 
 impl Messages {
     pub(crate) fn new(body: Incoming) -> Self {
-        Self { body, arrived: Arrived::default() }
+        Self { body, arrived: Arrived::default(), held_bytes: 0 }
     }
 
     /// Returns the next message, or `None` after the last one. Loses nothing if it is cancelled.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
+        if self.held_bytes > 0 {
+            self.body.release(std::mem::take(&mut self.held_bytes));
+        }
         loop {
             if let Some(message) = self.arrived.take(MAX_MESSAGE_BYTES)? {
+                self.held_bytes = PREFIX_BYTES + message.len();
                 return Ok(Some(message));
             }
             match self.body.frame().await {

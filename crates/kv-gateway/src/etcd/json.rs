@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::BASE64_STANDARD;
 use http_body_util::{BodyExt, Limited};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::{Map, Value, json};
@@ -23,7 +23,7 @@ use super::schema::{Field, Kind, Method, SCHEMA};
 use super::status::{Code, Result, Status};
 use super::stream::{Answers, Format, Requests};
 use super::{Etcd, StreamLimits, is_stream};
-use crate::body::Body;
+use crate::body::{Body, Incoming};
 use crate::node::Node;
 
 /// The largest body of a request: a message of 2 MiB in base64.

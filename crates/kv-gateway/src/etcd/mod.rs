@@ -39,7 +39,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use hyper::body::{Bytes, Incoming};
+use hyper::body::Bytes;
 use hyper::{Request, Response};
 use kv_proto::Header;
 use prost::Message;
@@ -50,7 +50,7 @@ use self::messages::ResponseHeader;
 use self::schema::SCHEMA;
 use self::status::{Code, NO_LEADER, Result, Status};
 use self::stream::{Answers, Format, Requests};
-use crate::body::Body;
+use crate::body::{Body, Incoming};
 use crate::calls::Calls;
 use crate::node::{Node, Questions};
 

@@ -1,0 +1,317 @@
+//! The compression of header fields (RFC 7541).
+//!
+//! A field is either written out, or is the number of a row in a table. The first rows are fixed.
+//! The others are fields that the sender has added, the latest one first.
+
+use std::collections::VecDeque;
+
+use httlib_huffman::DecoderSpeed;
+use hyper::body::Bytes;
+use hyper::{HeaderMap, StatusCode};
+
+use super::frame::{Code, Violation};
+
+/// The size of the added rows, unless the receiver asks for less.
+const TABLE_BYTES: usize = 4096;
+
+// The first bits of a field say what it is. A number begins in the remaining ones.
+const ROW: u8 = 0x80;
+const ADDED: u8 = 0x40;
+const TABLE_SIZE: u8 = 0x20;
+const NOT_ADDED: u8 = 0;
+
+/// The first bit of a text.
+const HUFFMAN: u8 = 0x80;
+
+/// The fixed rows, from number 1 on.
+#[rustfmt::skip]
+const FIXED: [(&str, &str); 61] = [
+    (":authority", ""), (":method", "GET"), (":method", "POST"), (":path", "/"),
+    (":path", "/index.html"), (":scheme", "http"), (":scheme", "https"), (":status", "200"),
+    (":status", "204"), (":status", "206"), (":status", "304"), (":status", "400"),
+    (":status", "404"), (":status", "500"), ("accept-charset", ""),
+    ("accept-encoding", "gzip, deflate"), ("accept-language", ""), ("accept-ranges", ""),
+    ("accept", ""), ("access-control-allow-origin", ""), ("age", ""), ("allow", ""),
+    ("authorization", ""), ("cache-control", ""), ("content-disposition", ""),
+    ("content-encoding", ""), ("content-language", ""), ("content-length", ""),
+    ("content-location", ""), ("content-range", ""), ("content-type", ""), ("cookie", ""),
+    ("date", ""), ("etag", ""), ("expect", ""), ("expires", ""), ("from", ""), ("host", ""),
+    ("if-match", ""), ("if-modified-since", ""), ("if-none-match", ""), ("if-range", ""),
+    ("if-unmodified-since", ""), ("last-modified", ""), ("link", ""), ("location", ""),
+    ("max-forwards", ""), ("proxy-authenticate", ""), ("proxy-authorization", ""), ("range", ""),
+    ("referer", ""), ("refresh", ""), ("retry-after", ""), ("server", ""), ("set-cookie", ""),
+    ("strict-transport-security", ""), ("transfer-encoding", ""), ("user-agent", ""),
+    ("vary", ""), ("via", ""), ("www-authenticate", ""),
+];
+
+/// The row of `:status: 200`.
+const STATUS_OK: u8 = 8;
+
+/// The fields in every answer of gRPC. The encoder adds only these, so that its table never fills.
+const FREQUENT: [(&str, &[u8]); 2] = [("content-type", b"application/grpc"), ("grpc-status", b"0")];
+
+/// A name with its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Field {
+    pub(super) name: Bytes,
+    pub(super) value: Bytes,
+}
+
+impl Field {
+    /// Returns the size by which both ends limit tables and heads.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.name.len() + self.value.len() + 32
+    }
+}
+
+/// Reads the fields that one client sends.
+#[derive(Debug)]
+pub(super) struct Decoder {
+    added: VecDeque<Field>,
+    size_bytes: usize,
+    max_bytes: usize,
+}
+
+impl Decoder {
+    pub(super) fn new() -> Self {
+        Self { added: VecDeque::new(), size_bytes: 0, max_bytes: TABLE_BYTES }
+    }
+
+    /// Passes each field of a block to `each`. Every block must come here, even that of a refused
+    /// request, because it may change the table.
+    pub(super) fn decode(
+        &mut self,
+        mut block: &[u8],
+        mut each: impl FnMut(Field) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
+        let malformed = Violation(Code::CompressionError, "header fields cannot be decoded");
+        while matches!(block.first(), Some(TABLE_SIZE..ADDED)) {
+            let size = take_number(&mut block, 5).filter(|size| *size <= TABLE_BYTES);
+            self.max_bytes = size.ok_or(malformed)?;
+            self.evict();
+        }
+        while !block.is_empty() {
+            each(self.take_field(&mut block).ok_or(malformed)?)?;
+        }
+        Ok(())
+    }
+
+    fn take_field(&mut self, block: &mut &[u8]) -> Option<Field> {
+        match *block.first()? {
+            ROW.. => self.row(take_number(block, 7)?),
+            ADDED.. => {
+                let field = self.take_literal(block, 6)?;
+                self.size_bytes += field.size_bytes();
+                self.added.push_front(field.clone());
+                self.evict();
+                Some(field)
+            }
+            // Only allowed before the first field.
+            TABLE_SIZE.. => None,
+            NOT_ADDED.. => self.take_literal(block, 4),
+        }
+    }
+
+    fn take_literal(&self, block: &mut &[u8], bits: u32) -> Option<Field> {
+        let name = match take_number(block, bits)? {
+            0 => take_text(block)?,
+            number => self.row(number)?.name,
+        };
+        Some(Field { name, value: take_text(block)? })
+    }
+
+    fn row(&self, number: usize) -> Option<Field> {
+        let place = number.checked_sub(1)?;
+        match FIXED.get(place) {
+            Some(&(name, value)) => Some(Field { name: name.into(), value: value.into() }),
+            None => self.added.get(place - FIXED.len()).cloned(),
+        }
+    }
+
+    fn evict(&mut self) {
+        while self.size_bytes > self.max_bytes
+            && let Some(oldest) = self.added.pop_back()
+        {
+            self.size_bytes -= oldest.size_bytes();
+        }
+    }
+}
+
+/// Writes the fields for one client.
+#[derive(Debug, Default)]
+pub(super) struct Encoder {
+    /// The added rows, as places in [`FREQUENT`].
+    added: VecDeque<usize>,
+    table: Table,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Table {
+    #[default]
+    Used,
+    /// The next block must say that the table is empty.
+    Closing,
+    Closed,
+}
+
+impl Encoder {
+    /// Notes how large a table the client keeps. One that wants less than usual gets none.
+    pub(super) fn limit_table(&mut self, max_bytes: usize) {
+        if max_bytes < TABLE_BYTES {
+            self.table = Table::Closing;
+        }
+    }
+
+    /// Appends the head of an answer, or its trailers, which have no status.
+    pub(super) fn encode(
+        &mut self,
+        status: Option<StatusCode>,
+        fields: &HeaderMap,
+        out: &mut Vec<u8>,
+    ) {
+        if self.table == Table::Closing {
+            self.table = Table::Closed;
+            out.push(TABLE_SIZE);
+        }
+        match status {
+            Some(StatusCode::OK) => out.push(ROW | STATUS_OK),
+            Some(status) => self.put_field(":status", status.as_str().as_bytes(), out),
+            None => {}
+        }
+        for (name, value) in fields {
+            self.put_field(name.as_str(), value.as_bytes(), out);
+        }
+    }
+
+    fn put_field(&mut self, name: &str, value: &[u8], out: &mut Vec<u8>) {
+        let frequent = FREQUENT.iter().position(|field| *field == (name, value));
+        if let Some(frequent) = frequent.filter(|_| self.table == Table::Used) {
+            if let Some(place) = self.added.iter().position(|added| *added == frequent) {
+                return put_number(ROW, FIXED.len() + 1 + place, out);
+            }
+            self.added.push_front(frequent);
+            out.push(ADDED);
+        } else {
+            out.push(NOT_ADDED);
+        }
+        for text in [name.as_bytes(), value] {
+            put_number(0, text.len(), out);
+            out.extend_from_slice(text);
+        }
+    }
+}
+
+/// Removes a number that begins in the last `bits` of a byte. If these are all set, the rest
+/// follows in base 128.
+fn take_number(block: &mut &[u8], bits: u32) -> Option<usize> {
+    let mask = (1 << bits) - 1;
+    let mut number = usize::from(*block.split_off_first()?) & mask;
+    if number < mask {
+        return Some(number);
+    }
+    // No length and no row needs more digits.
+    for shift in [0, 7, 14, 21] {
+        let digit = *block.split_off_first()?;
+        number += usize::from(digit & 0x7f) << shift;
+        if digit < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// Appends a number that begins after the first bit.
+#[expect(clippy::cast_possible_truncation, reason = "each byte takes the lowest seven bits")]
+fn put_number(first_bit: u8, number: usize, out: &mut Vec<u8>) {
+    out.push(first_bit | number.min(0x7f) as u8);
+    let Some(mut rest) = number.checked_sub(0x7f) else { return };
+    while rest >= 0x80 {
+        out.push(0x80 | rest as u8);
+        rest >>= 7;
+    }
+    out.push(rest as u8);
+}
+
+fn take_text(block: &mut &[u8]) -> Option<Bytes> {
+    let is_coded = block.first()? & HUFFMAN != 0;
+    let length = take_number(block, 7)?;
+    let text = block.split_off(..length)?;
+    if !is_coded {
+        return Some(Bytes::copy_from_slice(text));
+    }
+    // The shortest code has five bits.
+    let mut plain = Vec::with_capacity(length * 8 / 5);
+    httlib_huffman::decode(text, &mut plain, DecoderSpeed::FiveBits).ok()?;
+    Some(plain.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::header::HeaderValue;
+
+    use super::*;
+
+    fn decode(decoder: &mut Decoder, block: &[u8]) -> Option<Vec<String>> {
+        let mut fields = Vec::new();
+        let decoded = decoder.decode(block, |Field { name, value }| {
+            fields.push(format!("{}={}", name.escape_ascii(), value.escape_ascii()));
+            Ok(())
+        });
+        decoded.ok().map(|()| fields)
+    }
+
+    #[test]
+    fn frequent_fields_take_one_byte_while_the_client_keeps_a_table() {
+        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new());
+        let mut fields = HeaderMap::new();
+        fields.insert("content-type", HeaderValue::from_static("application/grpc"));
+        fields.insert("grpc-status", HeaderValue::from_static("0"));
+        for (table_bytes, length) in [(4096, 47), (8192, 3), (100, 48), (4096, 47)] {
+            encoder.limit_table(table_bytes);
+            let mut block = Vec::new();
+            encoder.encode(Some(StatusCode::OK), &fields, &mut block);
+            assert_eq!(block.len(), length);
+            let right = [":status=200", "content-type=application/grpc", "grpc-status=0"];
+            assert_eq!(decode(&mut decoder, &block).unwrap(), right);
+        }
+    }
+
+    #[test]
+    fn numbers_of_every_length_come_back() {
+        for number in (0..400).chain([16_510, 16_511, 1 << 24]) {
+            let mut bytes = Vec::new();
+            put_number(ROW, number, &mut bytes);
+            let mut rest = bytes.as_slice();
+            assert_eq!((take_number(&mut rest, 7), rest.len()), (Some(number), 0));
+        }
+    }
+
+    #[test]
+    fn every_ending_of_a_coded_text_is_read() {
+        for [one, two] in (0..=u16::MAX).step_by(3).map(u16::to_be_bytes) {
+            let (text, mut coded, mut bytes) = ([b'a', one, two], Vec::new(), Vec::new());
+            httlib_huffman::encode(&text, &mut coded).unwrap();
+            put_number(HUFFMAN, coded.len(), &mut bytes);
+            bytes.extend(coded);
+            assert_eq!(take_text(&mut bytes.as_slice()).unwrap(), text.as_slice());
+            // Whatever these bits mean, they must not make the library panic.
+            take_text(&mut [HUFFMAN | 3, 0xff, one, two].as_slice());
+            take_text(&mut [HUFFMAN | 2, one, two].as_slice());
+        }
+    }
+
+    #[test]
+    fn wrong_blocks_are_refused() {
+        let blocks: [&[u8]; 6] = [
+            &[ROW],
+            &[ROW | 0x3e],
+            &[0xff; 12],
+            &[ADDED, 5, b'a'],
+            &[ROW | 2, TABLE_SIZE],
+            &[TABLE_SIZE | 0x1f, 0xff, 0x7f],
+        ];
+        for block in blocks {
+            assert_eq!(decode(&mut Decoder::new(), block), None, "{block:?}");
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! [`Memory`]: the bytes that requests and their unsent answers hold.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// What a connection may hold whatever the others do: enough for the largest request.
+const OWN_BYTES: usize = 4 << 20;
+
+/// Counts the bytes of one connection, and those of all connections together.
+#[derive(Debug)]
+#[expect(clippy::struct_field_names, reason = "the unit")]
+pub(crate) struct Memory {
+    own_bytes: usize,
+    all_bytes: Arc<AtomicUsize>,
+    max_bytes: usize,
+}
+
+impl Memory {
+    /// Creates a count for connections that share `max_bytes`.
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { own_bytes: 0, all_bytes: Arc::default(), max_bytes }
+    }
+
+    /// Returns the count of another connection.
+    pub(crate) fn for_connection(&self) -> Self {
+        Self { own_bytes: 0, all_bytes: Arc::clone(&self.all_bytes), max_bytes: self.max_bytes }
+    }
+
+    /// Returns true if this connection must not take more. A client that hoards memory does not
+    /// make the requests of modest ones fail.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.own_bytes > OWN_BYTES && self.all_bytes.load(Ordering::Relaxed) > self.max_bytes
+    }
+
+    pub(super) fn add(&mut self, bytes: usize) {
+        self.own_bytes += bytes;
+        self.all_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn remove(&mut self, bytes: usize) {
+        self.own_bytes -= bytes;
+        self.all_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    #[cfg(test)]
+    pub(super) fn all_bytes(&self) -> usize {
+        self.all_bytes.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,639 @@
+//! [`Session`]: the streams of one connection, and their flow control.
+//!
+//! # Invariants
+//!
+//! 1. A stream is in `streams` from its head to the end of its answer, or to its reset. Later frames
+//!    for it are dropped, because they may have been under way.
+//! 2. `memory` has the `request_bytes` and `answer_bytes` of all streams.
+//! 3. A stream with unsent bytes and room in its own window is in `sendable`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::mem::take;
+use std::task::{Context, Poll, Waker};
+
+use hyper::body::{Buf, Bytes};
+use hyper::{HeaderMap, Request, StatusCode};
+use tokio::task::AbortHandle;
+
+use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
+use super::head::{self, Head, MAX_HEAD_BYTES};
+use super::hpack::{Decoder, Encoder};
+use super::memory::Memory;
+
+/// Every window has this size until its receiver says otherwise.
+const DEFAULT_WINDOW_BYTES: u32 = 65_535;
+
+/// What a client may send on a stream before its request reads it.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+
+/// What a client may have under way on all streams. It is granted again on arrival, so that a
+/// request that does not read holds up no other one.
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
+/// Beyond this much output, the content of answers waits in its stream.
+const FULL_OUTPUT_BYTES: usize = 128 << 10;
+
+/// Beyond this much output, nothing is read: the client asks, or pings, and fetches no answers.
+const MAX_OUTPUT_BYTES: usize = 2 * FULL_OUTPUT_BYTES;
+
+/// The capacity that an empty output keeps.
+const KEPT_OUTPUT_BYTES: usize = 4 << 10;
+
+/// The memory of a stream with its task, roughly.
+const STREAM_BYTES: usize = 4 << 10;
+
+/// How many more requests may be reset than are answered. A reset costs its client nothing.
+const MAX_EARLY_RESETS: u32 = 10_000;
+
+/// How many frames of settings may arrive at once. Each can change the window of every stream.
+const MAX_SETTINGS: usize = 32;
+
+const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
+
+/// The state of a connection.
+#[derive(Debug)]
+pub(super) struct Session {
+    expected: Expected,
+    streams: BTreeMap<StreamId, Stream>,
+    /// The highest stream that the client has opened.
+    last_stream: StreamId,
+    /// No further stream is served.
+    is_going_away: bool,
+    early_resets: u32,
+    memory: Memory,
+
+    decoder: Decoder,
+    /// Bytes that have arrived since the window of the connection was last extended.
+    arrived_bytes: usize,
+
+    encoder: Encoder,
+    /// A buffer for encoded fields.
+    block: Vec<u8>,
+    /// What the client still takes on all streams together.
+    window_bytes: i64,
+    /// What it takes on a new stream.
+    initial_window_bytes: i64,
+    /// Streams that wait for their turn to send.
+    sendable: VecDeque<StreamId>,
+    output: Vec<u8>,
+    is_socket_full: bool,
+    /// The task that writes the output.
+    connection: Option<Waker>,
+}
+
+/// What the client must send next.
+#[derive(Debug, Default)]
+enum Expected {
+    Preface,
+    Settings,
+    #[default]
+    AnyFrame,
+    Continuation(Block),
+}
+
+/// Header fields that come in several frames.
+#[derive(Debug)]
+struct Block {
+    stream: StreamId,
+    is_last: bool,
+    bytes: Vec<u8>,
+    frames: usize,
+}
+
+#[derive(Debug, Default)]
+struct Stream {
+    task: Option<AbortHandle>,
+
+    /// Content of the request that was not read yet.
+    unread: Vec<u8>,
+    /// Bytes that have arrived since the window of the stream was last extended.
+    arrived_bytes: usize,
+    is_request_whole: bool,
+    reader: Option<Waker>,
+    request_bytes: usize,
+
+    is_answered: bool,
+    unsent: Bytes,
+    /// What the client still takes. Negative if its settings have taken away more than was left.
+    window_bytes: i64,
+    is_in_sendable: bool,
+    writer: Option<Waker>,
+    answer_bytes: usize,
+}
+
+/// New requests.
+type Requests = Vec<(StreamId, Request<()>)>;
+
+// The connection as a whole.
+impl Session {
+    pub(super) fn new(memory: Memory) -> Self {
+        let (mut settings, mut output) = (Vec::new(), Vec::new());
+        // The number of streams has no limit here: clients would wait at it without a message.
+        for (name, value) in [
+            (frame::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
+            (frame::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES),
+        ] {
+            settings.extend(name.to_be_bytes());
+            settings.extend(value.to_be_bytes());
+        }
+        frame::put(&mut output, frame::SETTINGS, 0, 0, &settings);
+        let more = CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES;
+        frame::put(&mut output, frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
+        Self {
+            expected: Expected::Preface,
+            streams: BTreeMap::new(),
+            last_stream: 0,
+            is_going_away: false,
+            early_resets: 0,
+            memory,
+            decoder: Decoder::new(),
+            arrived_bytes: 0,
+            encoder: Encoder::default(),
+            block: Vec::new(),
+            window_bytes: DEFAULT_WINDOW_BYTES.into(),
+            initial_window_bytes: DEFAULT_WINDOW_BYTES.into(),
+            sendable: VecDeque::new(),
+            output,
+            is_socket_full: false,
+            connection: None,
+        }
+    }
+
+    /// Returns the bytes for the client.
+    pub(super) fn output(&self) -> &[u8] {
+        &self.output
+    }
+
+    /// Wakes a task when there is more output.
+    pub(super) fn wake_for_output(&mut self, waker: &Waker) {
+        self.connection.get_or_insert_with(|| waker.clone());
+    }
+
+    /// Notes that the socket has taken the first bytes of the output.
+    pub(super) fn on_written(&mut self, count: usize) {
+        self.output.drain(..count);
+        if self.output.is_empty() {
+            self.is_socket_full = false;
+            self.send_waiting();
+        }
+        if self.output.is_empty() {
+            self.output.shrink_to(KEPT_OUTPUT_BYTES);
+        }
+    }
+
+    /// Notes that the socket takes no more. Until it does, answers stay with their senders, which
+    /// then produce no further ones.
+    pub(super) fn on_socket_full(&mut self) {
+        self.is_socket_full = true;
+    }
+
+    pub(super) fn takes_input(&self) -> bool {
+        self.output.len() < MAX_OUTPUT_BYTES
+    }
+
+    /// Returns the stream whose head is incomplete, or 0 during the handshake.
+    pub(super) fn awaited_head(&self) -> Option<StreamId> {
+        match &self.expected {
+            Expected::Preface | Expected::Settings => Some(0),
+            Expected::Continuation(block) => Some(block.stream),
+            Expected::AnyFrame => None,
+        }
+    }
+
+    /// Tells the client that later streams are not served, so that it may repeat them elsewhere.
+    pub(super) fn go_away(&mut self, code: Code, reason: &str) {
+        // A second one would name a later stream.
+        if !std::mem::replace(&mut self.is_going_away, true) {
+            let numbers = [self.last_stream, code as u32].map(u32::to_be_bytes);
+            self.put(frame::GOAWAY, 0, 0, &[numbers.as_flattened(), reason.as_bytes()].concat());
+        }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_going_away && self.streams.is_empty()
+    }
+
+    /// Ends all requests.
+    pub(super) fn close_streams(&mut self) {
+        while let Some((&id, _)) = self.streams.first_key_value() {
+            self.cancel(id);
+        }
+    }
+
+    fn put(&mut self, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
+        frame::put(&mut self.output, kind, flags, stream, payload);
+        wake(&mut self.connection);
+    }
+
+    fn reset(&mut self, id: StreamId, code: Code) {
+        self.put(frame::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
+        self.cancel(id);
+    }
+
+    fn cancel(&mut self, id: StreamId) {
+        let Some(stream) = self.remove(id) else { return };
+        // Also counts resets that a client provokes instead of sending them.
+        self.early_resets += u32::from(!stream.is_answered);
+        stream.task.inspect(AbortHandle::abort);
+    }
+
+    fn remove(&mut self, id: StreamId) -> Option<Stream> {
+        let mut stream = self.streams.remove(&id)?;
+        self.memory.remove(stream.request_bytes + stream.answer_bytes);
+        wake(&mut stream.reader);
+        if self.sendable.len() > 2 * self.streams.len() {
+            self.sendable.retain(|id| self.streams.contains_key(id));
+        }
+        Some(stream)
+    }
+}
+
+// Frames of the client.
+impl Session {
+    /// Handles the whole frames in `input`, and returns their size. Each of the new `requests`
+    /// needs a [`start`](Self::start).
+    pub(super) fn receive(
+        &mut self,
+        input: &[u8],
+        requests: &mut Requests,
+    ) -> Result<usize, Violation> {
+        let mut rest = input;
+        if matches!(self.expected, Expected::Preface) {
+            match rest.split_off(..frame::PREFACE.len()) {
+                None => return Ok(0),
+                Some(frame::PREFACE) => self.expected = Expected::Settings,
+                Some(_) => return Err(Violation(Code::ProtocolError, "this is not HTTP/2")),
+            }
+        }
+        let mut settings = 0;
+        while let Some(frame) = Frame::take(&mut rest)? {
+            self.on_frame(frame, requests)?;
+            settings += usize::from(frame.kind == frame::SETTINGS);
+            if self.early_resets > MAX_EARLY_RESETS || settings > MAX_SETTINGS {
+                return Err(Violation(Code::EnhanceYourCalm, "too many resets or settings"));
+            }
+        }
+        self.send_waiting();
+        Ok(input.len() - rest.len())
+    }
+
+    /// Starts the task of a request, unless the client has reset it already.
+    pub(super) fn start(&mut self, id: StreamId, spawn: impl FnOnce() -> AbortHandle) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.task = Some(spawn());
+        }
+    }
+
+    fn on_frame(&mut self, frame: Frame<'_>, requests: &mut Requests) -> Result<(), Violation> {
+        let Frame { kind, stream, .. } = frame;
+        let out_of_order = Violation(Code::ProtocolError, "a frame comes at a wrong time");
+        match take(&mut self.expected) {
+            Expected::Continuation(block)
+                if kind == frame::CONTINUATION && stream == block.stream =>
+            {
+                return self.on_continuation(frame, block, requests);
+            }
+            Expected::Settings if kind == frame::SETTINGS => {}
+            Expected::AnyFrame if kind != frame::CONTINUATION => {}
+            _ => return Err(out_of_order),
+        }
+        match kind {
+            frame::DATA | frame::RST_STREAM | frame::WINDOW_UPDATE if stream > self.last_stream => {
+                return Err(out_of_order);
+            }
+            frame::HEADERS => {
+                let (bytes, is_last) = (frame.content()?, frame.has(frame::END_STREAM));
+                if frame.has(frame::END_HEADERS) {
+                    return self.on_fields(stream, bytes, is_last, requests);
+                }
+                let block = Block { stream, is_last, bytes: bytes.to_vec(), frames: 1 };
+                self.expected = Expected::Continuation(block);
+            }
+            frame::DATA => self.on_data(frame)?,
+            frame::RST_STREAM => self.cancel(stream),
+            frame::WINDOW_UPDATE => self.on_window_update(stream, frame.number().into())?,
+            frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
+            frame::PING if !frame.has(frame::ACK) => self.put(kind, frame::ACK, 0, frame.payload),
+            // A client that goes away closes the connection when it has its answers. Unknown kinds
+            // must be ignored.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_continuation(
+        &mut self,
+        frame: Frame<'_>,
+        mut block: Block,
+        requests: &mut Requests,
+    ) -> Result<(), Violation> {
+        block.bytes.extend_from_slice(frame.payload);
+        block.frames += 1;
+        // Empty frames count too, or they could go on for ever.
+        if block.bytes.len() + block.frames * frame::HEADER_BYTES > MAX_HEAD_BYTES as usize {
+            return Err(head::TOO_LARGE);
+        }
+        if frame.has(frame::END_HEADERS) {
+            return self.on_fields(block.stream, &block.bytes, block.is_last, requests);
+        }
+        self.expected = Expected::Continuation(block);
+        Ok(())
+    }
+
+    fn on_fields(
+        &mut self,
+        id: StreamId,
+        block: &[u8],
+        is_last: bool,
+        requests: &mut Requests,
+    ) -> Result<(), Violation> {
+        if id.is_multiple_of(2) {
+            return Err(Violation(Code::ProtocolError, "a stream of the client has an even id"));
+        }
+        let mut head = Head::default();
+        self.decoder.decode(block, |field| head.add(field))?;
+        if id <= self.last_stream {
+            self.on_trailers(id, is_last);
+            return Ok(());
+        }
+        self.last_stream = id;
+        let request_bytes = STREAM_BYTES + head.size_bytes;
+        match head.into_request() {
+            _ if self.is_going_away => {}
+            _ if self.memory.is_exhausted() => self.reset(id, Code::EnhanceYourCalm),
+            None => self.reset(id, Code::ProtocolError),
+            Some(request) => {
+                let window_bytes = self.initial_window_bytes;
+                let stream = Stream {
+                    is_request_whole: is_last,
+                    request_bytes,
+                    window_bytes,
+                    ..Stream::default()
+                };
+                self.memory.add(request_bytes);
+                self.streams.insert(id, stream);
+                requests.push((id, request));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_trailers(&mut self, id: StreamId, is_last: bool) {
+        match self.streams.get_mut(&id) {
+            Some(stream) if stream.is_request_whole => self.reset(id, Code::StreamClosed),
+            Some(_) if !is_last => self.reset(id, Code::ProtocolError),
+            Some(stream) => {
+                stream.is_request_whole = true;
+                wake(&mut stream.reader);
+            }
+            None => {}
+        }
+    }
+
+    fn on_data(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
+        let (id, content) = (frame.stream, frame.content()?);
+        // The client counts padding too, and frames of streams that are closed here.
+        self.arrived_bytes += frame.payload.len();
+        if let Some(more) = extension(&mut self.arrived_bytes, CONNECTION_WINDOW_BYTES) {
+            self.put(frame::WINDOW_UPDATE, 0, 0, &more);
+        }
+        let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
+        stream.arrived_bytes += frame.payload.len();
+        if stream.is_request_whole {
+            self.reset(id, Code::StreamClosed);
+        } else if stream.arrived_bytes > STREAM_WINDOW_BYTES as usize {
+            self.reset(id, Code::FlowControlError);
+        } else if !content.is_empty() && self.memory.is_exhausted() {
+            // Waiting would not help: incomplete requests may hold all of the memory. An empty frame
+            // only ends a request, which may be carried out already.
+            self.reset(id, Code::EnhanceYourCalm);
+        } else {
+            stream.unread.extend_from_slice(content);
+            stream.request_bytes += content.len();
+            self.memory.add(content.len());
+            stream.is_request_whole = frame.has(frame::END_STREAM);
+            wake(&mut stream.reader);
+        }
+        Ok(())
+    }
+
+    fn on_window_update(&mut self, id: StreamId, more_bytes: i64) -> Result<(), Violation> {
+        if more_bytes == 0 {
+            return Err(Violation(Code::ProtocolError, "a window is extended by nothing"));
+        }
+        if id == 0 {
+            return extend(&mut self.window_bytes, more_bytes);
+        }
+        let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
+        match extend(&mut stream.window_bytes, more_bytes) {
+            Ok(()) => stream.queue(id, &mut self.sendable),
+            Err(Violation(code, _)) => self.reset(id, code),
+        }
+        Ok(())
+    }
+
+    fn on_settings(&mut self, payload: &[u8]) -> Result<(), Violation> {
+        let before = self.initial_window_bytes;
+        for &[high, low, value @ ..] in payload.as_chunks::<6>().0 {
+            match (u16::from_be_bytes([high, low]), u32::from_be_bytes(value)) {
+                (frame::HEADER_TABLE_SIZE, bytes) => self.encoder.limit_table(bytes as usize),
+                (frame::INITIAL_WINDOW_SIZE, bytes @ ..=MAX_NUMBER) => {
+                    self.initial_window_bytes = bytes.into();
+                }
+                (frame::INITIAL_WINDOW_SIZE, _) => return Err(WINDOW_TOO_LARGE),
+                (frame::ENABLE_PUSH, 2..) | (frame::MAX_FRAME_SIZE, ..0x4000 | 0x100_0000..) => {
+                    return Err(Violation(Code::ProtocolError, "a setting has a wrong value"));
+                }
+                _ => {}
+            }
+        }
+        if self.initial_window_bytes != before {
+            for (id, stream) in &mut self.streams {
+                extend(&mut stream.window_bytes, self.initial_window_bytes - before)?;
+                stream.queue(*id, &mut self.sendable);
+            }
+        }
+        self.put(frame::SETTINGS, frame::ACK, 0, &[]);
+        Ok(())
+    }
+}
+
+// Calls of the tasks that serve requests.
+impl Session {
+    pub(super) fn poll_data(
+        &mut self,
+        id: StreamId,
+        context: &Context<'_>,
+    ) -> Poll<Option<io::Result<Bytes>>> {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into())));
+        };
+        let next = if !stream.unread.is_empty() {
+            Poll::Ready(Some(Ok(take(&mut stream.unread).into())))
+        } else if stream.is_request_whole {
+            Poll::Ready(None)
+        } else {
+            stream.reader = Some(context.waker().clone());
+            Poll::Pending
+        };
+        if let Some(more) = extension(&mut stream.arrived_bytes, STREAM_WINDOW_BYTES) {
+            self.put(frame::WINDOW_UPDATE, 0, id, &more);
+        }
+        next
+    }
+
+    pub(super) fn release(&mut self, id: StreamId, bytes: usize) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.request_bytes -= bytes;
+            self.memory.remove(bytes);
+        }
+    }
+
+    /// Sends the head of an answer, or its trailers, which have no status.
+    pub(super) fn send_fields(
+        &mut self,
+        id: StreamId,
+        status: Option<StatusCode>,
+        fields: &HeaderMap,
+        is_last: bool,
+    ) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        if !std::mem::replace(&mut stream.is_answered, true) {
+            self.early_resets = self.early_resets.saturating_sub(1);
+        }
+        let mut block = take(&mut self.block);
+        self.encoder.encode(status, fields, &mut block);
+        let (mut kind, mut flags) = (frame::HEADERS, if is_last { frame::END_STREAM } else { 0 });
+        let mut rest = block.as_slice();
+        while let Some(part) = rest.split_off(..MAX_PAYLOAD_BYTES) {
+            self.put(kind, flags, id, part);
+            (kind, flags) = (frame::CONTINUATION, 0);
+        }
+        self.put(kind, flags | frame::END_HEADERS, id, rest);
+        block.clear();
+        self.block = block;
+        if is_last {
+            self.finish(id);
+        }
+    }
+
+    /// Sends content. Returns false if the caller must wait for [`poll_sent`](Self::poll_sent).
+    pub(super) fn send_data(&mut self, id: StreamId, content: Bytes) -> bool {
+        if content.len() > FULL_OUTPUT_BYTES && self.memory.is_exhausted() {
+            self.reset(id, Code::EnhanceYourCalm);
+        }
+        let room_bytes = self.room_bytes();
+        let Some(stream) = self.streams.get_mut(&id) else { return false };
+        // Nearly all answers. Waiting streams are not overtaken: with any, there is no room.
+        if content.len() <= room_bytes.min(usable(stream.window_bytes)) {
+            spend([&mut self.window_bytes, &mut stream.window_bytes], content.len());
+            self.put(frame::DATA, 0, id, &content);
+            return true;
+        }
+        stream.answer_bytes = content.len();
+        self.memory.add(content.len());
+        stream.unsent = content;
+        stream.queue(id, &mut self.sendable);
+        self.send_waiting();
+        false
+    }
+
+    /// Is ready when all content is in the output. After a reset it never is: the task is aborted.
+    pub(super) fn poll_sent(&mut self, id: StreamId, context: &Context<'_>) -> Poll<()> {
+        match self.streams.get_mut(&id) {
+            Some(stream) if stream.unsent.is_empty() => return Poll::Ready(()),
+            Some(stream) => stream.writer = Some(context.waker().clone()),
+            None => {}
+        }
+        Poll::Pending
+    }
+
+    /// Ends an answer without trailers.
+    pub(super) fn send_end(&mut self, id: StreamId) {
+        if self.streams.contains_key(&id) {
+            self.put(frame::DATA, frame::END_STREAM, id, &[]);
+            self.finish(id);
+        }
+    }
+
+    fn finish(&mut self, id: StreamId) {
+        if self.remove(id).is_some_and(|stream| !stream.is_request_whole) {
+            // The client need not send the rest.
+            self.reset(id, Code::NoError);
+        }
+    }
+
+    /// Returns how much content the next frame may have, as far as the connection decides.
+    fn room_bytes(&self) -> usize {
+        if self.is_socket_full || self.output.len() >= FULL_OUTPUT_BYTES {
+            return 0;
+        }
+        usable(self.window_bytes).min(MAX_PAYLOAD_BYTES)
+    }
+
+    /// Moves content to the output: one frame of each stream in turn, so that none starves.
+    fn send_waiting(&mut self) {
+        while let room_bytes @ 1.. = self.room_bytes()
+            && let Some(id) = self.sendable.pop_front()
+        {
+            let Some(stream) = self.streams.get_mut(&id) else { continue };
+            stream.is_in_sendable = false;
+            let count = room_bytes.min(usable(stream.window_bytes)).min(stream.unsent.len());
+            if count == 0 {
+                // Settings have closed its window while it waited.
+                continue;
+            }
+            spend([&mut self.window_bytes, &mut stream.window_bytes], count);
+            frame::put(&mut self.output, frame::DATA, 0, id, &stream.unsent[..count]);
+            wake(&mut self.connection);
+            stream.unsent.advance(count);
+            stream.queue(id, &mut self.sendable);
+            if stream.unsent.is_empty() {
+                // An empty rest would still hold all of the memory.
+                stream.unsent = Bytes::new();
+                self.memory.remove(take(&mut stream.answer_bytes));
+                wake(&mut stream.writer);
+            }
+        }
+    }
+}
+
+impl Stream {
+    /// Keeps invariant 3.
+    fn queue(&mut self, id: StreamId, sendable: &mut VecDeque<StreamId>) {
+        if !self.is_in_sendable && !self.unsent.is_empty() && self.window_bytes > 0 {
+            self.is_in_sendable = true;
+            sendable.push_back(id);
+        }
+    }
+}
+
+fn wake(task: &mut Option<Waker>) {
+    if let Some(task) = task.take() {
+        task.wake();
+    }
+}
+
+fn usable(window_bytes: i64) -> usize {
+    usize::try_from(window_bytes).unwrap_or(0)
+}
+
+#[expect(clippy::cast_possible_wrap, reason = "at most one frame")]
+fn spend(windows: [&mut i64; 2], bytes: usize) {
+    for window_bytes in windows {
+        *window_bytes -= bytes as i64;
+    }
+}
+
+fn extend(window_bytes: &mut i64, more_bytes: i64) -> Result<(), Violation> {
+    *window_bytes += more_bytes;
+    if *window_bytes > MAX_NUMBER.into() { Err(WINDOW_TOO_LARGE) } else { Ok(()) }
+}
+
+/// Returns the payload that extends a window of the client, once a quarter of it is used.
+fn extension(arrived_bytes: &mut usize, window_bytes: u32) -> Option<[u8; 4]> {
+    let used = u32::try_from(*arrived_bytes).ok().filter(|used| *used >= window_bytes / 4)?;
+    *arrived_bytes = 0;
+    Some(used.to_be_bytes())
+}

@@ -1,0 +1,220 @@
+//! This server with the client of `h2`, and with frames that no client sends.
+
+use std::future::pending;
+
+use h2::client::SendRequest;
+use hyper::header::HeaderValue;
+use tokio::net::TcpListener;
+
+use super::frame::{
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM,
+    SETTINGS, WINDOW_UPDATE,
+};
+use super::*;
+
+/// Answers with the fields and the content of the request.
+struct Echo;
+
+impl Service for Echo {
+    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        let content = body.collect().await.unwrap_or_default().to_bytes();
+        let mut response = Response::new(Body::Whole(content));
+        *response.headers_mut() = head.headers;
+        response
+    }
+}
+
+const NEVER: Duration = Duration::from_hours(1);
+
+async fn connect(
+    memory: &Memory,
+    head_timeout: Duration,
+    stop: impl Future<Output: Send> + Send + 'static,
+) -> TcpStream {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (socket, _) = listener.accept().await.unwrap();
+    socket.set_nodelay(true).and(client.set_nodelay(true)).unwrap();
+    let memory = memory.for_connection();
+    tokio::spawn(serve(socket, Vec::new(), Arc::new(Echo), memory, head_timeout, stop));
+    client
+}
+
+async fn client(socket: TcpStream, window_bytes: u32) -> SendRequest<Bytes> {
+    let handshake = h2::client::Builder::new().initial_window_size(window_bytes).handshake(socket);
+    let (client, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    client
+}
+
+fn post() -> Request<()> {
+    Request::post("http://node/echo").body(()).unwrap()
+}
+
+/// Sends fields and content that depend on `number`, and checks that they come back.
+async fn echo(client: SendRequest<Bytes>, number: usize, content_bytes: usize) {
+    let text = |length| -> Bytes { (b'!'..=b'~').cycle().skip(number).take(length).collect() };
+    let mut request = post();
+    let long = if number == 9 { 40_000 } else { number * 7 % 900 };
+    for (name, value) in [("x-text", text(long)), ("via", text(3)), ("grpc-status", "0".into())] {
+        request.headers_mut().insert(name, HeaderValue::from_maybe_shared(value).unwrap());
+    }
+    let fields = request.headers().clone();
+    let (answer, mut sender) = client.ready().await.unwrap().send_request(request, false).unwrap();
+    sender.send_data(text(content_bytes), true).unwrap();
+    let (head, mut body) = answer.await.unwrap().into_parts();
+    assert_eq!(head.headers, fields);
+    let mut content = Vec::new();
+    while let Some(part) = body.data().await.transpose().unwrap() {
+        body.flow_control().release_capacity(part.len()).unwrap();
+        content.extend_from_slice(&part);
+    }
+    assert!(content == text(content_bytes), "request {number}");
+}
+
+#[tokio::test]
+async fn requests_of_any_size_share_a_connection_with_one_that_is_never_read() {
+    let memory = Memory::new(usize::MAX);
+    let mut client = client(connect(&memory, NEVER, pending::<()>()).await, 20_000).await;
+    let (stalled, mut sender) = client.send_request(post(), false).unwrap();
+    sender.send_data(vec![0; 20 << 20].into(), true).unwrap();
+    let stalled = stalled.await.unwrap();
+    let sizes = [0, 1, 300, 16_384, 16_385, 70_000].into_iter().cycle().take(120);
+    let start = |(number, size)| tokio::spawn(echo(client.clone(), number, size));
+    for request in sizes.chain([1_200_000]).enumerate().map(start).collect::<Vec<_>>() {
+        request.await.unwrap();
+    }
+    drop((stalled, sender));
+    // The reset arrives before this request.
+    echo(client, 0, 0).await;
+    assert_eq!(memory.all_bytes(), 0);
+}
+
+#[tokio::test]
+async fn only_the_client_that_holds_the_memory_is_refused() {
+    let memory = Memory::new(1 << 20);
+    let mut greedy = client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await;
+    let (unread, mut sender) = greedy.send_request(post(), false).unwrap();
+    sender.send_data(vec![0; 3 << 20].into(), true).unwrap();
+    let _unread = unread.await.unwrap();
+    let (refused, _) = greedy.send_request(post(), true).unwrap();
+    assert_eq!(refused.await.unwrap_err().reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
+    echo(client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await, 1, 200_000).await;
+}
+
+#[tokio::test]
+async fn a_stop_waits_for_requests_under_way_and_takes_no_others() {
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let mut client = client(connect(&Memory::new(usize::MAX), NEVER, stopped).await, 65_535).await;
+    let (answer, mut sender) = client.send_request(post(), false).unwrap();
+    echo(client.clone(), 1, 1).await;
+    drop(stop);
+    let late = loop {
+        let asked = async { client.clone().send_request(post(), true)?.0.await };
+        if let Err(error) = asked.await {
+            break error;
+        }
+    };
+    assert!(late.is_go_away(), "{late}");
+    sender.send_data("last".into(), true).unwrap();
+    assert_eq!(answer.await.unwrap().into_body().data().await.unwrap().unwrap(), "last");
+}
+
+/// `POST /` with `http`, from the fixed rows.
+const POST: &[u8] = &[0x83, 0x84, 0x86];
+
+/// Returns the handshake of a client, and these frames.
+fn frames<'a>(frames: impl IntoIterator<Item = (u8, u8, StreamId, &'a [u8])>) -> Vec<u8> {
+    let mut bytes = PREFACE.to_vec();
+    frame::put(&mut bytes, SETTINGS, 0, 0, &[]);
+    for (kind, flags, stream, payload) in frames {
+        frame::put(&mut bytes, kind, flags, stream, payload);
+    }
+    bytes
+}
+
+#[tokio::test]
+async fn abuse_costs_its_connection_and_nothing_else() {
+    let opened_and_ended = |kind, payload: &'static [u8]| {
+        let ids = (1..20_100).step_by(2);
+        frames(ids.flat_map(|id| [(HEADERS, END_HEADERS, id, POST), (kind, 0, id, payload)]))
+    };
+    let endless = |part, count| {
+        let parts = std::iter::repeat_n((CONTINUATION, 0, 1, part), count);
+        frames([(HEADERS, 0, 1, POST)].into_iter().chain(parts))
+    };
+    // A field of 126 bytes enters the table, and is then named a thousand times.
+    let repeated = [POST, &[0x40, 1, b'x', 126], &[b'y'; 126], &[0xbe; 1000]].concat();
+    let windows: [&[u8]; 2] = [&[0, 4, 0, 0, 0, 1], &[0, 4, 0, 0, 0, 2]];
+    let settings = windows.into_iter().cycle().take(500).map(|it| (SETTINGS, 0, 0, it));
+    let short = Duration::from_millis(20);
+    let cases = [
+        (opened_and_ended(RST_STREAM, &[0, 0, 0, 8]), NEVER, "too many resets"),
+        (opened_and_ended(WINDOW_UPDATE, &[0x7f, 0xff, 0xff, 0xff]), NEVER, "too many resets"),
+        (frames(settings), NEVER, "settings"),
+        (endless([0x90; 1000].as_slice(), 70), NEVER, "more than 64 KiB"),
+        (endless(&[], 8000), NEVER, "more than 64 KiB"),
+        (frames([(HEADERS, END_HEADERS, 1, &*repeated)]), NEVER, "more than 64 KiB"),
+        (frames([(DATA, 0, 1, POST)]), NEVER, "wrong time"),
+        (frames([(PING, 0, 0, POST)]), NEVER, "wrong length"),
+        (endless(&[], 1), short, "too long"),
+        (PREFACE.to_vec(), short, "too long"),
+    ];
+    let memory = Memory::new(usize::MAX);
+    let other = client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await;
+    for (sent, head_timeout, reason) in cases {
+        let mut socket = connect(&memory, head_timeout, pending::<()>()).await;
+        let ((mut reader, mut writer), mut answer) = (socket.split(), Vec::new());
+        // The server may close the connection before everything is sent.
+        let _ = tokio::join!(writer.write_all(&sent), reader.read_to_end(&mut answer));
+        let mut answer = answer.as_slice();
+        let last = std::iter::from_fn(|| Frame::take(&mut answer).unwrap()).last().unwrap();
+        let said = String::from_utf8_lossy(last.payload);
+        assert!(last.kind == GOAWAY && said.contains(reason), "{reason}: {last:?}");
+        echo(other.clone(), 1, 100).await;
+        assert_eq!(memory.all_bytes(), 0, "{reason}");
+    }
+}
+
+#[test]
+fn a_client_that_fetches_no_answers_is_not_read() {
+    let mut session = Session::new(Memory::new(usize::MAX));
+    let pings = frames(std::iter::repeat_n((PING, 0, 0, [0; 8].as_slice()), 20_000));
+    session.receive(&pings, &mut Vec::new()).unwrap();
+    assert!(!session.takes_input());
+    session.on_written(session.output().len());
+    assert!(session.takes_input());
+}
+
+#[test]
+fn no_wrong_byte_causes_a_panic_or_leaves_memory_behind() {
+    let right = frames([
+        (SETTINGS, 0, 0, [0, 4, 0, 0, 0, 9, 0, 1, 0, 0, 0, 0].as_slice()),
+        (HEADERS, 0x28, 1, &[1, 0, 0, 0, 0, 7, 0x83, 0x84, 0]),
+        (CONTINUATION, END_HEADERS, 1, &[0x86, 0x41, 0x81, 0x1f]),
+        (DATA, 8 | END_STREAM, 1, &[2, b'x', 0, 0]),
+        (WINDOW_UPDATE, 0, 1, &[0, 0, 0, 1]),
+        (HEADERS, END_HEADERS, 3, &[0x83, 0x84, 0x86, 0xbe]),
+        (RST_STREAM, 0, 3, &[0; 4]),
+    ]);
+    let memory = Memory::new(usize::MAX);
+    let serve = |input: &[u8]| {
+        let (mut session, mut requests) = (Session::new(memory.for_connection()), Vec::new());
+        let taken = session.receive(input, &mut requests);
+        for (id, _) in &requests {
+            session.send_data(*id, Bytes::from_static(&[0; 20]));
+        }
+        session.close_streams();
+        assert_eq!(memory.all_bytes(), 0);
+        (taken, requests.len())
+    };
+    assert_eq!(serve(&right), (Ok(right.len()), 2));
+    for place in PREFACE.len()..right.len() {
+        let mut input = right.clone();
+        for byte in 0..=u8::MAX {
+            input[place] = byte;
+            let _ = serve(&input);
+        }
+    }
+}
