@@ -13,21 +13,24 @@ fn batch(index: u64) -> Write {
     write(1, index - 1, vec![filler(1, index, 900)])
 }
 
-fn open(dir: &Path) -> Log<FileDisk> {
-    let options = Options { background: true, ..options(16) };
+fn open(dir: &Path, background: bool) -> Log<FileDisk> {
+    let options = Options { background, ..options(16) };
     Log::open(FileDisk::create(dir).unwrap(), &options).unwrap().0
 }
 
 /// Returns a log of several segments, after many compactions.
 fn cut_log() -> (TempDir, Log<FileDisk>) {
     let folder = TempDir::new().unwrap();
-    let mut log = open(folder.path());
+    let mut log = open(folder.path(), true);
     for index in 1..=200 {
         log.append(&[batch(index)]).unwrap();
         // The log removes and renames its own segments. That is not an error.
         log.compact(Index::new(index.saturating_sub(30))).unwrap();
         log.check_files().unwrap();
     }
+    // A thread that prepares segments would rename files while a test removes them.
+    drop(log);
+    let log = open(folder.path(), false);
     (folder, log)
 }
 
