@@ -61,7 +61,7 @@ pub struct WatchAnswer {
     /// The answer.
     pub reply: WatchReply,
     /// Tells the node that the client has the answer.
-    _unfetched: Unfetched,
+    pub(crate) unfetched: Unfetched,
 }
 
 /// Is dropped when a client has taken an answer.
@@ -114,13 +114,13 @@ impl<N: Node> Drop for WatchStream<N> {
 impl WatchAnswer {
     /// Creates an answer. `unfetched` is dropped with it.
     pub fn new(id: u64, header: Header, reply: WatchReply, unfetched: Unfetched) -> Self {
-        Self { id, header, reply, _unfetched: unfetched }
+        Self { id, header, reply, unfetched }
     }
 }
 
 impl fmt::Debug for WatchAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { id, header, reply, _unfetched } = self;
+        let Self { id, header, reply, unfetched: _ } = self;
         f.debug_struct("WatchAnswer")
             .field("id", id)
             .field("header", header)

@@ -9,6 +9,7 @@ use super::json;
 use super::schema::Method;
 use super::status::{Code, Result, Status};
 use crate::body::Body;
+use crate::watches::Unfetched;
 
 /// The most messages that wait for a client to take them.
 const MAX_WAITING: usize = 4;
@@ -54,6 +55,18 @@ pub(super) enum Format {
     Json(&'static Method),
 }
 
+/// A message that the node counts as long as its bytes exist.
+struct Counted {
+    encoded: Bytes,
+    _unfetched: Unfetched,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.encoded
+    }
+}
+
 impl Answers {
     /// Creates the way to a client, and the body of the answer.
     pub(super) fn new(format: Format) -> (Self, Body) {
@@ -67,11 +80,26 @@ impl Answers {
     ///
     /// If the client has left. Then there is nothing more to do.
     pub(super) async fn send(&self, message: &impl Message) -> Result<()> {
-        let sent = self.frames.send(Frame::data(self.encode(message))).await;
+        self.send_encoded(self.encode(message)).await
+    }
+
+    /// Sends events, which count as `unfetched` until their connection has taken all of them.
+    pub(super) async fn send_events(
+        &self,
+        events: impl Message,
+        unfetched: Unfetched,
+    ) -> Result<()> {
+        let encoded = Counted { encoded: self.encode(&events), _unfetched: unfetched };
+        drop(events);
+        self.send_encoded(Bytes::from_owner(encoded)).await
+    }
+
+    async fn send_encoded(&self, message: Bytes) -> Result<()> {
+        let sent = self.frames.send(Frame::data(message)).await;
         sent.map_err(|_| Status::new(Code::Cancelled, "context canceled"))
     }
 
-    /// Does the same on a thread that may wait.
+    /// Sends a message from a thread that may wait.
     pub(super) fn blocking_send(&self, message: &impl Message) -> Result<()> {
         let sent = self.frames.blocking_send(Frame::data(self.encode(message)));
         sent.map_err(|_| Status::new(Code::Cancelled, "context canceled"))

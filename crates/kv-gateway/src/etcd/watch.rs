@@ -234,7 +234,9 @@ impl<N: Node> Session<'_, N> {
                 if watch.options.fragment {
                     return self.send_fragments(response, events).await;
                 }
-                self.answers.send(&WatchResponse { events, ..response }).await
+                self.answers
+                    .send_events(WatchResponse { events, ..response }, answer.unfetched)
+                    .await
             }
             WatchReply::Progress => {
                 let is_notified = watch.options.progress_notify
