@@ -28,6 +28,9 @@ const MAX_REQUESTS: usize = 16 << 10;
 /// The pause before another attempt while the cluster has no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// How long the node is not asked again who leads: much less than an election takes.
+const LEADER_KNOWN: Duration = Duration::from_millis(50);
+
 /// How long one copy of a write may take, if others may follow.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,11 +59,34 @@ struct State<R> {
     waiting: HashMap<u64, oneshot::Sender<Done>>,
     /// The requests of this moment.
     queued: Vec<R>,
+    /// The client address of another node that leads.
+    named_leader: Recent<Arc<str>>,
+    had_leader: Recent<()>,
+}
+
+/// An answer of the node that is good for [`LEADER_KNOWN`].
+struct Recent<T>(Option<(T, Instant)>);
+
+impl<T: Clone> Recent<T> {
+    fn new(value: T) -> Self {
+        Self(Some((value, Instant::now())))
+    }
+
+    fn fresh(&self) -> Option<T> {
+        let (value, at) = self.0.as_ref()?;
+        (at.elapsed() < LEADER_KNOWN).then(|| value.clone())
+    }
 }
 
 impl<N: Node> Calls<N> {
     pub(crate) fn new(node: Arc<N>, timeout: Duration) -> Self {
-        let state = State { next_id: 0, waiting: HashMap::new(), queued: Vec::new() };
+        let state = State {
+            next_id: 0,
+            waiting: HashMap::new(),
+            queued: Vec::new(),
+            named_leader: Recent(None),
+            had_leader: Recent(None),
+        };
         Self {
             node,
             leader: Leader::default(),
@@ -84,7 +110,7 @@ impl<N: Node> Calls<N> {
         write.encode(&mut bytes)?;
         if write.can_have_identity() {
             if self.identities.needs_time() {
-                self.ask_time().await;
+                Box::pin(self.ask_time()).await;
             }
             if let Some(named) = self.identities.name() {
                 return self.call(&AnyCall::Write(named.identity, &bytes)).await;
@@ -134,24 +160,23 @@ impl<N: Node> Calls<N> {
     pub(crate) async fn call(&self, call: &AnyCall<'_>) -> Done {
         let deadline = Instant::now() + self.timeout;
         let is_named = matches!(call, AnyCall::Write(..));
+        let mut may_be_applied = false;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             // Another copy does no harm, and another node may lead meanwhile.
             let timeout = if is_named { left.min(ATTEMPT_TIMEOUT) } else { left };
-            let mut done = self.ask(call.clone(), timeout).await;
-            if let Err(Error::NotLeader { client_address: Some(address), .. }) = &done {
-                done = self.leader.ask(address, call.clone(), timeout).await;
-                if let Ok((header, _)) = &done {
-                    self.written.fetch_max(header.revision.get(), Ordering::Relaxed);
-                }
-            }
+            let done = self.attempt(call, timeout).await;
+            may_be_applied |= is_named && done.as_ref().is_err_and(is_unanswered);
+            let has_time = || Instant::now() + RETRY_PAUSE < deadline;
             match done {
-                Err(error)
-                    if (may_pass(&error) || is_named && is_unanswered(&error))
-                        && Instant::now() + RETRY_PAUSE < deadline =>
-                {
+                // A refusal speaks of one copy only. The client must not take it for the outcome.
+                Err(error) if may_be_applied && (is_unanswered(&error) || is_of_node(&error)) => {
+                    if !has_time() || error == Error::ShuttingDown {
+                        return Err(Error::LeadershipLost);
+                    }
                     sleep(RETRY_PAUSE).await;
                 }
+                Err(error) if may_pass(&error) && has_time() => sleep(RETRY_PAUSE).await,
                 // The caller can read the pairs from the history.
                 Ok((_, AnyReply::Outcome(WriteOutcome::WithoutPairs { .. }))) => return done,
                 Ok((_, AnyReply::Outcome(outcome))) => return Err(without_answer(outcome)),
@@ -160,36 +185,77 @@ impl<N: Node> Calls<N> {
         }
     }
 
+    /// Asks this node, or the leader that it names.
+    async fn attempt(&self, call: &AnyCall<'_>, timeout: Duration) -> Done {
+        let is_write = matches!(call, AnyCall::Write(..));
+        // Under load, a follower saves most writes the way through its own loop.
+        let known = if is_write { self.state().named_leader.fresh() } else { None };
+        let address = match known {
+            Some(address) => address,
+            None => match self.ask(call.clone(), timeout).await {
+                Err(Error::NotLeader { client_address: Some(address), .. }) => {
+                    let address = Arc::from(address);
+                    self.state().named_leader = Recent::new(Arc::clone(&address));
+                    address
+                }
+                done => return done,
+            },
+        };
+        // Kept apart, so that requests at the leader do not carry its memory.
+        let done = Box::pin(self.leader.ask(&address, call.clone(), timeout)).await;
+        if let Ok((header, _)) = &done {
+            self.written.fetch_max(header.revision.get(), Ordering::Relaxed);
+        }
+        done
+    }
+
+    /// Returns whether this node knows a leader. Some clients ask that with every request.
+    pub(crate) async fn has_leader(&self) -> bool {
+        if self.state().had_leader.fresh().is_some() {
+            return true;
+        }
+        let status = Box::pin(self.status()).await;
+        let has_leader = status.is_ok_and(|(_, status)| status.node.leader.is_some());
+        if has_leader {
+            self.state().had_leader = Recent::new(());
+        }
+        has_leader
+    }
+
     /// Waits until this node has every write that it has answered. Its clients expect that of reads
     /// and watches which do not ask the others.
     pub(crate) async fn catch_up(&self) {
         let written = self.written.load(Ordering::Relaxed);
         if self.applied.load(Ordering::Relaxed) < written {
             // If it fails, the node has lost the others, and the client gets what there is.
-            let leader_lost = async {
-                loop {
-                    sleep(RETRY_PAUSE).await;
-                    if !self.status().await.is_ok_and(|(_, it)| it.node.leader.is_some()) {
-                        break;
-                    }
-                }
-            };
-            tokio::select! {
-                _ = self.confirm() => {}
-                () = leader_lost => {}
+            Box::pin(self.confirm_while_led()).await;
+        }
+    }
+
+    async fn confirm_while_led(&self) {
+        let leader_lost = async {
+            sleep(RETRY_PAUSE).await;
+            while self.has_leader().await {
+                sleep(RETRY_PAUSE).await;
             }
+        };
+        tokio::select! {
+            _ = self.confirm() => {}
+            () = leader_lost => {}
         }
     }
 
     /// Asks this node once.
     async fn ask(&self, call: AnyCall<'_>, timeout: Duration) -> Done {
-        let _permit = self.permits.acquire().await;
+        let permit = self.permits.acquire().await.map_err(|_| Error::ShuttingDown)?;
         let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let (answer, done) = oneshot::channel();
         {
             let mut state = self.state();
             let id = state.next_id;
             let request = self.node.check(AnyRequest::new(id, timeout_millis, call))?;
+            // The answer returns it: the node carries out the request even if its client leaves.
+            permit.forget();
             state.next_id += 1;
             state.waiting.insert(id, answer);
             state.queued.push(request);
@@ -221,6 +287,7 @@ impl<N: Node> Calls<N> {
             for response in responses {
                 let waiting = response.id().and_then(|id| state.waiting.remove(&id));
                 if let Some(waiting) = waiting {
+                    self.permits.add_permits(1);
                     // The client may have left.
                     let _ = waiting.send(response.into_result());
                 }
@@ -237,6 +304,19 @@ impl<N: Node> Calls<N> {
 fn may_pass(error: &Error) -> bool {
     let is_short = matches!(error, Error::NoLeader | Error::NotLeader { .. } | Error::Overwritten);
     is_short && error.outcome() == Outcome::NotApplied || error.is_level_missing()
+}
+
+/// Returns true if a node has refused a write, and the store has not judged it.
+fn is_of_node(error: &Error) -> bool {
+    may_pass(error)
+        || matches!(
+            error,
+            Error::Busy
+                | Error::TooManyInFlight { .. }
+                | Error::NoSpace { .. }
+                | Error::ShuttingDown
+                | Error::Diverged { .. }
+        )
 }
 
 /// Returns true if nothing is known of a write.
@@ -256,4 +336,46 @@ fn without_answer(outcome: WriteOutcome) -> Error {
 /// The node has answered something else than was asked.
 pub(crate) fn unexpected() -> Error {
     Error::Internal { reason: "an answer of another kind".to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Answer, Report, WatchCall};
+
+    /// A node that fails with these errors in turn, and from then on with the last one.
+    struct Failing(Mutex<Vec<Error>>);
+
+    impl Node for Failing {
+        type Request = ();
+
+        fn check(&self, _: AnyRequest<'_>) -> Result<(), Error> {
+            let mut errors = self.0.lock().unwrap();
+            Err(if errors.len() > 1 { errors.remove(0) } else { errors[0].clone() })
+        }
+
+        fn submit(&self, _: Vec<()>) {}
+        fn report(&self, _: Answer<Report>) {}
+        fn confirm_read(&self, _: Answer<()>) {}
+        fn transfer_leadership(&self, _: u64, _: Answer<()>) {}
+        fn watch(&self, _: u64, _: WatchCall) {}
+    }
+
+    #[tokio::test]
+    async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
+        use Error::{Busy, KeyNotFound, LeadershipLost, NoLeader, ShuttingDown};
+        let (short, long) = (4 * RETRY_PAUSE, Duration::from_mins(1));
+        for (errors, timeout, right) in [
+            (vec![Busy], long, Busy),
+            (vec![LeadershipLost, Busy], short, LeadershipLost),
+            (vec![LeadershipLost, NoLeader], short, LeadershipLost),
+            (vec![LeadershipLost, ShuttingDown], long, LeadershipLost),
+            (vec![LeadershipLost, Busy, KeyNotFound], long, KeyNotFound),
+        ] {
+            let calls = Calls::new(Arc::new(Failing(Mutex::new(errors))), timeout);
+            calls.identities.learn_time(Some(0), Instant::now());
+            let put = Write::Command(kv_proto::Command::Put(kv_proto::Put::new(b"k", b"v")));
+            assert_eq!(calls.write(&put).await.unwrap_err(), right);
+        }
+    }
 }

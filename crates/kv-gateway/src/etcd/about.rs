@@ -31,7 +31,7 @@ impl<N: Node> Etcd<N> {
             return Err(Status::new(Code::NotFound, "unknown service"));
         }
         // A node without a leader answers no requests.
-        let has_leader = self.has_leader().await;
+        let has_leader = self.calls.has_leader().await;
         let status = if has_leader { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(HealthCheckResponse { status: status as i32 })
     }

@@ -122,7 +122,7 @@ impl<N: Node> Etcd<N> {
         let timeout = grpc::timeout(&head.headers);
         // Most clients that need a leader find out by their timeouts that there is none.
         let needs_leader = head.headers.get("hasleader").is_some_and(|value| value == "true");
-        if needs_leader && !self.has_leader().await {
+        if needs_leader && !self.calls.has_leader().await {
             return grpc::answer(Err(NO_LEADER));
         }
         if is_stream(path) {
@@ -259,17 +259,13 @@ impl<N: Node> Etcd<N> {
             let mut failed = 0;
             while failed < LEADER_CHECKS {
                 tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
-                failed = if self.has_leader().await { 0 } else { failed + 1 };
+                failed = if self.calls.has_leader().await { 0 } else { failed + 1 };
             }
         };
         tokio::select! {
             () = timed_out => DEADLINE_EXCEEDED,
             () = leader_lost, if limits.needs_leader => NO_LEADER,
         }
-    }
-
-    async fn has_leader(&self) -> bool {
-        self.calls.status().await.is_ok_and(|(_, status)| status.node.leader.is_some())
     }
 
     /// Returns the header of an answer.
