@@ -4,6 +4,7 @@
 //! next one after each answer. Puts and linearizable reads go to the leader, where they are
 //! fastest. The warm-up is not measured.
 
+mod frames;
 mod member;
 mod messages;
 
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use hdrhistogram::Histogram;
 use serde_json::json;
+use tokio::runtime::Builder;
 
 use crate::member::Member;
 use crate::messages::{PutRequest, RangeRequest};
@@ -42,6 +44,9 @@ struct Flags {
     value_size: usize,
     #[arg(long, default_value_t = 10_000)]
     keys: u64,
+    /// Call with tonic, which takes more time than fast servers do
+    #[arg(long)]
+    tonic: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -73,7 +78,10 @@ struct Tally {
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    // One thread, like `kv-cli bench`, unless that cannot keep the servers busy.
+    let mut runtime =
+        if flags.tonic { Builder::new_multi_thread() } else { Builder::new_current_thread() };
+    let runtime = runtime.enable_all().build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(run(flags)),
         Err(error) => Err(error.to_string()),
@@ -98,7 +106,7 @@ async fn run(flags: Flags) -> Result<serde_json::Value, String> {
     }
     let mut members = Vec::new();
     for _ in 0..flags.connections {
-        members.push(Member::connect(&leader).await?);
+        members.push(Member::connect(&leader, flags.tonic).await?);
     }
     let starts = Instant::now() + Duration::from_secs(flags.warm_up_seconds);
     let ends = starts + Duration::from_secs(flags.seconds);
@@ -121,7 +129,7 @@ async fn run(flags: Flags) -> Result<serde_json::Value, String> {
 
 async fn leader(endpoints: &[String]) -> Result<String, String> {
     for address in endpoints {
-        let mut member = Member::connect(address).await?;
+        let mut member = Member::connect(address, true).await?;
         if member.leads().await.map_err(|status| status.to_string())? {
             return Ok(address.clone());
         }
@@ -132,7 +140,7 @@ async fn leader(endpoints: &[String]) -> Result<String, String> {
 /// Writes every key once, so that reads find a value.
 async fn fill(leader: &str, flags: &Flags) -> Result<(), String> {
     const AT_A_TIME: usize = 64;
-    let member = Member::connect(leader).await?;
+    let member = Member::connect(leader, flags.tonic).await?;
     let template = Arc::new(template(flags.value_size));
     let mut running = Vec::new();
     for first in 0..AT_A_TIME as u64 {

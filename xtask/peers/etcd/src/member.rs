@@ -9,22 +9,32 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
+use crate::frames;
 use crate::messages::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
 
 /// A connection, shared by its clones.
 #[derive(Clone)]
-pub struct Member(Grpc<Channel>);
+pub enum Member {
+    Frames(frames::Client),
+    Tonic(Grpc<Channel>),
+}
 
 impl Member {
     /// Connects to `HOST:PORT`.
-    pub async fn connect(address: &str) -> Result<Self, String> {
+    pub async fn connect(address: &str, with_tonic: bool) -> Result<Self, String> {
+        if !with_tonic {
+            let client = frames::Client::connect(address).await;
+            return client
+                .map(Self::Frames)
+                .map_err(|error| format!("{address} cannot be reached: {error}"));
+        }
         let endpoint = Endpoint::from_str(&format!("http://{address}"));
         let endpoint = endpoint.map_err(|error| format!("{address} is not an address: {error}"))?;
         let channel = endpoint.tcp_nodelay(true).connect().await;
         let channel = channel.map_err(|error| format!("{address} cannot be reached: {error}"))?;
-        Ok(Self(Grpc::new(channel)))
+        Ok(Self::Tonic(Grpc::new(channel)))
     }
 
     pub async fn put(&mut self, put: PutRequest) -> Result<PutResponse, Status> {
@@ -46,10 +56,18 @@ impl Member {
         Q: Message + Send + Sync + 'static,
         A: Message + Default + Send + Sync + 'static,
     {
-        let ready = self.0.ready().await;
+        let client = match self {
+            Self::Frames(client) => {
+                let answer = client.call(path, &message).await;
+                return answer
+                    .ok_or_else(|| Status::unknown("no answer: --tonic shows the reason"));
+            }
+            Self::Tonic(client) => client,
+        };
+        let ready = client.ready().await;
         ready.map_err(|error| Status::unavailable(error.to_string()))?;
         let path = PathAndQuery::from_static(path);
         let codec = ProstCodec::<Q, A>::default();
-        Ok(self.0.unary(Request::new(message), path, codec).await?.into_inner())
+        Ok(Box::pin(client.unary(Request::new(message), path, codec)).await?.into_inner())
     }
 }

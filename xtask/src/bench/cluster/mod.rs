@@ -56,6 +56,9 @@ pub struct Options {
     /// The protocol in which the load reaches our nodes
     #[arg(long, value_enum, default_value = "native")]
     pub api: Api,
+    /// Call etcd's API with tonic, instead of a client that leaves more time to the servers
+    #[arg(long)]
+    pub tonic: bool,
     /// Compare with another system
     #[arg(long, value_enum)]
     pub peer: Option<Peer>,
@@ -138,12 +141,16 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
     };
     let mut systems: Vec<Box<dyn System>> = vec![match options.api {
         Api::Native => native("ours", server.clone(), false),
-        Api::Etcd => Box::new(Gateway { server: server.clone(), load: EtcdLoad::build()? }),
+        Api::Etcd => {
+            Box::new(Gateway { server: server.clone(), load: EtcdLoad::build(options.tonic)? })
+        }
     }];
     let program = options.peer_program.as_deref();
     match options.peer {
         None => {}
-        Some(Peer::Etcd) => systems.push(Box::new(Etcd::build(program)?)),
+        Some(Peer::Etcd) => {
+            systems.push(Box::new(Etcd::find(program, EtcdLoad::build(options.tonic)?)?));
+        }
         Some(Peer::Redis) => systems.push(Box::new(Redis::find(program)?)),
         Some(Peer::Floor) => {
             for floor in Floor::all()? {

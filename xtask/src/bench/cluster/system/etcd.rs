@@ -15,17 +15,17 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// Finds the installed etcd, or uses `server`, and builds the load generator.
+    /// Finds the installed etcd, or uses `server`.
     ///
     /// # Errors
     ///
-    /// If the program does not exist, etcd is not installed, or the generator does not build.
-    pub(crate) fn build(server: Option<&Path>) -> Result<Self, Failure> {
+    /// If the program does not exist, or etcd is not installed.
+    pub(crate) fn find(server: Option<&Path>, load: EtcdLoad) -> Result<Self, Failure> {
         let server = match server {
             Some(server) => program::named(server)?,
             None => program::installed("etcd", "etcd-server")?,
         };
-        Ok(Self { server, load: EtcdLoad::build()? })
+        Ok(Self { server, load })
     }
 
     fn start(&self, members: &Members, folder: &Path) -> Result<Vec<Server>, Failure> {

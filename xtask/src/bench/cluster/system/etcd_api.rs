@@ -21,16 +21,19 @@ const TARGET_FOLDER: &str = "peers-etcd";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The load generator. It has the output format of `kv-cli bench`.
-pub(crate) struct EtcdLoad(PathBuf);
+pub(crate) struct EtcdLoad {
+    program: PathBuf,
+    with_tonic: bool,
+}
 
 impl EtcdLoad {
     /// Builds the program.
-    pub(crate) fn build() -> Result<Self, Failure> {
+    pub(crate) fn build(with_tonic: bool) -> Result<Self, Failure> {
         let target = workspace::metadata()?.target_directory.into_std_path_buf();
         let target = target.join(TARGET_FOLDER);
         let mut build = workspace::cargo(&["build", "--release", "--manifest-path"]);
         succeed(build.arg(MANIFEST).arg("--target-dir").arg(&target))?;
-        Ok(Self(target.join("release/peers-etcd")))
+        Ok(Self { program: target.join("release/peers-etcd"), with_tonic })
     }
 
     pub(super) fn understands(shape: &Shape) -> bool {
@@ -64,7 +67,8 @@ impl EtcdLoad {
     }
 
     fn load(&self, endpoints: &str, workload: Workload) -> Command {
-        let mut load = Command::new(&self.0);
+        let mut load = Command::new(&self.program);
+        load.args(self.with_tonic.then_some("--tonic"));
         load.args(["--endpoints", endpoints, "--workload", workload.name()]);
         load
     }
@@ -75,7 +79,7 @@ impl EtcdLoad {
             let mut probe = self.load(endpoints, Workload::Put);
             probe.args(["--connections=1", "--in-flight=1", "--total=1", "--warm-up-seconds=0"]);
             let output = probe.output();
-            let output = output.context(|| format!("cannot run {}", self.0.display()))?;
+            let output = output.context(|| format!("cannot run {}", self.program.display()))?;
             let is_done = String::from_utf8_lossy(&output.stdout).contains("\"done\":1");
             if output.status.success() && is_done {
                 return Ok(());

@@ -1,0 +1,229 @@
+//! A client of gRPC that writes the frames of HTTP/2 itself.
+//!
+//! The load shares the processors with the servers. With tonic, it takes more time for a request
+//! than three fast nodes together, and so measures itself. This client decodes no header fields: a
+//! call has succeeded if its stream ends after a message.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot};
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const WINDOW_UPDATE: u8 = 8;
+
+const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+const DEFAULT_WINDOW_BYTES: usize = 65_535;
+const MAX_PAYLOAD_BYTES: usize = 16 << 10;
+
+/// What the server may send without waiting.
+const WINDOW_BYTES: usize = 1 << 30;
+
+/// The bytes before a message: that it is not compressed, and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// A connection, shared by its clones.
+#[derive(Clone)]
+pub struct Client(mpsc::UnboundedSender<Call>);
+
+struct Call {
+    path: &'static str,
+    request: Vec<u8>,
+    sent_bytes: usize,
+    /// What the server has added to the initial window of the stream.
+    granted_bytes: usize,
+    answer: Vec<u8>,
+    caller: oneshot::Sender<Vec<u8>>,
+}
+
+impl Client {
+    pub async fn connect(address: &str) -> io::Result<Self> {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        let (sender, calls) = mpsc::unbounded_channel();
+        // An error drops the calls, which then fail.
+        tokio::spawn(Connection::new().serve(socket, calls));
+        Ok(Self(sender))
+    }
+
+    /// Returns the answer, or `None` if there is none.
+    pub async fn call<A: prost::Message + Default>(
+        &self,
+        path: &'static str,
+        message: &impl prost::Message,
+    ) -> Option<A> {
+        let length = message.encoded_len();
+        let mut request = Vec::with_capacity(PREFIX_BYTES + length);
+        request.push(0);
+        request.extend(four_bytes(length));
+        message.encode(&mut request).ok()?;
+        let (caller, answer) = oneshot::channel();
+        let call =
+            Call { path, request, sent_bytes: 0, granted_bytes: 0, answer: Vec::new(), caller };
+        self.0.send(call).ok()?;
+        A::decode(answer.await.ok()?.get(PREFIX_BYTES..)?).ok()
+    }
+}
+
+struct Connection {
+    output: Vec<u8>,
+    calls: BTreeMap<usize, Call>,
+    /// Streams whose requests are not sent completely.
+    unsent: VecDeque<usize>,
+    next_stream: usize,
+    /// The path of the last call, whose fields are the latest in the server's table.
+    last_path: &'static str,
+    window_bytes: usize,
+    initial_window_bytes: usize,
+    received_bytes: usize,
+}
+
+impl Connection {
+    fn new() -> Self {
+        let mut output = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        let window = four_bytes(WINDOW_BYTES);
+        put(&mut output, SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &window].concat());
+        put(&mut output, WINDOW_UPDATE, 0, 0, &window);
+        Self {
+            output,
+            calls: BTreeMap::new(),
+            unsent: VecDeque::new(),
+            next_stream: 1,
+            last_path: "",
+            window_bytes: DEFAULT_WINDOW_BYTES,
+            initial_window_bytes: DEFAULT_WINDOW_BYTES,
+            received_bytes: 0,
+        }
+    }
+
+    async fn serve(
+        mut self,
+        mut socket: TcpStream,
+        mut calls: mpsc::UnboundedReceiver<Call>,
+    ) -> io::Result<()> {
+        let (mut input, mut new) = (Vec::with_capacity(4 * MAX_PAYLOAD_BYTES), Vec::new());
+        loop {
+            self.send_requests();
+            socket.write_all(&self.output).await?;
+            self.output.clear();
+            let count = tokio::select! {
+                count = calls.recv_many(&mut new, usize::MAX) => count,
+                count = socket.read_buf(&mut input) => count?,
+            };
+            if count == 0 {
+                return Ok(());
+            }
+            for call in new.drain(..) {
+                self.open(call);
+            }
+            let mut rest = input.as_slice();
+            while let Some((header, behind)) = rest.split_first_chunk::<9>()
+                && let Some((payload, behind)) = behind.split_at_checked(number(&header[..3]))
+            {
+                self.on_frame(header[3], header[4], number(&header[5..]), payload);
+                rest = behind;
+            }
+            input.drain(..input.len() - rest.len());
+        }
+    }
+
+    /// Sends the head of a call. Like Go's gRPC, it names fields that the server has by their rows.
+    fn open(&mut self, call: Call) {
+        // POST, http, and the four latest rows.
+        let mut block = vec![0x83, 0x86, 0xc1, 0xc0, 0xbf, 0xbe];
+        if std::mem::replace(&mut self.last_path, call.path) != call.path {
+            block.truncate(2);
+            for field in [
+                [":path", call.path],
+                [":authority", "member"],
+                ["content-type", "application/grpc"],
+                ["te", "trailers"],
+            ] {
+                block.push(0x40);
+                for text in field {
+                    block.push(four_bytes(text.len())[3]);
+                    block.extend(text.bytes());
+                }
+            }
+        }
+        put(&mut self.output, HEADERS, END_HEADERS, self.next_stream, &block);
+        self.calls.insert(self.next_stream, call);
+        self.unsent.push_back(self.next_stream);
+        self.next_stream += 2;
+        self.send_requests();
+    }
+
+    /// Sends as much of the requests as the windows allow.
+    fn send_requests(&mut self) {
+        self.unsent.retain(|stream| {
+            let Some(call) = self.calls.get_mut(stream) else { return false };
+            loop {
+                let rest = &call.request[call.sent_bytes..];
+                let allowed = (self.initial_window_bytes + call.granted_bytes)
+                    .saturating_sub(call.sent_bytes);
+                let count = rest.len().min(allowed).min(self.window_bytes).min(MAX_PAYLOAD_BYTES);
+                if count == 0 {
+                    return !rest.is_empty();
+                }
+                let flags = if count == rest.len() { END_STREAM } else { 0 };
+                put(&mut self.output, DATA, flags, *stream, &rest[..count]);
+                call.sent_bytes += count;
+                self.window_bytes -= count;
+            }
+        });
+    }
+
+    fn on_frame(&mut self, kind: u8, flags: u8, stream: usize, payload: &[u8]) {
+        match (kind, self.calls.get_mut(&stream)) {
+            (DATA, Some(call)) => {
+                call.answer.extend_from_slice(payload);
+                self.received_bytes += payload.len();
+                if self.received_bytes > WINDOW_BYTES / 2 {
+                    let more = four_bytes(std::mem::take(&mut self.received_bytes));
+                    put(&mut self.output, WINDOW_UPDATE, 0, 0, &more);
+                }
+            }
+            (HEADERS, _) if flags & END_STREAM != 0 => {
+                if let Some(call) = self.calls.remove(&stream) {
+                    // No caller leaves early.
+                    let _ = call.caller.send(call.answer);
+                }
+            }
+            (RST_STREAM, _) => drop(self.calls.remove(&stream)),
+            (SETTINGS, _) if flags & ACK == 0 => {
+                let window = payload.chunks(6).find_map(|it| it.strip_prefix(&INITIAL_WINDOW_SIZE));
+                self.initial_window_bytes = window.map_or(self.initial_window_bytes, number);
+                put(&mut self.output, SETTINGS, ACK, 0, &[]);
+            }
+            (PING, _) => put(&mut self.output, PING, ACK, 0, payload),
+            (WINDOW_UPDATE, Some(call)) => call.granted_bytes += number(payload),
+            (WINDOW_UPDATE, None) if stream == 0 => self.window_bytes += number(payload),
+            _ => {}
+        }
+    }
+}
+
+fn put(output: &mut Vec<u8>, kind: u8, flags: u8, stream: usize, payload: &[u8]) {
+    output.extend(&four_bytes(payload.len())[1..]);
+    output.extend([kind, flags]);
+    output.extend(four_bytes(stream));
+    output.extend(payload);
+}
+
+fn four_bytes(number: usize) -> [u8; 4] {
+    u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes()
+}
+
+fn number(bytes: &[u8]) -> usize {
+    bytes.iter().fold(0, |number, byte| number << 8 | usize::from(*byte))
+}
