@@ -100,6 +100,19 @@ impl Client {
         method: &str,
         headers: &[(&'static str, &str)],
     ) -> Result<Stream<'_>, Failure> {
+        self.begin(method, headers)
+    }
+
+    /// Opens several streams. The connection is read only while one of them waits for an answer.
+    ///
+    /// # Errors
+    ///
+    /// As [`call`](Self::call).
+    pub fn open_many(&mut self, method: &str, count: usize) -> Result<Vec<Stream<'_>>, Failure> {
+        (0..count).map(|_| self.begin(method, &[])).collect()
+    }
+
+    fn begin(&self, method: &str, headers: &[(&'static str, &str)]) -> Result<Stream<'_>, Failure> {
         let mut request = Request::post(format!("http://{}{method}", self.address))
             .header("content-type", "application/grpc")
             .header("te", "trailers");

@@ -255,7 +255,7 @@ fn ten_thousand_watches_on_one_connection_take_little_memory() {
 }
 
 /// Returns the memory of node 1.
-fn resident_kib(cluster: &Cluster) -> u64 {
+pub(crate) fn resident_kib(cluster: &Cluster) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
     line.trim().trim_end_matches(" kB").parse().unwrap()

@@ -6,11 +6,12 @@ use std::time::Duration;
 use kv_gateway::etcd::client::Stream;
 use kv_gateway::etcd::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, EventType,
-    FilterType, PutResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest,
-    WatchRequest, WatchRequestRequestUnion as Asked, WatchResponse,
+    FilterType, PutRequest, PutResponse, WatchCancelRequest, WatchCreateRequest,
+    WatchProgressRequest, WatchRequest, WatchRequestRequestUnion as Asked, WatchResponse,
 };
 
 use super::{PUT, Served, connect, put, serve};
+use crate::watches::resident_kib;
 
 /// How long to wait for an answer that must not come.
 const SILENCE: Duration = Duration::from_millis(300);
@@ -50,6 +51,40 @@ impl Served {
         let _: DeleteRangeResponse =
             self.client.call("/etcdserverpb.KV/DeleteRange", &delete).unwrap();
     }
+}
+
+#[test]
+fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_other() {
+    const HALF: usize = 5000;
+    let Served { cluster, mut client } = serve(1);
+    let before = resident_kib(&cluster);
+    let key = |number: usize| format!("key/{number:04}").into();
+    let mut clients = [connect(&cluster, 1), connect(&cluster, 1)];
+    let [mut reading, mut stalled] =
+        clients.each_mut().map(|it| it.open_many("/etcdserverpb.Watch/Watch", HALF).unwrap());
+    for number in 0..HALF {
+        let own = WatchCreateRequest { key: key(number), ..WatchCreateRequest::default() };
+        assert!(create(&mut reading[number], own).created);
+        assert!(create(&mut stalled[number], keys("key/", "key0")).created);
+    }
+    // These are a gigabyte of events for the stalled streams.
+    let mut revisions = Vec::new();
+    for number in (0..HALF).step_by(25) {
+        let put = PutRequest { key: key(number), value: vec![0; 1000].into(), ..put("", "") };
+        let revision = client.call::<PutResponse>(PUT, &put).unwrap().header.unwrap().revision;
+        assert_eq!(events(&next(&mut reading[number]))[0].2, revision);
+        revisions.push(revision);
+    }
+    let taken = resident_kib(&cluster) - before;
+    println!("they take {taken} KiB");
+    assert!(taken < 300_000, "{taken} KiB");
+    // One of them continues, and has missed nothing.
+    let mut seen = Vec::new();
+    stalled.truncate(1);
+    while seen.len() < revisions.len() {
+        seen.extend(events(&next(&mut stalled[0])).iter().map(|(.., revision)| *revision));
+    }
+    assert_eq!(seen, revisions);
 }
 
 #[test]
