@@ -31,6 +31,15 @@ impl Store {
                           no identity: send them without";
             return Err(Error::InvalidOptions { reason: reason.to_owned() }.into());
         }
+        let (outcomes, now) = (&self.timed.outcomes, self.timed.now);
+        // Nearly all writes. Their outcome confirms the earlier ones, without a change for that.
+        if identity.validate().is_ok()
+            && outcomes.find(identity, now) == Known::New
+            && outcomes.find_room(MAX_ANSWER_BYTES, now) == Ok(None)
+            && self.check_until(identity).is_ok()
+        {
+            return Ok(());
+        }
         if let Some(outcome) = self.known(identity)? {
             return Err(Failure::Repeated(outcome.into()));
         }

@@ -98,6 +98,16 @@ impl Client {
         }
     }
 
+    /// Drops the outcomes below this number, and returns their memory.
+    fn confirm(&mut self, lowest_unanswered: u64) -> usize {
+        if self.lowest_unanswered >= lowest_unanswered {
+            return 0;
+        }
+        self.lowest_unanswered = lowest_unanswered;
+        let gone = || self.outcomes.pop_front_if(|it| it.number < lowest_unanswered);
+        std::iter::from_fn(gone).map(|gone| gone.memory_bytes()).sum()
+    }
+
     /// The memory that is free when this `until` is forgotten.
     fn bytes_until(&self, until: u64) -> usize {
         let gone = self.outcomes.iter().filter(|it| it.until == until);
@@ -148,14 +158,8 @@ impl Outcomes {
 
     /// Notes that a client has the answers of all its writes below this number.
     pub(crate) fn confirm(&mut self, client: u64, lowest_unanswered: u64) {
-        let Some(client) = self.clients.get_mut(&client) else { return };
-        if client.lowest_unanswered >= lowest_unanswered {
-            return;
-        }
-        client.lowest_unanswered = lowest_unanswered;
-        while client.outcomes.front().is_some_and(|it| it.number < lowest_unanswered) {
-            let gone = client.outcomes.pop_front();
-            self.memory_bytes -= gone.map_or(0, |gone| gone.memory_bytes());
+        if let Some(client) = self.clients.get_mut(&client) {
+            self.memory_bytes -= client.confirm(lowest_unanswered);
         }
     }
 
@@ -180,11 +184,11 @@ impl Outcomes {
 
     /// Creates a client, or raises its numbers.
     pub(crate) fn set_client(&mut self, id: u64, lowest_unanswered: u64, until: u64) {
-        self.confirm(id, lowest_unanswered);
         let client = self.clients.entry(id).or_insert_with(|| {
             self.memory_bytes += CLIENT_BYTES;
             Client { lowest_unanswered, ..Client::default() }
         });
+        self.memory_bytes -= client.confirm(lowest_unanswered);
         if until > client.until {
             client.until = until;
             self.by_until.insert((until, id));
