@@ -412,6 +412,7 @@ impl Server {
         let set_up = stream
             .set_nodelay(true)
             .and_then(|()| keepalive::enable(&stream))
+            .and_then(|()| bounds::limit_unsent(&stream))
             .and_then(|()| self.poll.registry().register(&mut stream, Token(id), interest));
         if let Err(error) = set_up {
             return debug!("client {peer} was gone before it was accepted: {error}");
