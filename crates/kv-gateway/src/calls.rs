@@ -25,6 +25,9 @@ use crate::node::Node;
 /// The most requests that the node carries out at a time. Further ones wait.
 const MAX_REQUESTS: usize = 16 << 10;
 
+/// Most writes are encoded within this size, and need one allocation then.
+const USUAL_WRITE_BYTES: usize = 512;
+
 /// The pause before another attempt while the cluster has no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -106,7 +109,7 @@ impl<N: Node> Calls<N> {
 
     /// Carries out a write. Over a change of leader, it is repeated, and applied once.
     pub(crate) async fn write(&self, write: &Write<'_>) -> Done {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(USUAL_WRITE_BYTES);
         write.encode(&mut bytes)?;
         if write.can_have_identity() {
             if self.identities.needs_time() {

@@ -27,9 +27,6 @@ use crate::routes::Routes;
 /// The largest head of a request.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
-/// The memory that the requests and unsent answers of all connections with HTTP/2 share.
-const MAX_HELD_BYTES: usize = 512 << 20;
-
 /// How long a stopping gateway waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -103,7 +100,7 @@ async fn serve<N: Node>(
     routes: &Arc<Routes<N>>,
 ) {
     let (stop, _) = watch::channel(());
-    let memory = Memory::new(MAX_HELD_BYTES);
+    let memory = Memory::default();
     while let Some(Event::Arrived(arrival)) = events.recv().await {
         let (stop, routes, memory) =
             (stop.subscribe(), Arc::clone(routes), memory.for_connection());
@@ -155,7 +152,7 @@ async fn serve_http1<N: Node>(
     let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
     let service = service_fn(move |request: Request<_>| {
         let routes = Arc::clone(&routes);
-        async move { Ok::<_, Infallible>(routes.answer(request.map(Incoming::Http1)).await) }
+        async move { Ok::<_, Infallible>(routes.answer_any(request.map(Incoming::Http1)).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

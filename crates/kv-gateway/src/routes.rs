@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use hyper::body::Bytes;
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
+use kv_proto::Setting;
 use serde_json::json;
 
 use crate::body::{Body, Incoming};
 use crate::calls::Calls;
-use crate::etcd::{self, Etcd, Identity};
+use crate::etcd::{self, Etcd, GrpcCall, Identity};
 use crate::gateway::Settings;
 use crate::health::{Parameters, Probe, health, probe};
-use crate::http2::Service;
+use crate::http2::{Limits, Service};
 use crate::metrics;
 use crate::node::{Node, Questions};
 use crate::origin::{self, Origins, Refusal};
@@ -31,8 +32,28 @@ pub(crate) struct Routes<N: Node> {
 }
 
 impl<N: Node> Service for Routes<N> {
-    fn answer(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send {
-        self.answer(request)
+    fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Response<Body>> + Send + 'static {
+        // Thousands of calls wait at a time, and the less each keeps, the more stay in the caches.
+        let is_call = etcd::is_grpc(request.headers()) && !request.headers().contains_key(ORIGIN);
+        let call = if is_call { Ok(GrpcCall::new(request)) } else { Err(Box::new(request)) };
+        async move {
+            match call {
+                Ok(call) => self.etcd.answer(call).await,
+                Err(request) => Box::pin(self.answer_any(*request)).await,
+            }
+        }
+    }
+
+    fn limits(&self) -> Limits {
+        let node = self.etcd.calls().node();
+        let limit = |setting| usize::try_from(node.limit(setting)).unwrap_or(usize::MAX);
+        Limits {
+            streams: limit(Setting::MaxStreams),
+            memory_bytes: limit(Setting::MaxAnswerMemory),
+        }
     }
 }
 
@@ -59,8 +80,8 @@ impl<N: Node> Routes<N> {
         &self.etcd
     }
 
-    /// Answers a request.
-    pub(crate) async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    /// Answers a request of any kind, and of any version of HTTP.
+    pub(crate) async fn answer_any(&self, request: Request<Incoming>) -> Response<Body> {
         let stranger = match origin::check(&request, &self.origins) {
             Ok(allowed) => allowed,
             Err(Refusal::NoHost) => {
@@ -88,7 +109,7 @@ impl<N: Node> Routes<N> {
 
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
         if etcd::is_grpc(request.headers()) {
-            return self.etcd.answer(request).await;
+            return self.etcd.answer(GrpcCall::new(request)).await;
         }
         if request.method() == Method::POST
             && let Some(method) = etcd::json_method(request.uri().path())

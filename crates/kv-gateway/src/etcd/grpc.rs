@@ -8,7 +8,8 @@ use std::time::Duration;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use hyper::{Response, StatusCode};
+use hyper::http::uri::PathAndQuery;
+use hyper::{Request, Response, StatusCode};
 use prost::Message;
 use prost::bytes::{Buf, BufMut, BytesMut};
 
@@ -25,6 +26,29 @@ const MAX_MESSAGE_BYTES: usize = 2 << 20;
 /// The bytes before each message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
+/// What is kept of a request while it is carried out.
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(super) path: PathAndQuery,
+    pub(super) timeout: Option<Duration>,
+    /// The client wants an error at once if there is no leader. Others wait for one.
+    pub(super) needs_leader: bool,
+    pub(super) messages: Messages,
+}
+
+impl Call {
+    pub(crate) fn new(request: Request<Incoming>) -> Self {
+        let (head, body) = request.into_parts();
+        let path = head.uri.into_parts().path_and_query;
+        Self {
+            path: path.unwrap_or_else(|| PathAndQuery::from_static("/")),
+            timeout: timeout(&head.headers),
+            needs_leader: head.headers.get("hasleader").is_some_and(|value| value == "true"),
+            messages: Messages::new(body),
+        }
+    }
+}
+
 /// Returns true if a request with these headers is one of gRPC.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
@@ -32,7 +56,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// Returns how long the client waits, if it says so: a number of up to 8 digits, and its unit.
-pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
+fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u32 = number.parse().ok()?;
@@ -158,7 +182,7 @@ impl Messages {
     }
 
     /// Returns the only message.
-    pub(crate) async fn only(mut self) -> Result<Bytes> {
+    pub(crate) async fn only(&mut self) -> Result<Bytes> {
         let message = self.next().await?;
         message.ok_or(Status::new(Code::Internal, "the request has no message"))
     }

@@ -38,21 +38,20 @@ const KEEP_ALL: Compact = Compact::Keep(u64::MAX);
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
-        let query = query(&request)?;
         if request.serializable {
             self.calls.catch_up().await;
         }
-        let asked = query.range.options.revision;
-        let mut read = ranges::read(&self.calls, query.clone()).await;
-        for _ in 1..MAX_ATTEMPTS {
-            match &read {
-                Err(Error::Compacted { .. }) if asked.is_none() => {
-                    read = ranges::read(&self.calls, query.clone()).await;
+        let mut attempts = 1;
+        let (header, reply) = loop {
+            match ranges::read(&self.calls, query(&request)?).await {
+                Err(Error::Compacted { .. })
+                    if request.revision <= 0 && attempts < MAX_ATTEMPTS =>
+                {
+                    attempts += 1;
                 }
-                _ => break,
+                read => break read?,
             }
-        }
-        let (header, reply) = read?;
+        };
         Ok(RangeResponse { header: Some(self.header(&header)), ..range_response(reply) })
     }
 

@@ -35,12 +35,13 @@ mod transaction;
 mod watch;
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use hyper::Response;
 use hyper::body::Bytes;
-use hyper::{Request, Response};
 use kv_proto::Header;
 use prost::Message;
 
@@ -50,11 +51,11 @@ use self::messages::ResponseHeader;
 use self::schema::SCHEMA;
 use self::status::{Code, NO_LEADER, Result, Status};
 use self::stream::{Answers, Format, Requests};
-use crate::body::{Body, Incoming};
+use crate::body::Body;
 use crate::calls::Calls;
 use crate::node::{Node, Questions};
 
-pub(crate) use self::grpc::is_grpc;
+pub(crate) use self::grpc::{Call as GrpcCall, is_grpc};
 pub(crate) use self::json::method as json_method;
 
 /// The version of etcd whose API the node follows. Clients compare it with the version that they
@@ -116,22 +117,19 @@ impl<N: Node> Etcd<N> {
     }
 
     /// Answers a request of gRPC.
-    pub(crate) async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> Response<Body> {
-        let (head, body) = request.into_parts();
-        let (path, messages) = (head.uri.path(), grpc::Messages::new(body));
-        let timeout = grpc::timeout(&head.headers);
-        // Most clients that need a leader find out by their timeouts that there is none.
-        let needs_leader = head.headers.get("hasleader").is_some_and(|value| value == "true");
+    pub(crate) async fn answer(self: &Arc<Self>, mut call: GrpcCall) -> Response<Body> {
+        let GrpcCall { timeout, needs_leader, .. } = call;
+        let path = call.path.path();
         if needs_leader && !self.calls.has_leader().await {
             return grpc::answer(Err(NO_LEADER));
         }
         if is_stream(path) {
             let (answers, body) = Answers::new(Format::Grpc);
             let limits = StreamLimits { timeout, needs_leader };
-            self.spawn_stream(path.to_owned(), Requests::Grpc(messages), answers, limits);
+            self.spawn_stream(path.to_owned(), Requests::Grpc(call.messages), answers, limits);
             return grpc::respond(body);
         }
-        let answer = async { self.call(path, messages.only().await?).await };
+        let answer = pin!(async { self.call(path, call.messages.only().await?).await });
         grpc::answer(match timeout {
             Some(timeout) => {
                 tokio::time::timeout(timeout, answer).await.unwrap_or(Err(DEADLINE_EXCEEDED))
@@ -146,9 +144,8 @@ impl<N: Node> Etcd<N> {
         match path {
             "/etcdserverpb.KV/Range" => with(request, |it| self.range(it)).await,
             "/etcdserverpb.KV/Put" => with(request, |it| self.put(it)).await,
-            "/etcdserverpb.KV/DeleteRange" => with(request, |it| self.delete_range(it)).await,
-            "/etcdserverpb.KV/Txn" => with(request, |it| self.txn(it)).await,
-            // Kept apart, so that reads and writes do not carry the memory of the others.
+            // Kept apart, so that reads and puts do not carry the memory of the others.
+            "/etcdserverpb.KV/Txn" => Box::pin(with(request, |it| self.txn(it))).await,
             _ => Box::pin(self.call_rare(path, request)).await,
         }
     }
@@ -156,6 +153,7 @@ impl<N: Node> Etcd<N> {
     async fn call_rare(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Bytes> {
         let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or((path, ""));
         match (service, method) {
+            ("etcdserverpb.KV", "DeleteRange") => with(request, |it| self.delete_range(it)).await,
             ("etcdserverpb.KV", "Compact") => with(request, |it| self.compact(it)).await,
             ("etcdserverpb.Lease", "LeaseGrant") => with(request, |it| self.lease_grant(it)).await,
             ("etcdserverpb.Lease", "LeaseRevoke") => {
@@ -236,14 +234,15 @@ impl<N: Node> Etcd<N> {
         mut requests: Requests,
         answers: &Answers,
     ) -> Result<()> {
+        // In boxes, so that each of many streams has only the memory of its own method.
         match path {
-            WATCH => self.watch(requests, answers).await,
-            KEEP_ALIVE => self.lease_keep_alive(requests, answers).await,
-            RANGE => self.range_stream(requests.only().await?, answers).await,
-            SNAPSHOT => self.snapshot(answers).await,
-            OBSERVE => self.observe(requests, answers).await,
-            HEALTH => self.watch_health(requests, answers).await,
-            _ => self.reflect(requests, answers).await,
+            WATCH => Box::pin(self.watch(requests, answers)).await,
+            KEEP_ALIVE => Box::pin(self.lease_keep_alive(requests, answers)).await,
+            RANGE => Box::pin(self.range_stream(requests.only().await?, answers)).await,
+            SNAPSHOT => Box::pin(self.snapshot(answers)).await,
+            OBSERVE => Box::pin(self.observe(requests, answers)).await,
+            HEALTH => Box::pin(self.watch_health(requests, answers)).await,
+            _ => Box::pin(self.reflect(requests, answers)).await,
         }
     }
 

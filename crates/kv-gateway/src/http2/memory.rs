@@ -7,29 +7,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const OWN_BYTES: usize = 4 << 20;
 
 /// Counts the bytes of one connection, and those of all connections together.
-#[derive(Debug)]
-#[expect(clippy::struct_field_names, reason = "the unit")]
+#[derive(Debug, Default)]
 pub(crate) struct Memory {
     own_bytes: usize,
     all_bytes: Arc<AtomicUsize>,
-    max_bytes: usize,
 }
 
 impl Memory {
-    /// Creates a count for connections that share `max_bytes`.
-    pub(crate) fn new(max_bytes: usize) -> Self {
-        Self { own_bytes: 0, all_bytes: Arc::default(), max_bytes }
-    }
-
     /// Returns the count of another connection.
     pub(crate) fn for_connection(&self) -> Self {
-        Self { own_bytes: 0, all_bytes: Arc::clone(&self.all_bytes), max_bytes: self.max_bytes }
+        Self { own_bytes: 0, all_bytes: Arc::clone(&self.all_bytes) }
     }
 
     /// Returns true if this connection must not take more. A client that hoards memory does not
     /// make the requests of modest ones fail.
-    pub(super) fn is_exhausted(&self) -> bool {
-        self.own_bytes > OWN_BYTES && self.all_bytes.load(Ordering::Relaxed) > self.max_bytes
+    pub(super) fn is_exhausted(&self, max_bytes: usize) -> bool {
+        self.own_bytes > OWN_BYTES && self.all_bytes.load(Ordering::Relaxed) > max_bytes
     }
 
     pub(super) fn add(&mut self, bytes: usize) {

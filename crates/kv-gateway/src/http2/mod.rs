@@ -39,6 +39,7 @@ use self::session::Session;
 use crate::body::{Body, Incoming};
 
 pub(crate) use self::memory::Memory;
+pub(crate) use self::session::Limits;
 
 /// The most bytes that are read from a connection before the others have their turn.
 const READ_BYTES: usize = 64 << 10;
@@ -49,7 +50,13 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Answers requests.
 pub(crate) trait Service: Send + Sync + 'static {
     /// Returns the answer. The future is dropped if the client cancels the request.
-    fn answer(&self, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send;
+    fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Response<Body>> + Send + 'static;
+
+    /// Returns the limits that are in force now.
+    fn limits(&self) -> Limits;
 }
 
 /// Serves a connection of which `input` was read already. After `stop`, it accepts no further
@@ -62,7 +69,7 @@ pub(crate) async fn serve(
     head_timeout: Duration,
     stop: impl Future,
 ) -> io::Result<()> {
-    let session = Shared(Arc::new(Mutex::new(Session::new(memory))));
+    let session = Shared(Arc::new(Mutex::new(Session::new(memory, service.limits()))));
     let mut connection =
         Connection { socket, input, session, service, head_timeout, head_timer: None };
     let served = async {
@@ -165,6 +172,7 @@ impl<S: Service> Connection<S> {
     /// Takes the whole frames of the input, and starts the requests in them.
     fn receive(&mut self) -> io::Result<()> {
         let mut requests = Vec::new();
+        self.session.lock().set_limits(self.service.limits());
         let received = self.session.lock().receive(&self.input, &mut requests);
         let taken = received.map_err(|violation| self.fail(violation))?;
         self.input = self.input[taken..].to_vec();
@@ -172,7 +180,11 @@ impl<S: Service> Connection<S> {
         for (id, request) in requests {
             session.start(id, || {
                 let stream = Stream { session: self.session.clone(), id };
-                tokio::spawn(stream.serve(request, Arc::clone(&self.service))).abort_handle()
+                let wants_body = request.method() != Method::HEAD;
+                let request = request.map(|()| Incoming::Http2(stream.clone()));
+                // In a box, so that a long stream does not keep the memory of its beginning.
+                let answer = Box::pin(Arc::clone(&self.service).answer(request));
+                tokio::spawn(stream.send(answer, wants_body)).abort_handle()
             });
         }
         let awaited = session.awaited_head();
@@ -204,15 +216,16 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    async fn serve(self, request: Request<()>, service: Arc<impl Service>) {
-        let wants_body = request.method() != Method::HEAD;
-        let request = request.map(|()| Incoming::Http2(self.clone()));
-        let (head, mut body) = service.answer(request).await.into_parts();
-        let is_last = body.is_end_stream() || !wants_body;
-        self.session.lock().send_fields(self.id, Some(head.status), &head.headers, is_last);
-        if is_last {
-            return;
-        }
+    async fn send(self, answer: impl Future<Output = Response<Body>>, wants_body: bool) {
+        let mut body = {
+            let (head, body) = answer.await.into_parts();
+            let is_last = body.is_end_stream() || !wants_body;
+            self.session.lock().send_fields(self.id, Some(head.status), &head.headers, is_last);
+            if is_last {
+                return;
+            }
+            body
+        };
         while let Some(Ok(frame)) = body.frame().await {
             if let Some(trailers) = frame.trailers_ref() {
                 return self.session.lock().send_fields(self.id, None, trailers, true);

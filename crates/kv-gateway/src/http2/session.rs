@@ -51,6 +51,15 @@ const MAX_SETTINGS: usize = 32;
 
 const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
 
+/// Beyond these, requests are reset.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// The open streams of one connection.
+    pub(crate) streams: usize,
+    /// The [`Memory`] of all connections.
+    pub(crate) memory_bytes: usize,
+}
+
 /// The state of a connection.
 #[derive(Debug)]
 pub(super) struct Session {
@@ -62,6 +71,7 @@ pub(super) struct Session {
     is_going_away: bool,
     early_resets: u32,
     memory: Memory,
+    limits: Limits,
 
     decoder: Decoder,
     /// Bytes that have arrived since the window of the connection was last extended.
@@ -127,9 +137,9 @@ type Requests = Vec<(StreamId, Request<()>)>;
 
 // The connection as a whole.
 impl Session {
-    pub(super) fn new(memory: Memory) -> Self {
+    pub(super) fn new(memory: Memory, limits: Limits) -> Self {
         let (mut settings, mut output) = (Vec::new(), Vec::new());
-        // The number of streams has no limit here: clients would wait at it without a message.
+        // The limit of streams is not among them: clients would wait at it without a message.
         for (name, value) in [
             (frame::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
             (frame::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES),
@@ -147,6 +157,7 @@ impl Session {
             is_going_away: false,
             early_resets: 0,
             memory,
+            limits,
             decoder: Decoder::new(),
             arrived_bytes: 0,
             encoder: Encoder::default(),
@@ -158,6 +169,10 @@ impl Session {
             is_socket_full: false,
             connection: None,
         }
+    }
+
+    pub(super) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
     }
 
     /// Returns the bytes for the client.
@@ -359,9 +374,11 @@ impl Session {
         }
         self.last_stream = id;
         let request_bytes = STREAM_BYTES + head.size_bytes;
+        let is_full = self.streams.len() >= self.limits.streams
+            || self.memory.is_exhausted(self.limits.memory_bytes);
         match head.into_request() {
             _ if self.is_going_away => {}
-            _ if self.memory.is_exhausted() => self.reset(id, Code::EnhanceYourCalm),
+            _ if is_full => self.reset(id, Code::EnhanceYourCalm),
             None => self.reset(id, Code::ProtocolError),
             Some(request) => {
                 let window_bytes = self.initial_window_bytes;
@@ -404,7 +421,7 @@ impl Session {
             self.reset(id, Code::StreamClosed);
         } else if stream.arrived_bytes > STREAM_WINDOW_BYTES as usize {
             self.reset(id, Code::FlowControlError);
-        } else if !content.is_empty() && self.memory.is_exhausted() {
+        } else if !content.is_empty() && self.memory.is_exhausted(self.limits.memory_bytes) {
             // Waiting would not help: incomplete requests may hold all of the memory. An empty frame
             // only ends a request, which may be carried out already.
             self.reset(id, Code::EnhanceYourCalm);
@@ -520,7 +537,7 @@ impl Session {
 
     /// Sends content. Returns false if the caller must wait for [`poll_sent`](Self::poll_sent).
     pub(super) fn send_data(&mut self, id: StreamId, content: Bytes) -> bool {
-        if content.len() > FULL_OUTPUT_BYTES && self.memory.is_exhausted() {
+        if content.len() > FULL_OUTPUT_BYTES && self.memory.is_exhausted(self.limits.memory_bytes) {
             self.reset(id, Code::EnhanceYourCalm);
         }
         let room_bytes = self.room_bytes();

@@ -15,8 +15,14 @@ use super::*;
 /// Answers with the fields and the content of the request.
 struct Echo;
 
+const LIMITS: Limits = Limits { streams: 200, memory_bytes: 64 << 20 };
+
 impl Service for Echo {
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    fn limits(&self) -> Limits {
+        LIMITS
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let content = body.collect().await.unwrap_or_default().to_bytes();
         let mut response = Response::new(Body::Whole(content));
@@ -75,7 +81,7 @@ async fn echo(client: SendRequest<Bytes>, number: usize, content_bytes: usize) {
 
 #[tokio::test]
 async fn requests_of_any_size_share_a_connection_with_one_that_is_never_read() {
-    let memory = Memory::new(usize::MAX);
+    let memory = Memory::default();
     let mut client = client(connect(&memory, NEVER, pending::<()>()).await, 20_000).await;
     let (stalled, mut sender) = client.send_request(post(), false).unwrap();
     sender.send_data(vec![0; 20 << 20].into(), true).unwrap();
@@ -93,10 +99,10 @@ async fn requests_of_any_size_share_a_connection_with_one_that_is_never_read() {
 
 #[tokio::test]
 async fn only_the_client_that_holds_the_memory_is_refused() {
-    let memory = Memory::new(1 << 20);
+    let memory = Memory::default();
     let mut greedy = client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await;
     let (unread, mut sender) = greedy.send_request(post(), false).unwrap();
-    sender.send_data(vec![0; 3 << 20].into(), true).unwrap();
+    sender.send_data(vec![0; 33 << 20].into(), true).unwrap();
     let _unread = unread.await.unwrap();
     let (refused, _) = greedy.send_request(post(), true).unwrap();
     assert_eq!(refused.await.unwrap_err().reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
@@ -104,9 +110,23 @@ async fn only_the_client_that_holds_the_memory_is_refused() {
 }
 
 #[tokio::test]
+async fn a_stream_beyond_the_limit_is_refused_at_once() {
+    let mut client =
+        client(connect(&Memory::default(), NEVER, pending::<()>()).await, 65_535).await;
+    let open = |_| client.send_request(post(), false).unwrap();
+    let mut streams: Vec<_> = (0..=LIMITS.streams).map(open).collect();
+    let (refused, _) = streams.pop().unwrap();
+    assert_eq!(refused.await.unwrap_err().reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
+    let (answer, mut sender) = streams.pop().unwrap();
+    sender.send_data(Bytes::new(), true).unwrap();
+    answer.await.unwrap();
+    echo(client, 1, 1).await;
+}
+
+#[tokio::test]
 async fn a_stop_waits_for_requests_under_way_and_takes_no_others() {
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let mut client = client(connect(&Memory::new(usize::MAX), NEVER, stopped).await, 65_535).await;
+    let mut client = client(connect(&Memory::default(), NEVER, stopped).await, 65_535).await;
     let (answer, mut sender) = client.send_request(post(), false).unwrap();
     echo(client.clone(), 1, 1).await;
     drop(stop);
@@ -161,7 +181,7 @@ async fn abuse_costs_its_connection_and_nothing_else() {
         (endless(&[], 1), short, "too long"),
         (PREFACE.to_vec(), short, "too long"),
     ];
-    let memory = Memory::new(usize::MAX);
+    let memory = Memory::default();
     let other = client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await;
     for (sent, head_timeout, reason) in cases {
         let mut socket = connect(&memory, head_timeout, pending::<()>()).await;
@@ -179,7 +199,7 @@ async fn abuse_costs_its_connection_and_nothing_else() {
 
 #[test]
 fn a_client_that_fetches_no_answers_is_not_read() {
-    let mut session = Session::new(Memory::new(usize::MAX));
+    let mut session = Session::new(Memory::default(), LIMITS);
     let pings = frames(std::iter::repeat_n((PING, 0, 0, [0; 8].as_slice()), 20_000));
     session.receive(&pings, &mut Vec::new()).unwrap();
     assert!(!session.takes_input());
@@ -198,9 +218,10 @@ fn no_wrong_byte_causes_a_panic_or_leaves_memory_behind() {
         (HEADERS, END_HEADERS, 3, &[0x83, 0x84, 0x86, 0xbe]),
         (RST_STREAM, 0, 3, &[0; 4]),
     ]);
-    let memory = Memory::new(usize::MAX);
+    let memory = Memory::default();
     let serve = |input: &[u8]| {
-        let (mut session, mut requests) = (Session::new(memory.for_connection()), Vec::new());
+        let (mut session, mut requests) =
+            (Session::new(memory.for_connection(), LIMITS), Vec::new());
         let taken = session.receive(input, &mut requests);
         for (id, _) in &requests {
             session.send_data(*id, Bytes::from_static(&[0; 20]));
