@@ -15,11 +15,11 @@ use crate::http2;
 #[derive(Debug)]
 pub(crate) enum Incoming {
     Http1(hyper::body::Incoming),
-    Http2(http2::Stream),
+    Http2(http2::StreamHandle),
 }
 
 impl Incoming {
-    /// See [`http2::Stream::release`]. A connection with HTTP/1 has only one request at a time.
+    /// See [`http2::StreamHandle::release`]. HTTP/1 has only one request at a time.
     pub(crate) fn release(&self, bytes: usize) {
         if let Self::Http2(stream) = self {
             stream.release(bytes);
@@ -51,8 +51,8 @@ pub(crate) enum Body {
     Message(Bytes, HeaderMap),
     /// Only the rest of a [`Message`](Self::Message).
     Trailers(HeaderMap),
-    /// Whatever arrives, until its sender is dropped.
-    Stream(Receiver<Frame<Bytes>>),
+    /// Whatever arrives, until its sender is dropped. Boxes keep an idle channel small.
+    Stream(Receiver<Box<Frame<Bytes>>>),
 }
 
 impl Body {
@@ -79,7 +79,7 @@ impl hyper::body::Body for Body {
             Self::Stream(mut frames) => {
                 let next = frames.poll_recv(context);
                 *self = Self::Stream(frames);
-                return next.map(|frame| frame.map(Ok));
+                return next.map(|frame| frame.map(|frame| Ok(*frame)));
             }
         };
         Poll::Ready(frame.map(Ok))

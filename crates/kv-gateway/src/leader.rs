@@ -13,16 +13,19 @@ use log::debug;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::calls::Done;
 
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most requests that are written at once.
+/// How long an answer may come after the deadline of its request.
+const ANSWER_GRACE: Duration = Duration::from_millis(250);
+
+/// The most requests that are written at once, and that wait for it.
 const WRITTEN_TOGETHER: usize = 256;
 
 /// The connection to the leader. It is opened when it is needed.
@@ -33,7 +36,7 @@ pub(crate) struct Leader(Mutex<Link>);
 struct Link {
     address: String,
     next_id: u64,
-    requests: Option<UnboundedSender<Asked>>,
+    requests: Option<Sender<Asked>>,
 }
 
 /// A request with its answer still to come.
@@ -41,46 +44,56 @@ struct Link {
 struct Asked {
     id: u64,
     frame: Vec<u8>,
+    caller: Caller,
+}
+
+#[derive(Debug)]
+struct Caller {
     answer: oneshot::Sender<Done>,
+    deadline: Instant,
 }
 
 /// The requests that were written.
-type Waiting = Mutex<HashMap<u64, oneshot::Sender<Done>>>;
+type Waiting = Mutex<HashMap<u64, Caller>>;
 
 impl Leader {
     /// Asks the node at `address` to carry out an operation.
     pub(crate) async fn ask(&self, address: &str, call: AnyCall<'_>, timeout: Duration) -> Done {
         let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let (answer, answered) = oneshot::channel();
-        {
-            let mut link = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let id = link.next_id;
-            link.next_id += 1;
-            let mut frame = Vec::new();
-            AnyRequest::new(id, timeout_millis, call).write(&mut frame)?;
-            let is_open = link.requests.as_ref().is_some_and(|requests| !requests.is_closed());
-            if !is_open || link.address != address {
-                let (requests, asked) = unbounded_channel();
-                tokio::spawn(serve(address.to_owned(), asked));
-                (link.address, link.requests) = (address.to_owned(), Some(requests));
-            }
-            // If the connection breaks now, the answer is dropped.
-            let _ =
-                link.requests.as_ref().map(|requests| requests.send(Asked { id, frame, answer }));
-        }
-        if let Ok(answered) = tokio::time::timeout(timeout, answered).await {
+        let (id, requests) = self.connection_to(address);
+        let mut frame = Vec::new();
+        AnyRequest::new(id, timeout_millis, call).write(&mut frame)?;
+        let deadline = Instant::now() + timeout;
+        let asked = async {
+            let asked = Asked { id, frame, caller: Caller { answer, deadline } };
+            requests.send(asked).await.map_err(|_| Error::NoLeader)?;
+            drop(requests);
             // Without an answer, the request may have arrived or not.
-            return answered.unwrap_or(Err(Error::LeadershipLost));
-        }
-        // The connection may lead nowhere. The next request has another one.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).requests = None;
+            answered.await.unwrap_or(Err(Error::LeadershipLost))
+        };
         let waited_millis = u64::from(timeout_millis);
-        Err(Error::Timeout { waited_millis, outcome: Outcome::Unknown })
+        let timed_out = Error::Timeout { waited_millis, outcome: Outcome::Unknown };
+        timeout_at(deadline, asked).await.unwrap_or(Err(timed_out))
+    }
+
+    /// Returns the id for the next request, and the queue that takes it.
+    fn connection_to(&self, address: &str) -> (u64, Sender<Asked>) {
+        let link = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        link.next_id += 1;
+        link.requests.take_if(|requests| requests.is_closed() || link.address != address);
+        let requests = link.requests.get_or_insert_with(|| {
+            let (requests, asked) = channel(WRITTEN_TOGETHER);
+            address.clone_into(&mut link.address);
+            tokio::spawn(serve(address.to_owned(), asked));
+            requests
+        });
+        (link.next_id, requests.clone())
     }
 }
 
 /// Serves one connection to the leader.
-async fn serve(address: String, mut asked: UnboundedReceiver<Asked>) {
+async fn serve(address: String, mut asked: Receiver<Asked>) {
     let connected = timeout(CONNECT_TIMEOUT, connect(&address)).await;
     let (reader, writer, frames) =
         match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
@@ -88,9 +101,9 @@ async fn serve(address: String, mut asked: UnboundedReceiver<Asked>) {
             Err(why) => {
                 debug!("no connection to the leader at {address}: {why}");
                 asked.close();
-                while let Some(Asked { answer, .. }) = asked.recv().await {
+                while let Some(Asked { caller, .. }) = asked.recv().await {
                     // Nothing was sent, so that another attempt is safe.
-                    let _ = answer.send(Err(Error::NoLeader));
+                    let _ = caller.answer.send(Err(Error::NoLeader));
                 }
                 return;
             }
@@ -99,8 +112,22 @@ async fn serve(address: String, mut asked: UnboundedReceiver<Asked>) {
     let ended = tokio::select! {
         ended = read(reader, frames, &waiting) => ended,
         ended = write(writer, asked, &waiting) => ended,
+        () = overdue(&waiting) => Err(io::ErrorKind::TimedOut.into()),
     };
     debug!("the connection to the leader at {address} has ended: {ended:?}");
+}
+
+/// Waits until an answer is overdue. The leader answers every request by its deadline, so the
+/// connection leads nowhere then.
+async fn overdue(waiting: &Waiting) {
+    loop {
+        let before = Instant::now();
+        sleep(ANSWER_GRACE).await;
+        let waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        if waiting.values().any(|caller| caller.deadline < before) {
+            return;
+        }
+    }
 }
 
 async fn connect(address: &str) -> io::Result<(OwnedReadHalf, OwnedWriteHalf, FrameReader)> {
@@ -133,8 +160,8 @@ async fn read(reader: OwnedReadHalf, mut frames: FrameReader, waiting: &Waiting)
             let Some(id) = response.id() else {
                 return response.into_result().map(|_| ()).map_err(io::Error::other);
             };
-            let answer = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
-            if let Some(answer) = answer {
+            let caller = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+            if let Some(Caller { answer, .. }) = caller {
                 // The client may have left.
                 let _ = answer.send(answered(response));
             }
@@ -153,7 +180,7 @@ fn answered(response: AnyResponse) -> Done {
 
 async fn write(
     mut writer: OwnedWriteHalf,
-    mut asked: UnboundedReceiver<Asked>,
+    mut asked: Receiver<Asked>,
     waiting: &Waiting,
 ) -> io::Result<()> {
     let (mut batch, mut frames) = (Vec::new(), Vec::new());
@@ -161,9 +188,13 @@ async fn write(
         frames.clear();
         {
             let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            for Asked { id, frame, answer } in batch.drain(..) {
+            for Asked { id, frame, caller } in batch.drain(..) {
+                if caller.answer.is_closed() {
+                    // Its client has left.
+                    continue;
+                }
                 frames.extend_from_slice(&frame);
-                waiting.insert(id, answer);
+                waiting.insert(id, caller);
             }
         }
         writer.write_all(&frames).await?;
@@ -172,12 +203,12 @@ async fn write(
     loop {
         {
             let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            waiting.retain(|_, answer| !answer.is_closed());
+            waiting.retain(|_, caller| !caller.answer.is_closed());
             if waiting.is_empty() {
                 return Ok(());
             }
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -19,7 +19,8 @@
 //! Limits: `kv-server` counts these connections with those of its other clients. A client has a
 //! limited time to send the head of a request ([`Settings::head_timeout`]), of 64 KiB at most. The
 //! body is read only for etcd's API, where each message has 2 MiB at most. At most
-//! [`MAX_QUESTIONS`] questions about the node are open at a time.
+//! [`MAX_QUESTIONS`] questions about the node are open at a time. `http2` limits streams and their
+//! memory.
 //!
 //! Not here: TLS.
 

@@ -23,7 +23,8 @@ pub struct WatchStream<N: Node> {
     node: Arc<N>,
     id: u64,
     sender: WatchSender,
-    answers: UnboundedReceiver<WatchAnswer>,
+    /// In boxes, because a channel keeps room for 32 items, and there are thousands of streams.
+    answers: UnboundedReceiver<Box<WatchAnswer>>,
 }
 
 /// What a client wants from the [`Node`] about one of its watches.
@@ -69,7 +70,7 @@ pub type Unfetched = Option<Box<dyn Send>>;
 
 /// Takes the answers to the watches of one stream, from any thread.
 #[derive(Clone, Debug)]
-pub struct WatchSender(UnboundedSender<WatchAnswer>);
+pub struct WatchSender(UnboundedSender<Box<WatchAnswer>>);
 
 impl<N: Node> WatchStream<N> {
     /// Creates a stream without watches.
@@ -98,7 +99,7 @@ impl<N: Node> WatchStream<N> {
     /// Waits for the next answer to any of the watches. Loses none if it is cancelled.
     pub async fn next(&mut self) -> WatchAnswer {
         match self.answers.recv().await {
-            Some(answer) => answer,
+            Some(answer) => *answer,
             // Never: the stream has a sender itself.
             None => std::future::pending().await,
         }
@@ -132,7 +133,7 @@ impl fmt::Debug for WatchAnswer {
 impl WatchSender {
     /// Sends an answer. The client may have left.
     pub fn send(&self, answer: WatchAnswer) {
-        let _ = self.0.send(answer);
+        let _ = self.0.send(Box::new(answer));
     }
 
     /// Returns true if the client has left.

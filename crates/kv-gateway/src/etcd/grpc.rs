@@ -26,7 +26,7 @@ const MAX_MESSAGE_BYTES: usize = 2 << 20;
 /// The bytes before each message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// What is kept of a request while it is carried out.
+/// The parts of a request that are kept while it is carried out.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(super) path: PathAndQuery,

@@ -43,7 +43,7 @@ impl Requests {
 /// Sends messages to a client, which may have left.
 #[derive(Clone, Debug)]
 pub(super) struct Answers {
-    frames: Sender<Frame<Bytes>>,
+    frames: Sender<Box<Frame<Bytes>>>,
     format: Format,
 }
 
@@ -95,13 +95,13 @@ impl Answers {
     }
 
     async fn send_encoded(&self, message: Bytes) -> Result<()> {
-        let sent = self.frames.send(Frame::data(message)).await;
+        let sent = self.frames.send(Frame::data(message).into()).await;
         sent.map_err(|_| Status::new(Code::Cancelled, "context canceled"))
     }
 
     /// Sends a message from a thread that may wait.
     pub(super) fn blocking_send(&self, message: &impl Message) -> Result<()> {
-        let sent = self.frames.blocking_send(Frame::data(self.encode(message)));
+        let sent = self.frames.blocking_send(Frame::data(self.encode(message)).into());
         sent.map_err(|_| Status::new(Code::Cancelled, "context canceled"))
     }
 
@@ -125,6 +125,6 @@ impl Answers {
             (Format::Json(_), Ok(())) => return,
         };
         // The client may have left.
-        let _ = self.frames.send(last).await;
+        let _ = self.frames.send(last.into()).await;
     }
 }

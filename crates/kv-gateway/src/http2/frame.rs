@@ -49,6 +49,7 @@ pub(super) const MAX_HEADER_LIST_SIZE: u16 = 6;
 pub(super) enum Code {
     NoError = 0,
     ProtocolError = 1,
+    InternalError = 2,
     FlowControlError = 3,
     StreamClosed = 5,
     FrameSizeError = 6,

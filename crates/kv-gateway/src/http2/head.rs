@@ -64,7 +64,7 @@ impl Head {
         }
         let mut uri = Parts::default();
         uri.path_and_query = Some(PathAndQuery::from_maybe_shared(path).ok()?);
-        // Some of etcd's clients send their whole list of endpoints here, which is no host. Only
+        // Some of etcd's clients send their whole list of endpoints here, instead of a host. Only
         // requests of web pages need one.
         uri.authority = self.authority.and_then(|host| Authority::from_maybe_shared(host).ok());
         uri.scheme = uri.authority.is_some().then_some(Scheme::HTTP);

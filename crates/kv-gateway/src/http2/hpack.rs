@@ -1,7 +1,7 @@
 //! The compression of header fields (RFC 7541).
 //!
-//! A field is either written out, or is the number of a row in a table. The first rows are fixed.
-//! The others are fields that the sender has added, the latest one first.
+//! A field is either a literal, or an index into two tables. The static table comes first. The
+//! dynamic table has fields that the sender has added, the latest one first.
 
 use std::collections::VecDeque;
 
@@ -11,21 +11,21 @@ use hyper::{HeaderMap, StatusCode};
 
 use super::frame::{Code, Violation};
 
-/// The size of the added rows, unless the receiver asks for less.
+/// The size of the dynamic table, unless the receiver asks for less.
 const TABLE_BYTES: usize = 4096;
 
 // The first bits of a field say what it is. A number begins in the remaining ones.
-const ROW: u8 = 0x80;
-const ADDED: u8 = 0x40;
+const INDEXED: u8 = 0x80;
+const LITERAL_TO_INDEX: u8 = 0x40;
 const TABLE_SIZE: u8 = 0x20;
-const NOT_ADDED: u8 = 0;
+const LITERAL: u8 = 0;
 
 /// The first bit of a text.
 const HUFFMAN: u8 = 0x80;
 
-/// The fixed rows, from number 1 on.
+/// The static table, from index 1 on.
 #[rustfmt::skip]
-const FIXED: [(&str, &str); 61] = [
+const STATIC_TABLE: [(&str, &str); 61] = [
     (":authority", ""), (":method", "GET"), (":method", "POST"), (":path", "/"),
     (":path", "/index.html"), (":scheme", "http"), (":scheme", "https"), (":status", "200"),
     (":status", "204"), (":status", "206"), (":status", "304"), (":status", "400"),
@@ -44,7 +44,7 @@ const FIXED: [(&str, &str); 61] = [
     ("vary", ""), ("via", ""), ("www-authenticate", ""),
 ];
 
-/// The row of `:status: 200`.
+/// The index of `:status: 200`.
 const STATUS_OK: u8 = 8;
 
 /// The fields in every answer of gRPC. The encoder adds only these, so that its table never fills.
@@ -67,14 +67,14 @@ impl Field {
 /// Reads the fields that one client sends.
 #[derive(Debug)]
 pub(super) struct Decoder {
-    added: VecDeque<Field>,
+    dynamic: VecDeque<Field>,
     size_bytes: usize,
     max_bytes: usize,
 }
 
 impl Decoder {
     pub(super) fn new() -> Self {
-        Self { added: VecDeque::new(), size_bytes: 0, max_bytes: TABLE_BYTES }
+        Self { dynamic: VecDeque::new(), size_bytes: 0, max_bytes: TABLE_BYTES }
     }
 
     /// Passes each field of a block to `each`. Every block must come here, even that of a refused
@@ -85,8 +85,8 @@ impl Decoder {
         mut each: impl FnMut(Field) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         let malformed = Violation(Code::CompressionError, "header fields cannot be decoded");
-        while matches!(block.first(), Some(TABLE_SIZE..ADDED)) {
-            let size = take_number(&mut block, 5).filter(|size| *size <= TABLE_BYTES);
+        while matches!(block.first(), Some(TABLE_SIZE..LITERAL_TO_INDEX)) {
+            let size = take_integer(&mut block, 5).filter(|size| *size <= TABLE_BYTES);
             self.max_bytes = size.ok_or(malformed)?;
             self.evict();
         }
@@ -98,39 +98,39 @@ impl Decoder {
 
     fn take_field(&mut self, block: &mut &[u8]) -> Option<Field> {
         match *block.first()? {
-            ROW.. => self.row(take_number(block, 7)?),
-            ADDED.. => {
+            INDEXED.. => self.entry(take_integer(block, 7)?),
+            LITERAL_TO_INDEX.. => {
                 let field = self.take_literal(block, 6)?;
                 self.size_bytes += field.size_bytes();
-                self.added.push_front(field.clone());
+                self.dynamic.push_front(field.clone());
                 self.evict();
                 Some(field)
             }
             // Only allowed before the first field.
             TABLE_SIZE.. => None,
-            NOT_ADDED.. => self.take_literal(block, 4),
+            LITERAL.. => self.take_literal(block, 4),
         }
     }
 
     fn take_literal(&self, block: &mut &[u8], bits: u32) -> Option<Field> {
-        let name = match take_number(block, bits)? {
-            0 => take_text(block)?,
-            number => self.row(number)?.name,
+        let name = match take_integer(block, bits)? {
+            0 => take_string(block)?,
+            number => self.entry(number)?.name,
         };
-        Some(Field { name, value: take_text(block)? })
+        Some(Field { name, value: take_string(block)? })
     }
 
-    fn row(&self, number: usize) -> Option<Field> {
+    fn entry(&self, number: usize) -> Option<Field> {
         let place = number.checked_sub(1)?;
-        match FIXED.get(place) {
+        match STATIC_TABLE.get(place) {
             Some(&(name, value)) => Some(Field { name: name.into(), value: value.into() }),
-            None => self.added.get(place - FIXED.len()).cloned(),
+            None => self.dynamic.get(place - STATIC_TABLE.len()).cloned(),
         }
     }
 
     fn evict(&mut self) {
         while self.size_bytes > self.max_bytes
-            && let Some(oldest) = self.added.pop_back()
+            && let Some(oldest) = self.dynamic.pop_back()
         {
             self.size_bytes -= oldest.size_bytes();
         }
@@ -140,8 +140,8 @@ impl Decoder {
 /// Writes the fields for one client.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
-    /// The added rows, as places in [`FREQUENT`].
-    added: VecDeque<usize>,
+    /// The dynamic table, as places in [`FREQUENT`].
+    dynamic: VecDeque<usize>,
     table: Table,
 }
 
@@ -174,7 +174,7 @@ impl Encoder {
             out.push(TABLE_SIZE);
         }
         match status {
-            Some(StatusCode::OK) => out.push(ROW | STATUS_OK),
+            Some(StatusCode::OK) => out.push(INDEXED | STATUS_OK),
             Some(status) => self.put_field(":status", status.as_str().as_bytes(), out),
             None => {}
         }
@@ -186,16 +186,16 @@ impl Encoder {
     fn put_field(&mut self, name: &str, value: &[u8], out: &mut Vec<u8>) {
         let frequent = FREQUENT.iter().position(|field| *field == (name, value));
         if let Some(frequent) = frequent.filter(|_| self.table == Table::Used) {
-            if let Some(place) = self.added.iter().position(|added| *added == frequent) {
-                return put_number(ROW, FIXED.len() + 1 + place, out);
+            if let Some(place) = self.dynamic.iter().position(|added| *added == frequent) {
+                return put_integer(INDEXED, STATIC_TABLE.len() + 1 + place, out);
             }
-            self.added.push_front(frequent);
-            out.push(ADDED);
+            self.dynamic.push_front(frequent);
+            out.push(LITERAL_TO_INDEX);
         } else {
-            out.push(NOT_ADDED);
+            out.push(LITERAL);
         }
         for text in [name.as_bytes(), value] {
-            put_number(0, text.len(), out);
+            put_integer(0, text.len(), out);
             out.extend_from_slice(text);
         }
     }
@@ -203,13 +203,13 @@ impl Encoder {
 
 /// Removes a number that begins in the last `bits` of a byte. If these are all set, the rest
 /// follows in base 128.
-fn take_number(block: &mut &[u8], bits: u32) -> Option<usize> {
+fn take_integer(block: &mut &[u8], bits: u32) -> Option<usize> {
     let mask = (1 << bits) - 1;
     let mut number = usize::from(*block.split_off_first()?) & mask;
     if number < mask {
         return Some(number);
     }
-    // No length and no row needs more digits.
+    // No length and no index needs more digits.
     for shift in [0, 7, 14, 21] {
         let digit = *block.split_off_first()?;
         number += usize::from(digit & 0x7f) << shift;
@@ -222,7 +222,7 @@ fn take_number(block: &mut &[u8], bits: u32) -> Option<usize> {
 
 /// Appends a number that begins after the first bit.
 #[expect(clippy::cast_possible_truncation, reason = "each byte takes the lowest seven bits")]
-fn put_number(first_bit: u8, number: usize, out: &mut Vec<u8>) {
+fn put_integer(first_bit: u8, number: usize, out: &mut Vec<u8>) {
     out.push(first_bit | number.min(0x7f) as u8);
     let Some(mut rest) = number.checked_sub(0x7f) else { return };
     while rest >= 0x80 {
@@ -232,9 +232,9 @@ fn put_number(first_bit: u8, number: usize, out: &mut Vec<u8>) {
     out.push(rest as u8);
 }
 
-fn take_text(block: &mut &[u8]) -> Option<Bytes> {
+fn take_string(block: &mut &[u8]) -> Option<Bytes> {
     let is_coded = block.first()? & HUFFMAN != 0;
-    let length = take_number(block, 7)?;
+    let length = take_integer(block, 7)?;
     let text = block.split_off(..length)?;
     if !is_coded {
         return Some(Bytes::copy_from_slice(text));
@@ -253,11 +253,11 @@ mod tests {
 
     fn decode(decoder: &mut Decoder, block: &[u8]) -> Option<Vec<String>> {
         let mut fields = Vec::new();
-        let decoded = decoder.decode(block, |Field { name, value }| {
+        let result = decoder.decode(block, |Field { name, value }| {
             fields.push(format!("{}={}", name.escape_ascii(), value.escape_ascii()));
             Ok(())
         });
-        decoded.ok().map(|()| fields)
+        result.ok().map(|()| fields)
     }
 
     #[test]
@@ -280,9 +280,9 @@ mod tests {
     fn numbers_of_every_length_come_back() {
         for number in (0..400).chain([16_510, 16_511, 1 << 24]) {
             let mut bytes = Vec::new();
-            put_number(ROW, number, &mut bytes);
+            put_integer(INDEXED, number, &mut bytes);
             let mut rest = bytes.as_slice();
-            assert_eq!((take_number(&mut rest, 7), rest.len()), (Some(number), 0));
+            assert_eq!((take_integer(&mut rest, 7), rest.len()), (Some(number), 0));
         }
     }
 
@@ -291,23 +291,23 @@ mod tests {
         for [one, two] in (0..=u16::MAX).step_by(3).map(u16::to_be_bytes) {
             let (text, mut coded, mut bytes) = ([b'a', one, two], Vec::new(), Vec::new());
             httlib_huffman::encode(&text, &mut coded).unwrap();
-            put_number(HUFFMAN, coded.len(), &mut bytes);
+            put_integer(HUFFMAN, coded.len(), &mut bytes);
             bytes.extend(coded);
-            assert_eq!(take_text(&mut bytes.as_slice()).unwrap(), text.as_slice());
+            assert_eq!(take_string(&mut bytes.as_slice()).unwrap(), text.as_slice());
             // Whatever these bits mean, they must not make the library panic.
-            take_text(&mut [HUFFMAN | 3, 0xff, one, two].as_slice());
-            take_text(&mut [HUFFMAN | 2, one, two].as_slice());
+            take_string(&mut [HUFFMAN | 3, 0xff, one, two].as_slice());
+            take_string(&mut [HUFFMAN | 2, one, two].as_slice());
         }
     }
 
     #[test]
     fn wrong_blocks_are_refused() {
         let blocks: [&[u8]; 6] = [
-            &[ROW],
-            &[ROW | 0x3e],
+            &[INDEXED],
+            &[INDEXED | 0x3e],
             &[0xff; 12],
-            &[ADDED, 5, b'a'],
-            &[ROW | 2, TABLE_SIZE],
+            &[LITERAL_TO_INDEX, 5, b'a'],
+            &[INDEXED | 2, TABLE_SIZE],
             &[TABLE_SIZE | 0x1f, 0xff, 0x7f],
         ];
         for block in blocks {

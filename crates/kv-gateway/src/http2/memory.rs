@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What a connection may hold whatever the others do: enough for the largest request.
+/// A connection may hold this much whatever the others do: enough for the largest request.
 const OWN_BYTES: usize = 4 << 20;
 
 /// Counts the bytes of one connection, and those of all connections together.

@@ -179,7 +179,7 @@ impl<S: Service> Connection<S> {
         let mut session = self.session.lock();
         for (id, request) in requests {
             session.start(id, || {
-                let stream = Stream { session: self.session.clone(), id };
+                let stream = StreamHandle { session: self.session.clone(), id };
                 let wants_body = request.method() != Method::HEAD;
                 let request = request.map(|()| Incoming::Http2(stream.clone()));
                 // In a box, so that a long stream does not keep the memory of its beginning.
@@ -210,12 +210,12 @@ impl<S: Service> Connection<S> {
 
 /// One request with its answer.
 #[derive(Clone, Debug)]
-pub(crate) struct Stream {
+pub(crate) struct StreamHandle {
     session: Shared,
     id: StreamId,
 }
 
-impl Stream {
+impl StreamHandle {
     async fn send(self, answer: impl Future<Output = Response<Body>>, wants_body: bool) {
         let mut body = {
             let (head, body) = answer.await.into_parts();

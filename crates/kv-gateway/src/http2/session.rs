@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! 1. A stream is in `streams` from its head to the end of its answer, or to its reset. Later frames
-//!    for it are dropped, because they may have been under way.
+//! 1. A stream is in `streams` from its head to the end of its answer, or to its reset. Later
+//!    frames for it are dropped, because they may have been under way.
 //! 2. `memory` has the `request_bytes` and `answer_bytes` of all streams.
 //! 3. A stream with unsent bytes and room in its own window is in `sendable`.
 
@@ -24,10 +24,10 @@ use super::memory::Memory;
 /// Every window has this size until its receiver says otherwise.
 const DEFAULT_WINDOW_BYTES: u32 = 65_535;
 
-/// What a client may send on a stream before its request reads it.
+/// The bytes that a client may send on a stream before its request reads it.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
-/// What a client may have under way on all streams. It is granted again on arrival, so that a
+/// The bytes under way on all streams. They are granted again on arrival, so that a
 /// request that does not read holds up no other one.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
@@ -43,8 +43,8 @@ const KEPT_OUTPUT_BYTES: usize = 4 << 10;
 /// The memory of a stream with its task, roughly.
 const STREAM_BYTES: usize = 4 << 10;
 
-/// How many more requests may be reset than are answered. A reset costs its client nothing.
-const MAX_EARLY_RESETS: u32 = 10_000;
+/// How many more requests may be reset than are answered, besides all that may be open at a time.
+const MAX_EARLY_RESETS: usize = 10_000;
 
 /// How many frames of settings may arrive at once. Each can change the window of every stream.
 const MAX_SETTINGS: usize = 32;
@@ -69,7 +69,7 @@ pub(super) struct Session {
     last_stream: StreamId,
     /// No further stream is served.
     is_going_away: bool,
-    early_resets: u32,
+    early_resets: usize,
     memory: Memory,
     limits: Limits,
 
@@ -80,9 +80,9 @@ pub(super) struct Session {
     encoder: Encoder,
     /// A buffer for encoded fields.
     block: Vec<u8>,
-    /// What the client still takes on all streams together.
+    /// The bytes that the client still takes on all streams together.
     window_bytes: i64,
-    /// What it takes on a new stream.
+    /// The window of a new stream.
     initial_window_bytes: i64,
     /// Streams that wait for their turn to send.
     sendable: VecDeque<StreamId>,
@@ -92,7 +92,7 @@ pub(super) struct Session {
     connection: Option<Waker>,
 }
 
-/// What the client must send next.
+/// The next input of a correct client.
 #[derive(Debug, Default)]
 enum Expected {
     Preface,
@@ -125,7 +125,7 @@ struct Stream {
 
     is_answered: bool,
     unsent: Bytes,
-    /// What the client still takes. Negative if its settings have taken away more than was left.
+    /// The bytes that the client still takes. Its settings can make this negative.
     window_bytes: i64,
     is_in_sendable: bool,
     writer: Option<Waker>,
@@ -249,7 +249,7 @@ impl Session {
     fn cancel(&mut self, id: StreamId) {
         let Some(stream) = self.remove(id) else { return };
         // Also counts resets that a client provokes instead of sending them.
-        self.early_resets += u32::from(!stream.is_answered);
+        self.early_resets += usize::from(!stream.is_answered);
         stream.task.inspect(AbortHandle::abort);
     }
 
@@ -285,7 +285,8 @@ impl Session {
         while let Some(frame) = Frame::take(&mut rest)? {
             self.on_frame(frame, requests)?;
             settings += usize::from(frame.kind == frame::SETTINGS);
-            if self.early_resets > MAX_EARLY_RESETS || settings > MAX_SETTINGS {
+            if self.early_resets > MAX_EARLY_RESETS + self.limits.streams || settings > MAX_SETTINGS
+            {
                 return Err(Violation(Code::EnhanceYourCalm, "too many resets or settings"));
             }
         }
@@ -422,8 +423,8 @@ impl Session {
         } else if stream.arrived_bytes > STREAM_WINDOW_BYTES as usize {
             self.reset(id, Code::FlowControlError);
         } else if !content.is_empty() && self.memory.is_exhausted(self.limits.memory_bytes) {
-            // Waiting would not help: incomplete requests may hold all of the memory. An empty frame
-            // only ends a request, which may be carried out already.
+            // Waiting would not help: incomplete requests may hold all of the memory. An empty
+            // frame only ends a request, which may be carried out already.
             self.reset(id, Code::EnhanceYourCalm);
         } else {
             stream.unread.extend_from_slice(content);
@@ -537,9 +538,6 @@ impl Session {
 
     /// Sends content. Returns false if the caller must wait for [`poll_sent`](Self::poll_sent).
     pub(super) fn send_data(&mut self, id: StreamId, content: Bytes) -> bool {
-        if content.len() > FULL_OUTPUT_BYTES && self.memory.is_exhausted(self.limits.memory_bytes) {
-            self.reset(id, Code::EnhanceYourCalm);
-        }
         let room_bytes = self.room_bytes();
         let Some(stream) = self.streams.get_mut(&id) else { return false };
         // Nearly all answers. Waiting streams are not overtaken: with any, there is no room.
@@ -547,6 +545,11 @@ impl Session {
             spend([&mut self.window_bytes, &mut stream.window_bytes], content.len());
             self.put(frame::DATA, 0, id, &content);
             return true;
+        }
+        if self.memory.is_exhausted(self.limits.memory_bytes) {
+            // The request was carried out, so the code must not read as a refusal.
+            self.reset(id, Code::InternalError);
+            return false;
         }
         stream.answer_bytes = content.len();
         self.memory.add(content.len());

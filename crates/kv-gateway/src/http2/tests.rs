@@ -141,7 +141,7 @@ async fn a_stop_waits_for_requests_under_way_and_takes_no_others() {
     assert_eq!(answer.await.unwrap().into_body().data().await.unwrap().unwrap(), "last");
 }
 
-/// `POST /` with `http`, from the fixed rows.
+/// `POST /` with `http`, from the static table.
 const POST: &[u8] = &[0x83, 0x84, 0x86];
 
 /// Returns the handshake of a client, and these frames.
@@ -157,7 +157,7 @@ fn frames<'a>(frames: impl IntoIterator<Item = (u8, u8, StreamId, &'a [u8])>) ->
 #[tokio::test]
 async fn abuse_costs_its_connection_and_nothing_else() {
     let opened_and_ended = |kind, payload: &'static [u8]| {
-        let ids = (1..20_100).step_by(2);
+        let ids = (1..20_500).step_by(2);
         frames(ids.flat_map(|id| [(HEADERS, END_HEADERS, id, POST), (kind, 0, id, payload)]))
     };
     let endless = |part, count| {
@@ -205,6 +205,20 @@ fn a_client_that_fetches_no_answers_is_not_read() {
     assert!(!session.takes_input());
     session.on_written(session.output().len());
     assert!(session.takes_input());
+}
+
+#[test]
+fn answers_that_are_not_fetched_stay_within_the_limit() {
+    let memory = Memory::default();
+    let (mut session, mut requests) = (Session::new(memory.for_connection(), LIMITS), Vec::new());
+    let opened = frames((1..400).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
+    session.receive(&opened, &mut requests).unwrap();
+    let answer = Bytes::from(vec![0; 1 << 20]);
+    for (id, _) in requests {
+        assert!(!session.send_data(id, answer.clone()));
+        assert!(memory.all_bytes() <= LIMITS.memory_bytes + answer.len());
+    }
+    assert!(session.output().ends_with(&(Code::InternalError as u32).to_be_bytes()));
 }
 
 #[test]
