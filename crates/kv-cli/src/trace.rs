@@ -28,8 +28,8 @@ pub(crate) enum TraceAction {
     },
 }
 
-/// The way of a write. All stages are by the leader's clock, and the whole time by that of this
-/// machine, so the two are never compared.
+/// The way of a write. The leader times the stages, each node its own disk, and this machine the
+/// whole. So no two clocks are compared.
 #[derive(Serialize)]
 struct Way {
     leader: u64,
@@ -43,6 +43,8 @@ struct Row {
     event: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk_micros: Option<u64>,
 }
 
 impl From<&Stage> for Row {
@@ -53,7 +55,7 @@ impl From<&Stage> for Row {
             StageEvent::Applied => ("applied", None),
             _ => ("other", None),
         };
-        Self { after_micros: stage.after_micros, event, node }
+        Self { after_micros: stage.after_micros, event, node, disk_micros: None }
     }
 }
 
@@ -69,11 +71,12 @@ pub(crate) fn run(
     client.compact(Compact::Keep(u64::MAX)).map_err(Failure::Write)?;
     let sent = Instant::now();
     let answer = client.trace_put(key.as_bytes(), value.as_bytes()).map_err(Failure::Write)?;
-    let way = Way {
+    let mut way = Way {
         leader: answer.header.node_id,
-        stages: answer.reply.iter().map(Row::from).collect(),
+        stages: answer.reply.stages.iter().map(Row::from).collect(),
         whole_micros: u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX),
     };
+    add_disk_times(&mut way.stages, answer.reply.index, client);
     written(match format {
         Format::Json => output::json(out, &way),
         Format::Table => {
@@ -82,20 +85,36 @@ pub(crate) fn run(
                     millis(it.after_micros),
                     it.event.into(),
                     it.node.unwrap_or(way.leader).to_string(),
+                    it.disk_micros.map(millis).unwrap_or_default(),
                 ]
             });
-            let answer = [millis(way.whole_micros), "answered".into(), "client".into()];
-            output::rows(out, format, ["ms", "event", "node"], stages.chain([answer]))
+            let answer =
+                [millis(way.whole_micros), "answered".into(), "client".into(), String::new()];
+            output::rows(out, format, ["ms", "event", "node", "disk ms"], stages.chain([answer]))
         }
         Format::Text => print(&way, out),
     })
+}
+
+/// Asks each node that has the entry for the time of its disk. The write is done, so a node that
+/// does not answer only lacks its figure.
+fn add_disk_times(stages: &mut [Row], index: u64, client: &Client) {
+    let Ok(status) = client.status(client.endpoints().current()) else { return };
+    for member in status.reply.members {
+        if let Some(row) = stages.iter_mut().find(|row| row.node == Some(member.id))
+            && let Some(address) = member.client_address
+            && let Ok(Some(took)) = client.sync_time(&address, index)
+        {
+            row.disk_micros = took.as_micros().try_into().ok();
+        }
+    }
 }
 
 fn print(way: &Way, out: &mut impl Write) -> std::io::Result<()> {
     let Way { leader, stages, whole_micros } = way;
     let mut line = |micros: u64, what: &str| writeln!(out, "{:>10} ms  {what}", millis(micros));
     line(0, &format!("node {leader}, which leads, takes the write and sends it to the others"))?;
-    for Row { after_micros, event, node } in stages {
+    for Row { after_micros, event, node, disk_micros } in stages {
         let what = match (*event, node) {
             ("durable", Some(node)) if node == leader => format!("node {node} has it on disk"),
             ("durable", Some(node)) => {
@@ -105,7 +124,8 @@ fn print(way: &Way, out: &mut impl Write) -> std::io::Result<()> {
             ("applied", _) => format!("node {leader} applies it, and the write is done"),
             (other, _) => other.to_owned(),
         };
-        line(*after_micros, &what)?;
+        let disk = disk_micros.map(|it| format!(" (its disk took {} ms)", millis(it)));
+        line(*after_micros, &(what + &disk.unwrap_or_default()))?;
     }
     line(*whole_micros, "from the client and back, by its own clock")
 }

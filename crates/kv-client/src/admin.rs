@@ -1,6 +1,6 @@
 //! Calls of operators, which concern the cluster and not its keys.
 
-use kv_proto::admin::{Membership, Stage};
+use kv_proto::admin::{Membership, Trace};
 use kv_proto::{
     AdminCall, AdminReply, AnyCall, AnyReply, Call, ClusterCommand, ClusterSettings, Command, Put,
     Reply, SettingsChange,
@@ -59,12 +59,12 @@ impl Client {
     /// # Errors
     ///
     /// As [`put`](Self::put).
-    pub fn trace_put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer<Vec<Stage>>, Error> {
+    pub fn trace_put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer<Trace>, Error> {
         let mut bytes = Vec::new();
         Command::Put(Put::new(key, value)).encode(&mut bytes).map_err(Error::Server)?;
         self.call(&AnyCall::Trace(&bytes), |reply| match reply {
             AnyReply::Admin(reply) => match *reply {
-                AdminReply::Traced(stages) => Some(stages),
+                AdminReply::Traced(trace) => Some(trace),
                 _ => None,
             },
             _ => None,

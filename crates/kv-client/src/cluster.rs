@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
-use kv_proto::{Call, Difference, DigestsReply, Member, NodeStatus, Reply, Response, StatusReply};
+use kv_proto::{
+    AdminCall, AdminReply, AnyCall, AnyReply, Call, Difference, DigestsReply, Member, NodeStatus,
+    Reply, Response, StatusReply,
+};
 use log::warn;
 
 use crate::client::{Answer, Client};
@@ -59,6 +62,28 @@ impl Client {
         let deadline = Deadline::after(self.options().timeout);
         let digests = |connection: &mut Connection| digests(connection, &deadline);
         let answer = Connection::open(address, &deadline).and_then(|mut node| digests(&mut node));
+        answer.map_err(|error| failed(error, address, &deadline))
+    }
+
+    /// Returns how long the node at `address` took to write and sync an entry of the log, if that
+    /// was a moment ago. [`trace_put`](Self::trace_put) tells the index.
+    ///
+    /// # Errors
+    ///
+    /// As [`status`](Self::status).
+    pub fn sync_time(&self, address: &str, index: u64) -> Result<Option<Duration>, Error> {
+        let deadline = Deadline::after(self.options().timeout.min(NODE_TIMEOUT));
+        let answer = Connection::open(address, &deadline).and_then(|mut node| {
+            node.send_any(AnyCall::Admin(AdminCall::SyncTime { index }), &deadline)?;
+            node.flush(&deadline)?;
+            let answer = node.receive_any(&deadline)?.into_result();
+            if let (_, AnyReply::Admin(reply)) = answer.map_err(ConnectionError::Refused)?
+                && let AdminReply::SyncTime { micros } = *reply
+            {
+                return Ok(micros.map(Duration::from_micros));
+            }
+            Err(ConnectionError::Foreign("an answer of another kind".into()))
+        });
         answer.map_err(|error| failed(error, address, &deadline))
     }
 

@@ -18,6 +18,11 @@ pub enum AdminCall {
     Settings,
     /// Requests the roles of the members. A node answers from its own state.
     Membership,
+    /// Asks a node how long its own disk took for an entry of the log.
+    SyncTime {
+        /// The entry: see [`Trace::index`].
+        index: u64,
+    },
 }
 
 /// Answers an [`AdminCall`]. The order of the variants and fields is the format.
@@ -33,10 +38,15 @@ pub enum AdminReply {
         /// The values that the answering node follows: its own flags where none is set.
         in_force: ClusterSettings,
     },
-    /// A traced write was applied. These are its stages, in their order.
-    Traced(Vec<Stage>),
+    /// A traced write was applied.
+    Traced(Trace),
     /// The roles of the members.
     Membership(Membership),
+    /// The time to write and sync the batch with an entry.
+    SyncTime {
+        /// In microseconds. `None` if the node lacks the entry, or has forgotten the time.
+        micros: Option<u64>,
+    },
 }
 
 /// The roles of the members of a cluster. The order of the fields is the format.
@@ -62,6 +72,23 @@ impl Membership {
         records: MemberRecords,
     ) -> Self {
         Self { index, voters, learners, records }
+    }
+}
+
+/// The way of a write through the cluster. The order of the fields is the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Trace {
+    /// The index of its entry in the log.
+    pub index: u64,
+    /// Its stages, in their order.
+    pub stages: Vec<Stage>,
+}
+
+impl Trace {
+    /// Creates the answer.
+    pub const fn new(index: u64, stages: Vec<Stage>) -> Self {
+        Self { index, stages }
     }
 }
 

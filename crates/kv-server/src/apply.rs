@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use kv_gateway::Durations;
-use kv_proto::admin::Membership;
+use kv_proto::admin::{Membership, Trace};
 use kv_proto::{AdminCall, AdminReply, AnyReply, Error, Header, Setting};
 use kv_store::{Clock as StoreClock, Store, StoreError};
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
-use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem};
+use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem, SyncTimes};
 
 use crate::backups::{Backups, Work};
 use crate::clients::{Replies, Reply, reply_bytes};
@@ -65,6 +65,7 @@ pub struct KvBackend {
     settings: Option<SettingsInForce>,
     /// How long it took to make batches durable in the store's file.
     commits: Arc<Histogram>,
+    sync_times: Arc<SyncTimes>,
 }
 
 impl KvBackend {
@@ -108,6 +109,7 @@ impl KvBackend {
             history_checked_at: Instant::now(),
             settings: None,
             commits: Arc::default(),
+            sync_times: Arc::default(),
         };
         backend.listen_to_store();
         Ok(backend)
@@ -117,6 +119,13 @@ impl KvBackend {
     #[must_use]
     pub fn with_watches(mut self, watches: WatchThread) -> Self {
         self.watches = Some(watches);
+        self
+    }
+
+    /// Lets clients that trace a write ask how long the log took for it.
+    #[must_use]
+    pub(crate) fn with_sync_times(mut self, sync_times: Arc<SyncTimes>) -> Self {
+        self.sync_times = sync_times;
         self
     }
 
@@ -169,6 +178,11 @@ impl KvBackend {
                 Ok(AdminReply::Settings { in_force: in_force.unwrap_or_default(), set })
             }
             AdminCall::Membership => self.membership().map(AdminReply::Membership),
+            AdminCall::SyncTime { index } => {
+                let took = self.sync_times.of(Index::new(index));
+                let micros = took.and_then(|took| took.as_micros().try_into().ok());
+                Ok(AdminReply::SyncTime { micros })
+            }
             other => Err(Error::Internal { reason: format!("{other:?} has no answer") }),
         }
     }
@@ -320,10 +334,10 @@ impl Backend for KvBackend {
                 let reply = self.admin(call).map(|it| (header, AnyReply::Admin(Box::new(it))));
                 self.batch.push(Reply { request_id, result: reply });
             }
-            Query::Trace(stages) => {
+            Query::Trace(index, stages) => {
                 let header = self.state_machine.header(term);
-                let stages = stages.iter().map(proto_stage).collect();
-                let reply = AnyReply::Admin(Box::new(AdminReply::Traced(stages)));
+                let trace = Trace::new(index.get(), stages.iter().map(proto_stage).collect());
+                let reply = AnyReply::Admin(Box::new(AdminReply::Traced(trace)));
                 self.batch.push(Reply { request_id, result: Ok((header, reply)) });
             }
             Query::ConfirmRead(answer) => answer.send(()),

@@ -135,11 +135,14 @@ impl Server {
             fail: Box::new(fail),
             problems: problem_handler(settings),
         };
-        let engine = Engine::start(parts, senders, inbox, |snapshots| {
+        let engine = Engine::start(parts, senders, inbox, |snapshots, sync_times| {
             let outbound = OutboundSnapshots::new(snapshots);
             let backend =
                 KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
-            Ok(backend.with_watches(watch_thread).following(in_force, peers))
+            Ok(backend
+                .with_watches(watch_thread)
+                .with_sync_times(sync_times)
+                .following(in_force, peers))
         })?;
         let observer = Observer {
             cluster_id,

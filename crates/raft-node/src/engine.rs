@@ -25,6 +25,7 @@ use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ApplyWork, ClusterVersion, Event, Replica, Request};
 use crate::runtime::Runtime;
 use crate::snapshots::SnapshotReceiver;
+use crate::sync_times::SyncTimes;
 use crate::timed_log::TimedLog;
 
 /// Answers requests that have failed.
@@ -160,7 +161,7 @@ fn request(log: &Sender<LogRequest>, work: LogRequest) {
 
 impl<B: Backend> Engine<B> {
     /// Starts all threads of a node. `backend` creates the state. It gets the sender of snapshots,
-    /// which knows their progress.
+    /// which knows their progress, and the times of the log.
     ///
     /// # Errors
     ///
@@ -169,14 +170,15 @@ impl<B: Backend> Engine<B> {
         parts: Parts<B>,
         senders: EventSenders<B::Application>,
         inbox: Inbox<B::Application>,
-        backend: impl FnOnce(SnapshotSender) -> io::Result<B>,
+        backend: impl FnOnce(SnapshotSender, Arc<SyncTimes>) -> io::Result<B>,
     ) -> Result<Self, raft_net_tcp::StartError> {
         let Parts { replica, clock, log, peers, cluster, snapshot_files, fail, problems } = parts;
         let thread = |source| raft_net_tcp::StartError::Thread { source };
         // Threads that submit requests have their own senders. The inbox ends with the last one.
         let EventSenders { inside, clients: _, peers: from_peers } = senders;
         let log_syncs = Arc::new(Histogram::default());
-        let log = TimedLog { log, syncs: Arc::clone(&log_syncs) };
+        let sync_times = Arc::new(SyncTimes::default());
+        let log = TimedLog { log, syncs: Arc::clone(&log_syncs), latest: Arc::clone(&sync_times) };
         let log = start_log(log, inside.clone(), problems.clone()).map_err(thread)?;
         let status = replica.raft().status();
         // A node that recovers does not vote before it has all entries, so a refusal need not stop
@@ -207,7 +209,7 @@ impl<B: Backend> Engine<B> {
             receiver: Arc::clone(&receiver),
             problems: problems.clone(),
         };
-        let backend = backend(network.snapshots()).map_err(thread)?;
+        let backend = backend(network.snapshots(), sync_times).map_err(thread)?;
         let applier = Applier::start(backend, surroundings).map_err(thread)?;
         let raft_address = network.local_address();
         let meters = Meters { network: network.stats_reader(), log_syncs };

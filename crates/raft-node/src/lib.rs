@@ -34,6 +34,7 @@ mod snapshots;
 mod start_error;
 mod startup;
 mod state_machine;
+mod sync_times;
 mod timed_log;
 
 pub use backend::{Backend, SnapshotError, SnapshotFiles};
@@ -56,3 +57,4 @@ pub use snapshots::SnapshotBackoff;
 pub use start_error::StartError;
 pub use startup::{OpenLogError, OpenedLog, boot, open_log, seed};
 pub use state_machine::StateMachine;
+pub use sync_times::SyncTimes;

@@ -126,7 +126,7 @@ impl<S: StateMachine> Node<S> {
             }),
             problems: settings.problems.clone(),
         };
-        let engine = Engine::start(parts, senders, inbox, |_| {
+        let engine = Engine::start(parts, senders, inbox, |_, _| {
             Ok(InMemory::new(saved, &settings, file, clock, events))
         })?;
         let raft_address = engine.raft_address();

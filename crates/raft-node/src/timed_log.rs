@@ -8,19 +8,25 @@ use raft_storage::thread::LogStore;
 use raft_storage::{FileDisk, Log, ReadError, Room, WriteError};
 
 use crate::histogram::Histogram;
+use crate::sync_times::SyncTimes;
 
 /// A log that measures how long it takes to write and sync a batch.
 #[derive(Debug)]
 pub(crate) struct TimedLog {
     pub(crate) log: Log<FileDisk>,
     pub(crate) syncs: Arc<Histogram>,
+    pub(crate) latest: Arc<SyncTimes>,
 }
 
 impl LogStore for TimedLog {
     fn append(&mut self, writes: &[Write]) -> Result<(), WriteError> {
         let began = Instant::now();
         self.log.append(writes)?;
-        self.syncs.add(began.elapsed());
+        let took = began.elapsed();
+        self.syncs.add(took);
+        if let Some(first) = writes.iter().find_map(|write| write.entries.first()) {
+            self.latest.add(first.at.index..=self.log.last().index, took);
+        }
         Ok(())
     }
 

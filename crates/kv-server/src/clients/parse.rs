@@ -6,7 +6,7 @@ use kv_proto::{
     AdminCall, AnyCall, AnyRequest, Call, ClusterCommand, Command, Error, Limits, LogCommand, Write,
 };
 
-use raft_core::NodeId;
+use raft_core::{Index, NodeId};
 
 use super::bounds::most_reply_bytes;
 use crate::replica::{self, Request, RequestId};
@@ -142,7 +142,7 @@ fn admin_call(call: AdminCall) -> replica::Call {
 #[inline(never)]
 fn traced_call(bytes: &[u8], limits: &Limits) -> Result<replica::Call, Error> {
     Command::decode(bytes)?.validate(limits)?;
-    Ok(replica::Call::Trace(bytes.into(), replica::Query::Trace(Vec::new())))
+    Ok(replica::Call::Trace(bytes.into(), replica::Query::Trace(Index::ZERO, Vec::new())))
 }
 
 /// Returns true for a command that changes the members or the settings of the cluster.

@@ -27,7 +27,9 @@ use kv_proto::{
     MemberCommand, MemberRecords, Revision, Write,
 };
 use kv_store::Clock;
-use raft_core::{ClusterConfig, Command, Config, ConfigChange, NodeId, Rejection, RoleKind, Time};
+use raft_core::{
+    ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleKind, Time,
+};
 use raft_node::replica::{LogRetention, NodeStatus, Stage};
 use raft_node::{Application, ClusterVersion, RequestError};
 
@@ -250,7 +252,7 @@ impl Application for KvApplication {
             | Query::Time
             | Query::Backup(_)
             | Query::Admin(_)
-            | Query::Trace(_)
+            | Query::Trace(..)
             | Query::ConfirmRead(_) => {}
             Query::Status(known) => {
                 *known = Some(Box::new(answers::status(&status(), &self.addresses)));
@@ -264,8 +266,8 @@ impl Application for KvApplication {
         }
     }
 
-    fn traced(&self, query: &mut Query, stages: Vec<Stage>) {
-        *query = Query::Trace(stages);
+    fn traced(&self, query: &mut Query, index: Index, stages: Vec<Stage>) {
+        *query = Query::Trace(index, stages);
     }
 
     fn log_retention(&self) -> Option<LogRetention> {

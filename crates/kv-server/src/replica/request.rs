@@ -2,6 +2,7 @@
 
 use kv_gateway::{Answer, Report};
 use kv_proto::{AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, StatusReply};
+use raft_core::Index;
 use raft_node::replica::Stage;
 
 use super::Call;
@@ -47,8 +48,8 @@ pub enum Query {
     Report(Box<Report>, Answer<Report>),
     /// Answer a request of an operator.
     Admin(AdminCall),
-    /// Answer with the stages of a write, which the event loop adds.
-    Trace(Vec<Stage>),
+    /// Answer with the index and the stages of a write, which the event loop adds.
+    Trace(Index, Vec<Stage>),
     /// Answer as soon as this node could answer a read. The state is not needed.
     ConfirmRead(Answer<()>),
 }
@@ -60,8 +61,10 @@ impl Query {
             Self::Range(query) => query.range.options.consistency == Consistency::Stale,
             Self::Backup(backup) => backup.piece > 0 || backup.consistency == Consistency::Stale,
             Self::Time | Self::Status(_) | Self::Digests(_) | Self::Report(..) => true,
-            Self::Admin(call) => *call == AdminCall::Membership,
-            Self::Lease(..) | Self::Transaction(_) | Self::Trace(_) | Self::ConfirmRead(_) => false,
+            Self::Admin(call) => matches!(call, AdminCall::Membership | AdminCall::SyncTime { .. }),
+            Self::Lease(..) | Self::Transaction(_) | Self::Trace(..) | Self::ConfirmRead(_) => {
+                false
+            }
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }
     }

@@ -1,21 +1,21 @@
 //! Writes that a client follows through the cluster.
 
-use kv_proto::admin::StageEvent;
+use kv_proto::admin::{StageEvent, Trace};
 
 use crate::node::{Cluster, wait_for};
 
 #[test]
 fn a_traced_write_shows_every_disk_the_commit_and_the_application() {
     let cluster = Cluster::start(3);
-    let leader = cluster.leader() as u64;
-    for id in 1..=3 {
-        let has_followed = || cluster.applied(id).filter(|(index, _)| *index > 0);
-        wait_for("every node to follow", has_followed);
-    }
     let mut client = cluster.client();
-    let answer = client.trace_put(b"key", b"value").unwrap();
-    assert_eq!(answer.header.node_id, leader);
-    let stages = answer.reply;
+    // The leader waits only briefly for the last follower.
+    let whole = || client.trace_put(b"key", b"value").ok().filter(|it| it.reply.stages.len() == 5);
+    let Trace { index, stages, .. } = wait_for("a write that reaches all nodes", whole).reply;
+    for id in 1..=3 {
+        let sync_time = |index| client.sync_time(&cluster.client_address(id), index).ok();
+        assert!(wait_for("an answer", || sync_time(index)).is_some(), "node {id}");
+        assert_eq!(wait_for("an answer", || sync_time(index + 1000)), None);
+    }
     let after = |event| {
         let stage = stages.iter().find(|stage| stage.event == event);
         stage.unwrap_or_else(|| panic!("{event:?} is missing: {stages:?}")).after_micros

@@ -464,7 +464,7 @@ impl Node {
             | Query::Time
             | Query::Digests(_)
             | Query::Admin(_)
-            | Query::Trace(_)
+            | Query::Trace(..)
             | Query::Report(..)
             | Query::ConfirmRead(_) => {
                 panic!("nobody asks for this here")

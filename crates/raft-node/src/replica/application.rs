@@ -3,7 +3,7 @@
 use std::fmt::{self, Debug};
 use std::time::Duration;
 
-use raft_core::{ClusterConfig, Command, ConfigChange, NodeId, Rejection, Time};
+use raft_core::{ClusterConfig, Command, ConfigChange, Index, NodeId, Rejection, Time};
 
 use super::{Call, LogRetention, NodeStatus, Stage};
 
@@ -42,8 +42,8 @@ pub trait Application: Debug + Send + 'static {
     /// Completes a query with what the event loop knows of this node, when it goes to the state.
     fn complete(&self, _query: &mut Self::Query, _status: &dyn Fn() -> NodeStatus) {}
 
-    /// Completes the query of a [`Call::Trace`] with the stages of its write.
-    fn traced(&self, _query: &mut Self::Query, _stages: Vec<Stage>) {}
+    /// Completes the query of a [`Call::Trace`] with the index and the stages of its write.
+    fn traced(&self, _query: &mut Self::Query, _index: Index, _stages: Vec<Stage>) {}
 
     /// Returns how much of the log stays for nodes that are behind, if the application has set it
     /// since the start.

@@ -277,8 +277,8 @@ impl<A: Application> Replica<A> {
     #[cold]
     fn follow_traces(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         let complete = self.traces.observe(now, &self.raft.status());
-        for (Waiting { waiter, mut query, deadline }, stages) in complete {
-            self.application.traced(&mut query, stages);
+        for (Waiting { waiter, mut query, deadline }, index, stages) in complete {
+            self.application.traced(&mut query, index, stages);
             self.query(now, waiter, query, deadline, effects);
         }
     }

@@ -98,13 +98,13 @@ impl<W, Q> Traces<W, Q> {
         &mut self,
         now: Time,
         status: &Status,
-    ) -> Vec<(Waiting<W, Q>, Vec<Stage>)> {
+    ) -> Vec<(Waiting<W, Q>, Index, Vec<Stage>)> {
         let grace = self.grace;
         for trace in &mut self.traces {
             note_stages(&mut trace.stages, trace.index, now.since(trace.begun), status);
         }
         let done = self.traces.extract_if(.., |trace| trace.is_done(now, grace, status));
-        done.filter_map(|trace| Some((trace.client?, trace.stages))).collect()
+        done.filter_map(|trace| Some((trace.client?, trace.index, trace.stages))).collect()
     }
 
     /// Returns the clients that still wait, for a node that stops.

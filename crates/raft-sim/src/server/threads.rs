@@ -415,7 +415,7 @@ impl World {
             // and no simulated node serves HTTP or operators.
             Query::Backup(_)
             | Query::Admin(_)
-            | Query::Trace(_)
+            | Query::Trace(..)
             | Query::Report(..)
             | Query::ConfirmRead(_) => {}
         }
