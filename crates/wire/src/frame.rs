@@ -93,7 +93,7 @@ pub struct FrameReader {
 }
 
 /// The buffer size of a quiet connection. Ten thousand of them take 40 MiB.
-const SMALL_BYTES: usize = 4 << 10;
+const SMALL_BYTES: usize = 1 << 10;
 
 /// The buffer size of a busy connection.
 const BUSY_BYTES: usize = 64 << 10;

@@ -8,11 +8,11 @@ use crossbeam_channel::Sender;
 use super::handle::{ClientId, Message};
 
 /// The memory of unfetched events that all clients share.
-const SHARED_BYTES: usize = 32 << 20;
+const SHARED_BYTES: usize = 16 << 20;
 
 /// Each client may have one part in this many of the memory that is still free. So one that stalls
-/// gets a mebibyte, a thousand get 32 KiB each, and there is always some left for the next one.
-const PARTS: usize = 32;
+/// gets a mebibyte, a thousand get 16 KiB each, and there is always some left for the next one.
+const PARTS: usize = 16;
 
 /// The least window.
 const MIN_WINDOW_BYTES: usize = 4 << 10;

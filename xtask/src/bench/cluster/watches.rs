@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::{AnyCall, AnyResponse, Watch, WatchReply};
+use kv_client::kv_proto::{AnyCall, AnyResponse, Revision, Watch, WatchReply};
 use kv_client::{Connection, Deadline};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -22,13 +22,17 @@ pub(super) fn measure(nodes: &Nodes) -> Result<(), Failure> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     // If this fails, the first connection above the limit says so.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    // Fills the buffers that a node has for puts, so that they do not count for the watchers.
+    for number in (0..HALF).cycle().take(ROUNDS * HALF) {
+        put(nodes, number)?;
+    }
     let empty = nodes.usage()?;
     let readers = (0..HALF).map(|number| watch(nodes, Watch::key(key(number))));
     let mut readers = readers.collect::<Result<Vec<_>, _>>()?;
     let mut report = |what: &str| {
         let delays = delays(nodes, &mut readers)?;
         println!(
-            "{what:<42} put to event: median {:.0?}, 99 % {:.0?}; {} MB more than an empty node",
+            "{what:<42} put to event: median {:.0?}, 99 % {:.1?}; {} MB more than without",
             delays[delays.len() / 2],
             delays[delays.len() * 99 / 100],
             nodes.growth(&empty)?.megabytes(),
@@ -46,6 +50,10 @@ pub(super) fn measure(nodes: &Nodes) -> Result<(), Failure> {
 
 fn key(number: usize) -> Vec<u8> {
     format!("watched/{number:05}").into_bytes()
+}
+
+fn put(nodes: &Nodes, number: usize) -> Result<Revision, Failure> {
+    nodes.client.put(key(number), [b'v'; 256]).context(|| "cannot put".into())
 }
 
 /// Opens a connection with one watch.
@@ -66,7 +74,7 @@ fn delays(nodes: &Nodes, readers: &mut [Connection]) -> Result<Vec<Duration>, Fa
     let mut delays = Vec::new();
     for number in (0..HALF).cycle().take(ROUNDS * HALF) {
         let began = Instant::now();
-        let put = nodes.client.put(key(number), [b'v'; 256]).context(|| "cannot put".into())?;
+        let put = put(nodes, number)?;
         let answer = readers[number].receive_any(&Deadline::after(TIMEOUT));
         match answer.context(|| "a watcher got no event".into())? {
             AnyResponse::Watch { reply: WatchReply::Events { events, .. }, .. }
