@@ -57,6 +57,8 @@ const STEPS: [Step; 14] = [
     }),
     ("tests", || {
         let mut tests = workspace::test_cargo(&["test", "--workspace", "--locked"]);
+        // The steps beside the tests run to their end anyway.
+        tests.arg("--no-fail-fast");
         if std::env::var_os("RUST_TEST_THREADS").is_none() {
             let processors = std::thread::available_parallelism().map_or(1, usize::from);
             tests.env("RUST_TEST_THREADS", (processors + WAITING_TESTS).to_string());
