@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -19,9 +18,13 @@ const PROMPT: &str = "#!/bin/sh\necho \"prompt $*\"\ncat > /dev/null\nexit 3\n";
 fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
     let folder = TempDir::new().unwrap();
     let (program, prompt) = (folder.path().join("kv-server"), folder.path().join("kv-cli"));
-    fs::copy(server().get_program(), &program).unwrap();
-    fs::write(&prompt, PROMPT).unwrap();
-    fs::set_permissions(&prompt, fs::Permissions::from_mode(0o755)).unwrap();
+    let script = folder.path().join("script");
+    fs::write(&script, PROMPT).unwrap();
+    // A program cannot start while it is open for writing. If this process wrote it, the child of
+    // another test could inherit the open file at that moment.
+    for (from, to) in [(server().get_program(), &program), (script.as_os_str(), &prompt)] {
+        assert!(Command::new("install").arg(from).arg(to).status().unwrap().success());
+    }
     let data = folder.path().join("data");
     fs::create_dir(&data).unwrap();
 
