@@ -57,7 +57,7 @@ pub struct Workload {
     pub timeout: Duration,
     /// So many of a thousand questions are reads.
     pub read_per_mille: u64,
-    /// So many of a thousand writes have an identity.
+    /// The share of writes with an identity, in thousandths.
     pub identified_per_mille: u64,
     /// Whether minutes pass at once now and then.
     pub skips_time: bool,
