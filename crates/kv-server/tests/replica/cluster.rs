@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::{
-    AnyReply, BackupPiece, Command, Consistency, Difference, Error, Header, Limits, Put, Range,
-    Reply,
+    AnyReply, BackupPiece, ClusterCommand, Command, Consistency, Difference, Error, FEATURE_LEVEL,
+    Header, LeaseCommand, Limits, Put, Range, Reply, Write,
 };
 use kv_server::testing::{
-    ApplyWork, Call, Effect, Event, KvApplication, MemberAddresses, Members, Notice, PendingQuery,
-    Query, Replica, Request, RequestId,
+    ApplyWork, Call, ClusterCommands, Effect, Event, KvApplication, MemberAddresses, Members,
+    Notice, PendingQuery, Query, Replica, Request, RequestId,
 };
-use kv_store::{Position, Store};
+use kv_store::{Clock, ClusterState, Position, Store};
 use raft_core::{
     Body, Boot, Config, Index, LogRead, Message, NodeId, Payload, PersistId, Raft, ReadLog,
     RoleKind, Time,
@@ -124,6 +124,24 @@ impl Cluster {
     /// Returns the index up to which the log of a node was compacted.
     pub(crate) fn cut(&self, node: u64) -> Option<u64> {
         self.nodes[&node].cut.map(Index::get)
+    }
+
+    /// Changes leases for a client that ignores the answer, without ending the iteration.
+    pub(crate) fn change_leases_later(&mut self, node: u64, request: u64, command: LeaseCommand) {
+        let (write, mut bytes, mut command) = (Write::Lease(command), Vec::new(), Vec::new());
+        write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
+        self.request(node, request, TIMEOUT, Call::Write(command.into()));
+    }
+
+    /// Traces a put for a client that ignores the answer, without ending the iteration.
+    pub(crate) fn trace_later(&mut self, node: u64, request: u64) {
+        let call = Call::Trace(encode("traced", ""), Query::Trace(Index::ZERO, Vec::new()));
+        self.request(node, request, TIMEOUT, call);
+    }
+
+    /// Returns the clock of this node's store.
+    pub(crate) fn clock(&self, node: u64) -> Clock {
+        self.nodes[&node].store.clock()
     }
 
     pub(crate) fn put(&mut self, node: u64, request: u64, key: &str, value: &str) {
@@ -342,7 +360,14 @@ impl Cluster {
                 }
                 Effect::Compact(upto) => node.cut = Some(upto),
                 Effect::FreeLogRoom => node.log_rooms_freed += 1,
-                Effect::Apply(work) => node.apply(work),
+                Effect::Apply(work) => {
+                    let before = node.store.clock();
+                    node.apply(work);
+                    let clock = node.store.clock();
+                    if clock != before {
+                        self.event(id, Event::Notice(Notice::Clock(clock)));
+                    }
+                }
                 Effect::Fail(request_id, error) => node.answered(request_id, Err(error)),
                 Effect::RoleChanged(_)
                 | Effect::Trace(_)
@@ -379,8 +404,7 @@ impl Node {
     fn new(id: u64, members: &Members) -> Self {
         let boot = Boot::new(members.to_config());
         let raft = Raft::restore(Config::new(NodeId::new(id)), boot, Time::ZERO).unwrap();
-        let addresses = MemberAddresses::new(members, id, format!("node-{id}:9080"));
-        let application = KvApplication::new(NodeId::new(id), addresses);
+        let application = application(id, members);
         Self {
             replica: Replica::new(raft, application, ELECTION_TIMEOUT_MAX, KEEP),
             store: Store::new(Limits::default()),
@@ -399,8 +423,7 @@ impl Node {
     fn start_again(&mut self, id: u64, members: &Members, now: Time) {
         let boot = self.log.recovered().boot(members.to_config(), raft_core::Position::ORIGIN);
         let raft = Raft::restore(Config::new(NodeId::new(id)), boot, now).unwrap();
-        let addresses = MemberAddresses::new(members, id, format!("node-{id}:9080"));
-        let application = KvApplication::new(NodeId::new(id), addresses);
+        let application = application(id, members);
         let replica = Replica::new(raft, application, ELECTION_TIMEOUT_MAX, KEEP);
         self.replica = replica.electing_at_start(HEARTBEAT);
         self.store = Store::new(Limits::default());
@@ -423,7 +446,9 @@ impl Node {
                         continue;
                     };
                     let applied = self.store.apply(at, command).expect("it has no disk");
-                    if let Some(request_id) = waiters.remove(&entry.at.index) {
+                    let waiter = waiters.remove(&entry.at.index);
+                    let is_lease = matches!(applied.result, Ok(AnyReply::Lease(_)));
+                    if let Some(request_id) = waiter.filter(|_| !is_lease) {
                         let header = Header { revision: applied.revision, ..Header::default() };
                         let answer = applied.result.map(|reply| match reply {
                             AnyReply::Reply(reply) => Answer { header, reply },
@@ -459,12 +484,12 @@ impl Node {
                 let bytes = Arc::from([]);
                 Ok(Reply::Backup(BackupPiece { bytes, is_last: true, done: 0, total: 0 }))
             }
+            Query::Trace(..) => return,
             Query::Transaction(_)
             | Query::Lease(..)
             | Query::Time
             | Query::Digests(_)
             | Query::Admin(_)
-            | Query::Trace(..)
             | Query::Report(..)
             | Query::ConfirmRead(_) => {
                 panic!("nobody asks for this here")
@@ -477,6 +502,17 @@ impl Node {
         let before = self.answers.insert(request_id.request, answer);
         assert!(before.is_none(), "request {} was answered twice", request_id.request);
     }
+}
+
+/// Returns the part of a node whose cluster has the latest feature level already, so that the log
+/// has no entry for that.
+fn application(id: u64, members: &Members) -> KvApplication {
+    let addresses = MemberAddresses::new(members, id, format!("node-{id}:9080"));
+    let cluster = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+    let unused = ClusterCommand::RaiseFeatureLevel(0);
+    KvApplication::new(NodeId::new(id), addresses)
+        .with_state(Arc::default(), FEATURE_LEVEL)
+        .commanding(ClusterCommands::new(NodeId::new(id), cluster, unused))
 }
 
 fn members(size: u64) -> Members {

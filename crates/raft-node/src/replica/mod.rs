@@ -235,7 +235,6 @@ impl<A: Application> Replica<A> {
     /// Ends an iteration: proposes the collected writes, transfers leadership if this node should
     /// not lead, and checks whether a stopping server is done.
     pub fn end_iteration(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
-        self.propose_own(now);
         self.propose(now, effects);
         if self.is_active_leader()
             && let Some(change) = self.application.due_change(now, self.raft.cluster())
@@ -284,9 +283,11 @@ impl<A: Application> Replica<A> {
     }
 
     /// Adds the commands that the application proposes by itself, in front of the clients' writes.
-    fn propose_own(&mut self, now: Time) {
-        // Like writes of clients, these commands wait while the disk is full.
-        if !self.is_active_leader() || self.disk.is_full() {
+    fn add_own_commands(&mut self, now: Time) {
+        // These commands wait while writes are refused. But writes that were accepted earlier in
+        // this iteration may depend on them.
+        let refuses_writes = self.stop_by.is_some() || self.disk.is_full();
+        if !self.was_leader || refuses_writes && self.proposals.is_empty() {
             return;
         }
         while let Some(command) = self.application.due_command(now, self.raft.cluster()) {
@@ -294,7 +295,9 @@ impl<A: Application> Replica<A> {
         }
     }
 
+    /// Proposes the collected writes.
     fn propose(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
+        self.add_own_commands(now);
         let input = match self.proposals.pop() {
             None => return,
             // A single command needs no list, and the empty one keeps its memory for later.

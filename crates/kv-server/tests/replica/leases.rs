@@ -1,0 +1,52 @@
+//! The time that a leader counts: no lease ends before its time to live has passed.
+
+use std::time::Duration;
+
+use kv_proto::{LeaseCommand, LeaseId};
+use kv_server::testing::Event;
+use raft_storage::Room;
+
+use crate::cluster::Cluster;
+
+const LEASE: LeaseId = LeaseId::new(7);
+
+/// Returns a cluster that node 1 leads, with a lease that has one of its ten seconds left.
+fn near_the_end_of_a_lease() -> Cluster {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.change_leases_later(1, 1, LeaseCommand::Grant { id: Some(LEASE), ttl_millis: 10_000 });
+    cluster.turn(1);
+    cluster.pass(Duration::from_secs(9));
+    cluster
+}
+
+#[test]
+fn a_renewal_has_its_tick_in_front_whatever_follows_in_the_same_iteration() {
+    let all: [fn(&mut Cluster); 4] = [
+        |_| (),
+        |cluster| cluster.trace_later(1, 3),
+        |cluster| cluster.event(1, Event::Stop),
+        |cluster| cluster.event(1, Event::LogRoom(Room::Low)),
+    ];
+    for (case, follows) in all.into_iter().enumerate() {
+        let mut cluster = near_the_end_of_a_lease();
+        cluster.change_leases_later(1, 2, LeaseCommand::Renew { ids: vec![LEASE] });
+        follows(&mut cluster);
+        cluster.turn(1);
+        let end = cluster.clock(1).next_end.expect("the lease lives");
+        assert!(end > 18_900, "case {case}: it ends at {end}");
+    }
+}
+
+#[test]
+fn no_time_passes_for_a_lease_while_full_disks_refuse_its_renewals() {
+    let mut cluster = near_the_end_of_a_lease();
+    for (room, wait_millis, lives) in
+        [(Room::Low, 60_000, true), (Room::Ample, 500, true), (Room::Ample, 1000, false)]
+    {
+        for node in [2, 3, 1] {
+            cluster.set_room(node, room);
+        }
+        cluster.pass(Duration::from_millis(wait_millis));
+        assert_eq!(cluster.clock(1).next_end.is_some(), lives, "after {wait_millis} ms");
+    }
+}
