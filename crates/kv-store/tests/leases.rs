@@ -126,12 +126,28 @@ fn rule_12_a_put_decides_which_lease_the_key_has() {
 #[test]
 fn rule_29_a_tick_leaves_most_of_very_many_leases_to_the_next_one() {
     let mut fed = Fed::new();
-    (1..=10_001).for_each(|id| fed.grant(id));
+    (1..=10_002).for_each(|id| fed.grant(id));
     fed.tick(2 * TTL);
     assert_eq!((fed.left(10_000), fed.left(10_001)), (None, Some((0, 0))));
     assert!(fed.store.clock().next_end.is_some_and(|end| end <= fed.store.clock().now));
+    let renew = LeaseCommand::Renew { ids: vec![LeaseId::new(10_002)] };
+    assert_eq!(fed.lease(renew), Ok(LeaseReply::Renewed { ttl_millis: vec![TTL] }));
     fed.tick(0);
-    assert_eq!(fed.left(10_001), None);
+    assert_eq!((fed.left(10_001), fed.left(10_002)), (None, Some((TTL, 0))));
+}
+
+#[test]
+fn rule_29_a_tick_ends_a_whole_lease_and_no_further_one_after_very_many_keys() {
+    let mut fed = Fed::new();
+    (1..=2).for_each(|id| fed.grant(id));
+    for number in 0..10_001 {
+        fed.attach(&format!("many/{number}"), 1).expect("the lease exists");
+    }
+    fed.attach("one", 2).expect("the lease exists");
+    fed.tick(2 * TTL);
+    assert_eq!(fed.all(), ["one"]);
+    fed.tick(0);
+    assert_eq!(fed.all(), [""; 0]);
 }
 
 /// Renews a thousand leases so often that the journal in the file is written again several times.
