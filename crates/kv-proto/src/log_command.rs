@@ -46,6 +46,11 @@ const ENVELOPE: u8 = 2;
 /// The attribute of a write with an identity.
 const IDENTIFIED: u8 = 1;
 
+/// What stands before the identity of a write: the envelope of level 3, [`Kind::Write`], and
+/// [`IDENTIFIED`]. Nearly every entry of a log begins so. They are recognised without the codec,
+/// which would take longer for them and the identity than for the write.
+const BEFORE_IDENTITY: [u8; 10] = [ENVELOPE, 3, 0, 0, 0, 3, 0, 0, 0, IDENTIFIED];
+
 /// A command of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -133,13 +138,8 @@ impl<'a> LogCommand<'a> {
     /// Returns the bytes of the put, delete or compaction in a command, with or without an
     /// identity. Returns other commands as they are.
     pub fn plain(bytes: &[u8]) -> &[u8] {
-        match bytes.first_chunk() {
-            Some(&[ENVELOPE, _, _, _, _, 3, 0, 0, 0, IDENTIFIED]) => {
-                let write = bytes.get(10 + Identity::BYTES..).unwrap_or_default();
-                if Command::has_format_of(write) { write } else { bytes }
-            }
-            _ => bytes,
-        }
+        let write = Identity::split(bytes).map(|(_, write)| write);
+        write.filter(|write| Command::has_format_of(write)).unwrap_or(bytes)
     }
 
     /// Returns whether the command is a put, delete or compaction, with or without an identity.
@@ -159,7 +159,10 @@ impl<'a> LogCommand<'a> {
             let command = Command::decode(bytes)?;
             return Ok(Self::Write(Write::Command(command)));
         };
-        Self::open_envelope(rest)
+        match Identity::split(bytes) {
+            Some((identity, write)) => Ok(Self::Identified(identity, Write::decode(write)?)),
+            None => Self::open_envelope(rest),
+        }
     }
 
     /// Kept apart, so that puts do not carry its code.
@@ -181,10 +184,6 @@ impl<'a> LogCommand<'a> {
             (Kind::Settings(change), []) => ClusterCommand::Settings(change),
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
-            }
-            (Kind::Write { attributes: IDENTIFIED }, rest) => {
-                let (identity, write) = codec::decode(rest).map_err(Error::from)?;
-                return Ok(Self::Identified(identity, Write::decode(write)?));
             }
             (Kind::Outcome(identity), []) => return Ok(Self::Outcome(identity)),
             _ => return Err(malformed()),
@@ -213,7 +212,7 @@ impl Write<'_> {
 
 impl Identity {
     /// The size of an encoded identity.
-    pub(crate) const BYTES: usize = 32;
+    const BYTES: usize = 32;
 
     /// Appends the command for the log that applies a write with this identity to `out`. `bytes`
     /// are those of the write.
@@ -222,11 +221,22 @@ impl Identity {
     ///
     /// Errors of the codec. Identities cause none.
     pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
-        out.reserve(10 + Self::BYTES + bytes.len());
+        out.reserve(BEFORE_IDENTITY.len() + Self::BYTES + bytes.len());
         put_envelope(IDENTITY_LEVEL, &Kind::Write { attributes: IDENTIFIED }, out)?;
         codec::encode(out, self)?;
         out.extend_from_slice(bytes);
         Ok(())
+    }
+
+    /// Returns the identity and the bytes of the write, if [`enclose`](Self::enclose) has made this
+    /// command.
+    #[inline]
+    fn split(command: &[u8]) -> Option<(Self, &[u8])> {
+        let rest = command.strip_prefix(&BEFORE_IDENTITY)?;
+        let (fields, write) = rest.split_first_chunk::<{ Self::BYTES }>()?;
+        let [client, number, lowest_unanswered, until] =
+            fields.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
+        Some((Self::new(client, number, lowest_unanswered, until), write))
     }
 
     /// Appends the command for the log that asks for the outcome of the write to `out`.
@@ -312,6 +322,7 @@ mod tests {
             let (mut bytes, mut command) = (Vec::new(), Vec::new());
             write.encode(&mut bytes).expect("it is short");
             identity.enclose(&bytes, &mut command).expect("it is short");
+            assert!((0..=command.len() - bytes.len()).all(|cut| is_malformed(&command[..cut])));
             let is_plain = matches!(write, Write::Command(_));
             assert_eq!(LogCommand::plain(&command) == bytes, is_plain);
             assert_eq!(LogCommand::is_plain(&command), is_plain);
