@@ -1,9 +1,10 @@
 //! Tests the order of entries: each one counts, even if its command is invalid.
 
-use kv_proto::{Command, Error, Put};
+use kv_proto::{Command, Error, Identity, LeaseCommand, LeaseId, Put, Write};
 use kv_store::StoreError;
 
-use crate::support::{Fed, encode, entry};
+use crate::support::workload::{lease_command, tick};
+use crate::support::{Fed, enclose, encode, entry};
 
 #[test]
 fn every_entry_moves_the_applied_index_by_one() {
@@ -57,7 +58,21 @@ fn skipped_and_repeated_entries_are_refused_and_change_nothing() {
 
 #[test]
 fn the_digest_covers_everything_that_reads_return_and_more() {
-    let stories: [fn(&mut Fed); 7] = [
+    fn grant(id: u64, ttl_millis: u64) -> Vec<u8> {
+        lease_command(LeaseCommand::Grant { id: Some(LeaseId::new(id)), ttl_millis })
+    }
+    fn put_of(client: u64) -> Vec<u8> {
+        let put = Write::Command(Command::Put(Put::new(b"a", b"1")));
+        enclose(&put, Some(Identity::new(client, 1, 1, 1000)))
+    }
+    let stories: [fn(&mut Fed); 14] = [
+        |fed| _ = fed.apply_bytes(&tick(1)),
+        |fed| _ = fed.apply_bytes(&tick(2)),
+        |fed| _ = fed.apply_bytes(&grant(1, 1000)),
+        |fed| _ = fed.apply_bytes(&grant(2, 1000)),
+        |fed| _ = fed.apply_bytes(&grant(1, 2000)),
+        |fed| _ = fed.apply_bytes(&put_of(1)),
+        |fed| _ = fed.apply_bytes(&put_of(2)),
         |_| (),
         |fed| fed.skip(),
         |fed| _ = fed.put("a", "1"),

@@ -52,18 +52,23 @@ pub(crate) enum Known<'a> {
 }
 
 /// The outcomes of all clients.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(crate) struct Outcomes {
     clients: BTreeMap<u64, Client>,
-    /// Each `until` of a client or of one of its outcomes, with that client. Some of them belong to
-    /// outcomes that are gone.
-    by_until: BTreeSet<(u64, u64)>,
+    ages: Ages,
     forgotten_until: u64,
+}
+
+/// What the clients hold, and when it may be forgotten.
+#[derive(Debug, Default, PartialEq)]
+struct Ages {
+    /// Each `until` of a client or of one of its outcomes, with that client.
+    by_until: BTreeSet<(u64, u64)>,
     memory_bytes: usize,
 }
 
 /// A client with its outcomes.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct Client {
     pub(crate) lowest_unanswered: u64,
     /// The latest `until` of its writes.
@@ -98,14 +103,33 @@ impl Client {
         }
     }
 
-    /// Drops the outcomes below this number, and returns their memory.
-    fn confirm(&mut self, lowest_unanswered: u64) -> usize {
+    /// Drops the outcomes below this number. `id` is the number of this client.
+    fn confirm(&mut self, id: u64, lowest_unanswered: u64, ages: &mut Ages) {
         if self.lowest_unanswered >= lowest_unanswered {
-            return 0;
+            return;
         }
         self.lowest_unanswered = lowest_unanswered;
-        let gone = || self.outcomes.pop_front_if(|it| it.number < lowest_unanswered);
-        std::iter::from_fn(gone).map(|gone| gone.memory_bytes()).sum()
+        while let Some(gone) = self.outcomes.pop_front_if(|it| it.number < lowest_unanswered) {
+            ages.memory_bytes -= gone.memory_bytes();
+            self.unlist(id, gone.until, ages);
+        }
+        self.shrink();
+    }
+
+    /// Takes an `until` out of `ages`, unless the client still has it.
+    #[inline]
+    fn unlist(&self, id: u64, until: u64, ages: &mut Ages) {
+        if until != self.until && self.outcomes.iter().all(|it| it.until != until) {
+            ages.by_until.remove(&(until, id));
+        }
+    }
+
+    /// Frees the memory of a burst of writes, which is not counted any more.
+    fn shrink(&mut self) {
+        // Not so tight that a client with a few writes under way allocates again and again.
+        if self.outcomes.capacity() > 4 * self.outcomes.len() + 16 {
+            self.outcomes.shrink_to(2 * self.outcomes.len());
+        }
     }
 
     /// The memory that is free when this `until` is forgotten.
@@ -127,7 +151,7 @@ impl Outcomes {
 
     /// The approximate size of the journal that creates these outcomes.
     pub(crate) fn size_bytes(&self) -> usize {
-        self.memory_bytes / 4
+        self.ages.memory_bytes / 4
     }
 
     /// Returns what is known of a write at this time.
@@ -157,42 +181,54 @@ impl Outcomes {
     }
 
     /// Notes that a client has the answers of all its writes below this number.
-    pub(crate) fn confirm(&mut self, client: u64, lowest_unanswered: u64) {
-        if let Some(client) = self.clients.get_mut(&client) {
-            self.memory_bytes -= client.confirm(lowest_unanswered);
+    pub(crate) fn confirm(&mut self, id: u64, lowest_unanswered: u64) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.confirm(id, lowest_unanswered, &mut self.ages);
         }
     }
 
     /// Adds the outcome of a write, or replaces it.
     pub(crate) fn add(&mut self, identity: &Identity, outcome: Outcome) {
         let Identity { client: id, number, lowest_unanswered, until_millis: until, .. } = *identity;
-        self.set_client(id, lowest_unanswered, until);
-        let Some(client) = self.clients.get_mut(&id) else { return };
-        if client.outcomes.back().is_none_or(|last| last.until != until) {
-            self.by_until.insert((until, id));
+        let (client, ages) = self.raised(id, lowest_unanswered, until);
+        // Nearly all writes have the latest `until` of their client, which is listed already.
+        if until != client.until {
+            ages.by_until.insert((until, id));
         }
         let entry = Entry { number, until, outcome };
-        self.memory_bytes += entry.memory_bytes();
+        ages.memory_bytes += entry.memory_bytes();
         match client.find(number) {
             Ok(place) => {
                 let old = std::mem::replace(&mut client.outcomes[place], entry);
-                self.memory_bytes -= old.memory_bytes();
+                ages.memory_bytes -= old.memory_bytes();
+                client.unlist(id, old.until, ages);
             }
+            Err(place) if place == client.outcomes.len() => client.outcomes.push_back(entry),
             Err(place) => client.outcomes.insert(place, entry),
         }
     }
 
     /// Creates a client, or raises its numbers.
     pub(crate) fn set_client(&mut self, id: u64, lowest_unanswered: u64, until: u64) {
+        self.raised(id, lowest_unanswered, until);
+    }
+
+    /// As [`set_client`](Self::set_client). Returns the client, so that a write searches it once.
+    #[inline]
+    fn raised(&mut self, id: u64, lowest_unanswered: u64, until: u64) -> (&mut Client, &mut Ages) {
+        let ages = &mut self.ages;
         let client = self.clients.entry(id).or_insert_with(|| {
-            self.memory_bytes += CLIENT_BYTES;
-            Client { lowest_unanswered, ..Client::default() }
+            ages.memory_bytes += CLIENT_BYTES;
+            ages.by_until.insert((until, id));
+            Client { lowest_unanswered, until, outcomes: VecDeque::new() }
         });
-        self.memory_bytes -= client.confirm(lowest_unanswered);
+        client.confirm(id, lowest_unanswered, ages);
         if until > client.until {
-            client.until = until;
-            self.by_until.insert((until, id));
+            let before = std::mem::replace(&mut client.until, until);
+            client.unlist(id, before, ages);
+            ages.by_until.insert((until, id));
         }
+        (client, ages)
     }
 
     /// Returns the `until` up to which outcomes must be forgotten, so that there is room for one
@@ -203,32 +239,30 @@ impl Outcomes {
     /// If there is none.
     pub(crate) fn find_room(&self, answer_bytes: usize, now: u64) -> Result<Option<u64>, NoRoom> {
         let needed = CLIENT_BYTES + OUTCOME_BYTES + answer_bytes;
-        let Some(mut excess) = (self.memory_bytes + needed).checked_sub(MAX_BYTES + 1) else {
+        let Some(mut excess) = (self.ages.memory_bytes + needed).checked_sub(MAX_BYTES + 1) else {
             return Ok(None);
         };
         // Forgets a sixteenth more than it must, because the search takes time.
         excess += MAX_BYTES / 16;
         let mut last = None;
-        for (until, id) in self.by_until.iter().take_while(|(until, _)| *until < now) {
+        for (until, id) in self.ages.by_until.iter().take_while(|(until, _)| *until < now) {
             if excess == 0 && last != Some(*until) {
                 break;
             }
-            // Whatever is gone already must not count: it is not the same on every replica.
             let freed = self.clients.get(id).map_or(0, |client| client.bytes_until(*until));
-            if freed > 0 {
-                last = Some(*until);
-                excess = excess.saturating_sub(freed);
-            }
+            last = Some(*until);
+            excess = excess.saturating_sub(freed);
         }
         last.map(Some).ok_or(NoRoom)
     }
 
     /// Forgets every outcome and every client whose `until` is at or before this one.
     pub(crate) fn forget(&mut self, upto: u64) {
-        while let Some((until, id)) = self.by_until.first().copied().filter(|(it, _)| *it <= upto) {
-            self.by_until.pop_first();
+        let (Ages { by_until, memory_bytes }, forgotten) =
+            (&mut self.ages, &mut self.forgotten_until);
+        while let Some((until, id)) = by_until.first().copied().filter(|(it, _)| *it <= upto) {
+            by_until.pop_first();
             let Some(client) = self.clients.get_mut(&id) else { continue };
-            let (memory_bytes, forgotten) = (&mut self.memory_bytes, &mut self.forgotten_until);
             client.outcomes.retain(|it| {
                 let stays = it.until > until;
                 if !stays {
@@ -237,6 +271,7 @@ impl Outcomes {
                 }
                 stays
             });
+            client.shrink();
             if client.until <= until {
                 *forgotten = (*forgotten).max(client.until);
                 *memory_bytes -= CLIENT_BYTES;
@@ -254,14 +289,6 @@ impl Outcomes {
     pub(crate) fn clients_after(&self, after: Option<u64>) -> impl Iterator<Item = (u64, &Client)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.clients.range((start, Bound::Unbounded)).map(|(id, client)| (*id, client))
-    }
-}
-
-/// `by_until` may differ in what is gone already.
-impl PartialEq for Outcomes {
-    fn eq(&self, other: &Self) -> bool {
-        let all = |it: &Self| (it.forgotten_until, it.memory_bytes);
-        self.clients == other.clients && all(self) == all(other)
     }
 }
 
@@ -292,6 +319,22 @@ mod tests {
         let last = Known::Outcome(&Outcome::NotApplied);
         assert_eq!(outcomes.find(&identity(client, 9000), 0), last);
         outcomes.forget(u64::MAX);
-        assert_eq!((outcomes.is_empty(), outcomes.memory_bytes), (true, 0));
+        assert_eq!((outcomes.is_empty(), outcomes.ages.memory_bytes), (true, 0));
+    }
+
+    /// The limit counts clients and outcomes, so nothing else may stay.
+    #[test]
+    fn confirmed_writes_leave_nothing_behind() {
+        let (mut outcomes, mut fresh) = (Outcomes::default(), Outcomes::default());
+        // Each has another `until`, and every third an earlier one than the write before.
+        let until = |number: u64| 10 * number - 15 * u64::from(number.is_multiple_of(3));
+        for number in 1..=5000 {
+            let lowest_unanswered = if number < 5000 { 1 } else { number };
+            let identity = Identity::new(7, number, lowest_unanswered, until(number));
+            outcomes.add(&identity, Outcome::NotApplied);
+        }
+        fresh.add(&Identity::new(7, 5000, 5000, until(5000)), Outcome::NotApplied);
+        assert_eq!(outcomes, fresh);
+        assert!(outcomes.clients[&7].outcomes.capacity() <= 20);
     }
 }
