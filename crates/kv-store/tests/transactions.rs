@@ -468,6 +468,22 @@ fn rule_07_replicas_that_forgot_differently_agree_on_every_transaction() {
     assert_eq!(compacted, [16, 1], "what each of them kept can still be read");
 }
 
+/// The deleted keys that one replica still has would take these guards beyond the limit of work.
+#[test]
+fn rule_07_deletions_that_some_replicas_forgot_do_not_count_against_a_guard() {
+    let replies = [5, 100_000].map(|revisions| {
+        let mut fed = Fed::with_retention(revisions, u64::MAX);
+        (0..8_000).for_each(|number| _ = fed.put(&format!("gone/{number}"), ""));
+        fed.delete("gone/", "gone0");
+        (0..1_000).for_each(|_| _ = fed.put("other", ""));
+        fed.raise_feature_level(3);
+        let guard = Compare::untouched_since(b"gone/", fed.store.revision()).up_to(b"gone0");
+        apply(&mut fed, Transaction::new(vec![guard; 128], [put("k", "guarded")]))
+    });
+    assert!(replies[0].result.is_ok(), "{replies:?}");
+    assert_eq!(replies[0], replies[1]);
+}
+
 #[test]
 fn rule_39_a_guard_over_a_range_sees_deletions() {
     let mut fed = Fed::new();

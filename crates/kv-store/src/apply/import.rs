@@ -63,7 +63,7 @@ impl Store {
             }
             let (last, exists) = changed.remove(key).unwrap_or_else(|| {
                 let last = self.index.last_changes(Span::One(key)).next();
-                (last.unwrap_or_default(), self.index.find(key).is_some())
+                last.map_or((Revision::ZERO, false), |last| (last.modified, last.is_live()))
             });
             if last >= *revision {
                 return Err(refused(format!(

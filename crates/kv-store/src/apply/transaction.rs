@@ -171,9 +171,13 @@ impl<'s, 't> Plan<'s, 't> {
     ) -> Result<bool, Failure> {
         let store = self.store;
         let revision = store.readable_everywhere(revision)?;
-        for modified in store.index.last_changes(Span::parse(compare.key, compare.range_end)?) {
-            self.budget.visit()?;
-            if modified > revision {
+        let compacted = store.compacted_everywhere();
+        for last in store.index.last_changes(Span::parse(compare.key, compare.range_end)?) {
+            // Some replicas have forgotten an earlier deletion, and all must account for the same.
+            if last.is_live() || last.modified > compacted {
+                self.budget.visit()?;
+            }
+            if last.modified > revision {
                 return Ok(true);
             }
         }

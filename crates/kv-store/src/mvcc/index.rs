@@ -137,11 +137,10 @@ impl Index {
         })
     }
 
-    /// Returns the revision of the last change of each key of `span`, deletions included, unless it
-    /// is compacted.
-    pub(crate) fn last_changes(&self, span: Span<'_>) -> impl Iterator<Item = Revision> {
+    /// Returns the last change of each key of `span`. A compacted deletion may be missing.
+    pub(crate) fn last_changes(&self, span: Span<'_>) -> impl Iterator<Item = &Version> {
         let all = self.live.within(span).chain(self.deleted.within(span));
-        all.filter_map(|(_, id)| Some(self.history(id).latest.as_ref()?.modified))
+        all.filter_map(|(_, id)| self.history(id).latest.as_ref())
     }
 
     /// Returns the keys of `span` that existed at `revision`, in order. The revision must not be

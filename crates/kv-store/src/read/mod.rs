@@ -135,8 +135,12 @@ impl Store {
 
     /// As [`readable`](Self::readable), with the same result on all replicas.
     pub(crate) fn readable_everywhere(&self, asked: Revision) -> Result<Revision, Error> {
-        let compacted = self.compacted_revision().max(self.cluster.history_since);
-        self.check_readable(asked, compacted)
+        self.check_readable(asked, self.compacted_everywhere())
+    }
+
+    /// Returns the oldest revision that every replica can read.
+    pub(crate) fn compacted_everywhere(&self) -> Revision {
+        self.compacted_revision().max(self.cluster.history_since)
     }
 
     fn check_readable(&self, asked: Revision, compacted: Revision) -> Result<Revision, Error> {
