@@ -14,6 +14,10 @@ use crate::limits::Limits;
 /// The first byte of every import.
 pub(crate) const FORMAT: u8 = 5;
 
+/// The highest revision of an import. No store can write on from it to the end of an `i64`, which
+/// is the type of revisions in etcd's API.
+const MAX_REVISION: u64 = 1 << 62;
+
 /// Changes of another store, with their revisions, versions and leases.
 ///
 /// Only a store without any write accepts the first one. Until the import ends, the store refuses
@@ -193,8 +197,16 @@ impl<'a> Import<'a> {
     /// # Errors
     ///
     /// [`Error::EmptyKey`], [`Error::TooLarge`] with the exceeded limit, or
-    /// [`Error::InvalidOptions`] for changes out of order and for impossible metadata.
+    /// [`Error::InvalidOptions`] for changes out of order, impossible metadata, and revisions above
+    /// 2^62.
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
+        if self.revision.get() > MAX_REVISION {
+            return Err(invalid(format!(
+                "revision {} is above the limit of {MAX_REVISION}, and would leave too few for \
+                 later writes",
+                self.revision
+            )));
+        }
         let place = |change: &ImportedChange<'_>| (change.revision, change.sub);
         if !self.changes.is_sorted_by(|one, other| place(one) < place(other)) {
             return Err(invalid("the changes are not in the order of their revisions"));

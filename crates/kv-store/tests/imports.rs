@@ -79,6 +79,7 @@ fn what_does_not_continue_the_import_is_refused() {
         (import([put(42, "b", 7, 1)], 42), "version 1"),
         (import([put(42, "b", 42, 2)], 42), "version 2"),
         (import([deletion(42, "b")], 42), "does not exist"),
+        (import([], u64::MAX).last(), "too few for later writes"),
         (import([deletion(42, "a"), deletion(43, "a")], 43), "does not exist"),
     ] {
         let error = refusal(&mut fed, wrong);
