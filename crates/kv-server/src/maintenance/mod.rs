@@ -148,7 +148,10 @@ impl Maintenance {
             ages.keep(self.news.settings.keep_time());
             let expired = ages.note(Instant::now(), status.header.revision);
             if let (Some(oldest), Role::Leader) = (expired, status.reply.node.role) {
-                compact_before(&mut own, oldest);
+                match compact_before(&mut own, oldest) {
+                    Ok(()) => ages.confirm(oldest),
+                    Err(why) => debug!("revisions before {oldest} are not removed yet: {why}"),
+                }
             }
             let now = self.compare(&own, &status.reply.members).after(known.as_ref());
             if is_news(known.as_ref(), now.as_ref()) {
@@ -219,17 +222,17 @@ impl Maintenance {
 }
 
 /// Removes the revisions before `oldest` with commands in the log.
-fn compact_before(own: &mut Client, oldest: Revision) {
+fn compact_before(own: &mut Client, oldest: Revision) -> Result<(), Error> {
     let mut compact = Compact::Revision(oldest);
     for _ in 0..COMPACTIONS_PER_ROUND {
         match own.compact(compact) {
             Ok(answer) if answer.reply.overdue > 0 => compact = Compact::Keep(u64::MAX),
             // All are removed, or `--keep-revisions` had removed more already.
-            Ok(_) | Err(Error::Server(kv_proto::Error::Compacted { .. })) => return,
-            // The next compaction removes the rest.
-            Err(why) => return debug!("revisions before {oldest} are not removed yet: {why}"),
+            Ok(_) | Err(Error::Server(kv_proto::Error::Compacted { .. })) => break,
+            Err(why) => return Err(why),
         }
     }
+    Ok(())
 }
 
 /// Returns true if a result must be logged. The index is ignored, because it changes with every

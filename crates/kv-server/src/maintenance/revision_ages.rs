@@ -19,24 +19,30 @@ pub(crate) struct RevisionAges {
     keep: Duration,
     /// At most [`PARTS`] + 2, oldest first.
     samples: VecDeque<(Instant, Revision)>,
-    /// The last revision that was returned.
-    returned: Revision,
+    /// The revisions before this one are old enough.
+    expired: Revision,
+    /// The revisions before this one are known to be removed.
+    removed: Revision,
 }
 
 impl RevisionAges {
     /// Creates a record for revisions that can be read for `keep` after they were superseded. Zero
     /// keeps them for ever.
     pub(crate) fn new(keep: Duration) -> Self {
-        Self { keep, samples: VecDeque::new(), returned: Revision::FRESH }
+        Self { keep, samples: VecDeque::new(), expired: Revision::FRESH, removed: Revision::FRESH }
     }
 
     /// Sets how long revisions can be read from now on.
     pub(crate) fn keep(&mut self, keep: Duration) {
+        if keep != self.keep {
+            // It may be too young for the new time.
+            self.expired = self.removed;
+        }
         self.keep = keep;
     }
 
-    /// Records the current revision. Returns the oldest revision that must be kept, if it is later
-    /// than the last returned one.
+    /// Records the current revision. Returns the oldest revision that must be kept, until that is
+    /// [confirmed](Self::confirm): this node may not lead now, or its compaction may fail.
     pub(crate) fn note(&mut self, now: Instant, current: Revision) -> Option<Revision> {
         if self.keep.is_zero() {
             return None;
@@ -45,16 +51,16 @@ impl RevisionAges {
         if self.samples.back().is_none_or(is_due) {
             self.samples.push_back((now, current));
         }
-        let mut oldest = None;
-        while let Some((at, revision)) = self.samples.front().copied()
-            && now.duration_since(at) >= self.keep
-        {
-            oldest = Some(revision);
-            self.samples.pop_front();
+        let is_old = |(at, _): &mut (Instant, Revision)| now.duration_since(*at) >= self.keep;
+        while let Some((_, revision)) = self.samples.pop_front_if(is_old) {
+            self.expired = revision;
         }
-        let oldest = oldest.filter(|revision| *revision > self.returned)?;
-        self.returned = oldest;
-        Some(oldest)
+        (self.expired > self.removed).then_some(self.expired)
+    }
+
+    /// Notes that the revisions before this one are removed.
+    pub(crate) fn confirm(&mut self, oldest: Revision) {
+        self.removed = oldest;
     }
 }
 
@@ -70,22 +76,33 @@ mod tests {
         for second in 0..64 {
             assert_eq!(ages.note(at(second), Revision::new(10 + second)), None, "{second}");
         }
-        assert_eq!(ages.note(at(64), Revision::new(74)), None.or(Some(Revision::new(10))));
+        assert_eq!(ages.note(at(64), Revision::new(74)), Some(Revision::new(10)));
         assert_eq!(ages.note(at(65), Revision::new(75)), Some(Revision::new(11)));
         assert_eq!(ages.note(at(200), Revision::new(80)), Some(Revision::new(75)));
     }
 
     #[test]
-    fn nothing_is_returned_twice_and_nothing_without_writes() {
+    fn nothing_is_returned_after_its_removal_and_nothing_without_writes() {
         let start = Instant::now();
         let mut ages = RevisionAges::new(Duration::from_secs(64));
         let mut given = Vec::new();
         for second in 0..1000 {
             let current = Revision::new(5 + second.min(100) / 50);
-            given.extend(ages.note(start + Duration::from_secs(second), current));
+            let oldest = ages.note(start + Duration::from_secs(second), current);
+            given.extend(oldest.inspect(|oldest| ages.confirm(*oldest)));
             assert!(ages.samples.len() <= PARTS as usize + 2);
         }
         assert_eq!(given, [5, 6, 7].map(Revision::new));
+    }
+
+    #[test]
+    fn a_revision_is_returned_again_until_it_is_removed_or_the_time_changes() {
+        let (start, last) = (Instant::now(), Revision::new(5));
+        let mut ages = RevisionAges::new(Duration::from_secs(64));
+        let at = |second| start + Duration::from_secs(second);
+        assert_eq!([0, 64, 66].map(|it| ages.note(at(it), last)), [None, Some(last), Some(last)]);
+        ages.keep(Duration::from_hours(1));
+        assert_eq!(ages.note(at(68), last), None);
     }
 
     #[test]
