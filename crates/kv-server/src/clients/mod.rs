@@ -334,6 +334,10 @@ impl Server {
 
     fn send_watch_calls(&mut self) {
         for (connection, id, call) in self.incoming.watch_calls.drain(..) {
+            // Its end was reported already, so nothing would remove this watch again.
+            if !self.connections.contains_key(&connection) {
+                continue;
+            }
             let (replies, connection) = (self.replies.clone(), connection as u64);
             let outlet = Box::new(move |answer| replies.send_to_watch(connection, answer));
             self.elsewhere.watches.call(ClientId::Connection(connection), id, call, outlet);

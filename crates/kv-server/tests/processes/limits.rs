@@ -6,7 +6,7 @@ use kv_gateway::etcd::messages::{
     RangeRequest, RequestOp, RequestOpRequest, TxnRequest, TxnResponse,
 };
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, Delete, Error, LeaseCommand, LeaseId, Range, Setting,
+    AnyCall, AnyRequest, AnyResponse, Call, Delete, Error, LeaseCommand, LeaseId, Range, Setting,
     Transaction, Watch, WatchEnd, WatchReply,
 };
 
@@ -115,6 +115,34 @@ fn watches_are_limited_on_each_connection_and_on_the_node() {
     watch(&mut second, 2).unwrap();
     cluster.client().put(b"key", b"value").unwrap();
     wait_for_metric(&cluster, 1, "etcd_debugging_mvcc_events_total", 2.0);
+}
+
+#[test]
+fn a_watch_that_arrives_with_the_end_of_its_connection_does_not_stay() {
+    let cluster = Cluster::start(1);
+    set(&cluster, Setting::MaxWatches, 1);
+    let (mut first, mut frames) = (Stranger::greeted(&cluster.client_address(1)), Vec::new());
+    AnyRequest::new(1, 30_000, AnyCall::Watch(Watch::key("key"))).write(&mut frames).unwrap();
+    frames.extend_from_slice(b"this is no frame, and ends the connection");
+    first.say(&frames);
+    first.assert_hung_up("it has sent garbage");
+    watch(&mut Stranger::greeted(&cluster.client_address(1)), 1).unwrap();
+}
+
+#[test]
+fn a_client_that_fetches_no_answers_is_closed_and_the_log_names_the_limit() {
+    let cluster = Cluster::start_with(1, &["--verbose"]);
+    set(&cluster, Setting::MaxAnswerMemory, 4 << 20);
+    cluster.client().put(b"key", &vec![7; 1 << 20]).unwrap();
+    let (mut glutton, mut frames) = (Stranger::greeted(&cluster.client_address(1)), Vec::new());
+    for id in 0..64 {
+        let call = AnyCall::Call(Call::Range(Range::key("key")));
+        AnyRequest::new(id, 30_000, call).write(&mut frames).unwrap();
+    }
+    glutton.say(&frames);
+    wait_for("a warning", || cluster.said(1).contains("max-answer-memory").then_some(()));
+    glutton.assert_hung_up("it is beyond the limit");
+    cluster.client().get(b"key").unwrap();
 }
 
 #[test]
