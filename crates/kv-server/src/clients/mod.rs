@@ -28,6 +28,7 @@ mod counters;
 mod first_bytes;
 mod keepalive;
 mod parse;
+mod renewals;
 mod replies;
 mod watch_answers;
 
@@ -58,10 +59,11 @@ pub use parse::parse;
 pub use replies::Reply;
 pub(crate) use replies::{Replies, ReservedBytes};
 
-use crate::replica::Event;
+use crate::replica::{Event, RequestId};
 use crate::watches::{ClientId, Watches};
 use bounds::Held;
 use connection::{Connection, Incoming, Reading};
+use renewals::Renewals;
 use replies::ReplyQueue;
 
 /// How long a stopping server takes to send the remaining replies.
@@ -157,6 +159,7 @@ impl Clients {
             bounds,
             warnings: LogThrottle::new(WARNING_PAUSE),
             incoming: Incoming::default(),
+            renewals: Renewals::default(),
             queue,
             closing: Arc::clone(&closing),
             accept_at: None,
@@ -243,6 +246,7 @@ struct Server {
     unfetched: Held,
     warnings: LogThrottle,
     incoming: Incoming,
+    renewals: Renewals,
     queue: ReplyQueue,
     closing: Arc<Closing>,
     accept_at: Option<Instant>,
@@ -320,6 +324,7 @@ impl Server {
         }
         let now = Instant::now();
         self.counters.arrived(&mut self.incoming.requests, now);
+        self.renewals.combine(&mut self.incoming.requests);
         let requests = Event::Requests(std::mem::take(&mut self.incoming.requests));
         let sent = match event_loop {
             Some(event_loop) => event_loop.send(requests),
@@ -504,6 +509,10 @@ impl Server {
     }
 
     fn deliver(&mut self, reply: Reply, now: Instant) {
+        if reply.request_id.connection == RequestId::RENEWALS {
+            let replies = self.renewals.divide(&reply);
+            return replies.into_iter().for_each(|reply| self.deliver(reply, now));
+        }
         let Ok(id) = usize::try_from(reply.request_id.connection) else { return };
         // The client may have closed its connection.
         let Some(connection) = self.connections.get_mut(&id) else { return };

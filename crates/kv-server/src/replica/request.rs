@@ -24,6 +24,9 @@ impl RequestId {
     /// Takes the place of a connection in the requests of `kv-gateway`, which has connections of
     /// its own.
     pub(crate) const GATEWAY: u64 = u64::MAX;
+
+    /// Takes the place of a connection in a request that stands for renewals of several clients.
+    pub(crate) const RENEWALS: u64 = u64::MAX - 1;
 }
 
 /// A request that reads the store.

@@ -4,14 +4,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    AnyCall, AnyReply, Error, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Revision, Transaction,
-    Watch, Write,
+    AnyCall, AnyReply, AnyRequest, AnyResponse, Call, Error, LeaseCommand, LeaseId, LeaseQuery,
+    LeaseReply, Revision, Transaction, Watch, Write,
 };
 
 use super::watches::Watching;
-use super::{HOUR_MILLIS, Servers, check, leased};
+use super::{HOUR_MILLIS, Servers, check, encoded, leased};
 use crate::faults::NODES;
 use crate::node::{send_signal, wait_for};
+use crate::stranger::Stranger;
 
 #[test]
 fn rules_of_time_and_leases() {
@@ -20,6 +21,7 @@ fn rules_of_time_and_leases() {
         the_clock_never_runs_ahead_and_does_not_count_a_pause,
         a_grant_has_an_id_and_a_shortest_time,
         the_leader_tells_the_time_that_is_left,
+        renewals_of_one_moment_share_an_entry,
         a_revocation_deletes_all_keys_in_one_revision,
         a_lease_ends_in_one_revision_and_not_before_its_time,
     ]);
@@ -93,6 +95,30 @@ fn the_leader_tells_the_time_that_is_left(servers: &mut Servers) {
         let after = remaining_millis(servers, lease).unwrap();
         (after < before && servers.cluster.store_time() == time).then_some(())
     });
+}
+
+fn renewals_of_one_moment_share_an_entry(servers: &mut Servers) {
+    const RENEWALS: u64 = 200;
+    let (live, unknown) = (servers.grant(HOUR_MILLIS), LeaseId::new(u64::MAX));
+    let lease = |id: u64| if id.is_multiple_of(3) { (unknown, 0) } else { (live, HOUR_MILLIS) };
+    let mut frames = Vec::new();
+    for id in 0..RENEWALS {
+        let renew = encoded(&Write::Lease(LeaseCommand::Renew { ids: vec![lease(id).0] }));
+        AnyRequest::new(id, 30_000, AnyCall::Call(Call::Write(&renew))).write(&mut frames).unwrap();
+    }
+    let entries = wait_for("a leader that stays", || {
+        let leader = servers.cluster.leader();
+        let (before, _) = servers.cluster.applied(leader)?;
+        let mut connection = Stranger::greeted(&servers.cluster.client_address(leader));
+        connection.say(&frames);
+        for _ in 0..RENEWALS {
+            let answer = AnyResponse::decode(&connection.hear()?).unwrap();
+            let renewed = LeaseReply::Renewed { ttl_millis: vec![lease(answer.id().unwrap()).1] };
+            assert_eq!(answer.into_result().ok()?.1, AnyReply::Lease(renewed));
+        }
+        Some(servers.cluster.applied(leader)?.0 - before)
+    });
+    assert!(entries < RENEWALS / 4, "{entries} entries");
 }
 
 fn a_revocation_deletes_all_keys_in_one_revision(servers: &mut Servers) {
