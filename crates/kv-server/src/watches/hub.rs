@@ -16,7 +16,7 @@ use kv_store::{Changes, Feed, FeedError, FeedPosition};
 use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall};
 use super::history::{HistoryReader, Job};
 use super::key_index::{Keys, WatchId, keys};
-use super::scan::{Batch, Found, Scan, ScanId, event_bytes};
+use super::scan::{Batch, Found, Scan, ScanId, before, event_bytes};
 use super::window::{Unfetched, Window};
 use crate::console::halt;
 
@@ -489,7 +489,8 @@ impl Hub {
         }
         let Some(scan) = self.scans.get_mut(&id) else { return };
         scan.is_waiting = false;
-        scan.reported = batch.end;
+        // The previous pairs may have shortened the batch.
+        (scan.matched, scan.reported) = (batch.end, batch.end);
         let incomplete = std::mem::take(&mut scan.incomplete);
         let header = self.header(batch.end.revision);
         for watch_id in incomplete {
@@ -532,7 +533,7 @@ impl Hub {
             found.filter(|found| found.number >= first && selection.takes(found)).peekable();
         while let Some(next) = found.peek() {
             if !client.window.has_room() {
-                watch.at = FeedPosition { next: next.number, revision: before(next.revision()) };
+                watch.at = next.position();
                 watch.scan = None;
                 scan.keys.remove(&watch.keys, id);
                 self.stalled += 1;
@@ -601,10 +602,6 @@ fn next_events<'a>(
         events.push(event);
     }
     (events, bytes)
-}
-
-fn before(revision: Revision) -> Revision {
-    Revision::new(revision.get().saturating_sub(1))
 }
 
 impl Client {
