@@ -22,7 +22,8 @@ const MAX_REVISION: u64 = 1 << 62;
 ///
 /// Only a store without any write accepts the first one. Until the import ends, the store refuses
 /// all writes except further imports and new or renewed leases, and only its current revision can
-/// be read. No lease ends meanwhile, and each lives for its whole time afterwards.
+/// be read. Watches end when it begins, and are refused. No lease ends meanwhile, and each lives
+/// for its whole time afterwards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Import<'a> {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use kv_proto::{Bytes, Event, EventKind, KeyValue, Revision};
 
 use crate::error::StoreError;
+use crate::tables::cluster::ImportState;
 use crate::value_log::lineage::Lineage;
 use crate::value_log::{ChangeReader, Checkpoint, Chunk, Record, Row, Rows, Sources};
 
@@ -87,6 +88,12 @@ impl Feed {
     /// Returns the position after all changes.
     pub fn end(&self) -> FeedPosition {
         self.with_lineage(|_, applied| end(applied))
+    }
+
+    /// Returns how far the store is with an import of several entries. While one is under way, a
+    /// later entry may add changes to the last revision.
+    pub fn import_state(&self) -> ImportState {
+        self.0.queue().import_state()
     }
 
     /// Returns the position after all changes of `revision` and before it: that of the

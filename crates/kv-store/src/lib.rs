@@ -74,6 +74,6 @@ pub use mvcc::retention::Retention;
 pub use read::pending::PendingRange;
 pub use store::{AHEAD, Applied, Options, Stats, Store};
 pub use tables::RESTORED_FEATURE_LEVEL;
-pub use tables::cluster::{ClusterState, Timeline};
+pub use tables::cluster::{ClusterState, ImportState, Timeline};
 pub use tables::timed::Clock;
 pub use value_log::{Position, Steps};

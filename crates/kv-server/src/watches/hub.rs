@@ -11,7 +11,7 @@ use kv_proto::{
     ClusterSettings, Error, Event, EventKind, Header, Revision, Setting, Watch, WatchEnd,
     WatchReply,
 };
-use kv_store::{Changes, Feed, FeedError, FeedPosition};
+use kv_store::{Changes, Feed, FeedError, FeedPosition, ImportState};
 
 use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall};
 use super::history::{HistoryReader, Job};
@@ -56,6 +56,8 @@ pub(super) struct Hub {
     messages: Sender<Message>,
     /// Why no watch is allowed now.
     refusal: Option<Error>,
+    /// How far the store was with an import when that was last checked.
+    import: ImportState,
     settings: ClusterSettings,
     /// The sum of [`Client::stalled`] over all clients.
     stalled: usize,
@@ -122,6 +124,7 @@ impl Hub {
             unfetched_bytes: Arc::default(),
             messages,
             refusal: None,
+            import: ImportState::NotBegun,
             settings: ClusterSettings::default(),
             stalled: 0,
             sent_events: 0,
@@ -168,6 +171,7 @@ impl Hub {
     /// Reports the next changes. Returns whether there are more.
     pub(super) fn advance(&mut self) -> bool {
         self.signal.begin();
+        self.follow_import();
         self.place();
         let mut has_more = false;
         for id in self.scans.keys().copied().collect::<Vec<_>>() {
@@ -188,11 +192,21 @@ impl Hub {
         self.unfetched_bytes.fetch_add(usize::MAX / 2, Ordering::Relaxed);
     }
 
+    /// Ends all watches if an import has begun. It may divide a revision among several entries, so
+    /// a watch could not tell when it has reported all of one.
+    fn follow_import(&mut self) {
+        let before = std::mem::replace(&mut self.import, self.feed.import_state());
+        if before == ImportState::NotBegun && self.import != before {
+            self.end_all(&importing());
+        }
+    }
+
     fn header(&self, revision: Revision) -> Header {
         Header { revision, term: self.signal.term(), ..self.identity }
     }
 
     fn create(&mut self, client_id: ClientId, id: u64, watch: &Watch, outlet: Outlet) {
+        self.follow_import();
         // From now on the apply thread reports every entry. So none is missed after the end of the
         // feed, which is read below.
         self.signal.set_watched(true);
@@ -205,7 +219,8 @@ impl Hub {
             watches: HashMap::new(),
             stalled: Vec::new(),
         });
-        let may = self.refusal.clone().map_or(Ok(()), Err);
+        let of_import = || (self.import == ImportState::UnderWay).then(importing);
+        let may = self.refusal.clone().or_else(of_import).map_or(Ok(()), Err);
         let may = may.and_then(|()| may_create(client, id, self.watches.len(), &self.settings));
         let span = match may.and_then(|()| watch.span()) {
             Ok(span) => span,
@@ -583,6 +598,11 @@ fn may_create(
         }
     }
     Ok(())
+}
+
+fn importing() -> Error {
+    let reason = "the store takes over the content of another one: watch when that has ended";
+    Error::InvalidOptions { reason: reason.into() }
 }
 
 /// Takes the events of the next answer. Returns them with their size. A revision is divided only if

@@ -19,6 +19,18 @@ pub struct ClusterState {
     pub is_importing: bool,
 }
 
+/// How far a store is with an import.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ImportState {
+    /// None was under way since the store was opened.
+    NotBegun,
+    /// The store is [importing](ClusterState::is_importing).
+    UnderWay,
+    /// It has ended since the store was opened.
+    Ended,
+}
+
 /// Distinguishes clusters that began with the same state. Two restores of one backup are two
 /// clusters, although the backup, the members and the addresses may be the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

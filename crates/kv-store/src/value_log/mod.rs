@@ -125,6 +125,7 @@ impl ValueLog {
         let checkpoint = loaded.state.checkpoint;
         file.space_wait().allow(steps.clone());
         let queue = Arc::new(Queue::new(checkpoint, bounds, steps.clone()));
+        queue.set_loaded_tables(&loaded.state.tables);
         let listener = Arc::clone(&queue);
         file.space_wait().add_listener(move |waits| listener.set_has_no_room(waits));
         let starts = Arc::<BlockStarts>::default();

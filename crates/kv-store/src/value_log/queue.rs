@@ -19,6 +19,7 @@ use super::recent::{Chunk, Recent};
 use super::steps::Steps;
 use crate::error::StoreError;
 use crate::tables::Tables;
+use crate::tables::cluster::ImportState;
 use crate::tables::journal::JournalRow;
 
 /// A batch is written as soon as it has this many bytes.
@@ -89,6 +90,7 @@ struct Inner {
     lineage: Lineage,
     /// The state after the last entry.
     applied: Checkpoint,
+    import: ImportState,
     /// The waiting changes besides the records.
     garbage: Vec<(u64, u64)>,
     tables: Option<Tables>,
@@ -117,6 +119,7 @@ impl Queue {
             recent: Recent::new(durable.next_seq, bounds.cache_bytes),
             lineage: Lineage::default(),
             applied: durable,
+            import: ImportState::NotBegun,
             garbage: Vec::new(),
             tables: None,
             journal: Vec::new(),
@@ -160,7 +163,10 @@ impl Queue {
         inner.recent.append(&changes.records);
         changes.records.clear();
         inner.garbage.append(&mut changes.garbage);
-        inner.tables = changes.tables.take().or(inner.tables.take());
+        if let Some(tables) = changes.tables.take() {
+            inner.follow_import(&tables);
+            inner.tables = Some(tables);
+        }
         if !changes.journal.bytes.is_empty() {
             inner.add_journal(&changes.journal);
             changes.journal.clear();
@@ -249,6 +255,16 @@ impl Queue {
     /// Sets the lineage of the records in the file.
     pub(crate) fn set_lineage(&self, lineage: Lineage) {
         self.lock().lineage = lineage;
+    }
+
+    /// Sets the tables that are in the file.
+    pub(crate) fn set_loaded_tables(&self, tables: &Tables) {
+        self.lock().follow_import(tables);
+    }
+
+    /// Returns how far an import is after the last entry.
+    pub(crate) fn import_state(&self) -> ImportState {
+        self.lock().import
     }
 
     /// Returns the records from number `seq` on, as [`Recent::since`].
@@ -351,6 +367,15 @@ impl Inner {
             self.lineage.push(seq, revision, superseded);
         }
         self.lineage.forget(checkpoint.compacted, self.recent.first());
+    }
+
+    #[cold]
+    fn follow_import(&mut self, tables: &Tables) {
+        if tables.cluster().is_some_and(|cluster| cluster.is_importing) {
+            self.import = ImportState::UnderWay;
+        } else if self.import == ImportState::UnderWay {
+            self.import = ImportState::Ended;
+        }
     }
 
     /// Adds the changes of an entry to the last row of the journal, or to a new one.

@@ -1,11 +1,11 @@
 //! Single watches. [`crate::watches`] has those that stall, and those that resume elsewhere.
 
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, Delete, Event, EventKind, Put, Revision, Transaction, Watch,
-    WatchEnd, WatchReply,
+    AnyCall, AnyRequest, AnyResponse, Delete, Event, EventKind, Import, ImportedChange,
+    ImportedPut, LeaseCommand, Put, Revision, Transaction, Watch, WatchEnd, WatchReply, Write,
 };
 
-use super::{Servers, check};
+use super::{HOUR_MILLIS, Servers, check, leased};
 use crate::stranger::Stranger;
 
 #[test]
@@ -15,8 +15,35 @@ fn rules_of_watches() {
         the_events_of_a_revision_come_together_and_in_order,
         a_deletion_has_its_previous_pair_until_that_is_compacted,
         progress_comes_after_all_events_up_to_it,
+        a_quiet_watch_reports_progress_by_itself,
         a_revision_that_fits_no_frame_comes_in_marked_fragments,
+        a_revision_of_very_many_small_events_comes_whole,
     ]);
+}
+
+/// An import may divide a revision, so a watch would take a part of one for all of it.
+#[test]
+fn no_watch_overlaps_an_import() {
+    check(&[|servers| {
+        let revision = Revision::new(40);
+        let import = |sub, key| {
+            let put = ImportedPut::new(Revision::new(7), 9, None, b"imported");
+            Import::new([ImportedChange::new(revision, sub, key, Some(put))], revision)
+        };
+        let assert_ended = |reply| {
+            let WatchReply::Ended(WatchEnd::Failed(why)) = reply else { panic!("{reply:?}") };
+            assert!(why.to_string().contains("watch when that has ended"), "{why}");
+        };
+        let mut before = Watching::start(servers, Watch::key("second"));
+        servers.write(&Write::Import(import(0, b"first"))).unwrap();
+        assert_ended(before.next().1);
+        assert_ended(Watching::ask(servers, Watch::key("second")).next().1);
+        servers.write(&Write::Import(import(1, b"second").last())).unwrap();
+        let pair = servers.get("second").unwrap();
+        assert_eq!((pair.create_revision.get(), pair.mod_revision, pair.version), (7, revision, 9));
+        let mut after = Watching::start(servers, Watch::key("second"));
+        assert_eq!([servers.put("second", "own"), after.expect(&["second"])], [revision.next(); 2]);
+    }]);
 }
 
 pub(super) struct Watching(Stranger);
@@ -24,11 +51,16 @@ pub(super) struct Watching(Stranger);
 impl Watching {
     /// Creates a watch at a follower that has applied everything.
     pub(super) fn start(servers: &Servers, watch: Watch) -> Self {
+        let mut watching = Self::ask(servers, watch);
+        assert_eq!(watching.next().1, WatchReply::Created);
+        watching
+    }
+
+    fn ask(servers: &Servers, watch: Watch) -> Self {
         servers.revision();
         let follower = servers.cluster.client_address(servers.cluster.leader() % 3 + 1);
         let mut watching = Self(Stranger::greeted(&follower));
         watching.send(AnyCall::Watch(watch));
-        assert_eq!(watching.next().1, WatchReply::Created);
         watching
     }
 
@@ -105,6 +137,13 @@ fn progress_comes_after_all_events_up_to_it(servers: &mut Servers) {
     assert_eq!(watching.next(), (current, WatchReply::Progress));
 }
 
+fn a_quiet_watch_reports_progress_by_itself(servers: &mut Servers) {
+    let mut watch = Watch::key("key");
+    watch.options.progress = true;
+    let current = servers.put("other", "");
+    assert_eq!(Watching::start(servers, watch).next(), (current, WatchReply::Progress));
+}
+
 fn a_revision_that_fits_no_frame_comes_in_marked_fragments(servers: &mut Servers) {
     const KEYS: usize = 6;
     let value = "v".repeat(1 << 20);
@@ -123,4 +162,26 @@ fn a_revision_that_fits_no_frame_comes_in_marked_fragments(servers: &mut Servers
         }
     }
     assert!(fragments[0] < KEYS && fragments.iter().sum::<usize>() == KEYS, "{fragments:?}");
+}
+
+/// Their metadata is larger than their keys and values, and has a limit of its own in a frame.
+fn a_revision_of_very_many_small_events_comes_whole(servers: &mut Servers) {
+    const KEYS: u16 = 16_000;
+    let id = servers.grant(HOUR_MILLIS);
+    let keys: Vec<_> =
+        (0..KEYS).map(|key| [b"s".as_slice(), &key.to_be_bytes()].concat()).collect();
+    for keys in keys.chunks(128) {
+        let puts = keys.iter().map(|key| Put { value: Some(b""), ..leased(key, id) }.into());
+        servers.transaction(Transaction::new([], puts.collect::<Vec<_>>())).unwrap();
+    }
+    let mut watching = Watching::start(servers, Watch::prefix(b"s").with_previous());
+    servers.write(&Write::Lease(LeaseCommand::Revoke { id })).unwrap();
+    let mut deleted = Vec::new();
+    while let (_, WatchReply::Events { events, continues }) = watching.next() {
+        deleted.extend(events.into_iter().map(|event| event.prev.unwrap().key.to_vec()));
+        if !continues {
+            break;
+        }
+    }
+    assert!(deleted == keys, "{} of {KEYS} keys", deleted.len());
 }
