@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_client::kv_proto::{
-    Call, Command, Compare, Operation, Put, Range, Response, Revision, Transaction,
+    Call, Command, Compact, Compare, Error, Operation, Put, Range, Response, Revision, Transaction,
 };
 use kv_client::{Client, Connection, ConnectionError, Deadline};
 
@@ -13,7 +13,10 @@ use crate::snapshots::Over;
 const KEYS: usize = 1_000;
 
 /// The writes that a connection has under way.
-const IN_FLIGHT: usize = 100;
+const IN_FLIGHT: usize = 250;
+
+/// Together they keep as many writes under way as the full load of the benchmarks.
+const WRITERS: usize = 4;
 
 fn key(number: usize) -> Vec<u8> {
     format!("list/{number:04}").into_bytes()
@@ -27,7 +30,7 @@ fn overwrite(address: &str, is_over: &AtomicBool) -> Result<(), ConnectionError>
     while !is_over.load(Ordering::Relaxed) {
         for key in keys.by_ref().take(IN_FLIGHT) {
             let mut bytes = Vec::new();
-            let put = Command::Put(Put::new(&key, b"later"));
+            let put = Command::Put(Put::new(&key, &[b'v'; 256]));
             put.encode(&mut bytes).expect("a short key");
             connection.send(Call::Write(&bytes), &deadline)?;
         }
@@ -57,7 +60,7 @@ fn put_all(client: &mut Client) -> Revision {
 }
 
 #[test]
-fn a_list_in_pages_is_whole_after_ten_thousands_of_writes_and_a_failover() {
+fn a_list_in_pages_is_whole_under_full_load_a_failover_and_compactions_up_to_its_revision() {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.client();
     let revision = put_all(&mut client);
@@ -65,28 +68,37 @@ fn a_list_in_pages_is_whole_after_ten_thousands_of_writes_and_a_failover() {
     let is_over = AtomicBool::new(false);
     let mut pairs = Vec::new();
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
-                for address in &addresses {
-                    // Only the leader accepts writes, and it changes.
-                    let _ = overwrite(address, &is_over);
+        for _ in 0..WRITERS {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    for address in &addresses {
+                        // Only the leader accepts writes, and it changes.
+                        let _ = overwrite(address, &is_over);
+                    }
                 }
-            }
-        });
+            });
+        }
         // Also stops the writer if this panics.
         let _over = Over(&is_over);
         let mut range = Range::prefix(b"list/");
         range.options.revision = Some(revision);
         range.options.limit = Some(100);
+        let mut current = revision;
         for page in 0.. {
+            // Every key is overwritten several times between two pages.
+            current = wait_for("thousands of writes", || {
+                let now = client.get(b"list/0000").ok()?.header.revision;
+                (now.get() > current.get() + 4_000).then_some(now)
+            });
             if page == 3 {
-                wait_for("ten thousands of writes", || {
-                    let now = client.get(b"list/0000").ok()?.header.revision;
-                    (now.get() > revision.get() + 20_000).then_some(())
-                });
-                let leader = cluster.leader();
-                cluster.kill(leader);
+                cluster.kill(cluster.leader());
             }
+            // The last pages are read at the compacted revision.
+            let oldest = Revision::new(revision.get() - 7_u64.saturating_sub(page));
+            wait_for("a compaction", || match client.compact(Compact::Revision(oldest)) {
+                Ok(_) | Err(kv_client::Error::Server(Error::Compacted { .. })) => Some(()),
+                Err(_) => None,
+            });
             let reply = client.range(&range).expect("the revision can be read").reply;
             assert_eq!(reply.count, (KEYS - pairs.len()) as u64);
             pairs.extend(reply.kvs);

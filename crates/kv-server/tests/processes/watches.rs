@@ -11,6 +11,7 @@ use kv_proto::{
     AnyCall, AnyRequest, AnyResponse, Bytes, ClientHello, Compact, Delete, Error, EventKind,
     FrameReader, Response, Revision, Watch, WatchEnd, WatchReply,
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::faults::{Fault, FaultyCluster, NODES, sized};
 use crate::node::{Cluster, TIMEOUT, wait_for};
@@ -60,6 +61,19 @@ impl Connection {
     fn next(&mut self) -> Option<AnyResponse> {
         let body = self.reader.next_frame().unwrap()?;
         Some(AnyResponse::decode(body).unwrap())
+    }
+
+    /// Waits for the next answer to a watch, and returns it with the number of that.
+    fn next_of_watch(&mut self) -> (u64, WatchReply) {
+        let give_up = Instant::now() + TIMEOUT;
+        loop {
+            match self.next() {
+                Some(AnyResponse::Watch { id, reply, .. }) => return (id, reply),
+                Some(other) => panic!("{other:?}"),
+                None => _ = self.fill().expect("the connection is open"),
+            }
+            assert!(Instant::now() < give_up, "no answer comes");
+        }
     }
 }
 
@@ -194,6 +208,15 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
         });
     };
     let (mut changes, mut last) = (Vec::new(), Revision::FRESH);
+    let mut compacted = Vec::new();
+    let mut compact_to = |revision| {
+        wait_for("a compaction", || match kv.compact(Compact::Revision(revision)) {
+            // An earlier attempt has done it.
+            Ok(_) | Err(kv_client::Error::Server(Error::Compacted { .. })) => Some(()),
+            Err(_) => None,
+        });
+        compacted.push(revision);
+    };
     read_up_to(&mut subscribers, last);
     // The first client stalls to the end, the second until each compaction. The others keep up.
     for fault in sized(vec![Fault::Cut, Fault::Kill], Fault::ALL.repeat(4)) {
@@ -204,8 +227,11 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
             write_some(&kv, &mut changes);
             faulty.fail_leader(fault, || last = write_some(&kv, &mut changes));
         });
+        // The second client is still behind, by as much as stays.
+        let needed = subscribers[1].watchers.iter().map(|it| it.reported).min().unwrap().next();
+        compact_to(needed);
         read_up_to(&mut subscribers[1..], last);
-        wait_for("a compaction", || kv.compact(Compact::Keep(0)).ok());
+        compact_to(last);
     }
     let leader = faulty.cluster.leader();
     faulty.cluster.stop(leader);
@@ -213,6 +239,8 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
     for (client, subscriber) in subscribers.iter().enumerate() {
         for Watcher { watch, changes: seen, gaps, .. } in &subscriber.watchers {
             assert!(client == 0 || gaps.is_empty(), "client {client} has missed {gaps:?}");
+            let is_true = |gap: &Range<Revision>| !gap.is_empty() && compacted.contains(&gap.end);
+            assert!(gaps.iter().all(is_true), "{gaps:?}, but compacted: {compacted:?}");
             let span = watch.span().unwrap();
             let is_due = |(revision, key, _): &&Change| {
                 span.contains(key) && !gaps.iter().any(|gap| gap.contains(revision))
@@ -234,24 +262,47 @@ fn ten_thousand_watches_on_one_connection_take_little_memory() {
     let mut connection = Connection::open(&cluster.client_address(1)).unwrap();
     let key = |id: u64| format!("key/{id:05}").into_bytes();
     connection.send((0..WATCHES).map(|id| (id, AnyCall::Watch(Watch::key(key(id)))))).unwrap();
-    let mut next = || loop {
-        if let Some(AnyResponse::Watch { id, reply, .. }) = connection.next() {
-            return (id, reply);
-        }
-        connection.fill().expect("the connection is open");
-    };
     for id in 0..WATCHES {
-        assert_eq!(next(), (id, WatchReply::Created));
+        assert_eq!(connection.next_of_watch(), (id, WatchReply::Created));
     }
     for id in (0..WATCHES).step_by(97) {
         client.put(&key(id), b"value").unwrap();
-        let (found, reply) = next();
+        let (found, reply) = connection.next_of_watch();
         let WatchReply::Events { events, .. } = reply else { panic!("{reply:?}") };
         assert_eq!((found, events.len(), &*events[0].kv.key), (id, 1, &*key(id)));
     }
     let taken = resident_kib(&cluster) - before;
     println!("{WATCHES} watches take {taken} KiB");
     assert!(taken < 40_000, "{taken} KiB");
+}
+
+#[test]
+fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory() {
+    const WATCHES: u64 = 10_000;
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if maximum.is_some_and(|maximum| maximum < WATCHES + 5000) {
+        return eprintln!("skipped: this process may open only {maximum:?} files");
+    }
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    let cluster = Cluster::start(1);
+    cluster.leader();
+    let before = resident_kib(&cluster);
+    let open = |_| {
+        let mut connection = Connection::open(&cluster.client_address(1)).unwrap();
+        connection.send([(1, AnyCall::Watch(Watch::key("key")))]).unwrap();
+        assert_eq!(connection.next_of_watch(), (1, WatchReply::Created));
+        connection
+    };
+    let mut connections: Vec<_> = (0..WATCHES).map(open).collect();
+    let revision = cluster.client().put(b"key", b"value").unwrap().header.revision;
+    for connection in &mut connections {
+        let (_, reply) = connection.next_of_watch();
+        let WatchReply::Events { events, .. } = reply else { panic!("{reply:?}") };
+        assert_eq!((events.len(), events[0].kv.mod_revision), (1, revision));
+    }
+    let taken = resident_kib(&cluster) - before;
+    println!("{WATCHES} connections take {taken} KiB");
+    assert!(taken < 100_000, "{taken} KiB");
 }
 
 /// Returns the memory of node 1.

@@ -2,8 +2,8 @@
 
 use kv_client::{Connection, Deadline};
 use kv_proto::{
-    AnyCall, Call, Command, Consistency, Direction, Error, LeaseChange, LeaseId, Put, PutReply,
-    Range, RangeOptions, RangeReply, Reply, Revision, Setting, SortBy, Write,
+    AnyCall, AnyReply, Call, Command, Consistency, Direction, Error, Filters, LeaseChange, LeaseId,
+    Put, PutReply, Query, Range, RangeOptions, RangeReply, Reply, Revision, Setting, SortBy, Write,
 };
 
 use super::{HOUR_MILLIS, Servers, assert_refused, check, encoded, leased};
@@ -23,6 +23,7 @@ fn rules_of_revisions_ranges_and_puts() {
         a_put_returns_the_previous_pair_or_changes_nothing,
         sizes_are_limited_as_the_handshake_says,
         the_leader_compacts_old_revisions_on_every_node,
+        filters_choose_pairs_by_their_revisions,
     ]);
 }
 
@@ -173,4 +174,19 @@ fn the_leader_compacts_old_revisions_on_every_node(servers: &mut Servers) {
         servers.range(all_with(|it| it.revision = Some(asked))),
         Err(Error::Compacted { asked, compacted })
     );
+}
+
+fn filters_choose_pairs_by_their_revisions(servers: &mut Servers) {
+    let [first, second, third] = ["filter/a", "filter/b", "filter/a"].map(|it| servers.put(it, ""));
+    let chosen = |choose: &dyn Fn(&mut Filters)| {
+        let mut query = Query::from(Range::prefix(b"filter/"));
+        choose(&mut query.filters);
+        let (_, reply) = servers.ask(&AnyCall::Query(Box::new(query))).unwrap();
+        let AnyReply::Reply(Reply::Range(range)) = reply else { panic!("{reply:?}") };
+        range.kvs.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>()
+    };
+    assert_eq!(chosen(&|it| it.min_mod_revision = Some(third)), [third]);
+    assert_eq!(chosen(&|it| it.max_mod_revision = Some(second)), [second]);
+    assert_eq!(chosen(&|it| it.min_create_revision = Some(second)), [second]);
+    assert_eq!(chosen(&|it| it.max_create_revision = Some(first)), [third]);
 }
