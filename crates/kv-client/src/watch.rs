@@ -2,8 +2,8 @@
 //!
 //! 1. A watch knows the revision up to which it has everything, and continues after it at another
 //!    node. Of a revision that came in part, it knows the number of changes, and skips these.
-//! 2. A watch that hears nothing for a while asks its node for a linearizable read. A node that is
-//!    cut off from the others fails it, and the watch goes to another one.
+//! 2. A watch that does not advance for a while asks its node for a linearizable read. A node that
+//!    is cut off from the others fails it, and the watch goes to another one.
 //! 3. A watch passes over nodes of an earlier release or of another cluster. It ends if all nodes
 //!    are like that, for example after a backup was restored.
 
@@ -26,7 +26,7 @@ use crate::error::Error;
 use crate::kv::Kv;
 use crate::version::expect_version;
 
-/// After this time without an answer, the watch checks that its node is in contact with the others.
+/// After this time without news, the watch checks that its node is in contact with the others.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// How long to wait for the progress of a watch before asking again: a node that is behind the
@@ -73,7 +73,8 @@ struct Place {
 struct OpenWatch {
     connection: Connection,
     id: u64,
-    /// When the last answer came, or the check was sent.
+    /// When the node last showed that it follows the others, or the check was sent. A node that is
+    /// cut off still reports its status and its old progress, so these do not count.
     heard: Instant,
     members_asked: Instant,
     /// The check that waits for an answer.
@@ -175,13 +176,10 @@ impl Watcher {
             Err(error) => return self.lose(&error, deadline),
         };
         self.refusals = 0;
-        // A node that is cut off answers this too, so it does not count as heard.
         if let AnyResponse::Response(Response::Done { reply: Reply::Status(status), .. }) =
             &response
         {
             self.endpoints.learn_members(status);
-        } else {
-            open.heard = Instant::now();
         }
         match response {
             AnyResponse::Watch { id, header, reply } if id == open.id => {
@@ -201,8 +199,8 @@ impl Watcher {
                 self.lose(&ConnectionError::Refused(error), deadline)
             }
             answer => {
-                if answer.id() == open.check {
-                    open.check = None;
+                if open.check.take_if(|check| answer.id() == Some(*check)).is_some() {
+                    open.heard = Instant::now();
                 }
                 self.connection = Some(open);
                 Ok(())
@@ -219,6 +217,7 @@ impl Watcher {
     ) -> Result<Option<WatchEnd>, Error> {
         match reply {
             WatchReply::Events { events, continues } => {
+                open.heard = Instant::now();
                 for event in events {
                     self.take(open, event);
                 }
@@ -226,7 +225,10 @@ impl Watcher {
                     self.complete(revision);
                 }
             }
-            WatchReply::Progress => self.complete(revision),
+            WatchReply::Progress if revision >= self.place.next => {
+                open.heard = Instant::now();
+                self.complete(revision);
+            }
             WatchReply::Ended(WatchEnd::Compacted { compacted }) => {
                 let asked = self.place.next;
                 return Err(Error::Server(kv_proto::Error::Compacted { asked, compacted }));
@@ -235,7 +237,7 @@ impl Watcher {
                 return Err(Error::Server(error));
             }
             WatchReply::Ended(why) => return Ok(Some(why)),
-            // `Created`, and what later versions add.
+            // `Created`, old progress, and what later versions add.
             _ => {}
         }
         Ok(None)

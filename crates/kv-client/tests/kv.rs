@@ -1,7 +1,7 @@
 //! Tests the client for many threads: shared connections, transactions and watches.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Barrier};
+use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use kv_client::kv_proto::{
 };
 use kv_client::{Error, Kv, Options};
 
-use crate::fake::{Fake, Play};
+use crate::fake::{Fake, Play, REVISION};
 
 fn at(server: &Fake) -> Kv {
     let options = Options { timeout: Duration::from_secs(30) };
@@ -187,4 +187,29 @@ fn the_changes_up_to_now_contain_no_later_one() {
         .with_watches(|_| vec![(43, events(&[("later", 43)], false)), (43, WatchReply::Progress)]);
     let watch = Watch::prefix(b"").from_revision(Revision::FRESH);
     assert_eq!(at(&server).changes(watch).expect("the server is there").count(), 0);
+}
+
+/// A node that is cut off reports the same progress again and again, and fails linearizable reads.
+#[test]
+fn a_watch_leaves_a_node_whose_progress_stands_still() {
+    let watches = Arc::new(AtomicUsize::new(0));
+    let server = Fake::single({
+        let watches = Arc::clone(&watches);
+        move |_| {
+            if watches.load(Ordering::SeqCst) > 0 {
+                return Play::Fail(ServerError::NoLeader);
+            }
+            Play::At(Revision::new(50), Reply::Range(RangeReply::default()).into())
+        }
+    });
+    let server = server.with_watches(move |_| match watches.fetch_add(1, Ordering::SeqCst) {
+        0 => vec![(REVISION, WatchReply::Progress)],
+        _ => vec![(50, events(&[("missed", 50)], false)), (50, WatchReply::Progress)],
+    });
+    // This kind of watch asks for progress all the time.
+    let watch = Watch::prefix(b"").from_revision(Revision::FRESH);
+    let mut changes = at(&server).changes(watch).expect("the server is there");
+    let (sender, first) = mpsc::channel();
+    thread::spawn(move || sender.send(changes.next()).is_ok());
+    assert_eq!(first.recv_timeout(Duration::from_secs(30)), Ok(Some(Ok(event("missed", 50)))));
 }

@@ -318,6 +318,10 @@ impl Shared {
                     return true;
                 }
             },
+            AnyCall::WatchProgress if self.feed.get().is_none() => {
+                let (header, reply) = (self.header(), WatchReply::Progress);
+                return AnyResponse::Watch { id, header, reply }.write(out).is_ok();
+            }
             AnyCall::WatchProgress => {
                 let asked = running.iter_mut().filter(|watch| watch.id == id);
                 asked.for_each(|watch| watch.is_asked = true);
