@@ -75,12 +75,15 @@ struct State {
 }
 
 /// All times are those of [`since_boot`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Times {
     /// Until then the lease certainly lives.
     safe_until: Duration,
     renew_at: Duration,
+    /// The holder must not rely on the lease, and does not renew it.
     has_ended: bool,
+    /// The server has confirmed the end.
+    is_gone: bool,
 }
 
 impl Lease {
@@ -92,8 +95,7 @@ impl Lease {
             return Err(unexpected(&answer.reply));
         };
         let ttl = Duration::from_millis(ttl_millis);
-        let times = Times { safe_until: Duration::ZERO, renew_at: sent, has_ended: false };
-        let state = State { id, ttl, times: Mutex::new(times), changed: Condvar::new() };
+        let state = State { id, ttl, times: Mutex::default(), changed: Condvar::new() };
         state.confirm(sent);
         let state = Arc::new(state);
         // A grant that had to wait for an election has used up much of the time that is certain.
@@ -145,7 +147,8 @@ impl Lease {
     ///
     /// # Errors
     ///
-    /// [`Error`]. The lease then ends by itself after its time to live.
+    /// [`Error`]. The lease is not renewed any more. It ends after its time to live, or when
+    /// another call succeeds.
     pub fn revoke(&self) -> Result<(), Error> {
         self.holder.revoke(self.holder.kv.options())
     }
@@ -154,12 +157,16 @@ impl Lease {
 impl Holder {
     fn revoke(&self, options: &Options) -> Result<(), Error> {
         // First, so that no thread relies on it any more.
-        if self.state.end() {
+        self.state.end();
+        if self.state.times().is_gone {
             return Ok(());
         }
         let command = LeaseCommand::Revoke { id: self.state.id };
         match self.kv.and_options(*options).change_leases(&command) {
-            Ok(_) | Err(Error::Server(kv_proto::Error::LeaseNotFound { .. })) => Ok(()),
+            Ok(_) | Err(Error::Server(kv_proto::Error::LeaseNotFound { .. })) => {
+                self.state.times().is_gone = true;
+                Ok(())
+            }
             Err(error) => Err(error),
         }
     }
@@ -290,7 +297,10 @@ fn renew(kv: &Kv, due: &[Arc<State>], shortest_ttl: Duration) {
             for (state, ttl_millis) in due.iter().zip(ttl_millis) {
                 if ttl_millis > 0 {
                     state.confirm(sent);
-                } else if !state.end() {
+                    continue;
+                }
+                state.times().is_gone = true;
+                if !state.end() {
                     warn!("lease {} has ended, and its keys are deleted", state.id);
                 }
             }
@@ -310,4 +320,21 @@ fn renew(kv: &Kv, due: &[Arc<State>], shortest_ttl: Duration) {
 
 pub(crate) fn unexpected(reply: &LeaseReply) -> Error {
     Error::Server(kv_proto::Error::malformed(format!("an unexpected answer: {reply:?}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_holder_counts_nine_tenths_of_the_time_to_live_from_the_sending_of_a_renewal() {
+        let state = State {
+            id: LeaseId::new(7),
+            ttl: Duration::from_secs(30),
+            times: Mutex::default(),
+            changed: Condvar::new(),
+        };
+        state.confirm(Duration::from_secs(100));
+        assert_eq!(state.times().safe_until, Duration::from_secs(127));
+    }
 }

@@ -6,3 +6,4 @@ mod cluster;
 #[allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 mod fake;
 mod kv;
+mod leases;
