@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_proto::{
-    AnyCall, AnyReply, AnyRequest, Call, Error, Filters, Header, Outcome, Query, Range, RangeReply,
-    Reply, StatusReply, Write, WriteOutcome,
+    AnyCall, AnyReply, AnyRequest, Call, Error, Filters, Header, LeaseCommand, Outcome, Query,
+    Range, RangeReply, Reply, StatusReply, Write, WriteOutcome,
 };
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -34,11 +34,25 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long the node is not asked again who leads: much less than an election takes.
 const LEADER_KNOWN: Duration = Duration::from_millis(50);
 
-/// How long one copy of a write may take, if others may follow.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// One copy of a call gets this fraction of the timeout, if others may follow.
+const ATTEMPT_PARTS: u32 = 3;
+
+/// The same at least.
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of an operation.
 pub(crate) type Done = Result<(Header, AnyReply), Error>;
+
+/// What a second copy of a call does, and so whether a call without an answer is repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Copies {
+    /// The call is repeated only after a refusal.
+    Avoided,
+    /// The store applies one copy at most.
+    Named,
+    /// Every copy may be applied.
+    Harmless,
+}
 
 /// Carries out operations.
 pub(crate) struct Calls<N: Node> {
@@ -62,8 +76,8 @@ struct State<R> {
     waiting: HashMap<u64, oneshot::Sender<Done>>,
     /// The requests of this moment.
     queued: Vec<R>,
-    /// The client address of another node that leads.
-    named_leader: Recent<Arc<str>>,
+    /// The id and the client address of another node that leads.
+    named_leader: Recent<(u64, Arc<str>)>,
     had_leader: Recent<()>,
 }
 
@@ -111,15 +125,23 @@ impl<N: Node> Calls<N> {
     pub(crate) async fn write(&self, write: &Write<'_>) -> Done {
         let mut bytes = Vec::with_capacity(USUAL_WRITE_BYTES);
         write.encode(&mut bytes)?;
+        let is_harmless = match write {
+            Write::Lease(command) => matches!(command, LeaseCommand::Renew { .. }),
+            Write::Transaction(transaction) => transaction.is_read_only(),
+            _ => false,
+        };
+        let deadline = Instant::now() + self.timeout;
         if write.can_have_identity() {
             if self.identities.needs_time() {
                 Box::pin(self.ask_time()).await;
             }
             if let Some(named) = self.identities.name() {
-                return self.call(&AnyCall::Write(named.identity, &bytes)).await;
+                let call = AnyCall::Write(named.identity, &bytes);
+                return self.repeat(&call, Copies::Named, deadline).await;
             }
         }
-        self.call(&AnyCall::Call(Call::Write(&bytes))).await
+        let copies = if is_harmless { Copies::Harmless } else { Copies::Avoided };
+        self.repeat(&AnyCall::Call(Call::Write(&bytes)), copies, deadline).await
     }
 
     #[cold]
@@ -160,26 +182,35 @@ impl<N: Node> Calls<N> {
     }
 
     /// Carries out an operation. While the cluster has no leader, it tries again.
-    pub(crate) async fn call(&self, call: &AnyCall<'_>) -> Done {
-        let deadline = Instant::now() + self.timeout;
-        let is_named = matches!(call, AnyCall::Write(..));
+    pub(crate) fn call(&self, call: &AnyCall<'_>) -> impl Future<Output = Done> {
+        self.repeat(call, Copies::Avoided, Instant::now() + self.timeout)
+    }
+
+    /// Does the same with an operation whose copies do no harm, and repeats it if it has no answer.
+    pub(crate) async fn call_freely(&self, call: &AnyCall<'_>) -> Done {
+        self.repeat(call, Copies::Harmless, Instant::now() + self.timeout).await
+    }
+
+    /// Makes attempts until the result is final, or the time is over.
+    async fn repeat(&self, call: &AnyCall<'_>, copies: Copies, deadline: Instant) -> Done {
         let mut may_be_applied = false;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            // Another copy does no harm, and another node may lead meanwhile.
-            let timeout = if is_named { left.min(ATTEMPT_TIMEOUT) } else { left };
-            let done = self.attempt(call, timeout).await;
-            may_be_applied |= is_named && done.as_ref().is_err_and(is_unanswered);
-            let has_time = || Instant::now() + RETRY_PAUSE < deadline;
+            let done = self.attempt(call, copies, left).await;
+            may_be_applied |= copies == Copies::Named && done.as_ref().is_err_and(is_unanswered);
+            let is_repeated = |error: &Error| {
+                may_pass(error)
+                    || copies == Copies::Harmless && is_unanswered(error) && error.is_temporary()
+            };
             match done {
                 // A refusal speaks of one copy only. The client must not take it for the outcome.
                 Err(error) if may_be_applied && (is_unanswered(&error) || is_of_node(&error)) => {
-                    if !has_time() || error == Error::ShuttingDown {
+                    if !has_time(deadline) || error == Error::ShuttingDown {
                         return Err(Error::LeadershipLost);
                     }
                     sleep(RETRY_PAUSE).await;
                 }
-                Err(error) if may_pass(&error) && has_time() => sleep(RETRY_PAUSE).await,
+                Err(error) if is_repeated(&error) && has_time(deadline) => sleep(RETRY_PAUSE).await,
                 // The caller can read the pairs from the history.
                 Ok((_, AnyReply::Outcome(WriteOutcome::WithoutPairs { .. }))) => return done,
                 Ok((_, AnyReply::Outcome(outcome))) => return Err(without_answer(outcome)),
@@ -189,27 +220,64 @@ impl<N: Node> Calls<N> {
     }
 
     /// Asks this node, or the leader that it names.
-    async fn attempt(&self, call: &AnyCall<'_>, timeout: Duration) -> Done {
-        let is_write = matches!(call, AnyCall::Write(..));
+    async fn attempt(&self, call: &AnyCall<'_>, copies: Copies, left: Duration) -> Done {
+        let timeout = match copies {
+            Copies::Avoided => left,
+            // Another copy does no harm, and another node may lead meanwhile.
+            _ => left.min((self.timeout / ATTEMPT_PARTS).max(MIN_ATTEMPT_TIMEOUT)),
+        };
         // Under load, a follower saves most writes the way through its own loop.
-        let known = if is_write { self.state().named_leader.fresh() } else { None };
-        let address = match known {
-            Some(address) => address,
-            None => match self.ask(call.clone(), timeout).await {
-                Err(Error::NotLeader { client_address: Some(address), .. }) => {
-                    let address = Arc::from(address);
-                    self.state().named_leader = Recent::new(Arc::clone(&address));
-                    address
+        let known = if copies == Copies::Named { self.state().named_leader.fresh() } else { None };
+        // A long read of this node needs all of the time.
+        let own_timeout = if copies == Copies::Named { timeout } else { left };
+        let leader = match known {
+            Some(leader) => leader,
+            None => match self.ask(call.clone(), own_timeout).await {
+                Err(Error::NotLeader { leader, client_address: Some(address) }) => {
+                    let leader = (leader, Arc::from(address));
+                    self.state().named_leader = Recent::new(leader.clone());
+                    leader
                 }
                 done => return done,
             },
         };
         // Kept apart, so that requests at the leader do not carry its memory.
-        let done = Box::pin(self.leader.ask(&address, call.clone(), timeout)).await;
-        if let Ok((header, _)) = &done {
-            self.written.fetch_max(header.revision.get(), Ordering::Relaxed);
+        Box::pin(self.forward(leader, call, copies, timeout)).await
+    }
+
+    /// Asks another node that leads.
+    async fn forward(
+        &self,
+        (id, address): (u64, Arc<str>),
+        call: &AnyCall<'_>,
+        copies: Copies,
+        timeout: Duration,
+    ) -> Done {
+        let asked = self.leader.ask(&address, call.clone(), timeout);
+        let (header, reply) = if copies == Copies::Harmless {
+            // A leader that is frozen or cut off closes no connection. Its successor counts the
+            // time of the leases, so a renewal must not wait for the timeout.
+            tokio::select! {
+                biased;
+                done = asked => done?,
+                () = Box::pin(self.wait_for_successor(id)) => return Err(Error::LeadershipLost),
+            }
+        } else {
+            asked.await?
+        };
+        self.written.fetch_max(header.revision.get(), Ordering::Relaxed);
+        Ok((header, reply))
+    }
+
+    /// Waits until this node knows of another leader than that with this id.
+    async fn wait_for_successor(&self, id: u64) {
+        loop {
+            sleep(LEADER_KNOWN).await;
+            let leader = self.status().await.ok().and_then(|(_, status)| status.node.leader);
+            if leader.is_some_and(|leader| leader != id) {
+                return;
+            }
         }
-        done
     }
 
     /// Returns whether this node knows a leader. Some clients ask that with every request.
@@ -303,6 +371,11 @@ impl<N: Node> Calls<N> {
     }
 }
 
+/// Returns true if the time is enough for another attempt.
+fn has_time(deadline: Instant) -> bool {
+    Instant::now() + RETRY_PAUSE < deadline
+}
+
 /// Returns true if the operation was not carried out, and may soon succeed.
 fn may_pass(error: &Error) -> bool {
     let is_short = matches!(error, Error::NoLeader | Error::NotLeader { .. } | Error::Overwritten);
@@ -343,8 +416,16 @@ pub(crate) fn unexpected() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+    use std::net::{TcpListener, TcpStream};
+
+    use kv_proto::{
+        AnyResponse, Command, DiskState, FrameReader, LeaseReply, Limits, Member, NodeStatus,
+        PROTOCOL_VERSION, Put, Revision, Role, ServerHello, Welcome,
+    };
+
     use super::*;
-    use crate::{Answer, Report, WatchCall};
+    use crate::{Answer, Connections, Report, WatchCall};
 
     /// A node that fails with these errors in turn, and from then on with the last one.
     struct Failing(Mutex<Vec<Error>>);
@@ -377,8 +458,119 @@ mod tests {
         ] {
             let calls = Calls::new(Arc::new(Failing(Mutex::new(errors))), timeout);
             calls.identities.learn_time(Some(0), Instant::now());
-            let put = Write::Command(kv_proto::Command::Put(kv_proto::Put::new(b"k", b"v")));
+            let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
             assert_eq!(calls.write(&put).await.unwrap_err(), right);
         }
+    }
+
+    const HEADER: Header = Header { cluster_id: 7, node_id: 1, revision: Revision::FRESH, term: 1 };
+
+    /// The id and the address of a leader.
+    type Led = Arc<Mutex<(u64, String)>>;
+
+    /// A node that names a leader for every write. Its store stays at the time 0.
+    struct Follower(Connections, Led);
+
+    impl Node for Follower {
+        type Request = AnyResponse;
+
+        fn check(&self, request: AnyRequest<'_>) -> Result<AnyResponse, Error> {
+            let (leader, address) = self.1.lock().unwrap().clone();
+            let reply = match request.call {
+                AnyCall::Time => AnyReply::Time(Some(0)),
+                AnyCall::Call(Call::Status) => {
+                    let node = NodeStatus {
+                        member: Member { id: 1, raft_address: String::new(), client_address: None },
+                        role: Role::Follower,
+                        term: 1,
+                        leader: Some(leader),
+                        commit_index: 0,
+                        applied_index: 0,
+                        last_index: 0,
+                        state_digest: 0,
+                        version: String::new(),
+                        disk: DiskState::Fine,
+                        sending: Vec::new(),
+                    };
+                    Reply::Status(StatusReply { node, members: Vec::new() }).into()
+                }
+                _ => return Err(Error::NotLeader { leader, client_address: Some(address) }),
+            };
+            Ok(AnyResponse::done(request.id, HEADER, reply))
+        }
+
+        fn submit(&self, responses: Vec<AnyResponse>) {
+            self.0.answer(responses, ());
+        }
+
+        fn report(&self, _: Answer<Report>) {}
+        fn confirm_read(&self, _: Answer<()>) {}
+        fn transfer_leadership(&self, _: u64, _: Answer<()>) {}
+        fn watch(&self, _: u64, _: WatchCall) {}
+    }
+
+    /// Carries out a write at a [`Follower`]. No attempt times out before the test does.
+    async fn write_at_follower(led: Led, write: &Write<'_>) -> Result<AnyReply, Error> {
+        let (connections, arrivals) = crate::connections();
+        let calls = Calls::new(Arc::new(Follower(connections, led)), Duration::from_hours(1));
+        tokio::select! {
+            done = calls.write(write) => done.map(|(_, reply)| reply),
+            () = calls.submit() => unreachable!(),
+            () = calls.deliver(arrivals.answers) => unreachable!(),
+            () = sleep(Duration::from_secs(30)) => panic!("the write has no answer"),
+        }
+    }
+
+    /// Starts a leader, and returns its address. `None` stands for no answer.
+    fn start_leader(
+        mut script: impl FnMut(AnyCall<'_>) -> Option<Result<AnyReply, Error>> + Send + 'static,
+    ) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let serve = move |mut socket: TcpStream| {
+            let (mut frames, mut out, mut is_greeted) = (FrameReader::new(1024), Vec::new(), false);
+            while frames.fill(&mut socket).is_ok_and(|count| count > 0) {
+                while let Some(body) = frames.next_frame().unwrap() {
+                    if !std::mem::replace(&mut is_greeted, true) {
+                        let welcome = Welcome {
+                            version: PROTOCOL_VERSION,
+                            cluster_id: HEADER.cluster_id,
+                            node_id: 2,
+                            limits: Limits::default(),
+                            server: String::new(),
+                        };
+                        ServerHello::Welcome(welcome).write(&mut out).unwrap();
+                        continue;
+                    }
+                    let AnyRequest { id, call, .. } = AnyRequest::decode(body).unwrap();
+                    let response = match script(call) {
+                        Some(Ok(reply)) => AnyResponse::done(id, HEADER, reply),
+                        Some(Err(error)) => kv_proto::Response::Failed { id, error }.into(),
+                        None => continue,
+                    };
+                    response.write(&mut out).unwrap();
+                }
+                let _ = socket.write_all(&std::mem::take(&mut out));
+            }
+        };
+        std::thread::spawn(move || listener.incoming().flatten().for_each(serve));
+        address
+    }
+
+    #[tokio::test]
+    async fn a_renewal_leaves_a_silent_leader_and_is_repeated_until_it_has_an_answer() {
+        let renewed = || AnyReply::Lease(LeaseReply::Renewed { ttl_millis: Vec::new() });
+        let timed_out = Error::Timeout { waited_millis: 1, outcome: Outcome::Unknown };
+        let mut errors = vec![Error::LeadershipLost, timed_out, Error::LeadershipLost];
+        let next = start_leader(move |_| Some(errors.pop().map_or_else(|| Ok(renewed()), Err)));
+        let led = Led::default();
+        let elected = Arc::clone(&led);
+        let silent = start_leader(move |_| {
+            *elected.lock().unwrap() = (3, next.clone());
+            None
+        });
+        *led.lock().unwrap() = (2, silent);
+        let renew = Write::Lease(LeaseCommand::Renew { ids: Vec::new() });
+        assert_eq!(write_at_follower(led, &renew).await, Ok(renewed()));
     }
 }

@@ -137,7 +137,7 @@ impl<N: Node> Etcd<N> {
             }
             let ids = renewals.iter().map(|renewal| renewal.id).collect();
             let renew = Write::Lease(LeaseCommand::Renew { ids });
-            let renewed = match lease_reply(again_if_lost(|| self.calls.write(&renew)).await) {
+            let renewed = match lease_reply(self.calls.write(&renew).await) {
                 Ok((header, LeaseReply::Renewed { ttl_millis })) => Ok((header, ttl_millis)),
                 Ok(_) => Err(unexpected()),
                 Err(error) => Err(error),
@@ -218,16 +218,7 @@ impl<N: Node> Etcd<N> {
         &self,
         query: LeaseQuery,
     ) -> std::result::Result<(Header, LeaseReply), Error> {
-        let call = AnyCall::Lease(query);
-        lease_reply(again_if_lost(|| self.calls.call(&call)).await)
-    }
-}
-
-/// Repeats a call whose answer was lost with the leader. A second copy of it must do no harm.
-async fn again_if_lost<F: Future<Output = Done>>(call: impl Fn() -> F) -> Done {
-    match call().await {
-        Err(Error::LeadershipLost) => call().await,
-        done => done,
+        lease_reply(self.calls.call_freely(&AnyCall::Lease(query)).await)
     }
 }
 

@@ -10,7 +10,7 @@ use kv_gateway::etcd::messages::{
 };
 
 use super::{PUT, Served, connect, failure, keys, put, range, serve};
-use crate::node::wait_for;
+use crate::node::{send_signal, wait_for};
 
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
@@ -95,4 +95,21 @@ fn a_lease_lives_as_long_as_it_is_renewed() {
     assert_eq!(stream.receive::<LeaseKeepAliveResponse>(), Ok(None));
     assert_eq!(served.range(&range("key", "")).count, 1);
     wait_for("the lease to end", || (served.range(&range("key", "")).count == 0).then_some(()));
+}
+
+/// A frozen leader closes no connection, so the follower gets no error for a renewal.
+#[test]
+fn a_renewal_at_a_follower_outlives_a_frozen_leader() {
+    let mut served = serve(3);
+    served.grant(7, 1000);
+    let leader = served.cluster.leader();
+    let mut follower = connect(&served.cluster, leader % 3 + 1);
+    let mut stream = follower.open(KEEP_ALIVE, &[]).unwrap();
+    let mut renew = || {
+        stream.send(&LeaseKeepAliveRequest { id: 7 });
+        stream.receive::<LeaseKeepAliveResponse>().unwrap().unwrap().ttl
+    };
+    assert_eq!(renew(), 1000);
+    send_signal(served.cluster.pid(leader), "-STOP");
+    assert_eq!(renew(), 1000);
 }
