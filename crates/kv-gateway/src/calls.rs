@@ -131,14 +131,23 @@ impl<N: Node> Calls<N> {
             _ => false,
         };
         let deadline = Instant::now() + self.timeout;
-        if write.can_have_identity() {
+        while write.can_have_identity() {
             if self.identities.needs_time() {
                 Box::pin(self.ask_time()).await;
             }
-            if let Some(named) = self.identities.name() {
-                let call = AnyCall::Write(named.identity, &bytes);
-                return self.repeat(&call, Copies::Named, deadline).await;
+            let Some(named) = self.identities.name() else { break };
+            let call = AnyCall::Write(named.identity, &bytes);
+            match self.repeat(&call, Copies::Named, deadline).await {
+                Ok((_, AnyReply::Outcome(WriteOutcome::NotApplied))) => {}
+                done => return done,
             }
+            // The identity had the time of a node that was far behind. No copy with it will ever be
+            // applied, so the write can have another one.
+            if !has_time(deadline) {
+                return Err(Error::Overwritten);
+            }
+            sleep(RETRY_PAUSE).await;
+            Box::pin(self.ask_time()).await;
         }
         let copies = if is_harmless { Copies::Harmless } else { Copies::Avoided };
         self.repeat(&AnyCall::Call(Call::Write(&bytes)), copies, deadline).await
@@ -149,6 +158,16 @@ impl<N: Node> Calls<N> {
         let asked_at = Instant::now();
         // If it fails, the write has no identity, and the next one asks again.
         if let Ok((_, AnyReply::Time(millis))) = self.call(&AnyCall::Time).await {
+            self.identities.learn_time(millis, asked_at);
+        }
+    }
+
+    /// Asks the leader for the time, which this node may take long to reach.
+    #[cold]
+    async fn ask_leader_for_time(&self, address: &str, timeout: Duration) {
+        let asked_at = Instant::now();
+        let done = self.leader.ask(address, AnyCall::Time, timeout).await;
+        if let Ok((_, AnyReply::Time(millis))) = done {
             self.identities.learn_time(millis, asked_at);
         }
     }
@@ -211,9 +230,10 @@ impl<N: Node> Calls<N> {
                     sleep(RETRY_PAUSE).await;
                 }
                 Err(error) if is_repeated(&error) && has_time(deadline) => sleep(RETRY_PAUSE).await,
-                // The caller can read the pairs from the history.
-                Ok((_, AnyReply::Outcome(WriteOutcome::WithoutPairs { .. }))) => return done,
-                Ok((_, AnyReply::Outcome(outcome))) => return Err(without_answer(outcome)),
+                Ok((header, AnyReply::Outcome(outcome))) => {
+                    let outcome = settle(outcome, may_be_applied)?;
+                    return Ok((header, AnyReply::Outcome(outcome)));
+                }
                 done => return done,
             }
         }
@@ -266,6 +286,9 @@ impl<N: Node> Calls<N> {
             asked.await?
         };
         self.written.fetch_max(header.revision.get(), Ordering::Relaxed);
+        if let AnyReply::Outcome(WriteOutcome::NotApplied | WriteOutcome::Forgotten) = reply {
+            Box::pin(self.ask_leader_for_time(&address, timeout)).await;
+        }
         Ok((header, reply))
     }
 
@@ -400,12 +423,15 @@ fn is_unanswered(error: &Error) -> bool {
     error.outcome() == Outcome::Unknown || matches!(error, Error::Timeout { .. })
 }
 
-/// Returns the error for a repeated write whose ordinary answer is not there any more.
-fn without_answer(outcome: WriteOutcome) -> Error {
+/// Returns what an outcome without the ordinary answer means for its write.
+fn settle(outcome: WriteOutcome, has_earlier_copy: bool) -> Result<WriteOutcome, Error> {
     match outcome {
-        WriteOutcome::NotApplied => Error::Overwritten,
-        // It was applied, or may have been, and the client has to look what it did.
-        _ => Error::LeadershipLost,
+        // The caller can read the pairs from the history.
+        WriteOutcome::WithoutPairs { .. } | WriteOutcome::NotApplied => Ok(outcome),
+        // The only copy came too late.
+        WriteOutcome::Forgotten if !has_earlier_copy => Ok(WriteOutcome::NotApplied),
+        // It may have been applied, and the client has to look what it did.
+        _ => Err(Error::LeadershipLost),
     }
 }
 
@@ -419,9 +445,10 @@ mod tests {
     use std::io::Write as _;
     use std::net::{TcpListener, TcpStream};
 
+    use kv_proto::identity::MAX_VALID_MILLIS;
     use kv_proto::{
         AnyResponse, Command, DiskState, FrameReader, LeaseReply, Limits, Member, NodeStatus,
-        PROTOCOL_VERSION, Put, Revision, Role, ServerHello, Welcome,
+        PROTOCOL_VERSION, Put, PutReply, Revision, Role, ServerHello, Welcome,
     };
 
     use super::*;
@@ -572,5 +599,37 @@ mod tests {
         *led.lock().unwrap() = (2, silent);
         let renew = Write::Lease(LeaseCommand::Renew { ids: Vec::new() });
         assert_eq!(write_at_follower(led, &renew).await, Ok(renewed()));
+    }
+
+    #[tokio::test]
+    async fn a_write_with_the_time_of_a_node_far_behind_is_sent_again_unless_it_may_be_applied() {
+        use WriteOutcome::{Forgotten, NotApplied};
+        const NOW_MILLIS: u64 = 10 * MAX_VALID_MILLIS;
+        let stored = || AnyReply::from(Reply::Put(PutReply::default()));
+        for (too_late, mut loses_answer, right) in [
+            (NotApplied, false, Ok(stored())),
+            (NotApplied, true, Ok(stored())),
+            (Forgotten, false, Ok(stored())),
+            (Forgotten, true, Err(Error::LeadershipLost)),
+        ] {
+            let applied = Arc::new(AtomicU64::new(0));
+            let counted = Arc::clone(&applied);
+            let leader = start_leader(move |call| {
+                Some(match call {
+                    AnyCall::Time => Ok(AnyReply::Time(Some(NOW_MILLIS))),
+                    _ if std::mem::take(&mut loses_answer) => Err(Error::LeadershipLost),
+                    AnyCall::Write(identity, _) if identity.until_millis < NOW_MILLIS => {
+                        Ok(AnyReply::Outcome(too_late))
+                    }
+                    _ => {
+                        counted.fetch_add(1, Ordering::SeqCst);
+                        Ok(stored())
+                    }
+                })
+            });
+            let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
+            assert_eq!(write_at_follower(Arc::new(Mutex::new((2, leader))), &put).await, right);
+            assert_eq!(applied.load(Ordering::SeqCst), u64::from(right.is_ok()));
+        }
     }
 }

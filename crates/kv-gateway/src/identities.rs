@@ -56,9 +56,11 @@ impl Identities {
         })
     }
 
-    /// Notes the time of the store.
+    /// Notes the time of the store. That never goes back, but this node may be behind the leader.
     pub(crate) fn learn_time(&self, millis: Option<u64>, asked_at: Instant) {
-        self.state().time = Some((millis, asked_at));
+        let mut state = self.state();
+        let known = state.time.and_then(|(known, _)| known);
+        state.time = Some((millis.max(known), asked_at));
     }
 
     /// Names a write. Returns `None` as long as no time is known.
