@@ -53,6 +53,7 @@ impl<N: Node> Service for Routes<N> {
         Limits {
             streams: limit(Setting::MaxStreams),
             memory_bytes: limit(Setting::MaxAnswerMemory),
+            explain: etcd::explain_refusal,
         }
     }
 }

@@ -10,11 +10,13 @@ use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::uri::PathAndQuery;
 use hyper::{Request, Response, StatusCode};
+use kv_proto::Setting;
 use prost::Message;
 use prost::bytes::{Buf, BufMut, BytesMut};
 
 use super::status::{Code, Result, Status};
 use crate::body::{Body, Incoming};
+use crate::http2::Exceeded;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -103,6 +105,27 @@ pub(crate) fn answer(result: Result<Bytes>) -> Response<Body> {
             response
         }
     }
+}
+
+/// Returns the whole answer to a request that HTTP/2 has no room for, if it is one of gRPC.
+pub(crate) fn explain_refusal(exceeded: Exceeded, request: &HeaderMap) -> Option<HeaderMap> {
+    if !is_grpc(request) {
+        return None;
+    }
+    let error = match exceeded {
+        Exceeded::Streams(limit) => Setting::MaxStreams.exceeded(
+            limit as u64,
+            "this connection would have too many streams",
+            "use another connection",
+        ),
+        Exceeded::MemoryBytes(limit) => Setting::MaxAnswerMemory.exceeded(
+            limit as u64,
+            "requests and unfetched answers hold too many bytes",
+            "fetch the answers first",
+        ),
+    };
+    let status = Status { code: Code::ResourceExhausted, ..error.into() };
+    Some(answer(Err(status)).into_parts().0.headers)
 }
 
 /// Builds the head of any answer.

@@ -55,7 +55,7 @@ use crate::body::Body;
 use crate::calls::Calls;
 use crate::node::{Node, Questions};
 
-pub(crate) use self::grpc::{Call as GrpcCall, is_grpc};
+pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
 pub(crate) use self::json::method as json_method;
 
 /// The version of etcd whose API the node follows. Clients compare it with the version that they

@@ -39,7 +39,7 @@ use self::session::Session;
 use crate::body::{Body, Incoming};
 
 pub(crate) use self::memory::Memory;
-pub(crate) use self::session::Limits;
+pub(crate) use self::session::{Exceeded, Limits};
 
 /// The most bytes that are read from a connection before the others have their turn.
 const READ_BYTES: usize = 64 << 10;

@@ -51,13 +51,23 @@ const MAX_SETTINGS: usize = 32;
 
 const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
 
-/// Beyond these, requests are reset.
+/// Beyond these, requests are refused.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// The open streams of one connection.
     pub(crate) streams: usize,
     /// The [`Memory`] of all connections.
     pub(crate) memory_bytes: usize,
+    /// Returns the fields of an answer that explains the refusal of a request with these fields.
+    /// Without one, the request is reset.
+    pub(crate) explain: fn(Exceeded, &HeaderMap) -> Option<HeaderMap>,
+}
+
+/// One of the [`Limits`], with its value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Exceeded {
+    Streams(usize),
+    MemoryBytes(usize),
 }
 
 /// The state of a connection.
@@ -375,13 +385,17 @@ impl Session {
         }
         self.last_stream = id;
         let request_bytes = STREAM_BYTES + head.size_bytes;
-        let is_full = self.streams.len() >= self.limits.streams
-            || self.memory.is_exhausted(self.limits.memory_bytes);
-        match head.into_request() {
+        let Limits { streams, memory_bytes, .. } = self.limits;
+        let exceeded = if self.streams.len() >= streams {
+            Some(Exceeded::Streams(streams))
+        } else {
+            self.memory.is_exhausted(memory_bytes).then_some(Exceeded::MemoryBytes(memory_bytes))
+        };
+        match (head.into_request(), exceeded) {
             _ if self.is_going_away => {}
-            _ if is_full => self.reset(id, Code::EnhanceYourCalm),
-            None => self.reset(id, Code::ProtocolError),
-            Some(request) => {
+            (None, _) => self.reset(id, Code::ProtocolError),
+            (Some(request), Some(exceeded)) => self.refuse(id, &request, exceeded, is_last),
+            (Some(request), None) => {
                 let window_bytes = self.initial_window_bytes;
                 let stream = Stream {
                     is_request_whole: is_last,
@@ -395,6 +409,19 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a request without keeping anything of it.
+    fn refuse(&mut self, id: StreamId, request: &Request<()>, exceeded: Exceeded, is_whole: bool) {
+        // An explanation is longer than its request, so a client that fetches nothing gets none.
+        let has_room = self.takes_input();
+        let fields = has_room.then(|| (self.limits.explain)(exceeded, request.headers()));
+        let Some(fields) = fields.flatten() else { return self.reset(id, Code::EnhanceYourCalm) };
+        self.put_fields(id, Some(StatusCode::OK), &fields, true);
+        if !is_whole {
+            // The client need not send the rest.
+            self.reset(id, Code::NoError);
+        }
     }
 
     fn on_trailers(&mut self, id: StreamId, is_last: bool) {
@@ -520,6 +547,19 @@ impl Session {
         if !std::mem::replace(&mut stream.is_answered, true) {
             self.early_resets = self.early_resets.saturating_sub(1);
         }
+        self.put_fields(id, status, fields, is_last);
+        if is_last {
+            self.finish(id);
+        }
+    }
+
+    fn put_fields(
+        &mut self,
+        id: StreamId,
+        status: Option<StatusCode>,
+        fields: &HeaderMap,
+        is_last: bool,
+    ) {
         let mut block = take(&mut self.block);
         self.encoder.encode(status, fields, &mut block);
         let (mut kind, mut flags) = (frame::HEADERS, if is_last { frame::END_STREAM } else { 0 });
@@ -531,9 +571,6 @@ impl Session {
         self.put(kind, flags | frame::END_HEADERS, id, rest);
         block.clear();
         self.block = block;
-        if is_last {
-            self.finish(id);
-        }
     }
 
     /// Sends content. Returns false if the caller must wait for [`poll_sent`](Self::poll_sent).

@@ -15,7 +15,7 @@ use super::*;
 /// Answers with the fields and the content of the request.
 struct Echo;
 
-const LIMITS: Limits = Limits { streams: 200, memory_bytes: 64 << 20 };
+const LIMITS: Limits = Limits { streams: 200, memory_bytes: 64 << 20, explain: |_, _| None };
 
 impl Service for Echo {
     fn limits(&self) -> Limits {
@@ -205,6 +205,19 @@ fn a_client_that_fetches_no_answers_is_not_read() {
     assert!(!session.takes_input());
     session.on_written(session.output().len());
     assert!(session.takes_input());
+}
+
+#[test]
+fn explanations_that_are_not_fetched_give_way_to_resets() {
+    let explain = |_, _: &_| {
+        let long = HeaderValue::from_bytes(&[b'x'; 1000]).unwrap();
+        Some([(hyper::header::WARNING, long)].into_iter().collect())
+    };
+    let mut session = Session::new(Memory::default(), Limits { streams: 0, explain, ..LIMITS });
+    let opened = frames((1..10_000).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
+    session.receive(&opened, &mut Vec::new()).unwrap();
+    assert!(!session.takes_input() && session.output().len() < 400 << 10);
+    assert!(session.output().ends_with(&(Code::EnhanceYourCalm as u32).to_be_bytes()));
 }
 
 #[test]

@@ -8,11 +8,13 @@ mod leases;
 mod maintenance;
 mod members;
 mod queues;
+mod streams;
 mod transactions;
 mod watches;
 
 use kv_gateway::etcd::client::{Client, Failure};
 use kv_gateway::etcd::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use kv_proto::Setting;
 
 use crate::node::{Cluster, wait_for};
 
@@ -51,6 +53,19 @@ impl Served {
             let put = PutRequest { value: vec![b'v'; LONG_BYTES].into(), ..put(key, "") };
             wait_for("the feature level", || self.client.call::<PutResponse>(PUT, &put).ok());
         }
+    }
+
+    /// Changes a setting, and waits until it is in force.
+    fn set(&self, setting: Setting, value: u64) {
+        let mut client = self.cluster.client();
+        // The first attempts may come before the cluster has its feature level.
+        wait_for("the change", || {
+            client.change_settings([(setting, Some(value))].into_iter().collect()).ok()
+        });
+        wait_for("the value", || {
+            let [_, in_force] = client.settings().ok()?.reply;
+            (in_force.get(setting) == Some(value)).then_some(())
+        });
     }
 
     fn range(&mut self, request: &RangeRequest) -> RangeResponse {
