@@ -2,9 +2,9 @@
 //!
 //! `api.tsv` lists every method, message and field. [`messages`] is generated from it, and `schema`
 //! reads it for everything that works with any message. `Etcd` finds the method of a request.
-//! Each service has a file: `kv` with `transaction`, `ranges` and `long_answers`; `watch`; `lease`;
-//! `cluster`; `maintenance` with `snapshot` and `alarms`; `auth`; and `queue` for locks and
-//! elections. `about` has the services of gRPC itself.
+//! Each service has a file: `kv` with `transaction`, `ranges` and `long_answers`; `watch` with
+//! `backlog`; `lease`; `cluster`; `maintenance` with `snapshot` and `alarms`; `auth`; and `queue`
+//! for locks and elections. `about` has the services of gRPC itself.
 //!
 //! `grpc` and `json` are the two forms of a request. Both end in `Etcd::call`, or, for a method
 //! with many messages, in `Etcd::stream`.
@@ -15,6 +15,7 @@
 mod about;
 mod alarms;
 mod auth;
+mod backlog;
 pub mod client;
 mod cluster;
 mod convert;
@@ -53,6 +54,7 @@ use self::status::{Code, NO_LEADER, Result, Status};
 use self::stream::{Answers, Format, Requests};
 use crate::body::Body;
 use crate::calls::Calls;
+use crate::http2::Memory;
 use crate::node::{Node, Questions};
 
 pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
@@ -83,6 +85,8 @@ pub(crate) struct Etcd<N: Node> {
     /// happen because other nodes answer too.
     term: AtomicU64,
     renewals: Renewals,
+    /// The backlogs of all streams of watches.
+    backlogs: Memory,
     raised: RaisedAlarms,
     /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
     first_compaction: AtomicI64,
@@ -107,6 +111,7 @@ impl<N: Node> Etcd<N> {
             scratch_dir,
             term,
             renewals,
+            backlogs: Memory::default(),
             raised: RaisedAlarms::default(),
             first_compaction: AtomicI64::new(-1),
         }

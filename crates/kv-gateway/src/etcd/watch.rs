@@ -5,14 +5,19 @@
 //! (with the id -1) is sent only when each of them has reported everything up to its revision.
 //! That revision is never below one that the stream has reported: after a broken connection, the
 //! client would go on from there, and get events twice.
+//!
+//! A long revision waits in the [`Backlog`] until it is whole. If the watch takes fragments, they
+//! leave as they arrive, and the answers to the other watches wait instead: etcd's client for Go
+//! loses any answer that comes between two fragments. A full backlog ends its largest watch.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use kv_proto::{Event, EventKind, Header, Revision, Watch, WatchEnd, WatchReply};
+use kv_proto::{Event, EventKind, Header, Revision, Setting, Watch, WatchEnd, WatchReply};
 use prost::Message;
 
 use super::Etcd;
+use super::backlog::Backlog;
 use super::convert::{asked_revision, key_value, signed};
 use super::messages::{
     self, EventType, FilterType, ResponseHeader, WatchCreateRequest, WatchRequest,
@@ -21,7 +26,7 @@ use super::messages::{
 use super::status::{COMPACTED, Code, Result, Status};
 use super::stream::{Answers, Requests};
 use crate::node::Node;
-use crate::watches::{WatchAnswer, WatchStream};
+use crate::watches::{Unfetched, WatchAnswer, WatchStream};
 
 /// The id in answers that are about no watch, or about all of them.
 const NO_WATCH: i64 = -1;
@@ -34,6 +39,7 @@ struct Session<'a, N: Node> {
     etcd: &'a Etcd<N>,
     answers: &'a Answers,
     stream: WatchStream<N>,
+    backlog: Backlog,
     /// The numbers of the watches, by the ids that their client knows.
     numbers: BTreeMap<i64, u64>,
     /// All watches that have not ended, by their numbers. No number is used twice.
@@ -51,16 +57,25 @@ struct Watching {
     id: i64,
     options: WatchCreateRequest,
     is_created: bool,
-    /// The client has cancelled it, and expects no more events.
+    /// The client gets no more events.
     is_cancelled: bool,
-    /// Events of a revision that is not whole yet.
-    events: Vec<messages::Event>,
+    /// Empty, unless the gateway has cancelled it.
+    cancel_reason: String,
 }
 
 impl Watching {
     /// Returns false for a watch of later revisions. Its client would resume too early.
     fn has_begun(&self, revision: Revision) -> bool {
         asked_revision(self.options.start_revision) <= Some(revision)
+    }
+
+    /// Returns false if a filter leaves the event out.
+    fn wants(&self, event: &Event) -> bool {
+        let filter = match event.kind {
+            EventKind::Put => FilterType::Noput,
+            EventKind::Delete => FilterType::Nodelete,
+        };
+        !self.options.filters.contains(&(filter as i32))
     }
 }
 
@@ -80,6 +95,7 @@ impl<N: Node> Etcd<N> {
             etcd: self,
             answers,
             stream: WatchStream::new(Arc::clone(self.calls.node())),
+            backlog: Backlog::new(self.backlogs.for_connection()),
             numbers: BTreeMap::new(),
             watches: HashMap::new(),
             next_number: 0,
@@ -96,7 +112,7 @@ impl<N: Node> Etcd<N> {
                     Some(request) => session.on_request(request).await?,
                     None => is_open = false,
                 },
-                answer = session.stream.next() => session.on_answer(answer).await?,
+                answer = session.next_answer() => session.on_answer(answer).await?,
             }
         }
         Ok(())
@@ -104,6 +120,14 @@ impl<N: Node> Etcd<N> {
 }
 
 impl<N: Node> Session<'_, N> {
+    /// Waits for the next answer of the node. Loses none if it is cancelled.
+    async fn next_answer(&mut self) -> WatchAnswer {
+        match self.backlog.take_deferred(|_| true) {
+            Some(answer) => answer,
+            None => self.stream.next().await,
+        }
+    }
+
     async fn on_request(&mut self, request: WatchRequest) -> Result<()> {
         match request.request_union {
             Some(Asked::CreateRequest(options)) => self.create(options).await,
@@ -142,7 +166,7 @@ impl<N: Node> Session<'_, N> {
         if let Some(reason) = refusal {
             // Clients match these answers with their requests by the order.
             while self.uncreated > 0 {
-                let answer = self.stream.next().await;
+                let answer = self.next_answer().await;
                 self.on_answer(answer).await?;
             }
             return self.refuse(&reason).await;
@@ -163,8 +187,9 @@ impl<N: Node> Session<'_, N> {
         let number = self.next_number;
         self.next_number += 1;
         self.numbers.insert(id, number);
-        let (is_created, is_cancelled, events) = (false, false, Vec::new());
-        self.watches.insert(number, Watching { id, options, is_created, is_cancelled, events });
+        let (is_created, is_cancelled, cancel_reason) = (false, false, String::new());
+        let watching = Watching { id, options, is_created, is_cancelled, cancel_reason };
+        self.watches.insert(number, watching);
         self.stream.create(number, watch);
         self.uncreated += 1;
         // The client will take the answer to an earlier question for this watch too.
@@ -184,7 +209,7 @@ impl<N: Node> Session<'_, N> {
     }
 
     /// Answers that there is no watch. The stream lives on.
-    async fn refuse(&self, reason: &str) -> Result<()> {
+    async fn refuse(&mut self, reason: &str) -> Result<()> {
         let answer = WatchResponse {
             header: Some(self.etcd.current_header().await?),
             watch_id: NO_WATCH,
@@ -217,26 +242,26 @@ impl<N: Node> Session<'_, N> {
                 self.answers.send(&WatchResponse { created: true, ..response }).await
             }
             WatchReply::Events { .. } if watch.is_cancelled => Ok(()),
-            WatchReply::Events { events, continues } => {
-                let left_out = &watch.options.filters;
-                let is_wanted = |event: &Event| {
-                    let filter = match event.kind {
-                        EventKind::Put => FilterType::Noput,
-                        EventKind::Delete => FilterType::Nodelete,
-                    };
-                    !left_out.contains(&(filter as i32))
-                };
-                watch.events.extend(events.into_iter().filter(is_wanted).map(event));
-                if continues || watch.events.is_empty() {
-                    return Ok(());
+            WatchReply::Events { mut events, continues } => {
+                events.retain(|event| watch.wants(event));
+                let takes_fragments = watch.options.fragment;
+                let whole = self.backlog.add(number, events, continues.then_some(header.revision));
+                if whole.is_empty() {
+                    // The node must go on.
+                    drop(answer.unfetched);
+                } else if takes_fragments {
+                    send_fragments(self.answers, response.clone(), whole, answer.unfetched).await?;
+                } else {
+                    let events = whole.into_iter().map(event).collect();
+                    let whole = WatchResponse { events, ..response.clone() };
+                    self.answers.send_events(whole, answer.unfetched).await?;
                 }
-                let events = std::mem::take(&mut watch.events);
-                if watch.options.fragment {
-                    return self.send_fragments(response, events).await;
+                if takes_fragments && self.backlog.partial_bytes(number) > MAX_ANSWER_BYTES {
+                    Box::pin(self.send_long_revision(number, response)).await?;
+                } else if continues {
+                    self.limit_backlog(header);
                 }
-                self.answers
-                    .send_events(WatchResponse { events, ..response }, answer.unfetched)
-                    .await
+                Ok(())
             }
             WatchReply::Progress => {
                 let is_notified = watch.options.progress_notify
@@ -253,33 +278,99 @@ impl<N: Node> Session<'_, N> {
         }
     }
 
-    async fn send_fragments(
-        &self,
-        response: WatchResponse,
-        events: Vec<messages::Event>,
-    ) -> Result<()> {
-        let mut part = WatchResponse { fragment: true, ..response };
-        let mut part_bytes = 0;
-        for event in events {
-            let bytes = event.encoded_len();
-            if !part.events.is_empty() && part_bytes + bytes > MAX_ANSWER_BYTES {
-                self.answers.send(&part).await?;
-                (part_bytes, part.events) = (0, Vec::new());
+    /// Sends the revision that a watch has in part, and the rest of it as that arrives.
+    async fn send_long_revision(&mut self, number: u64, mut response: WatchResponse) -> Result<()> {
+        let mut events = self.backlog.take_partial(number);
+        let Some(revision) = events.first().map(|event| event.kv.mod_revision) else {
+            return Ok(());
+        };
+        // A client joins the fragments under the header of the first one.
+        response.header.iter_mut().for_each(|header| header.revision = signed(revision.get()));
+        let is_own = |answer: &WatchAnswer| {
+            answer.id == number
+                && matches!(answer.reply, WatchReply::Events { .. } | WatchReply::Ended(_))
+        };
+        let (mut unfetched, mut may_be_deferred) = (None, true);
+        loop {
+            // One event stays for the last fragment, which would look like progress without any.
+            let last = events.split_off(events.len().saturating_sub(1));
+            let part = WatchResponse { fragment: true, ..response.clone() };
+            send_fragments(self.answers, part, std::mem::replace(&mut events, last), unfetched)
+                .await?;
+            let deferred = may_be_deferred.then(|| self.backlog.take_deferred(is_own)).flatten();
+            may_be_deferred = deferred.is_some();
+            let mut answer = match deferred {
+                Some(answer) => answer,
+                None => self.defer_until(is_own).await,
+            };
+            let WatchReply::Events { events: more, continues } = &mut answer.reply else {
+                // The end of the watch tells the client that no last fragment comes.
+                self.backlog.put_back(answer);
+                return Ok(());
+            };
+            let Some(watch) = self.watches.get(&number) else { return Ok(()) };
+            let count = more.partition_point(|event| event.kv.mod_revision <= revision);
+            events.extend(more.drain(..count).filter(|event| watch.wants(event)));
+            unfetched = answer.unfetched.take();
+            if !*continues || answer.header.revision >= revision {
+                // It may have events of later revisions too.
+                self.backlog.put_back(answer);
+                return send_fragments(self.answers, response, events, unfetched).await;
             }
-            part_bytes += bytes;
-            part.events.push(event);
         }
-        self.answers.send(&WatchResponse { fragment: false, ..part }).await
+    }
+
+    /// Waits for a certain answer of the node, and keeps all others for later.
+    async fn defer_until(&mut self, is_awaited: impl Fn(&WatchAnswer) -> bool) -> WatchAnswer {
+        loop {
+            let answer = self.stream.next().await;
+            if is_awaited(&answer) {
+                return answer;
+            }
+            let has_events = matches!(answer.reply, WatchReply::Events { .. });
+            if self.watches.get(&answer.id).is_some_and(|it| !(it.is_cancelled && has_events)) {
+                let header = answer.header;
+                self.backlog.defer(answer);
+                self.limit_backlog(header);
+            }
+        }
+    }
+
+    /// Cancels watches as long as the backlog is too large.
+    fn limit_backlog(&mut self, header: Header) {
+        let setting = Setting::MaxAnswerMemory;
+        let limit = self.etcd.calls.node().limit(setting);
+        let max_bytes = usize::try_from(limit).unwrap_or(usize::MAX);
+        while let Some(number) = self.backlog.largest_beyond(max_bytes) {
+            self.backlog.discard(number);
+            let Some(watch) = self.watches.get_mut(&number) else { continue };
+            let remedy = if watch.options.fragment {
+                "give this watch a stream of its own"
+            } else {
+                "ask for fragments with the option 'fragment'"
+            };
+            let excess = "events that wait for the end of a revision hold too many bytes";
+            let status = Status::from(setting.exceeded(limit, excess, remedy));
+            (watch.is_cancelled, watch.cancel_reason) = (true, status.message.into_owned());
+            self.stream.cancel(number);
+            // The node may report progress before it confirms the end. That must come too late.
+            let ended = WatchReply::Ended(WatchEnd::Cancelled);
+            self.backlog.defer(WatchAnswer::new(number, header, ended, None));
+        }
     }
 
     async fn end(&mut self, number: u64, why: WatchEnd, response: WatchResponse) -> Result<()> {
         let Some(watch) = self.watches.remove(&number) else { return Ok(()) };
+        self.backlog.discard(number);
         if self.numbers.get(&watch.id) == Some(&number) {
             self.numbers.remove(&watch.id);
         }
         let ended = WatchResponse { canceled: true, ..response };
         match why {
-            WatchEnd::Cancelled => self.answers.send(&ended).await?,
+            WatchEnd::Cancelled => {
+                let cancel_reason = watch.cancel_reason;
+                self.answers.send(&WatchResponse { cancel_reason, ..ended }).await?;
+            }
             WatchEnd::Compacted { compacted } => {
                 if !watch.is_created {
                     let created = WatchResponse { created: true, canceled: false, ..ended.clone() };
@@ -350,6 +441,31 @@ impl<N: Node> Session<'_, N> {
         }
         Ok(())
     }
+}
+
+/// Sends events in answers of limited size. The last one is a fragment if `response` is one.
+async fn send_fragments(
+    answers: &Answers,
+    response: WatchResponse,
+    events: Vec<Event>,
+    unfetched: Unfetched,
+) -> Result<()> {
+    let fragment = response.fragment;
+    let mut part = WatchResponse { fragment: true, ..response };
+    let mut part_bytes = 0;
+    for event in events.into_iter().map(event) {
+        let bytes = event.encoded_len();
+        if !part.events.is_empty() && part_bytes + bytes > MAX_ANSWER_BYTES {
+            answers.send(&part).await?;
+            (part_bytes, part.events) = (0, Vec::new());
+        }
+        part_bytes += bytes;
+        part.events.push(event);
+    }
+    if part.events.is_empty() {
+        return Ok(());
+    }
+    answers.send_events(WatchResponse { fragment, ..part }, unfetched).await
 }
 
 fn event(event: Event) -> messages::Event {

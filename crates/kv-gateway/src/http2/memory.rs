@@ -21,16 +21,16 @@ impl Memory {
 
     /// Returns true if this connection must not take more. A client that hoards memory does not
     /// make the requests of modest ones fail.
-    pub(super) fn is_exhausted(&self, max_bytes: usize) -> bool {
+    pub(crate) fn is_exhausted(&self, max_bytes: usize) -> bool {
         self.own_bytes > OWN_BYTES && self.all_bytes.load(Ordering::Relaxed) > max_bytes
     }
 
-    pub(super) fn add(&mut self, bytes: usize) {
+    pub(crate) fn add(&mut self, bytes: usize) {
         self.own_bytes += bytes;
         self.all_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn remove(&mut self, bytes: usize) {
+    pub(crate) fn remove(&mut self, bytes: usize) {
         self.own_bytes -= bytes;
         self.all_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }

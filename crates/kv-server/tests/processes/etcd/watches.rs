@@ -9,8 +9,10 @@ use kv_gateway::etcd::messages::{
     FilterType, PutRequest, PutResponse, WatchCancelRequest, WatchCreateRequest,
     WatchProgressRequest, WatchRequest, WatchRequestRequestUnion as Asked, WatchResponse,
 };
+use kv_proto::Setting;
 
 use super::{PUT, Served, connect, put, serve};
+use crate::node::wait_for;
 use crate::watches::resident_kib;
 
 /// How long to wait for an answer that must not come.
@@ -254,6 +256,66 @@ fn a_long_revision_is_cut_only_on_request() {
     create(&mut stream, WatchCreateRequest { fragment: true, ..deletions });
     let parts = [(); 3].map(|()| next(&mut stream)).map(|part| (part.events.len(), part.fragment));
     assert_eq!(parts, [(1, true), (1, true), (1, false)]);
+}
+
+/// The number of keys in [`serve_huge_revision`].
+const HUGE_KEYS: usize = 24;
+
+/// Deletes 12 MB with one revision, and then writes the key `last`. Returns a watch of both.
+fn serve_huge_revision() -> (Served, WatchCreateRequest) {
+    let mut served = serve(1);
+    for number in 0..HUGE_KEYS {
+        let (key, value) = (format!("key/{number:02}").into(), vec![0; 500_000].into());
+        let put = PutRequest { key, value, ..put("", "") };
+        wait_for("the feature level", || served.client.call::<PutResponse>(PUT, &put).ok());
+    }
+    served.delete("a", "z");
+    let start_revision = served.put("last", "").header.unwrap().revision - 1;
+    (served, WatchCreateRequest { start_revision, prev_kv: true, ..keys("a", "z") })
+}
+
+/// Asks for two such watches, and returns for each its number of events, or why it was cancelled.
+fn watch_twice(served: &mut Served, options: &WatchCreateRequest) -> [Result<usize, String>; 2] {
+    let mut stream = served.client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
+    for _ in 0..2 {
+        ask(&mut stream, Asked::CreateRequest(options.clone()));
+    }
+    let (mut results, mut open, mut fragmented) = ([Ok(0), Ok(0)], 2, None);
+    while open > 0 {
+        let response = next(&mut stream);
+        // etcd's client for Go loses events if another answer comes between two fragments.
+        assert!(fragmented.is_none_or(|id| id == response.watch_id));
+        fragmented = response.fragment.then_some(response.watch_id);
+        let result = &mut results[usize::try_from(response.watch_id).unwrap()];
+        for (_, key, revision) in events(&response) {
+            let count = result.as_mut().unwrap();
+            assert!(key == format!("key/{count:02}") || (key, *count) == ("last", HUGE_KEYS));
+            assert!(revision <= response.header.as_ref().unwrap().revision);
+            *count += 1;
+            open -= usize::from(key == "last");
+        }
+        if response.canceled {
+            assert_eq!(*result, Ok(0), "a part of a revision has come");
+            (*result, open) = (Err(response.cancel_reason), open - 1);
+        }
+    }
+    results
+}
+
+#[test]
+fn a_revision_beyond_the_memory_for_answers_comes_only_in_fragments() {
+    const ALL: Result<usize, String> = Ok(HUGE_KEYS + 1);
+    let (mut served, whole) = serve_huge_revision();
+    let in_fragments = WatchCreateRequest { fragment: true, ..whole.clone() };
+    assert_eq!(watch_twice(&mut served, &whole), [ALL, ALL]);
+    assert_eq!(watch_twice(&mut served, &in_fragments), [ALL, ALL]);
+    served.set(Setting::MaxAnswerMemory, 4 << 20);
+    for result in watch_twice(&mut served, &whole) {
+        let reason = result.unwrap_err();
+        assert!(reason.contains("fragment") && reason.contains("max-answer-memory"), "{reason}");
+    }
+    // The events of one watch may have to wait for the fragments of the other one.
+    assert!(watch_twice(&mut served, &in_fragments).contains(&ALL));
 }
 
 #[test]
