@@ -16,8 +16,8 @@ pub(crate) struct Path {
     pub(crate) start: fn(u32) -> Box<dyn FnMut()>,
 }
 
-/// In the order of a put, then of a get.
-pub(crate) const PATHS: [Path; 14] = [
+/// In the order of a put, then of a get; at the end, a renewal.
+pub(crate) const PATHS: [Path; 16] = [
     Path {
         name: "request-put",
         meaning: "a put taken off a client's stream, and checked",
@@ -79,6 +79,12 @@ pub(crate) const PATHS: [Path; 14] = [
         start: store::overwrite,
     },
     Path {
+        name: "store-put-once",
+        meaning: "the same with an identity",
+        steps: 2000,
+        start: store::overwrite_once,
+    },
+    Path {
         name: "reply-put",
         meaning: "the answer to a put as a frame",
         steps: 2000,
@@ -101,5 +107,11 @@ pub(crate) const PATHS: [Path; 14] = [
         meaning: "the answer to a get as a frame",
         steps: 2000,
         start: |_| protocol::answer_get(),
+    },
+    Path {
+        name: "store-renew",
+        meaning: "the renewal of a lease applied",
+        steps: 2000,
+        start: store::renew,
     },
 ];

@@ -3,7 +3,7 @@
 
 use std::hint::black_box;
 
-use kv_proto::Range;
+use kv_proto::{Identity, LeaseCommand, LeaseId, Range, Write};
 use kv_store::{Options, Position, Store};
 use tempfile::TempDir;
 
@@ -21,6 +21,41 @@ pub(crate) fn insert(steps: u32) -> Box<dyn FnMut()> {
 pub(crate) fn overwrite(steps: u32) -> Box<dyn FnMut()> {
     let numbers = (0..KEYS).cycle().take(steps as usize);
     applied(Home::filled(), numbers.map(samples::put).collect())
+}
+
+/// Puts existing keys with identities, of a hundred clients with ten puts under way each.
+pub(crate) fn overwrite_once(steps: u32) -> Box<dyn FnMut()> {
+    let command = |step: u64| {
+        let (client, number) = (scattered(step % 100), 10 + step / 100);
+        let mut bytes = Vec::new();
+        let identity = Identity::new(client, number, number - 9, 60_000);
+        identity.enclose(&samples::put(step % KEYS), &mut bytes).expect("it is short");
+        bytes
+    };
+    applied(Home::filled(), (0..u64::from(steps)).map(command).collect())
+}
+
+/// Renews leases, each by itself.
+pub(crate) fn renew(steps: u32) -> Box<dyn FnMut()> {
+    let id = |number: u64| LeaseId::new(scattered(number % KEYS));
+    let mut home = Home::new();
+    for number in 0..KEYS {
+        home.apply(&enclosed(LeaseCommand::Grant { id: Some(id(number)), ttl_millis: 60_000 }));
+    }
+    let renewal = |step| enclosed(LeaseCommand::Renew { ids: vec![id(step)] });
+    applied(home, (0..u64::from(steps)).map(renewal).collect())
+}
+
+/// Returns a number that looks random, and is not 0.
+fn scattered(number: u64) -> u64 {
+    (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+fn enclosed(command: LeaseCommand) -> Vec<u8> {
+    let (write, mut bytes, mut command) = (Write::Lease(command), Vec::new(), Vec::new());
+    write.encode(&mut bytes).expect("it is short");
+    write.enclose(&bytes, &mut command).expect("it is short");
+    command
 }
 
 /// Reads keys whose values are in memory.
