@@ -203,6 +203,7 @@ impl Write<'_> {
         let level = self.feature_level();
         // Nodes of level 0 read writes of level 0 without an envelope.
         if level > 0 {
+            out.reserve(BEFORE_IDENTITY.len() + bytes.len());
             put_envelope(level, &Kind::Write { attributes: 0 }, out)?;
         }
         out.extend_from_slice(bytes);

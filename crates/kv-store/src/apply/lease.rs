@@ -17,6 +17,9 @@ use crate::value_log::Record;
 /// tick ends the remaining leases.
 const MAX_ENDED: usize = 10_000;
 
+/// How many leases are searched at once: few enough that all stay cached until they are changed.
+const RENEWED_TOGETHER: usize = 128;
+
 /// The number of leases, and of their changes since the store was opened: for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseCounts {
@@ -75,7 +78,7 @@ impl Store {
                 }
             }
             LeaseQuery::List { after } => {
-                let mut all = leases.after(after).map(|(id, _)| id);
+                let mut all = leases.ids_after(after);
                 let most = self.limits.max_reply_pairs.max(1) as usize;
                 let ids = all.by_ref().take(most).collect();
                 LeaseReply::Leases { ids, more: all.next().is_some() }
@@ -100,8 +103,7 @@ impl Store {
                 Ok(LeaseReply::Granted { id, ttl_millis })
             }
             LeaseCommand::Renew { ref ids } => {
-                let ttl_millis = ids.iter().map(|id| self.renew(*id)).collect();
-                Ok(LeaseReply::Renewed { ttl_millis })
+                Ok(LeaseReply::Renewed { ttl_millis: self.renew(ids) })
             }
             LeaseCommand::Revoke { id } if self.timed.leases.get(id).is_none() => {
                 Err(Error::LeaseNotFound { lease: id }.into())
@@ -124,12 +126,18 @@ impl Store {
         Err(Setting::MaxLeases.exceeded(limit, &excess, "let keys share a lease"))
     }
 
-    /// Returns the time to live of the lease, or 0 if there is none.
-    fn renew(&mut self, id: LeaseId) -> u64 {
-        let Some(Lease { ttl, .. }) = self.timed.leases.get(id) else { return 0 };
-        self.change_table(TableChange::Lease(id, Lease::renewed(ttl, self.timed.now)));
-        self.lease_counts.renewed += 1;
-        ttl
+    /// Returns the time to live of each lease, or 0 if there is none.
+    fn renew(&mut self, ids: &[LeaseId]) -> Vec<u64> {
+        let mut ttl_millis = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(RENEWED_TOGETHER) {
+            for (id, lease) in ids.iter().zip(self.timed.leases.get_all(ids)) {
+                ttl_millis.push(lease.map_or(0, |lease| lease.ttl));
+                let Some(Lease { ttl, .. }) = lease else { continue };
+                self.change_table(TableChange::Lease(*id, Lease::renewed(ttl, self.timed.now)));
+                self.lease_counts.renewed += 1;
+            }
+        }
+        ttl_millis
     }
 
     /// Advances the clock, and ends the leases that it has reached. Those beyond [`MAX_ENDED`] can

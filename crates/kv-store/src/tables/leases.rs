@@ -4,13 +4,15 @@
 //! waits for memory at every level of a tree, so a renewal walks through none: it finds the lease
 //! by a hash, and moves it between two linked lists.
 //!
-//! Invariant: no result depends on the slot of a lease, on its place in a list, or on the order of
-//! the hash map. All of these differ between replicas.
+//! Invariant: no answer or digest depends on the slot of a lease, on its place in a list, or on the
+//! order of the hash table. All of these differ between replicas.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::iter;
 use std::ops::Bound;
 
+use hashbrown::HashTable;
 use kv_proto::LeaseId;
 
 /// A lease, in milliseconds of the store's clock.
@@ -36,10 +38,12 @@ pub(crate) struct Leases {
     slots: Vec<Slot>,
     /// The slots whose lease has ended.
     free: Vec<SlotId>,
-    /// The slot of each lease. Never iterated.
-    by_id: HashMap<LeaseId, SlotId>,
-    /// The same in order, for lists and for the journal.
-    in_order: BTreeMap<LeaseId, SlotId>,
+    /// The slot of each lease, by the hash of its id. Without the ids, it takes a third of the
+    /// memory of a map.
+    by_id: HashTable<SlotId>,
+    hasher: RandomState,
+    /// For lists.
+    in_order: BTreeSet<LeaseId>,
     /// For each time at which leases end, the first slot of their list.
     ends: BTreeMap<u64, SlotId>,
 }
@@ -49,6 +53,9 @@ type SlotId = u32;
 
 /// Stands for no slot, at both ends of a list.
 const NONE: SlotId = SlotId::MAX;
+
+/// Stands before a slot without a lease.
+const FREE: SlotId = NONE - 1;
 
 /// A lease, in the list of those that end at the same time.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +68,21 @@ struct Slot {
 
 impl Leases {
     pub(crate) fn get(&self, id: LeaseId) -> Option<Lease> {
-        self.by_id.get(&id).map(|at| self.slot(*at).lease)
+        self.find(id, self.hasher.hash_one(id)).map(|at| self.slot(at).lease)
+    }
+
+    /// As [`get`](Self::get) for each of them, in a third of the time.
+    pub(crate) fn get_all(&self, ids: &[LeaseId]) -> Vec<Option<Lease>> {
+        // The hashes come first. Then the second loop is so short that the processor waits for the
+        // memory of several leases at once.
+        let hashes: Vec<_> = ids.iter().map(|id| self.hasher.hash_one(id)).collect();
+        let get = |(id, hash): (&LeaseId, u64)| Some(self.slot(self.find(*id, hash)?).lease);
+        ids.iter().zip(hashes).map(get).collect()
+    }
+
+    #[inline]
+    fn find(&self, id: LeaseId, hash: u64) -> Option<SlotId> {
+        self.by_id.find(hash, |at| self.slot(*at).id == id).copied()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -71,26 +92,51 @@ impl Leases {
     /// Creates a lease, or replaces it.
     pub(crate) fn set(&mut self, id: LeaseId, lease: Lease) {
         let slot = Slot { id, lease, previous: NONE, next: NONE };
-        let at = if let Some(&at) = self.by_id.get(&id) {
-            self.unlink(at);
-            at
-        } else {
-            let at = self.free.pop().unwrap_or_else(|| {
-                self.slots.push(slot);
-                SlotId::try_from(self.slots.len() - 1).unwrap_or(NONE)
-            });
-            self.by_id.insert(id, at);
-            self.in_order.insert(id, at);
-            at
+        let at = match self.find(id, self.hasher.hash_one(id)) {
+            Some(at) => {
+                self.unlink(at);
+                *self.slot_mut(at) = slot;
+                at
+            }
+            None => self.add(slot),
         };
-        *self.slot_mut(at) = slot;
         self.link(at);
     }
 
+    /// Stores a new lease, and returns its slot.
+    fn add(&mut self, slot: Slot) -> SlotId {
+        if self.by_id.len() == self.by_id.capacity() {
+            // The table would grow by itself, but visit the slots at random, which is slower.
+            self.by_id = HashTable::with_capacity(2 * self.slots.len());
+            for at in (0..).take(self.slots.len()) {
+                if self.slot(at).previous != FREE {
+                    self.index(at);
+                }
+            }
+        }
+        let at = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(slot);
+            SlotId::try_from(self.slots.len() - 1).unwrap_or(NONE)
+        });
+        *self.slot_mut(at) = slot;
+        self.index(at);
+        self.in_order.insert(slot.id);
+        at
+    }
+
+    /// Lets the lease in a slot be found by its id.
+    fn index(&mut self, at: SlotId) {
+        let hash = |at: &SlotId| self.hasher.hash_one(self.slots[*at as usize].id);
+        self.by_id.insert_unique(hash(&at), at, hash);
+    }
+
     pub(crate) fn remove(&mut self, id: LeaseId) {
-        let Some(at) = self.by_id.remove(&id) else { return };
+        let is_it = |at: &SlotId| self.slots[*at as usize].id == id;
+        let Ok(entry) = self.by_id.find_entry(self.hasher.hash_one(id), is_it) else { return };
+        let (at, _) = entry.remove();
         self.in_order.remove(&id);
         self.unlink(at);
+        self.slot_mut(at).previous = FREE;
         self.free.push(at);
     }
 
@@ -111,15 +157,22 @@ impl Leases {
         })
     }
 
-    /// Returns the leases behind `after`, in the order of their ids.
-    pub(crate) fn after(&self, after: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, Lease)> {
+    /// Returns the ids behind `after`, in order.
+    pub(crate) fn ids_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.in_order.range((start, Bound::Unbounded)).map(|(id, at)| (*id, self.slot(*at).lease))
+        self.in_order.range((start, Bound::Unbounded)).copied()
+    }
+
+    /// Returns the leases from this slot on, each after the number of its slot. A lease keeps its
+    /// slot as long as it lives. This order reads memory in one direction.
+    pub(crate) fn by_slot(&self, first: usize) -> impl Iterator<Item = (usize, LeaseId, Lease)> {
+        let slots = self.slots.iter().enumerate().skip(first);
+        slots.filter(|(_, slot)| slot.previous != FREE).map(|(at, slot)| (at, slot.id, slot.lease))
     }
 
     /// Lets every lease live for its whole time from now on.
     pub(crate) fn renew_all(&mut self, now: u64) {
-        for (id, Lease { ttl, .. }) in self.after(None).collect::<Vec<_>>() {
+        for (_, id, Lease { ttl, .. }) in self.by_slot(0).collect::<Vec<_>>() {
             self.set(id, Lease::renewed(ttl, now));
         }
     }
@@ -157,7 +210,7 @@ impl Leases {
 /// The same leases may lie in other slots.
 impl PartialEq for Leases {
     fn eq(&self, other: &Self) -> bool {
-        self.after(None).eq(other.after(None))
+        self.len() == other.len() && self.by_slot(0).all(|(_, id, it)| other.get(id) == Some(it))
     }
 }
 
@@ -184,8 +237,14 @@ mod tests {
                     naive.remove(&id);
                 }
                 prop_assert_eq!(leases.get(id), naive.get(&id).copied());
+                let ids: Vec<_> = (1..12).map(LeaseId::new).collect();
+                let expected: Vec<_> = ids.iter().map(|id| naive.get(id).copied()).collect();
+                prop_assert_eq!(leases.get_all(&ids), expected);
                 prop_assert_eq!(leases.len(), naive.len());
-                prop_assert!(leases.after(None).eq(naive.clone()));
+                prop_assert!(leases.ids_after(None).eq(naive.keys().copied()));
+                let mut all: Vec<_> = leases.by_slot(0).map(|(_, id, it)| (id, it)).collect();
+                all.sort_unstable_by_key(|(id, _)| *id);
+                prop_assert!(all.into_iter().eq(naive.clone()));
                 let mut ends: Vec<_> = naive.iter().map(|(id, it)| (it.ends_at, *id)).collect();
                 ends.sort_unstable();
                 prop_assert_eq!(leases.next_end(), ends.first().map(|(end, _)| *end));

@@ -204,7 +204,8 @@ impl TimedTables {
 /// How far the content of the tables was written. Begins before everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    lease: Option<LeaseId>,
+    /// The slot of the next lease.
+    lease_slot: usize,
     client: Option<u64>,
     has_time: bool,
 }
@@ -218,12 +219,12 @@ impl TimedTables {
             let forgotten_until = self.outcomes.forgotten_until();
             TableChange::OutcomesForgotten { until: 0, forgotten_until }.encode(out);
         }
-        for (id, lease) in self.leases.after(progress.lease) {
+        for (slot, id, lease) in self.leases.by_slot(progress.lease_slot) {
             if out.len() >= end {
                 return false;
             }
             TableChange::Lease(id, lease).encode(out);
-            progress.lease = Some(id);
+            progress.lease_slot = slot + 1;
         }
         for (id, client) in self.outcomes.clients_after(progress.client) {
             if out.len() >= end {
