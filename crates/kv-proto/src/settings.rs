@@ -40,7 +40,9 @@ pub enum Setting {
     MaxStreams = 9,
     /// The most bytes of incomplete requests on all native connections of a node.
     MaxRequestMemory = 10,
-    /// The most bytes of answers that the native clients of a node have not fetched.
+    /// The most bytes of answers that the native clients of a node have not fetched. The
+    /// gateway has the same limit for its answers, and again for events that wait for the end of
+    /// their revision.
     MaxAnswerMemory = 11,
 }
 
