@@ -58,6 +58,8 @@ pub struct KvBackend {
     peers: Peers,
     /// How many changes of the members the event loop knows.
     known_changes: u64,
+    /// The term of the last applied entry, as the event loop knows it.
+    known_term: u64,
     /// The clock of the store as the event loop knows it.
     known_clock: StoreClock,
     /// When the size of the history was last checked.
@@ -105,6 +107,7 @@ impl KvBackend {
             outbound,
             events,
             known_changes: 0,
+            known_term: 0,
             known_clock: StoreClock::default(),
             history_checked_at: Instant::now(),
             settings: None,
@@ -216,6 +219,15 @@ impl KvBackend {
         // The members can be decoded, or this node would not have started.
         if let Ok(membership) = self.membership() {
             self.peers.follow(&membership);
+        }
+    }
+
+    /// Notifies the loop if an entry of a new term was applied. Follows the report of members.
+    fn report_term(&mut self) {
+        let term = self.state_machine.store().position().term;
+        if std::mem::replace(&mut self.known_term, term) != term {
+            // An error means that the loop has stopped; then the event is not needed.
+            let _ = self.events.send(Event::Notice(Notice::AppliedTerm(term)));
         }
     }
 
@@ -354,6 +366,7 @@ impl Backend for KvBackend {
         // end the process.
         self.check()?;
         self.report_members();
+        self.report_term();
         self.report_clock();
         self.batch_bytes = 0;
         self.replies.send(std::mem::take(&mut self.batch));

@@ -37,9 +37,16 @@ pub(super) struct MemberChanges {
     last_member: u64,
     /// The last removal that this node has accepted, and until when its record is expected.
     removal: Option<(NodeId, Time)>,
+    /// The records have everything of the terms before this one.
+    applied_term: u64,
 }
 
 impl MemberChanges {
+    /// Notes that the records include an entry of this term.
+    pub(super) fn learn_applied_term(&mut self, term: u64) {
+        self.applied_term = term;
+    }
+
     /// Returns the next step of the leader `own`, if one is due now.
     pub(super) fn due(
         &mut self,
@@ -69,6 +76,10 @@ impl MemberChanges {
         status: &NodeStatus,
     ) -> Result<(), Error> {
         let MemberCommand::Remove { id } = *command else { return Ok(()) };
+        // The leader before may have accepted a removal, and handed over because it was its own.
+        if self.applied_term < status.raft.term.get() {
+            return Err(Error::Busy);
+        }
         let (id, now) = (NodeId::new(id), status.raft.now);
         let accepted = self.removal.filter(|(_, until)| now < *until).map(|(id, _)| id);
         let is_leaving = |voter: NodeId| records.is_removed(voter.get()) || accepted == Some(voter);

@@ -88,6 +88,8 @@ pub enum Notice {
     Difference(Option<Difference>),
     /// The members that were added, removed or moved.
     Members(Arc<MemberRecords>),
+    /// The first entry of this term was applied, and the members up to it were reported.
+    AppliedTerm(u64),
     /// The clock of the store after the last applied entry.
     Clock(Clock),
     /// There is too much history before this revision. The leader compacts it.
@@ -281,6 +283,7 @@ impl Application for KvApplication {
                 self.addresses.follow(&records);
                 self.records = records;
             }
+            Notice::AppliedTerm(term) => self.changes.learn_applied_term(term),
             Notice::Clock(clock) => self.ticks.learn(clock),
             Notice::ExcessHistory(oldest) => self.excess = Some(oldest),
             Notice::LogRetention(retention) => self.log_retention = Some(retention),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kv_proto::{
     AnyReply, BackupPiece, ClusterCommand, Command, Consistency, Difference, Error, FEATURE_LEVEL,
-    Header, LeaseCommand, Limits, Put, Range, Reply, Write,
+    Header, LeaseCommand, Limits, MemberCommand, Put, Range, Reply, Write,
 };
 use kv_server::testing::{
     ApplyWork, Call, ClusterCommands, Effect, Event, KvApplication, MemberAddresses, Members,
@@ -131,6 +131,14 @@ impl Cluster {
         let (write, mut bytes, mut command) = (Write::Lease(command), Vec::new(), Vec::new());
         write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
         self.request(node, request, TIMEOUT, Call::Write(command.into()));
+    }
+
+    /// Asks for the removal of a member.
+    pub(crate) fn remove(&mut self, node: u64, request: u64, id: u64) {
+        let mut command = Vec::new();
+        ClusterCommand::Members(MemberCommand::Remove { id }).encode(&mut command).unwrap();
+        self.request(node, request, TIMEOUT, Call::Write(command.into()));
+        self.turn(node);
     }
 
     /// Traces a put for a client that ignores the answer, without ending the iteration.

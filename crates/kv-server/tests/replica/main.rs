@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cluster::{Answer, Cluster, KEEP};
 use kv_proto::{Consistency, Error, Outcome, Reply, Revision};
+use kv_server::testing::{Event, Notice};
 
 #[test]
 fn a_write_is_answered_when_it_is_applied() {
@@ -285,4 +286,15 @@ fn the_log_is_not_kept_for_a_disconnected_follower() {
     cluster.pass(Duration::from_secs(1));
     cluster.stored(1, 1_001);
     assert_eq!(cluster.cut(1), Some(1_001 - KEEP.entries));
+}
+
+/// Otherwise two leaders in a row could each accept their own removal, and leave no voter.
+#[test]
+fn a_new_leader_removes_no_member_before_it_knows_the_removals_of_earlier_ones() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.remove(1, 1, 3);
+    assert_eq!(cluster.error(1, 1), Error::Busy);
+    cluster.event(1, Event::Notice(Notice::AppliedTerm(cluster.term(1))));
+    cluster.remove(1, 2, 3);
+    cluster.answer(1, 2).expect("it is recorded");
 }

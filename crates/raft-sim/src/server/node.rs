@@ -75,6 +75,8 @@ pub(super) struct Process {
     pub(super) known_members: u64,
     /// The clock of the store as the loop knows it.
     pub(super) known_clock: Clock,
+    /// The term of the last applied entry, as the replica knows it.
+    pub(super) known_term: u64,
     pub(super) works: VecDeque<ApplyWork>,
     pub(super) is_applying: bool,
     /// Reads that are settled, of which values are on disk.
@@ -242,6 +244,7 @@ impl Node {
             state_room: listen(&store),
             reports: Reports::new(version(&store)),
             known_clock: Clock::default(),
+            known_term: 0,
             known_members: 0,
             hub: SteppedWatches::new(store.feed().expect("it has a file"), identity),
             is_hub_awake: false,

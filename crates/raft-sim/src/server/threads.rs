@@ -332,6 +332,10 @@ impl World {
             process.known_members = store.member_changes();
             events.push(Event::Notice(Notice::Members(Arc::clone(store.member_records()))));
         }
+        let term = store.position().term;
+        if std::mem::replace(&mut process.known_term, term) != term {
+            events.push(Event::Notice(Notice::AppliedTerm(term)));
+        }
         if self.plan.has(DriverMutation::CutUnsaved) {
             let applied = process.machine.store().applied_index();
             events.push(Event::Stored(raft_core::Index::new(applied)));
