@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
+use kv_proto::admin::Health;
 use kv_proto::{
-    AdminCall, AdminReply, AnyCall, AnyReply, Call, Difference, DigestsReply, Member, NodeStatus,
-    Reply, Response, StatusReply,
+    AdminCall, AdminReply, AnyCall, AnyReply, Call, Difference, DigestsReply, Header, Member,
+    NodeStatus, Reply, Response, StatusReply, Welcome,
 };
 use log::warn;
 
@@ -14,6 +15,7 @@ use crate::client::{Answer, Client};
 use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
 use crate::error::{Error, with_hint};
+use crate::version::HEALTH_SINCE_VERSION;
 
 /// A node that does not answer within this time counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -65,6 +67,29 @@ impl Client {
         answer.map_err(|error| failed(error, address, &deadline))
     }
 
+    /// Returns the health of the node at `address`, even if it belongs to another cluster. The
+    /// reply is `None` if the node runs an earlier release, which does not report it; the header
+    /// then has only the ids of the cluster and the node.
+    ///
+    /// # Errors
+    ///
+    /// As [`status`](Self::status).
+    pub fn health(&self, address: &str) -> Result<Answer<Option<Health>>, Error> {
+        let deadline = Deadline::after(self.options().timeout);
+        let answer = Connection::open(address, &deadline).and_then(|mut node| {
+            let Welcome { version, cluster_id, node_id, .. } = *node.welcome();
+            if version < HEALTH_SINCE_VERSION {
+                let header = Header { cluster_id, node_id, ..Header::default() };
+                return Ok(Answer { header, reply: None });
+            }
+            match admin(&mut node, AdminCall::Health, &deadline)? {
+                (header, AdminReply::Health(health)) => Ok(Answer { header, reply: Some(health) }),
+                _ => Err(ConnectionError::Foreign("an answer of another kind".into())),
+            }
+        });
+        answer.map_err(|error| failed(error, address, &deadline))
+    }
+
     /// Returns how long the node at `address` took to write and sync an entry of the log, if that
     /// was a moment ago. [`trace_put`](Self::trace_put) tells the index.
     ///
@@ -74,15 +99,10 @@ impl Client {
     pub fn sync_time(&self, address: &str, index: u64) -> Result<Option<Duration>, Error> {
         let deadline = Deadline::after(self.options().timeout.min(NODE_TIMEOUT));
         let answer = Connection::open(address, &deadline).and_then(|mut node| {
-            node.send_any(AnyCall::Admin(AdminCall::SyncTime { index }), &deadline)?;
-            node.flush(&deadline)?;
-            let answer = node.receive_any(&deadline)?.into_result();
-            if let (_, AnyReply::Admin(reply)) = answer.map_err(ConnectionError::Refused)?
-                && let AdminReply::SyncTime { micros } = *reply
-            {
-                return Ok(micros.map(Duration::from_micros));
+            match admin(&mut node, AdminCall::SyncTime { index }, &deadline)? {
+                (_, AdminReply::SyncTime { micros }) => Ok(micros.map(Duration::from_micros)),
+                _ => Err(ConnectionError::Foreign("an answer of another kind".into())),
             }
-            Err(ConnectionError::Foreign("an answer of another kind".into()))
         });
         answer.map_err(|error| failed(error, address, &deadline))
     }
@@ -218,6 +238,19 @@ fn digests(
             Err(ConnectionError::Refused(error))
         }
         Response::Done { .. } => Err(ConnectionError::Foreign("an answer of another kind".into())),
+    }
+}
+
+fn admin(
+    connection: &mut Connection,
+    call: AdminCall,
+    deadline: &Deadline,
+) -> Result<(Header, AdminReply), ConnectionError> {
+    connection.send_any(AnyCall::Admin(call), deadline)?;
+    connection.flush(deadline)?;
+    match connection.receive_any(deadline)?.into_result().map_err(ConnectionError::Refused)? {
+        (header, AnyReply::Admin(reply)) => Ok((header, *reply)),
+        _ => Err(ConnectionError::Foreign("an answer of another kind".into())),
     }
 }
 

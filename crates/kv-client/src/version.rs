@@ -6,6 +6,9 @@ use kv_proto::{AdminCall, AnyCall, Call, ClusterCommand, Error, LogCommand, Writ
 /// First protocol version with more than puts, deletes, compactions and ranges.
 const ANY_CALL_SINCE_VERSION: u16 = 5;
 
+/// First protocol version with [`AdminCall::Health`].
+pub(crate) const HEALTH_SINCE_VERSION: u16 = 6;
+
 /// Fails with the name of the feature if a server of this protocol version does not know the call.
 pub(crate) fn expect_version(call: &AnyCall<'_>, version: u16) -> Result<(), Error> {
     if version >= ANY_CALL_SINCE_VERSION {

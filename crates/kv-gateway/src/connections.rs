@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use kv_proto::AnyResponse;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use crate::etcd::RaisedAlarms;
+
 /// The version of HTTP that a client speaks, as the first bytes of its connection say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpVersion {
@@ -26,6 +28,7 @@ pub struct Connections {
     // The same is true for answers: the number of requests is limited.
     answers: UnboundedSender<Answers>,
     open: Arc<AtomicUsize>,
+    alarms: RaisedAlarms,
 }
 
 /// Answers of the node to the requests of the gateway.
@@ -79,7 +82,8 @@ pub struct Arrivals {
 pub fn connections() -> (Connections, Arrivals) {
     let (queue, events) = unbounded_channel();
     let (answers, answered) = unbounded_channel();
-    let connections = Connections { queue, answers, open: Arc::default() };
+    let connections =
+        Connections { queue, answers, open: Arc::default(), alarms: RaisedAlarms::default() };
     (connections.clone(), Arrivals { events, answers: answered, connections })
 }
 
@@ -104,6 +108,11 @@ impl Connections {
     pub(crate) fn stop(&self) {
         // An error means that the gateway has stopped.
         let _ = self.queue.send(Event::Stop);
+    }
+
+    /// Returns a handle to the alarms that clients raise.
+    pub fn alarms(&self) -> RaisedAlarms {
+        self.alarms.clone()
     }
 
     /// Returns the number of connections that were handed over and are still open.

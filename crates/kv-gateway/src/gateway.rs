@@ -66,9 +66,10 @@ impl Gateway {
     pub fn start(arrivals: Arrivals, node: impl Node, settings: Settings) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let Arrivals { events, answers, connections } = arrivals;
+        let alarms = connections.alarms();
         let thread = std::thread::Builder::new().name("gateway".into()).spawn(move || {
             let head_timeout = settings.head_timeout;
-            let routes = Arc::new(Routes::new(Arc::new(node), settings));
+            let routes = Arc::new(Routes::new(Arc::new(node), settings, alarms));
             let [submits, delivers, renews] = [(); 3].map(|()| Arc::clone(routes.etcd()));
             runtime.spawn(async move { submits.calls().submit().await });
             runtime.spawn(async move { delivers.calls().deliver(answers).await });

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::body::{Body, Incoming};
 use crate::calls::Calls;
-use crate::etcd::{self, Etcd, GrpcCall, Identity};
+use crate::etcd::{self, Etcd, GrpcCall, Identity, RaisedAlarms};
 use crate::gateway::Settings;
 use crate::health::{Parameters, Probe, health, probe};
 use crate::http2::{Limits, Service};
@@ -59,7 +59,7 @@ impl<N: Node> Service for Routes<N> {
 }
 
 impl<N: Node> Routes<N> {
-    pub(crate) fn new(node: Arc<N>, settings: Settings) -> Self {
+    pub(crate) fn new(node: Arc<N>, settings: Settings, raised: RaisedAlarms) -> Self {
         let Settings {
             names,
             allowed_origins: allowed,
@@ -71,7 +71,7 @@ impl<N: Node> Routes<N> {
         } = settings;
         let calls = Calls::new(Arc::clone(&node), answer_timeout);
         let node = Arc::new(Questions::new(node, answer_timeout));
-        let identity = Identity { cluster_id, member_id: node_id, scratch_dir };
+        let identity = Identity { cluster_id, member_id: node_id, scratch_dir, raised };
         let etcd = Arc::new(Etcd::new(calls, Arc::clone(&node), identity));
         let origins = Origins { names, allowed };
         Self { node, etcd, origins, started_at: SystemTime::now() }

@@ -1,5 +1,7 @@
 //! Requests of operators that concern the cluster and not its keys.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::members::MemberRecords;
@@ -23,6 +25,9 @@ pub enum AdminCall {
         /// The entry: see [`Trace::index`].
         index: u64,
     },
+    /// Requests the [`Health`] of a node, which responds from its own state, whatever that is.
+    /// Since protocol version 6.
+    Health,
 }
 
 /// Answers an [`AdminCall`]. The order of the variants and fields is the format.
@@ -47,6 +52,52 @@ pub enum AdminReply {
         /// In microseconds. `None` if the node lacks the entry, or has forgotten the time.
         micros: Option<u64>,
     },
+    /// The health of a node.
+    Health(Health),
+}
+
+/// What a node reports in addition to its [status](crate::NodeStatus): which cluster it belongs to,
+/// and why it may reject requests. The order of the fields is the format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// The id of the cluster's timeline, if the node's state has one. Nodes with different
+    /// timelines belong to different clusters, even if the cluster id is the same.
+    pub timeline: Option<u64>,
+    /// The feature level of the cluster, according to the node's state.
+    pub feature_level: u32,
+    /// The highest feature level that the node supports.
+    pub supported_level: u32,
+    /// The highest feature level that each other member supports, by id. `None` if the member has
+    /// not connected since this node started.
+    pub member_levels: BTreeMap<u64, Option<u32>>,
+    /// False while a node is still receiving or replaying the state for the first time. Its
+    /// timeline and the feature level of the cluster are not reliable then.
+    pub has_complete_state: bool,
+    /// An import has begun and is not finished, so the cluster rejects other writes.
+    pub is_importing: bool,
+    /// The alarms that clients of etcd's API have raised on this node, which rejects their writes.
+    pub alarms: Vec<Alarm>,
+}
+
+/// An alarm of etcd's API. The order of the variants is the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Alarm {
+    /// `NOSPACE`.
+    NoSpace,
+    /// `CORRUPT`.
+    Corrupt,
+}
+
+impl Alarm {
+    /// Returns the name that `etcdctl` prints.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoSpace => "NOSPACE",
+            Self::Corrupt => "CORRUPT",
+        }
+    }
 }
 
 /// The roles of the members of a cluster. The order of the fields is the format.

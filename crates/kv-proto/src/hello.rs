@@ -18,11 +18,11 @@ use crate::limits::Limits;
 /// [`DiskState`](crate::DiskState) in the status of a node. Version 3 adds
 /// [`Sending`](crate::Sending) to that status. Version 4 adds
 /// [`Transaction`](crate::Transaction)s. Version 5 adds the calls of [`AnyCall`](crate::AnyCall)
-/// and changes of leases. No version changed an earlier one: a client of an older version never
-/// receives the newer answers.
+/// and changes of leases. Version 6 adds [`AdminCall::Health`](crate::AdminCall::Health). No
+/// version changed an earlier one: a client of an older version never receives the newer answers.
 ///
 /// [`Call::Backup`]: crate::Call::Backup
-pub const PROTOCOL_VERSION: u16 = 5;
+pub const PROTOCOL_VERSION: u16 = 6;
 
 /// The oldest protocol version that this crate supports.
 pub const OLDEST_PROTOCOL_VERSION: u16 = 1;

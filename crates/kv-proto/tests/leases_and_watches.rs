@@ -138,3 +138,23 @@ fn changes_of_leases_have_the_documented_bytes_and_limits() {
         assert!(matches!(refusal, Err(Error::InvalidOptions { .. })), "{refusal:?}");
     }
 }
+
+#[test]
+fn the_health_of_a_node_has_the_documented_bytes() {
+    let mut health = kv_proto::admin::Health::default();
+    (health.timeline, health.feature_level, health.supported_level) = (Some(9), 3, 4);
+    health.member_levels = [(2, Some(3)), (3, None)].into();
+    health.has_complete_state = true;
+    health.alarms = vec![kv_proto::admin::Alarm::Corrupt];
+    let response = AnyResponse::done(7, HEADER, AnyReply::Admin(AdminReply::Health(health).into()));
+    let body = body_of(&response);
+    let documented: [&[u8]; 5] = [
+        b"\x05\0\0\0\x01\x09\0\0\0\0\0\0\0\x03\0\0\0\x04\0\0\0",
+        b"\x02\0\0\0\0\0\0\0",
+        b"\x02\0\0\0\0\0\0\0\x01\x03\0\0\0\x03\0\0\0\0\0\0\0\0",
+        b"\x01\0",
+        b"\x01\0\0\0\0\0\0\0\x01\0\0\0",
+    ];
+    assert!(body.ends_with(&documented.concat()), "{body:?}");
+    assert_eq!(AnyResponse::decode(&body), Ok(response));
+}

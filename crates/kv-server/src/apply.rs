@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use kv_gateway::Durations;
-use kv_proto::admin::{Membership, Trace};
-use kv_proto::{AdminCall, AdminReply, AnyReply, Error, Header, Setting};
+use kv_gateway::etcd::RaisedAlarms;
+use kv_proto::admin::{Health, Membership, Trace};
+use kv_proto::{AdminCall, AdminReply, AnyReply, Error, FEATURE_LEVEL, Header, Setting};
 use kv_store::{Clock as StoreClock, Store, StoreError};
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
@@ -68,6 +69,7 @@ pub struct KvBackend {
     /// How long it took to make batches durable in the store's file.
     commits: Arc<Histogram>,
     sync_times: Arc<SyncTimes>,
+    alarms: RaisedAlarms,
 }
 
 impl KvBackend {
@@ -113,6 +115,7 @@ impl KvBackend {
             settings: None,
             commits: Arc::default(),
             sync_times: Arc::default(),
+            alarms: RaisedAlarms::default(),
         };
         backend.listen_to_store();
         Ok(backend)
@@ -129,6 +132,13 @@ impl KvBackend {
     #[must_use]
     pub(crate) fn with_sync_times(mut self, sync_times: Arc<SyncTimes>) -> Self {
         self.sync_times = sync_times;
+        self
+    }
+
+    /// Includes these alarms in the health of the node.
+    #[must_use]
+    pub(crate) fn with_alarms(mut self, alarms: RaisedAlarms) -> Self {
+        self.alarms = alarms;
         self
     }
 
@@ -188,6 +198,18 @@ impl KvBackend {
             }
             other => Err(Error::Internal { reason: format!("{other:?} has no answer") }),
         }
+    }
+
+    /// Completes the event loop's part of the node's health.
+    fn health(&self, mut health: Health) -> Health {
+        let cluster = self.state_machine.store().cluster();
+        health.timeline = cluster.timeline.id();
+        health.feature_level = cluster.feature_level;
+        health.supported_level = FEATURE_LEVEL;
+        health.has_complete_state = self.state_machine.applied() > Index::ZERO;
+        health.is_importing = cluster.is_importing;
+        health.alarms = self.alarms.kinds();
+        health
     }
 
     fn membership(&self) -> Result<Membership, Error> {
@@ -345,6 +367,11 @@ impl Backend for KvBackend {
                 let header = self.state_machine.header(term);
                 let reply = self.admin(call).map(|it| (header, AnyReply::Admin(Box::new(it))));
                 self.batch.push(Reply { request_id, result: reply });
+            }
+            Query::Health(health) => {
+                let header = self.state_machine.header(term);
+                let reply = AnyReply::Admin(Box::new(AdminReply::Health(self.health(*health))));
+                self.batch.push(Reply { request_id, result: Ok((header, reply)) });
             }
             Query::Trace(index, stages) => {
                 let header = self.state_machine.header(term);

@@ -142,6 +142,7 @@ impl Server {
             Ok(backend
                 .with_watches(watch_thread)
                 .with_sync_times(sync_times)
+                .with_alarms(http.alarms())
                 .following(in_force, peers))
         })?;
         let observer = Observer {

@@ -4,7 +4,9 @@
 //! the node stops, and meanwhile the node refuses the requests of this API that need space.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use kv_proto::admin::Alarm;
 
 use super::Etcd;
 use super::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
@@ -15,11 +17,22 @@ use crate::report::Report;
 /// The most raised alarms. A client may name any number as a member.
 const MAX_RAISED: usize = 256;
 
-/// The alarms that clients have raised, each with the member that it names.
-#[derive(Debug, Default)]
-pub(super) struct RaisedAlarms(Mutex<BTreeSet<(AlarmType, u64)>>);
+/// The alarms that clients have raised, each with the member that it names. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct RaisedAlarms(Arc<Mutex<BTreeSet<(AlarmType, u64)>>>);
 
 impl RaisedAlarms {
+    /// Returns each kind of alarm that is raised.
+    pub fn kinds(&self) -> Vec<Alarm> {
+        let kind = |(kind, _): &(AlarmType, u64)| match kind {
+            AlarmType::Corrupt => Alarm::Corrupt,
+            _ => Alarm::NoSpace,
+        };
+        let mut kinds: Vec<Alarm> = self.lock().iter().map(kind).collect();
+        kinds.dedup();
+        kinds
+    }
+
     /// Checks that a request may add to the store.
     pub(super) fn check(&self) -> Result<()> {
         match self.lock().last() {

@@ -46,7 +46,6 @@ use hyper::body::Bytes;
 use kv_proto::Header;
 use prost::Message;
 
-use self::alarms::RaisedAlarms;
 use self::lease::Renewals;
 use self::messages::ResponseHeader;
 use self::schema::SCHEMA;
@@ -57,6 +56,7 @@ use crate::calls::Calls;
 use crate::http2::Memory;
 use crate::node::{Node, Questions};
 
+pub use self::alarms::RaisedAlarms;
 pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
 pub(crate) use self::json::method as json_method;
 
@@ -97,11 +97,12 @@ pub(crate) struct Identity {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     pub(crate) scratch_dir: PathBuf,
+    pub(crate) raised: RaisedAlarms,
 }
 
 impl<N: Node> Etcd<N> {
     pub(crate) fn new(calls: Calls<N>, node: Arc<Questions<N>>, identity: Identity) -> Self {
-        let Identity { cluster_id, member_id, scratch_dir } = identity;
+        let Identity { cluster_id, member_id, scratch_dir, raised } = identity;
         let (term, renewals) = (AtomicU64::new(0), Renewals::default());
         Self {
             calls,
@@ -112,7 +113,7 @@ impl<N: Node> Etcd<N> {
             term,
             renewals,
             backlogs: Memory::default(),
-            raised: RaisedAlarms::default(),
+            raised,
             first_compaction: AtomicI64::new(-1),
         }
     }

@@ -134,6 +134,7 @@ fn admin_call(call: AdminCall) -> replica::Call {
         AdminCall::TransferLeadership { to } => {
             replica::Call::TransferLeadership(to.map(NodeId::new), query)
         }
+        AdminCall::Health => replica::Query::Health(Box::default()).into_call(),
         _ => query.into_call(),
     }
 }

@@ -51,7 +51,11 @@ impl Divergence {
         let Some(index) = self.corrupt_at() else { return Ok(()) };
         match call {
             Call::Local(
-                Query::Status(_) | Query::Digests(_) | Query::Backup(_) | Query::Report(..),
+                Query::Status(_)
+                | Query::Digests(_)
+                | Query::Backup(_)
+                | Query::Report(..)
+                | Query::Health(_),
             ) => Ok(()),
             _ => Err(Error::Diverged { node: self.node, index }),
         }

@@ -19,6 +19,7 @@ mod members;
 mod request;
 mod ticks;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,6 +76,8 @@ pub struct KvApplication {
     ticks: Ticks,
     leases: LeaseCommands,
     feature_level: u32,
+    /// The feature level that each peer sent last.
+    peer_levels: BTreeMap<NodeId, u32>,
     /// The revision to compact to, because there is too much history.
     excess: Option<Revision>,
     next_transfer_at: Time,
@@ -111,6 +114,7 @@ impl KvApplication {
             ticks: Ticks::new(Duration::from_millis(50)),
             leases: LeaseCommands::new(Duration::from_millis(300), own.get()),
             feature_level: 0,
+            peer_levels: BTreeMap::new(),
             excess: None,
             next_transfer_at: Time::ZERO,
             log_retention: None,
@@ -264,6 +268,12 @@ impl Application for KvApplication {
                 answers::report(&status(), self.divergence.corrupt_at().is_some(), report);
                 report.members = Arc::clone(&self.records);
             }
+            Query::Health(health) => {
+                let members = status().raft.cluster;
+                let others = members.members().filter(|id| *id != self.own);
+                health.member_levels =
+                    others.map(|id| (id.get(), self.peer_levels.get(&id).copied())).collect();
+            }
             Query::Lease(_, time) => *time = self.ticks.time_millis(),
         }
     }
@@ -297,6 +307,7 @@ impl Application for KvApplication {
     }
 
     fn introduced(&mut self, peer: NodeId, feature_level: u32) {
+        self.peer_levels.insert(peer, feature_level);
         self.commands.iter_mut().for_each(|it| it.learn_level(peer, feature_level));
     }
 

@@ -1,6 +1,7 @@
 //! The requests of clients, as the event loop and the apply thread see them.
 
 use kv_gateway::{Answer, Report};
+use kv_proto::admin::Health;
 use kv_proto::{AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, StatusReply};
 use raft_core::Index;
 use raft_node::replica::Stage;
@@ -49,6 +50,8 @@ pub enum Query {
     Digests(Option<Difference>),
     /// Complete these numbers of the node. The event loop and the apply thread add what they know.
     Report(Box<Report>, Answer<Report>),
+    /// Return the health of this node. The event loop and the apply thread add what they know.
+    Health(Box<Health>),
     /// Answer a request of an operator.
     Admin(AdminCall),
     /// Answer with the index and the stages of a write, which the event loop adds.
@@ -63,7 +66,11 @@ impl Query {
         let is_local = match &self {
             Self::Range(query) => query.range.options.consistency == Consistency::Stale,
             Self::Backup(backup) => backup.piece > 0 || backup.consistency == Consistency::Stale,
-            Self::Time | Self::Status(_) | Self::Digests(_) | Self::Report(..) => true,
+            Self::Time
+            | Self::Status(_)
+            | Self::Digests(_)
+            | Self::Report(..)
+            | Self::Health(_) => true,
             Self::Admin(call) => matches!(call, AdminCall::Membership | AdminCall::SyncTime { .. }),
             Self::Lease(..) | Self::Transaction(_) | Self::Trace(..) | Self::ConfirmRead(_) => {
                 false

@@ -16,6 +16,7 @@ mod etcd;
 mod failing_disk;
 mod faults;
 mod full_disk;
+mod health;
 mod history;
 mod hostile;
 mod hosts;

@@ -498,6 +498,7 @@ impl Node {
             | Query::Time
             | Query::Digests(_)
             | Query::Admin(_)
+            | Query::Health(_)
             | Query::Report(..)
             | Query::ConfirmRead(_) => {
                 panic!("nobody asks for this here")

@@ -419,6 +419,7 @@ impl World {
             // and no simulated node serves HTTP or operators.
             Query::Backup(_)
             | Query::Admin(_)
+            | Query::Health(_)
             | Query::Trace(..)
             | Query::Report(..)
             | Query::ConfirmRead(_) => {}
