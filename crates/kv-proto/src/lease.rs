@@ -8,6 +8,7 @@ use wire::codec;
 
 use crate::error::Error;
 use crate::ids::LeaseId;
+use crate::rejection::Rejection;
 use crate::reply::Bytes;
 
 /// The first byte of every command of this layout.
@@ -77,23 +78,20 @@ impl LeaseCommand {
     /// [`Error::InvalidOptions`] for too many renewals, for a time to live above
     /// [`MAX_TTL_MILLIS`], and for the id 0, which stands for no lease.
     pub fn validate(&self) -> Result<(), Error> {
-        let reason = match self {
-            Self::Grant { id: Some(id), .. } if id.get() == 0 => {
-                "a lease cannot have the id 0, which stands for none: leave it out, or use another"
-                    .to_owned()
+        match self {
+            Self::Grant { id: Some(id), .. } if id.get() == 0 => Err(Rejection::LeaseIdZero.into()),
+            Self::Grant { ttl_millis, .. } if *ttl_millis > MAX_TTL_MILLIS => {
+                let (seconds, limit) = (ttl_millis / 1000, MAX_TTL_MILLIS / 1000);
+                Err(Rejection::TtlTooLong { seconds, limit }.into())
             }
-            Self::Grant { ttl_millis, .. } if *ttl_millis > MAX_TTL_MILLIS => format!(
-                "a time to live of {} s is above the limit of {} s: use a shorter one",
-                ttl_millis / 1000,
-                MAX_TTL_MILLIS / 1000
-            ),
-            Self::Renew { ids } if ids.len() > MAX_RENEWALS => format!(
-                "the request renews {} leases, above the limit of {MAX_RENEWALS}: split it",
-                ids.len()
-            ),
-            _ => return Ok(()),
-        };
-        Err(Error::InvalidOptions { reason })
+            Self::Renew { ids } if ids.len() > MAX_RENEWALS => Err(Error::InvalidOptions {
+                reason: format!(
+                    "the request renews {} leases, above the limit of {MAX_RENEWALS}: split it",
+                    ids.len()
+                ),
+            }),
+            _ => Ok(()),
+        }
     }
 }
 

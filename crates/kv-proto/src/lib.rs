@@ -6,6 +6,7 @@
 //! and [`watch`] reports changes. [`admin`] has the requests of operators, [`settings`] what they
 //! set. [`log_command`] is what the log holds. [`reply`] is a successful answer, [`error`] a failed
 //! one. [`hello`], [`request`] and [`response`] are the frames. [`exit`] maps errors to exit codes.
+//! `rejection` has the error sentences that are replicated, and therefore frozen.
 //!
 //! One rule shapes every format here: **the codec of `wire` encodes the metadata, and the raw keys
 //! and values follow.** A write request contains exactly the bytes of the [`Command`], so a server
@@ -29,6 +30,8 @@ pub mod limits;
 pub mod log_command;
 pub mod members;
 pub mod range;
+#[doc(hidden)]
+pub mod rejection;
 pub mod reply;
 pub mod request;
 pub mod response;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::ids::Revision;
 use crate::limits::Limits;
+use crate::rejection::Rejection;
 use crate::span::{Span, TO_THE_END, prefix_end};
 
 /// Reads the pairs of some keys at one revision.
@@ -117,10 +118,7 @@ impl Range {
         limits.check_key(&self.key)?;
         limits.check_range_end(&self.range_end)?;
         if self.options.limit == Some(0) {
-            return Err(Error::InvalidOptions {
-                reason: "a limit of 0 returns nothing: leave it out, or ask for the count only"
-                    .into(),
-            });
+            return Err(Rejection::LimitOfZero.into());
         }
         Ok(())
     }

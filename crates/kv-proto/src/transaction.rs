@@ -14,8 +14,8 @@ use crate::error::Error;
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 use crate::range::{Range, RangeOptions};
+use crate::rejection::Rejection;
 use crate::reply::{DeleteReply, PutReply, RangeReply};
-use crate::settings::Setting;
 use crate::span::Span;
 
 /// Maximum number of transactions inside each other, the outermost included.
@@ -440,24 +440,25 @@ impl<'a> Transaction<'a> {
         let mut steps = 0;
         self.check_steps(limits, 1, &mut steps)?;
         if steps > MAX_STEPS {
-            return Err(too_many("comparisons and operations in all", steps, MAX_STEPS));
+            return Err(Rejection::TooManySteps { count: steps, limit: MAX_STEPS }.into());
         }
         self.check_duplicates()
     }
 
     /// Checks the number of comparisons, and of operations in each branch, against `limit`: the
-    /// value of [`Setting::MaxTxnOps`].
+    /// value of [`Setting::MaxTxnOps`](crate::Setting::MaxTxnOps).
     ///
     /// # Errors
     ///
     /// [`Error::InvalidOptions`] with the number and the limit.
     pub fn check_operations(&self, limit: u64) -> Result<(), Error> {
-        let operations = self.then.len().max(self.otherwise.len());
-        for (what, count) in [("comparisons", self.compare.len()), ("operations", operations)] {
-            if count as u64 > limit {
-                let excess = format!("the transaction has {count} {what}");
-                return Err(Setting::MaxTxnOps.exceeded(limit, &excess, "split it"));
-            }
+        let count = self.compare.len();
+        if count as u64 > limit {
+            return Err(Rejection::TooManyComparisons { count, limit }.into());
+        }
+        let count = self.then.len().max(self.otherwise.len());
+        if count as u64 > limit {
+            return Err(Rejection::TooManyOperations { count, limit }.into());
         }
         self.then.iter().chain(&self.otherwise).try_for_each(|operation| match operation {
             Operation::Transaction(nested) => nested.check_operations(limit),
@@ -517,7 +518,7 @@ impl<'a> Transaction<'a> {
     /// Checks each comparison and operation by itself, and adds their number to `steps`.
     fn check_steps(&self, limits: &Limits, depth: usize, steps: &mut usize) -> Result<(), Error> {
         if depth > MAX_DEPTH {
-            return Err(too_many("transactions inside each other", depth, MAX_DEPTH));
+            return Err(Rejection::TooDeep { depth, limit: MAX_DEPTH }.into());
         }
         *steps += self.compare.len() + self.then.len() + self.otherwise.len();
         for Compare { key, range_end, target, .. } in &self.compare {
@@ -618,7 +619,7 @@ fn check_no_key_twice(written: &mut [Written<'_>]) -> Result<(), Error> {
             let is_deleted = deleted.is_some_and(|deleted| deleted.end >= it.end);
             let is_put = last_put.is_some_and(|last| last.first == it.first && last.at != it.at);
             if is_deleted || is_put {
-                return Err(changed_twice(it.first));
+                return Err(Rejection::ChangedTwice { key: it.first }.into());
             }
             last_put = Some(*it);
         } else if longest.is_none_or(|longest| it.end > longest.end) {
@@ -633,24 +634,6 @@ fn check_no_key_twice(written: &mut [Written<'_>]) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-fn changed_twice(key: &[u8]) -> Error {
-    const SHOWN_BYTES: usize = 64;
-    let shown = key[..key.len().min(SHOWN_BYTES)].escape_ascii();
-    let more = if key.len() > SHOWN_BYTES { "..." } else { "" };
-    invalid(format!(
-        "one branch of the transaction changes the key \"{shown}{more}\" twice: keep one of the \
-         changes"
-    ))
-}
-
-fn too_many(what: &str, count: usize, limit: usize) -> Error {
-    invalid(format!("the transaction has {count} {what}, above the limit of {limit}: split it"))
-}
-
-fn invalid(reason: impl Into<String>) -> Error {
-    Error::InvalidOptions { reason: reason.into() }
 }
 
 fn length<T>(items: &[T]) -> u32 {
@@ -668,7 +651,7 @@ impl<'a> StepReader<'a> {
     fn transaction(&mut self, counts: [u32; 3], depth: usize) -> Result<Transaction<'a>, Error> {
         // Checked here as well, because every level needs stack.
         if depth > MAX_DEPTH {
-            return Err(too_many("transactions inside each other", depth, MAX_DEPTH));
+            return Err(Rejection::TooDeep { depth, limit: MAX_DEPTH }.into());
         }
         let [compare, then, otherwise] = counts;
         // No count allocates memory before its steps are there.

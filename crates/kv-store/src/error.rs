@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kv_proto::FEATURE_LEVEL;
+use kv_proto::rejection::Rejection;
 
 use crate::store::Applied;
 
@@ -161,6 +162,12 @@ impl Failure {
 impl From<kv_proto::Error> for Failure {
     fn from(error: kv_proto::Error) -> Self {
         Self::Refused(error)
+    }
+}
+
+impl From<Rejection<'_>> for Failure {
+    fn from(rejection: Rejection<'_>) -> Self {
+        Self::Refused(rejection.into())
     }
 }
 

@@ -4,6 +4,9 @@
 //! A write is applied only if its outcome can be kept, and before its `until`. So once an outcome
 //! is forgotten, no copy can be new any more. "Not applied" is final: a client that
 //! receives this answer may send the same write under another identity.
+//!
+//! An outcome enters the digest as it is encoded. So every error with a sentence that an admitted
+//! write can get must be a `kv_proto::rejection::Rejection`, whose wording is frozen.
 
 use kv_proto::identity::MAX_VALID_MILLIS;
 use kv_proto::{

@@ -1,5 +1,6 @@
 //! Puts and deletes.
 
+use kv_proto::rejection::Rejection;
 use kv_proto::span::Span;
 use kv_proto::{
     Bytes, Delete, DeleteReply, Error, KeyValue, LeaseChange, Part, Put, PutReply, Revision,
@@ -84,13 +85,7 @@ impl Store {
         }
         if count > limits.max_reply_pairs.max(1) {
             let limit = limits.max_reply_pairs;
-            return Err(Error::InvalidOptions {
-                reason: format!(
-                    "the delete would return {count} pairs, above the limit of {limit} in one \
-                     answer: delete a smaller range, or do not ask for what was there"
-                ),
-            }
-            .into());
+            return Err(Rejection::TooManyDeletedPairs { count, limit }.into());
         }
         let values = self.values.reader();
         let pair = |found: LiveKey<'_>| Ok(found.to_key_value(found.value(&values)?));

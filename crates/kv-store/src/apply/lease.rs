@@ -4,6 +4,7 @@
 //! leader puts a tick in front of each batch with such a command, so that this time includes all
 //! that the leader has counted.
 
+use kv_proto::rejection::Rejection;
 use kv_proto::{Error, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Setting};
 
 use crate::error::Failure;
@@ -90,9 +91,7 @@ impl Store {
     pub(super) fn change_leases(&mut self, command: &LeaseCommand) -> Result<LeaseReply, Failure> {
         let now = self.timed.now;
         match *command {
-            LeaseCommand::Grant { id: None, .. } => {
-                Err(Error::malformed("a lease whose proposer has chosen no id").into())
-            }
+            LeaseCommand::Grant { id: None, .. } => Err(Rejection::LeaseWithoutId.into()),
             LeaseCommand::Grant { id: Some(id), .. } if self.timed.leases.get(id).is_some() => {
                 Ok(LeaseReply::Exists { id })
             }
@@ -122,8 +121,7 @@ impl Store {
         if count <= limit {
             return Ok(());
         }
-        let excess = format!("the cluster would have {count} leases");
-        Err(Setting::MaxLeases.exceeded(limit, &excess, "let keys share a lease"))
+        Err(Rejection::TooManyLeases { count, limit }.into())
     }
 
     /// Returns the time to live of each lease, or 0 if there is none.

@@ -14,6 +14,7 @@ mod kv;
 mod lease;
 mod transaction;
 
+use kv_proto::rejection::Rejection;
 use kv_proto::{
     AnyReply, Command, Error, Identity, LeaseCommand, LogCommand, LogCommandError, Part, Reply,
     Write,
@@ -65,9 +66,7 @@ impl Store {
             _ => false,
         };
         if self.cluster.is_importing && !imports {
-            let reason = "the store takes over the content of another one, and refuses other \
-                          writes until that ends";
-            return Err(Error::InvalidOptions { reason: reason.into() }.into());
+            return Err(Rejection::Importing.into());
         }
         let reply = match write {
             Write::Command(Command::Put(put)) => Reply::Put(self.put(&put, hint)?),

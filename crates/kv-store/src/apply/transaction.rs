@@ -6,9 +6,9 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::iter;
 
+use kv_proto::rejection::Rejection;
 use kv_proto::span::Span;
 use kv_proto::{
     Bytes, Compare, Delete, DeleteReply, Direction, Error, LeaseId, Limits, Operation,
@@ -312,7 +312,7 @@ impl Plan<'_, '_> {
         let reply = pending.complete()?;
         let is_limited = range.options.limit.or(range.options.max_bytes).is_some();
         if reply.more && !is_limited {
-            return Err(too_long().into());
+            return Err(Rejection::ReplyTooLong.into());
         }
         for kv in &reply.kvs {
             budget.answer(kv.key.len() + kv.value.len())?;
@@ -468,9 +468,8 @@ impl Budget {
 
     /// Counts this number of visited keys against the limit.
     fn visit_all(&mut self, keys: u64) -> Result<(), Error> {
-        self.keys = self.keys.checked_sub(keys).ok_or_else(|| {
-            beyond(format!("look at more than {MAX_VISITED_KEYS} keys: name smaller ranges"))
-        })?;
+        let left = self.keys.checked_sub(keys);
+        self.keys = left.ok_or(Rejection::TooManyVisitedKeys { limit: MAX_VISITED_KEYS })?;
         Ok(())
     }
 
@@ -490,26 +489,17 @@ impl Budget {
     }
 
     fn load_bytes(&mut self, bytes: usize) -> Result<(), Error> {
-        self.value_bytes = self.value_bytes.checked_sub(bytes as u64).ok_or_else(|| {
-            beyond(format!("load more than {MAX_SORT_BYTES} bytes of values: split it"))
-        })?;
+        let left = self.value_bytes.checked_sub(bytes as u64);
+        self.value_bytes = left.ok_or(Rejection::TooManyLoadedBytes { limit: MAX_SORT_BYTES })?;
         Ok(())
     }
 
     /// Accounts for a pair in the answer.
     fn answer(&mut self, bytes: usize) -> Result<(), Error> {
         let left = self.reply_pairs.checked_sub(1).zip(self.reply_bytes.checked_sub(bytes));
-        (self.reply_pairs, self.reply_bytes) = left.ok_or_else(too_long)?;
+        (self.reply_pairs, self.reply_bytes) = left.ok_or(Rejection::ReplyTooLong)?;
         Ok(())
     }
-}
-
-fn too_long() -> Error {
-    beyond("return more than fits into one answer: give its ranges limits, or split it")
-}
-
-fn beyond(what: impl Display) -> Error {
-    Error::InvalidOptions { reason: format!("the transaction would {what}") }
 }
 
 /// `kv-proto` may name more than this release of the store was built for.

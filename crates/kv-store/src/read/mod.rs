@@ -12,6 +12,7 @@ mod old;
 mod page;
 pub(crate) mod pending;
 
+use kv_proto::rejection::Rejection;
 use kv_proto::span::Span;
 use kv_proto::{Direction, Error, Filters, Range, RangeReply, Revision, SortBy};
 
@@ -169,9 +170,5 @@ fn check_sortable(value_bytes: u64) -> Result<(), Error> {
     if value_bytes <= MAX_SORT_BYTES {
         return Ok(());
     }
-    let reason = format!(
-        "more than {MAX_SORT_BYTES} bytes of values would have to be sorted: sort a smaller \
-         range, or by something else"
-    );
-    Err(Error::InvalidOptions { reason })
+    Err(Rejection::TooManySortedBytes { limit: MAX_SORT_BYTES }.into())
 }
