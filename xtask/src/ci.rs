@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use crate::bench::instructions;
 use crate::failure::{Context, Failure};
-use crate::released::{self, RELEASED};
+use crate::released::{self, RELEASES, Release};
 use crate::torture;
 use crate::workspace::{self, Profile, succeed};
 
@@ -83,10 +83,10 @@ const STEPS: [Step; 14] = [
     }),
     ("instructions", || instructions::run(instructions::Options::default())),
     ("programs", || {
-        if_released_is_here(|| {
-            released::check_programs(RELEASED)?;
+        for_each_release(|release| {
+            released::check_programs(release)?;
             // For the upgrade.
-            released::server(RELEASED).map(drop)
+            released::server(release.commit).map(drop)
         })
     }),
     ("torture", || {
@@ -94,19 +94,21 @@ const STEPS: [Step; 14] = [
         torture::run(&programs.server, TORTURE)
     }),
     ("upgrade", || {
-        if_released_is_here(|| {
-            let programs = workspace::build_programs(Profile::Test)?;
-            torture::upgrade::run(&released::server(RELEASED)?, &programs.server)
-        })
+        let programs = workspace::build_programs(Profile::Test)?;
+        for_each_release(|release| torture::upgrade::run(release, &programs.server))
     }),
 ];
 
-/// Runs a step that needs the released version, which a shallow clone lacks.
-fn if_released_is_here(step: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
-    if released::is_in_history(RELEASED) {
-        return step();
+/// Runs a step for each release in the repository. A shallow clone may lack some.
+fn for_each_release(step: impl Fn(&Release) -> Result<(), Failure>) -> Result<(), Failure> {
+    for release in &RELEASES {
+        let commit = release.commit;
+        if released::is_in_history(commit) {
+            step(release).context(|| format!("release {commit}"))?;
+        } else {
+            println!("skipped: this is no whole clone, and lacks the released commit {commit}");
+        }
     }
-    println!("skipped: this is no whole clone, and lacks the released commit {RELEASED}");
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
-use xtask::{bench, ci, cluster, etcd, model, released, sim, tidy, torture};
+use xtask::{bench, ci, cluster, etcd, model, sim, tidy, torture};
 
 /// The project's own commands
 #[derive(Parser, Debug)]
@@ -45,7 +45,7 @@ enum Task {
         #[command(flatten)]
         options: torture::Options,
     },
-    /// Upgrade a cluster of the released version node by node, during writes
+    /// Upgrade a cluster of each released version node by node, during writes
     Upgrade(torture::upgrade::Options),
     /// Run etcd's own clients and tools against real nodes (needs Go and protoc)
     Etcd {
@@ -103,7 +103,7 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Model { arguments } => model::run(&arguments),
         Task::Upgrade(options) => {
             let new = workspace::build_programs(Profile::Test)?.server;
-            torture::upgrade::run(&released::server(&options.from)?, &new)
+            options.releases().try_for_each(|release| torture::upgrade::run(release, &new))
         }
         Task::Etcd { arguments } => etcd::run(&arguments),
         Task::Floor { role } => bench::cluster::floor::play(&role),

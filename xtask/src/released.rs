@@ -1,5 +1,5 @@
-//! The released version, from the history of the repository: builds its `kv-server`, and compiles
-//! its programs with the current libraries.
+//! The released versions, from the history of the repository: builds their `kv-server`, and
+//! compiles their programs with the current libraries.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,8 +8,60 @@ use std::process::{Command, Stdio};
 use crate::failure::{Context, Failure};
 use crate::workspace::{self, quick_cargo, quick_folder, succeed};
 
-/// The released commit. Its nodes must work in one cluster with current ones.
-pub const RELEASED: &str = "772ba77";
+/// A released version. Its nodes must work in one cluster with current ones, and programs that were
+/// written for its libraries must still compile.
+#[derive(Clone, Copy, Debug)]
+pub struct Release {
+    /// The released commit.
+    pub commit: &'static str,
+    /// The highest feature level that its nodes support.
+    pub feature_level: u32,
+    /// Its public libraries.
+    libraries: &'static [&'static str],
+    /// Its programs. Together they use most of what the libraries offer.
+    programs: &'static [&'static str],
+}
+
+/// Version 0.1.0.
+pub const FIRST: Release = Release {
+    commit: "772ba77",
+    feature_level: 0,
+    libraries: &[
+        "wire",
+        "handoff",
+        "raft-core",
+        "raft-storage",
+        "raft-net-tcp",
+        "kv-proto",
+        "kv-client",
+    ],
+    programs: &["kv-server", "kv-cli", "durable-counter"],
+};
+
+/// The release with etcd's API and `raft-node`.
+const SECOND: Release = Release {
+    commit: "fdf782e",
+    feature_level: 3,
+    libraries: &[
+        "wire",
+        "handoff",
+        "addresses",
+        "durable-fs",
+        "pacing",
+        "raft-core",
+        "raft-storage",
+        "raft-net-tcp",
+        "raft-node",
+        "raft-node-sim",
+        "kv-proto",
+        "kv-client",
+    ],
+    // The simulator is the user of `raft-node-sim`, and of the inner parts of `raft-node`.
+    programs: &["kv-server", "kv-cli", "durable-counter", "raft-sim"],
+};
+
+/// All releases, oldest first.
+pub const RELEASES: [Release; 2] = [FIRST, SECOND];
 
 /// Builds the `kv-server` of the commit `release`, unless an earlier run has done that. The program
 /// and its sources stay in a folder of the target directory.
@@ -49,47 +101,45 @@ pub fn optimised_server(release: &str) -> Result<PathBuf, Failure> {
     Ok(program)
 }
 
-/// The released libraries. Programs that were written for them must go on compiling.
-const LIBRARIES: [&str; 7] =
-    ["wire", "handoff", "raft-core", "raft-storage", "raft-net-tcp", "kv-proto", "kv-client"];
-
-/// The programs of the released version. Together they use most of what its libraries offer.
-const PROGRAMS: [&str; 3] = ["kv-server", "kv-cli", "durable-counter"];
-
-/// Checks that the programs of the commit `release` compile with the current `LIBRARIES`. They
-/// may use items that are deprecated since.
+/// Checks that the programs of `release` compile with the current libraries. They may use items
+/// that are deprecated since.
 ///
 /// # Errors
 ///
 /// If the repository lacks the commit, or a program no longer compiles.
-pub fn check_programs(release: &str) -> Result<(), Failure> {
+pub fn check_programs(release: &Release) -> Result<(), Failure> {
     let metadata = workspace::metadata()?;
     let (root, target) = (metadata.workspace_root.as_std_path(), &metadata.target_directory);
-    let folder = target.join("released").join(release).join("programs").into_std_path_buf();
+    let folder = target.join("released").join(release.commit).join("programs").into_std_path_buf();
     if folder.exists() {
         fs::remove_dir_all(&folder).context(|| format!("cannot remove {}", folder.display()))?;
     }
-    unpack(release, &folder)?;
+    unpack(release.commit, &folder)?;
     let cannot_change = || format!("cannot change the sources in {}", folder.display());
     let manifest = fs::read_to_string(folder.join("Cargo.toml")).context(cannot_change)?;
-    let manifest = with_current_libraries(&manifest, root)?;
+    let manifest = with_current_libraries(release, &manifest, root)?;
     fs::write(folder.join("Cargo.toml"), manifest).context(cannot_change)?;
     // The versions that are already downloaded.
     fs::copy(root.join("Cargo.lock"), folder.join("Cargo.lock")).context(cannot_change)?;
     let mut check = workspace::cargo(&["check"]);
     check.current_dir(&folder).env("CARGO_TARGET_DIR", target);
-    succeed(check.args(PROGRAMS.iter().flat_map(|program| ["--package", program])))
+    succeed(check.args(release.programs.iter().flat_map(|program| ["--package", program])))
 }
 
 /// Returns the manifest of a workspace that has only the programs, and takes the libraries from the
 /// workspace at `root`.
-fn with_current_libraries(manifest: &str, root: &Path) -> Result<String, Failure> {
+fn with_current_libraries(
+    release: &Release,
+    manifest: &str,
+    root: &Path,
+) -> Result<String, Failure> {
     let start = manifest.find("[workspace.package]");
     let start = start.ok_or_else(|| Failure::new("the released workspace has no common fields"))?;
-    let members = PROGRAMS.map(|program| format!("\"crates/{program}\"")).join(", ");
+    let members = release.programs.iter().map(|program| format!("\"crates/{program}\""));
+    let members = members.collect::<Vec<_>>().join(", ");
     let mut text = format!("[workspace]\nresolver = \"3\"\nmembers = [{members}]\n\n");
     text += &manifest[start..];
-    for library in LIBRARIES {
+    for library in release.libraries {
         let path = format!("crates/{library}");
         let current = format!("\"{}\"", root.join(&path).display());
         text = text.replace(&format!("\"{path}\""), &current);

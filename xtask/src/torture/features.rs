@@ -1,4 +1,4 @@
-//! The features that the released version lacks, tried at every node during an upgrade.
+//! The features that the first release lacks, tried at every node during an upgrade.
 
 use std::error::Error;
 use std::io::{Read, Write};
@@ -7,17 +7,22 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::{
-    self, AnyCall, AnyReply, Compare, Identity, Import, MemberCommand, PROTOCOL_VERSION, Revision,
-    Setting, Watch,
+    self, AnyCall, AnyReply, Compare, Identity, Import, MemberCommand, Revision, Setting, Watch,
 };
 use kv_client::{Connection, Deadline, Kv, Options};
 
 use super::fleet::TIMEOUT;
 use crate::failure::Failure;
 
-type Tried = Result<(), Box<dyn Error>>;
+/// The feature level from which all of these features work.
+pub(super) const LEVEL: u32 = 3;
 
-/// The word by which a mixed cluster refuses a feature, or `None` if it works there; and its use.
+/// The version of the client protocol from which a node can read all of their requests.
+const PROTOCOL_VERSION: u16 = 5;
+
+pub(super) type Tried = Result<(), Box<dyn Error>>;
+
+/// The word by which a cluster of level 0 rejects a feature, or `None` if it works; and its use.
 type Feature<T> = (Option<&'static str>, fn(&T) -> Tried);
 
 /// Features of the client library, which may begin at a node of either version.
@@ -59,10 +64,10 @@ const OF_THE_LIBRARY: [Feature<Kv>; 7] = [
     }),
 ];
 
-/// Features whose requests only an upgraded node can read.
+/// Features whose requests a node of the first release cannot read.
 const OF_A_NEW_NODE: [Feature<str>; 5] = [
     (Some("identities"), ask_for_outcome),
-    (None, |node| post(node, "kv/put", r#"{"key":"bmV3"}"#)),
+    (None, put_and_read_back),
     (None, |node| post(node, "kv/range", r#"{"key":"bmV3"}"#)),
     (Some("transactions"), |node| {
         post(node, "kv/txn", r#"{"success":[{"request_put":{"key":"bmV3"}}]}"#)
@@ -70,21 +75,21 @@ const OF_A_NEW_NODE: [Feature<str>; 5] = [
     (Some("leases"), |node| post(node, "lease/grant", r#"{"TTL":"600"}"#)),
 ];
 
-/// Tries every feature at each of these client addresses.
+/// Tries every feature at each of these client addresses, in a cluster at this feature level.
 ///
 /// # Errors
 ///
-/// If a feature fails that should work, or if a mixed cluster does not refuse one by its name.
-pub(super) fn check(nodes: &[String], is_mixed: bool) -> Result<(), Failure> {
+/// If a feature fails that should work, or if one that the level lacks is not rejected by its name.
+pub(super) fn check(nodes: &[String], level: u32) -> Result<(), Failure> {
     let check_at = |node: &str| -> Tried {
         for (name, try_it) in OF_THE_LIBRARY {
             let client = || Kv::with_options([node], Options { timeout: TIMEOUT });
-            expect(name.filter(|_| is_mixed), || try_it(&client()?))?;
+            expect(name.filter(|_| level < LEVEL), || try_it(&client()?))?;
         }
-        if Connection::open(node, &Deadline::after(TIMEOUT))?.welcome().version == PROTOCOL_VERSION
+        if Connection::open(node, &Deadline::after(TIMEOUT))?.welcome().version >= PROTOCOL_VERSION
         {
             for (name, try_it) in OF_A_NEW_NODE {
-                expect(name.filter(|_| is_mixed), || try_it(node))?;
+                expect(name.filter(|_| level < LEVEL), || try_it(node))?;
             }
         }
         Ok(())
@@ -95,7 +100,7 @@ pub(super) fn check(nodes: &[String], is_mixed: bool) -> Result<(), Failure> {
 }
 
 /// Expects success, or a refusal with this name. Other errors may be those of an election.
-fn expect(refused_as: Option<&str>, try_it: impl Fn() -> Tried) -> Tried {
+pub(super) fn expect(refused_as: Option<&str>, try_it: impl Fn() -> Tried) -> Tried {
     let give_up = Instant::now() + TIMEOUT;
     loop {
         match (try_it().map_err(|error| error.to_string()), refused_as) {
@@ -125,8 +130,19 @@ fn ask_for_outcome(node: &str) -> Tried {
     }
 }
 
+/// Puts a key through etcd's API, which a follower forwards, and finds it in this cluster.
+fn put_and_read_back(node: &str) -> Tried {
+    let kv = Kv::with_options([node], Options { timeout: TIMEOUT })?;
+    kv.delete("new")?;
+    post(node, "kv/put", r#"{"key":"bmV3","value":"ZXRjZA=="}"#)?;
+    match kv.get("new")? {
+        Some(found) if *found.value == *b"etcd" => Ok(()),
+        other => Err(format!("after an acknowledged put, the cluster has {other:?}").into()),
+    }
+}
+
 /// Makes a call of etcd's API, with JSON.
-fn post(node: &str, call: &str, body: &str) -> Tried {
+pub(super) fn post(node: &str, call: &str, body: &str) -> Tried {
     let mut stream = TcpStream::connect(node)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let headers = format!("Host: {node}\r\nConnection: close\r\nContent-Length: {}", body.len());

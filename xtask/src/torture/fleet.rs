@@ -161,7 +161,10 @@ impl Fleet {
         let spec = NodeSpec { program: program.into(), ..self.spec(member) };
         let mut node = Node::start(&spec, &Output::File(self.log(id)))?;
         let status = node.wait_until(Instant::now() + TIMEOUT)?;
-        if status.is_some_and(|status| !status.success()) && self.has_said(id, "or a newer one") {
+        // It finds either a newer file format, or a higher feature level.
+        let reasons = ["or a newer one", "this release knows levels up to"];
+        let has_reason = reasons.iter().any(|reason| self.has_said(id, reason));
+        if status.is_some_and(|status| !status.success()) && has_reason {
             println!("the earlier release refuses the data of n{id}, and says why");
             return Ok(());
         }
@@ -202,6 +205,27 @@ impl Fleet {
             let latest = leaders.max_by_key(|status| status.term)?;
             u16::try_from(latest.member.id).ok()
         })
+    }
+
+    /// Makes this node the leader.
+    ///
+    /// # Errors
+    ///
+    /// If that takes too long, or a node ended by itself.
+    pub(super) fn transfer_leadership(&mut self, id: u16) -> Result<(), Failure> {
+        let deadline = Instant::now() + TIMEOUT;
+        // A transfer fails if the target is slow, or another node wins the election.
+        let mut last = Ok(());
+        while self.leader()? != id {
+            if Instant::now() >= deadline {
+                return Err(Failure::new(format!(
+                    "node {id} does not become the leader: {last:?}"
+                )));
+            }
+            last = self.client.transfer_leadership(Some(id.into())).map(drop);
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Waits until this node has applied everything that was committed on any node before this

@@ -21,6 +21,7 @@
 mod features;
 mod fleet;
 mod ledger;
+mod rejections;
 pub mod upgrade;
 mod writers;
 

@@ -1,10 +1,13 @@
-//! `cargo xtask upgrade`: upgrades a cluster of the released version node by node, during writes.
+//! `cargo xtask upgrade`: upgrades a cluster of a released version node by node, during writes.
 //!
 //! Each node is stopped cleanly and restarted with the current program on the same data. After each
 //! node the cluster is mixed: the results of all writes are compared with the store, and the states
-//! of all nodes with each other. After the last node, the feature level of the cluster rises. From
-//! then on, the released version must refuse to start with the data, with a clear message. What the
-//! released version does not know is refused before that, and works afterwards (`features`).
+//! of all nodes with each other. Under a leader of each version, every node gets the requests of
+//! `features`, and the writes of `rejections`. What the released version does not know is rejected
+//! until the last node is upgraded.
+//!
+//! If the current feature level is above that of the release, it must rise after the last node and
+//! no earlier. From then on, the release must refuse to start with the data, with a clear message.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -12,86 +15,130 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use clap::builder::PossibleValuesParser;
+use kv_client::kv_proto::FEATURE_LEVEL;
 
 use super::fleet::{Fleet, TIMEOUT};
 use super::ledger::Ledger;
-use super::{Torture, WRITERS, WRITES_BETWEEN_EVENTS, features};
+use super::{Torture, WRITERS, WRITES_BETWEEN_EVENTS, features, rejections};
 use crate::failure::{Context, Failure};
 use crate::members::{Member, Members};
-use crate::released::RELEASED;
-
-/// Part of a node's log message when the feature level has risen.
-const RAISED: &str = "has feature level";
+use crate::released::{self, RELEASES, Release};
 
 /// Options of `cargo xtask upgrade`.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Commit of the version to upgrade from
-    #[arg(long, default_value = RELEASED, value_name = "COMMIT")]
-    pub from: String,
+    /// Upgrade only from this release
+    #[arg(long, value_name = "COMMIT")]
+    #[arg(value_parser = PossibleValuesParser::new(RELEASES.map(|release| release.commit)))]
+    pub from: Option<String>,
 }
 
-/// Upgrades a cluster of three nodes from the `kv-server` at `old` to the one at `new`.
+impl Options {
+    /// Returns the releases to upgrade from.
+    pub fn releases(&self) -> impl Iterator<Item = &'static Release> {
+        RELEASES.iter().filter(|it| self.from.as_ref().is_none_or(|from| from == it.commit))
+    }
+}
+
+/// Upgrades a cluster of three nodes from `release` to the `kv-server` at `new`.
 ///
 /// # Errors
 ///
 /// The first violation, or the reason why the upgrade could not continue. The data and logs of
 /// every node are kept then, and the message contains their path.
-pub fn run(old: &Path, new: &Path) -> Result<(), Failure> {
+pub fn run(release: &Release, new: &Path) -> Result<(), Failure> {
+    let old = released::server(release.commit)?;
+    println!("upgrade from {}", release.commit);
     super::in_folder(|folder| {
         let mut torture = Torture {
-            fleet: Fleet::start(old, folder, 3)?,
+            fleet: Fleet::start(&old, folder, 3)?,
             ledgers: (0..WRITERS).map(Ledger::new).collect(),
         };
-        let upgraded = torture.upgrade(old, new);
+        let upgraded = torture.upgrade(release.feature_level, &old, new);
         upgraded.map_err(|failure| torture.fleet.explain(&failure))?;
-        torture.fleet.refuses(1, old)
+        if release.feature_level < FEATURE_LEVEL { torture.fleet.refuses(1, &old) } else { Ok(()) }
     })
 }
 
+/// Returns a part of a node's log message when the cluster has reached this feature level.
+fn reached(level: u32) -> String {
+    format!("has feature level {level}")
+}
+
 impl Torture {
-    fn upgrade(&mut self, old: &Path, new: &Path) -> Result<(), Failure> {
-        let leader = self.fleet.leader()?;
+    fn upgrade(&mut self, old_level: u32, old: &Path, new: &Path) -> Result<(), Failure> {
+        if old_level > 0 {
+            // Outcomes that the release has stored are part of the state that is upgraded.
+            self.wait_for_level(old_level)?;
+            self.check_requests(old_level)?;
+        }
         // The leader is upgraded last, so that an old leader has to work with new followers.
-        let followers = (1..=3).filter(|id| *id != leader);
-        for id in followers.chain([leader]).collect::<Vec<_>>() {
-            if id == leader {
-                self.check_features(true)?;
-                // A restart makes it a follower, which a new leader could send unknown commands.
-                self.fleet.replace(id, old)?;
-                self.check_features(true)?;
-                println!("with n{id} left, new features are refused by name or do no harm");
+        let last = self.fleet.leader()?;
+        for id in (1..=3).filter(|id| *id != last) {
+            self.upgrade_node(id, new)?;
+            if old_level > 0 {
+                for (leader, version) in [(id, "an upgraded"), (last, "a released")] {
+                    self.fleet.transfer_leadership(leader)?;
+                    self.check_requests(old_level).context(|| format!("under {version} leader"))?;
+                }
+                println!("under a leader of each version, requests at every node are correct");
             }
-            if self.fleet.has_said(id, RAISED) {
-                return Err(Failure::new("the feature level rose before all nodes know it"));
+        }
+        if old_level == 0 {
+            self.check_requests(old_level)?;
+            // The first release has no request for a leader transfer. A restart makes its node a
+            // follower, which a new leader could send unknown commands.
+            self.fleet.replace(last, old)?;
+            self.check_requests(old_level)?;
+            println!("with n{last} left, new features are rejected by name or do no harm");
+        }
+        for level in (old_level..FEATURE_LEVEL).map(|below| below + 1) {
+            if (1..=3).any(|id| self.fleet.has_said(id, &reached(level))) {
+                return Err(Failure::new("the feature level rose before all nodes support it"));
             }
-            let writers = self.write()?;
-            writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
-            self.fleet.replace(id, new)?;
-            writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
-            self.ledgers = writers.stop()?;
-            let then = || format!("after the upgrade of n{id}");
-            self.check_promises().context(then)?;
-            self.fleet.compare_states().context(then)?;
-            println!("n{id} upgraded; {}: all there, all states equal", self.tally());
         }
-        for id in 1..=3 {
-            self.fleet.wait_until_said(id, RAISED)?;
-        }
+        self.upgrade_node(last, new)?;
+        self.wait_for_level(FEATURE_LEVEL)?;
         // Entries after the one that raised the level must have the same effect on all nodes, too.
-        let writers = self.write()?;
-        writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
-        self.ledgers = writers.stop()?;
-        self.check_promises()?;
-        self.fleet.compare_states()?;
-        println!("the feature level has risen; {}: all there, all states equal", self.tally());
-        self.check_features(false)?;
-        println!("all new features work");
+        self.while_writing(|_| Ok(()))?;
+        self.check_requests(FEATURE_LEVEL)?;
+        println!("all features of level {FEATURE_LEVEL} work; {}: all there", self.tally());
         self.grow(new)
     }
 
-    fn check_features(&mut self, is_mixed: bool) -> Result<(), Failure> {
-        features::check(&self.fleet.client_addresses(), is_mixed)?;
+    fn upgrade_node(&mut self, id: u16, new: &Path) -> Result<(), Failure> {
+        let upgraded = self.while_writing(|torture| torture.fleet.replace(id, new));
+        upgraded.context(|| format!("the upgrade of n{id}"))?;
+        println!("n{id} upgraded; {}: all there, all states equal", self.tally());
+        Ok(())
+    }
+
+    /// Runs `event` during writes. Then checks their results, and compares the states.
+    fn while_writing(
+        &mut self,
+        event: impl FnOnce(&mut Self) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let writers = self.write()?;
+        writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
+        event(self)?;
+        writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
+        self.ledgers = writers.stop()?;
+        self.check_promises()?;
+        self.fleet.compare_states()
+    }
+
+    fn wait_for_level(&mut self, level: u32) -> Result<(), Failure> {
+        (1..=3).try_for_each(|id| self.fleet.wait_until_said(id, &reached(level)))
+    }
+
+    /// Sends every kind of request to every node of a cluster at this feature level.
+    fn check_requests(&mut self, level: u32) -> Result<(), Failure> {
+        let nodes = self.fleet.client_addresses();
+        features::check(&nodes, level)?;
+        if level >= features::LEVEL {
+            rejections::check(&nodes)?;
+        }
         self.fleet.compare_states()
     }
 

@@ -31,7 +31,7 @@ use flags::whole;
 use tempfile::TempDir;
 
 use crate::failure::{Context, Failure};
-use crate::released::{self, RELEASED};
+use crate::released;
 use crate::workspace::{self, Profile, Programs};
 use nodes::Nodes;
 use report::Report;
@@ -160,7 +160,7 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
         Some(Peer::Released) => {
             let server = match program {
                 Some(program) => program.to_owned(),
-                None => released::optimised_server(RELEASED)?,
+                None => released::optimised_server(released::FIRST.commit)?,
             };
             systems.push(native("old", server, false));
         }

@@ -1,0 +1,79 @@
+//! Writes that enter the log and are rejected when they are applied, sent to every node during an
+//! upgrade. Their errors become part of the state, so the digests show whether both versions build
+//! the same bytes.
+
+use std::fmt::Debug;
+
+use kv_client::kv_proto::{
+    self, Compare, LeaseCommand, LeaseId, Operation, Operator, Put, Range, Revision, Setting,
+    Target, Transaction,
+};
+use kv_client::{Kv, Options};
+
+use super::features::{Tried, expect, post};
+use super::fleet::TIMEOUT;
+use crate::failure::Failure;
+
+/// A key whose value exceeds the limits of a transaction if that uses it often enough.
+const LARGE: &[u8] = b"large";
+const LARGE_BYTES: usize = 600 << 10;
+
+/// Calls of etcd's API, each with a part of its error. No key is "missing" (`bWlzc2luZw==`).
+const OF_ETCD: [(&str, &str, &str); 4] = [
+    ("kv/put", r#"{"key":"bWlzc2luZw==","ignore_value":true}"#, "key not found"),
+    ("kv/put", r#"{"key":"bWlzc2luZw==","lease":"424242"}"#, "lease not found"),
+    ("lease/revoke", r#"{"ID":"424242"}"#, "lease not found"),
+    ("lease/grant", r#"{"TTL":"600"}"#, "above the limit of 1"),
+];
+
+/// Sends the writes to each of these client addresses.
+///
+/// # Errors
+///
+/// If a write succeeds, or fails for another reason.
+pub(super) fn check(nodes: &[String]) -> Result<(), Failure> {
+    let client = |nodes: &[String]| Kv::with_options(nodes, Options { timeout: TIMEOUT });
+    let check_all = || -> Tried {
+        let kv = client(nodes)?;
+        let limit_leases = |limit| {
+            let change = || [(Setting::MaxLeases, limit)].into_iter().collect();
+            expect(None, || Ok(kv.with(|client| client.change_settings(change())).map(drop)?))
+        };
+        kv.put(LARGE, vec![b'v'; LARGE_BYTES])?;
+        kv.change_leases(&LeaseCommand::Grant { id: None, ttl_millis: 600_000 })?;
+        limit_leases(Some(1))?;
+        // The native client sends its writes to the leader, wherever it begins.
+        expect(None, || natively(&kv))?;
+        for node in nodes {
+            for (call, body, error) in OF_ETCD {
+                expect(None, || rejected(post(node, call, body), error))?;
+            }
+        }
+        limit_leases(None)
+    };
+    check_all().map_err(|why| Failure::new(format!("a write that must be rejected: {why}")))
+}
+
+fn natively(kv: &Kv) -> Tried {
+    let writing = |compare: Vec<Compare<'_>>, mut then: Vec<Operation<'_>>| {
+        then.push(Put::new(b"missing", b"").into());
+        kv.transaction(&Transaction::new(compare, then))
+    };
+    let loads = Compare::new(LARGE, Operator::Less, Target::Value(b"w"));
+    rejected(writing(vec![loads; 129], vec![]), "129 comparisons")?;
+    rejected(writing(vec![loads; 128], vec![]), "bytes of values")?;
+    rejected(writing(vec![], vec![Range::key(LARGE).into(); 8]), "more than fits")?;
+    let mut future = Range::key(LARGE);
+    future.options.revision = Some(Revision::new(1 << 60));
+    rejected(writing(vec![], vec![future.into()]), &(1_u64 << 60).to_string())?;
+    let lease = LeaseId::new(424_242);
+    let unknown = kv_proto::Error::LeaseNotFound { lease };
+    rejected(kv.change_leases(&LeaseCommand::Revoke { id: lease }), &unknown.to_string())
+}
+
+fn rejected<T: Debug>(result: Result<T, impl ToString>, words: &str) -> Tried {
+    match result.map_err(|error| error.to_string()) {
+        Err(error) if error.contains(words) => Ok(()),
+        other => Err(format!("expected an error with \"{words}\", found {other:?}").into()),
+    }
+}
