@@ -25,6 +25,7 @@
 //!   nodes.
 //! * `maintenance` runs periodic tasks as a client of all nodes: it compares their states, and
 //!   removes old revisions. `peers` follows the members, also when this node was down meanwhile.
+//! * `timeline` chooses the revision at which a restored or recovered cluster continues.
 //! * `replica` is the server's part in the loop, without I/O: which requests a node refuses, and
 //!   what a leader proposes by itself.
 //! * [`offline`] has the subcommands for stopped nodes.
@@ -60,6 +61,7 @@ mod snapshots;
 mod startup;
 mod state_machine;
 pub mod testing;
+mod timeline;
 mod watched_file;
 mod watches;
 

@@ -3,9 +3,8 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use kv_proto::{ClusterCommand, MemberCommand, Revision};
+use kv_proto::MemberCommand;
 use kv_store::snapshot::remove_partial;
 use kv_store::{Retention, Store, StoreError};
 use log::{error, info};
@@ -19,6 +18,7 @@ use crate::config::{Members, Settings};
 use crate::offline;
 use crate::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
 use crate::snapshots::{position, read_members};
+use crate::timeline::begin_timeline;
 
 /// The restored parts of a node.
 pub(crate) struct Recovery {
@@ -76,7 +76,7 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     let addresses = MemberAddresses::new(members, settings.node_id, client_address);
     let election_timeout_max = settings.timing.election_timeout_max;
     let own = NodeId::new(settings.node_id);
-    let begin = begin_timeline(settings.node_id, &store);
+    let begin = begin_timeline(settings, &store);
     let commands = ClusterCommands::new(own, store.cluster(), begin);
     let records = Arc::clone(store.member_records());
     let application = KvApplication::new(own, addresses)
@@ -216,22 +216,4 @@ fn open(
         );
     }
     Ok((opened.log, opened.recovered))
-}
-
-/// Returns the command that names the timeline of a restored cluster, if this node is its first
-/// leader.
-fn begin_timeline(node_id: u64, store: &Store) -> ClusterCommand {
-    // Revisions of the new timeline must be above those of the original cluster and of earlier
-    // restores. None of them has made a million revisions a second since it began, so the
-    // microseconds since 1970 are above all of theirs. If a wrong clock returns less than the
-    // revision in the backup, the new timeline starts at a distance that is worth some days of
-    // writes.
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let micros = u64::try_from(since_1970.as_micros()).unwrap_or(0);
-    let current = store.revision().get();
-    let revision = if micros > current { micros } else { current.saturating_add(1 << 40) };
-    ClusterCommand::BeginTimeline {
-        id: seed(NodeId::new(node_id)),
-        revision: Revision::new(revision),
-    }
 }
