@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 
 use crate::directory::Directory;
-use crate::handshake::is_client_address;
+use crate::handshake::is_address;
 use crate::start_error::StartError;
 
 /// The configuration of a network.
@@ -70,7 +70,7 @@ impl Config {
                 return Err(StartError::PeerTwice { peer: *peer });
             }
         }
-        if !is_client_address(&self.client_address) {
+        if !is_address(&self.client_address) {
             let address = self.client_address.clone();
             return Err(StartError::ClientAddress { address });
         }
@@ -82,7 +82,7 @@ impl Config {
 }
 
 /// Checks a peer of the node `own`.
-pub(crate) fn check_peer(own: NodeId, peer: NodeId, address: &str) -> Result<(), StartError> {
+fn check_peer(own: NodeId, peer: NodeId, address: &str) -> Result<(), StartError> {
     if peer == own {
         return Err(StartError::PeerIsSelf { peer });
     }

@@ -6,7 +6,7 @@
 //! version, so that nodes without a common version can at least report that.
 //!
 //! From version 2 on, both add a [`Claim`] about their data directory, and from version 3 on, a
-//! [`Profile`], which later releases can extend without a new version. The answer has the version
+//! [`Profile`], which later releases can extend without a new version: with [`Details`]. The answer has the version
 //! of the hello. If the called node knows only an earlier version, the caller tries again with that
 //! one.
 
@@ -15,15 +15,16 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
+use raft_core::{Index, NodeId, Position, Term};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wire::codec::{self, CodecError};
 use wire::frame::{FrameError, FrameReader, write_frame};
 use wire::transport::Transport;
 
-use crate::directory::Claim;
+use crate::directory::{Claim, DirectoryId};
 use crate::event::{Refusal, RefusalCode};
-use crate::introduction::Profile;
+use crate::introduction::{Introduction, Profile};
 
 /// The newest version of everything after the preamble, the messages included.
 pub(crate) const VERSION: u32 = 3;
@@ -36,6 +37,9 @@ const FIRST_WITH_DIRECTORY: u32 = 2;
 
 /// The first version with a [`Profile`].
 const FIRST_WITH_PROFILE: u32 = 3;
+
+/// Stands between the profile and the [`Details`].
+const DETAILS_TAG: [u8; 4] = *b"disc";
 
 /// The largest body of a frame in the handshake.
 pub(crate) const MAX_BODY_BYTES: usize = 1024;
@@ -55,15 +59,25 @@ pub(crate) enum Purpose {
     /// One snapshot. A release without snapshots does not know this magic number, and closes the
     /// connection; the connection for messages is not affected.
     Snapshot,
+    /// One [`Roster`](crate::Roster), for any caller.
+    Inquiry,
+    /// The owner's own protocol, between members.
+    Requests,
+    /// The same for a caller that is no member yet.
+    Join,
 }
 
 impl Purpose {
-    const ALL: [Self; 2] = [Self::Messages, Self::Snapshot];
+    const ALL: [Self; 5] =
+        [Self::Messages, Self::Snapshot, Self::Inquiry, Self::Requests, Self::Join];
 
     fn magic(self) -> [u8; 8] {
         match self {
             Self::Messages => *b"raft-tcp",
             Self::Snapshot => *b"raft-snp",
+            Self::Inquiry => *b"raft-ask",
+            Self::Requests => *b"raft-req",
+            Self::Join => *b"raft-new",
         }
     }
 }
@@ -89,7 +103,7 @@ impl Protocol {
 }
 
 /// The first frame of a caller.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) cluster_id: u64,
     pub(crate) from: u64,
@@ -102,6 +116,39 @@ pub(crate) struct Hello {
     /// Encoded after the claim, and only from version 3 on.
     #[serde(skip)]
     pub(crate) profile: Option<Profile>,
+    /// Encoded after the profile, and only by a network with discovery.
+    #[serde(skip)]
+    pub(crate) details: Option<Details>,
+}
+
+/// What a network with [discovery](crate::discovery) adds to its profile. The order of the fields
+/// is the format, and later releases may append fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Details {
+    /// Where peers reach the sender. The host may be unspecified.
+    pub(crate) address: String,
+    /// The last entry of the sender's log.
+    pub(crate) last: WirePosition,
+    /// The data directory with which the sender has met the receiver.
+    pub(crate) met_directory: Option<DirectoryId>,
+    /// The sender and the peers that it is connected to are a majority.
+    pub(crate) reaches_majority: bool,
+}
+
+/// A term and an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WirePosition(u64, u64);
+
+impl From<Position> for WirePosition {
+    fn from(at: Position) -> Self {
+        Self(at.term.get(), at.index.get())
+    }
+}
+
+impl From<WirePosition> for Position {
+    fn from(WirePosition(term, index): WirePosition) -> Self {
+        Self::new(Term::new(term), Index::new(index))
+    }
 }
 
 /// The answer of the called node. The order of the variants is part of the format.
@@ -132,6 +179,7 @@ pub(crate) struct Acceptance {
     pub(crate) claim: Claim,
     /// `None` before version 3.
     pub(crate) profile: Option<Profile>,
+    pub(crate) details: Option<Details>,
 }
 
 /// The properties of this node that do not change while it runs.
@@ -156,9 +204,9 @@ pub(crate) enum HandshakeError {
     NotOurs(String),
 }
 
-/// Returns whether `address` is valid as an address for clients: short, and without characters that
+/// Returns whether `address` is valid in a handshake: short, and without characters that
 /// could break a line of output. An empty one is valid, and means that there is none.
-pub(crate) fn is_client_address(address: &str) -> bool {
+pub(crate) fn is_address(address: &str) -> bool {
     address.len() <= MAX_CLIENT_ADDRESS_BYTES
         && !address.chars().any(|c| c.is_whitespace() || c.is_control())
 }
@@ -170,29 +218,48 @@ pub(crate) fn non_empty(client_address: String) -> Option<String> {
 
 impl Identity {
     /// Returns the frame with which this node calls `to`.
-    pub(crate) fn hello(&self, protocol: Protocol, to: NodeId, profile: Profile) -> Vec<u8> {
+    pub(crate) fn hello(
+        &self,
+        protocol: Protocol,
+        to: NodeId,
+        profile: Profile,
+        details: Option<Details>,
+    ) -> Vec<u8> {
         let message = Hello {
             cluster_id: self.cluster_id,
             from: self.node_id.get(),
             to: to.get(),
             client_address: self.client_address.clone(),
-            claim: self.claim,
-            profile: Some(profile),
+            ..Hello::default()
         };
-        self.complete(protocol, message, profile)
+        self.complete(protocol, message, profile, details)
     }
 
     /// Returns the frame with which this node accepts a caller.
-    pub(crate) fn acceptance(&self, protocol: Protocol, profile: Profile) -> Vec<u8> {
+    pub(crate) fn acceptance(
+        &self,
+        protocol: Protocol,
+        profile: Profile,
+        details: Option<Details>,
+    ) -> Vec<u8> {
         let message = Reply::Accepted { client_address: self.client_address.clone() };
-        self.complete(protocol, message, profile)
+        self.complete(protocol, message, profile, details)
     }
 
     /// Encodes `message`, with the additions that the version of `protocol` has.
-    fn complete(&self, protocol: Protocol, message: impl Serialize, profile: Profile) -> Vec<u8> {
-        match protocol.version {
-            FIRST_WITH_PROFILE.. => encode(protocol, &(message, self.claim, profile)),
-            FIRST_WITH_DIRECTORY => encode(protocol, &(message, self.claim)),
+    fn complete(
+        &self,
+        protocol: Protocol,
+        message: impl Serialize,
+        profile: Profile,
+        details: Option<Details>,
+    ) -> Vec<u8> {
+        match (protocol.version, details) {
+            (FIRST_WITH_PROFILE.., Some(details)) => {
+                encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details))
+            }
+            (FIRST_WITH_PROFILE.., None) => encode(protocol, &(message, self.claim, profile)),
+            (FIRST_WITH_DIRECTORY, _) => encode(protocol, &(message, self.claim)),
             _ => encode(protocol, &message),
         }
     }
@@ -230,7 +297,7 @@ impl Identity {
                 format!("{from} is not among the peers of {me}: add it there, or correct its id"),
             );
         };
-        if !is_client_address(&hello.client_address) {
+        if !is_address(&hello.client_address) {
             return refuse(
                 RefusalCode::Malformed,
                 format!("the client address of {from} is too long or has white space: correct it"),
@@ -240,17 +307,24 @@ impl Identity {
     }
 }
 
+/// Returns the hello of a node that has no id.
+pub(crate) fn anonymous_hello(protocol: Protocol, cluster_id: u64) -> Vec<u8> {
+    let profile = Profile::of_new_run(Introduction::default());
+    encode(protocol, &(Hello { cluster_id, ..Hello::default() }, Claim::default(), profile))
+}
+
 /// Returns the frame with which this node refuses a caller.
 pub(crate) fn refusal_frame(protocol: Protocol, refusal: &Refusal) -> Vec<u8> {
     let (code, sentence) = (refusal.code.into(), refusal.sentence.clone());
     encode(protocol, &Reply::Refused { code, sentence })
 }
 
-fn encode(protocol: Protocol, message: &impl Serialize) -> Vec<u8> {
+/// Returns a frame with the preamble of `protocol` and this message.
+pub(crate) fn encode(protocol: Protocol, message: &impl Serialize) -> Vec<u8> {
     let preamble = Preamble { magic: protocol.purpose.magic(), version: protocol.version };
     let mut frame = Vec::new();
-    // This cannot fail: both have a few hundred bytes at most, because a longer client address is
-    // refused when the network starts. An empty frame would make the handshake fail.
+    // This cannot fail: messages are far below the limit of the codec, because long addresses are
+    // refused. An empty frame would make the handshake fail.
     if write_frame(&mut frame, &(preamble, message), &[]).is_err() {
         frame.clear();
     }
@@ -273,18 +347,17 @@ pub(crate) fn read_hello(
         };
         return Ok((Protocol::newest(purpose), Err(refusal)));
     }
-    let hello = match version {
-        // Later releases may append fields.
-        FIRST_WITH_PROFILE.. => codec::decode(rest).map(|((hello, claim, profile), _)| Hello {
-            claim,
-            profile: Some(profile),
-            ..hello
-        }),
-        FIRST_WITH_DIRECTORY => {
-            codec::decode_all(rest).map(|(hello, claim)| Hello { claim, ..hello })
-        }
-        _ => codec::decode_all(rest),
-    };
+    let hello =
+        match version {
+            // Later releases may append fields.
+            FIRST_WITH_PROFILE.. => codec::decode(rest).map(|((hello, claim, profile), rest)| {
+                Hello { claim, profile: Some(profile), details: read_details(rest), ..hello }
+            }),
+            FIRST_WITH_DIRECTORY => {
+                codec::decode_all(rest).map(|(hello, claim)| Hello { claim, ..hello })
+            }
+            _ => codec::decode_all(rest),
+        };
     let hello = hello.map_err(|error| Refusal {
         code: RefusalCode::Malformed,
         sentence: format!("the handshake is malformed: {error}; run the same release on both"),
@@ -311,12 +384,14 @@ pub(crate) fn read_answer(protocol: Protocol, body: &[u8]) -> Result<Answer, Han
         Reply::Accepted { .. } if version != protocol.version => {
             Err(malformed(&"an acceptance in another version of the protocol"))
         }
-        Reply::Accepted { client_address } if is_client_address(&client_address) => {
-            let (claim, profile) = read_rest(version, rest).map_err(|error| malformed(&error))?;
+        Reply::Accepted { client_address } if is_address(&client_address) => {
+            let (claim, profile, details) =
+                read_rest(version, rest).map_err(|error| malformed(&error))?;
             Ok(Answer::Acceptance(Acceptance {
                 client_address: non_empty(client_address),
                 claim,
                 profile,
+                details,
             }))
         }
         Reply::Accepted { .. } => Err(malformed(&"a client address that cannot be one")),
@@ -331,15 +406,35 @@ fn read_refusal(code: u32, sentence: String, rest: &[u8]) -> Result<Refusal, Han
 }
 
 /// Decodes the additions that an acceptance of this version has.
-fn read_rest(version: u32, rest: &[u8]) -> Result<(Claim, Option<Profile>), CodecError> {
+fn read_rest(
+    version: u32,
+    rest: &[u8],
+) -> Result<(Claim, Option<Profile>, Option<Details>), CodecError> {
     match version {
         // Later releases may append fields.
-        FIRST_WITH_PROFILE.. => {
-            codec::decode(rest).map(|((claim, profile), _)| (claim, Some(profile)))
-        }
-        FIRST_WITH_DIRECTORY => codec::decode_all(rest).map(|claim| (claim, None)),
-        _ => codec::decode_all(rest).map(|()| (Claim::default(), None)),
+        FIRST_WITH_PROFILE.. => codec::decode(rest)
+            .map(|((claim, profile), rest)| (claim, Some(profile), read_details(rest))),
+        FIRST_WITH_DIRECTORY => codec::decode_all(rest).map(|claim| (claim, None, None)),
+        _ => codec::decode_all(rest).map(|()| (Claim::default(), None, None)),
     }
+}
+
+/// Decodes the bytes after a profile. Like an earlier release, this one ignores what it cannot use.
+fn read_details(rest: &[u8]) -> Option<Details> {
+    let (details, _): (Details, _) = codec::decode(rest.strip_prefix(&DETAILS_TAG)?).ok()?;
+    is_address(&details.address).then_some(details)
+}
+
+/// Decodes a frame that [`encode`] has made for this purpose.
+pub(crate) fn read_message<T: DeserializeOwned>(
+    purpose: Purpose,
+    body: &[u8],
+) -> Result<T, HandshakeError> {
+    let (found, _, rest) = read_preamble(body)?;
+    if found != purpose {
+        return Err(malformed(&"an answer to another question"));
+    }
+    codec::decode(rest).map(|(message, _)| message).map_err(|error| malformed(&error))
 }
 
 fn malformed(what: &dyn fmt::Display) -> HandshakeError {

@@ -13,6 +13,7 @@ use wire::frame::{FrameError, FrameReader};
 use wire::transport::Transport;
 
 use crate::compression::{self, CompressionError};
+use crate::discovery::reachable;
 use crate::event::{NetEvent, Refusal};
 use crate::format::{self, FormatError, Packet};
 use crate::handshake::{self, HandshakeError, Hello, Protocol, Purpose};
@@ -20,7 +21,7 @@ use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
 use crate::introduction::Profile;
 use crate::link::{Link, Shared, lock};
 use crate::problem::Problem;
-use crate::snapshot;
+use crate::{requests, roster, snapshot};
 
 /// The pause after the system failed to accept a connection, because it lacks files or threads.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -101,11 +102,26 @@ fn refuse_surplus(shared: &Shared) {
 }
 
 /// Serves one connection from its first byte to its last.
-fn serve(shared: &Shared, connection_id: ConnectionId, stream: &dyn Transport, remote: SocketAddr) {
+fn serve(
+    shared: &Arc<Shared>,
+    connection_id: ConnectionId,
+    stream: &dyn Transport,
+    remote: SocketAddr,
+) {
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
     let caller = match read_hello(shared, stream, &mut frames) {
+        Ok((Protocol { purpose: Purpose::Inquiry, .. }, Ok(_))) => {
+            if let Err(error) = roster::respond(shared, stream) {
+                log::debug!("could not respond to the inquiry of {remote}: {error}");
+            }
+            None
+        }
+        Ok((protocol @ Protocol { purpose: Purpose::Requests | Purpose::Join, .. }, Ok(hello))) => {
+            accept_requests(shared, protocol, stream, remote, &hello);
+            None
+        }
         Ok((protocol, Ok(hello))) => {
-            let link = accept_caller(shared, connection_id, protocol, stream, remote, hello);
+            let link = accept_caller(shared, connection_id, protocol, stream, remote, &hello);
             link.map(|link| (protocol.purpose, link))
         }
         Ok((protocol, Err(refusal))) => {
@@ -128,7 +144,7 @@ fn serve(shared: &Shared, connection_id: ConnectionId, stream: &dyn Transport, r
             report(shared, link.peer, remote, &reason);
         }
         Some((Purpose::Snapshot, link)) => snapshot::receive(shared, &link, stream, &mut frames),
-        None => {}
+        _ => {}
     }
 }
 
@@ -144,17 +160,52 @@ fn read_hello(
     handshake::read_hello(&body)
 }
 
-/// Accepts the caller if it is a peer, and still the node that it was.
-fn accept_caller(
+/// Passes a connection for requests to the owner, if its caller is a member or wants to join.
+fn accept_requests(
     shared: &Shared,
+    protocol: Protocol,
+    stream: &dyn Transport,
+    remote: SocketAddr,
+    hello: &Hello,
+) {
+    let member = (protocol.purpose == Purpose::Requests).then_some(NodeId::new(hello.from));
+    let claimed = member.and_then(|id| shared.links.get(id));
+    let checked = requests::check(shared, hello, member).and_then(|()| {
+        if member.is_none() {
+            return Ok(());
+        }
+        let link = shared.me.check_caller(hello, claimed.as_deref())?;
+        shared.known_peers.admit(link, hello.claim, hello.profile).map(drop)
+    });
+    if let Err(refusal) = checked {
+        return refuse(shared, claimed.map(|link| link.peer), protocol, stream, remote, &refusal);
+    }
+    let details = member.and_then(|peer| shared.details(peer));
+    let acceptance = shared.me.acceptance(protocol, shared.known_peers.profile(), details);
+    if let Err(error) = requests::hand_over(shared, member, stream, &acceptance) {
+        log::debug!("could not accept the connection for requests from {remote}: {error}");
+    }
+}
+
+/// Accepts the caller if it is a peer or a guest, and still the node that it was.
+fn accept_caller(
+    shared: &Arc<Shared>,
     connection_id: ConnectionId,
     protocol: Protocol,
     mut stream: &dyn Transport,
     remote: SocketAddr,
-    hello: Hello,
+    hello: &Hello,
 ) -> Option<Arc<Link>> {
+    let met = match &shared.discoverer {
+        // Only the peer's id is left to check if this passes.
+        Some(discoverer) if shared.me.check_caller(hello, Some(())).is_ok() => {
+            discoverer.meet(shared, &hello, remote.ip())
+        }
+        _ => Ok(()),
+    };
     let claimed = shared.links.get(NodeId::new(hello.from));
-    let admitted = shared.me.check_caller(&hello, claimed.as_deref()).and_then(|link| {
+    let checked = met.and_then(|()| shared.me.check_caller(hello, claimed.as_deref()));
+    let admitted = checked.and_then(|link| {
         let admission = shared.known_peers.admit(link, hello.claim, hello.profile)?;
         Ok((link.peer, admission))
     });
@@ -179,8 +230,13 @@ fn accept_caller(
         report_duplicate(shared, peer, run, remote, &hello.client_address);
     }
     let link = claimed?;
-    link.set_client_address(handshake::non_empty(hello.client_address));
-    let acceptance = shared.me.acceptance(protocol, shared.known_peers.profile());
+    link.set_client_address(handshake::non_empty(reachable(&hello.client_address, remote.ip())));
+    link.note_release(hello.details.as_ref());
+    if let (Some(details), Some(_)) = (&hello.details, &shared.discoverer) {
+        link.suggest(&reachable(&details.address, remote.ip()));
+    }
+    let (profile, details) = (shared.known_peers.profile(), shared.details(peer));
+    let acceptance = shared.me.acceptance(protocol, profile, details);
     if let Err(error) = stream.write_all(&acceptance) {
         log::debug!("could not answer the handshake of {peer} from {remote}: {error}");
         return None;

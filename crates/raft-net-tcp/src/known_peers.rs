@@ -33,6 +33,7 @@ use raft_core::NodeId;
 
 use crate::directory::{Claim, Directory, DirectoryId};
 use crate::event::{Refusal, RefusalCode};
+use crate::handshake::Hello;
 use crate::introduction::{Introduction, Profile};
 use crate::link::{Link, lock};
 use crate::peers_file::{self, MAX_FILE_BYTES, MAX_PEERS, Peers};
@@ -105,6 +106,37 @@ impl KnownPeers {
     pub(crate) fn introduction(&self, peer: NodeId) -> Option<Introduction> {
         let profile = *lock(&self.0).profiles.get(&peer)?;
         Some(profile.map_or_else(Introduction::default, |profile| profile.introduction()))
+    }
+
+    /// Returns the data directory with which `peer` was met.
+    pub(crate) fn directory_of(&self, peer: NodeId) -> Option<DirectoryId> {
+        lock(&self.0).directories.as_ref()?.peers.met.get(&peer).copied()
+    }
+
+    /// Returns whether a caller with this cluster's id shows that the cluster existed before this
+    /// node's data directory, with this node as a member. No clock is needed for that.
+    pub(crate) fn is_of_earlier_founding(&self, hello: &Hello) -> bool {
+        let state = lock(&self.0);
+        let Some(PeerDirectories { peers, .. }) = &state.directories else { return false };
+        let timeline = hello.profile.and_then(|profile| profile.timeline);
+        let caller = peers.met.get(&NodeId::new(hello.from));
+        // A true peer may know this node with another directory too: if its own is an old copy.
+        let is_true_peer = timeline.is_some() && timeline == state.own.timeline
+            || caller.is_some() && caller == hello.claim.directory.as_ref();
+        if is_true_peer {
+            return false;
+        }
+        // A node that founded a cluster alone and has met no other cannot have missed a member.
+        let is_hermit = peers.met.is_empty() && state.own.timeline.is_some();
+        match &hello.details {
+            // If each knows the other with another directory, both have a claim. A leftover node
+            // must not stop a working cluster then.
+            Some(details) if details.met_directory.is_some_and(|met| met != peers.own) => {
+                caller.is_none() || details.reaches_majority
+            }
+            Some(_) => is_hermit && timeline.is_some(),
+            None => is_hermit && feature_level(hello.profile) < state.required_level,
+        }
     }
 
     /// Admits a peer with this directory and profile. An error is the refusal to send to it.
@@ -257,9 +289,9 @@ fn another_timeline(peer: NodeId, theirs: u64, own: u64) -> Refusal {
     Refusal {
         code: RefusalCode::Cluster,
         sentence: format!(
-            "{peer} belongs to another restore of the same backup (timeline {theirs:016x}) than \
-             the node that it met ({own:016x}): stop the nodes of the restore that is not wanted, \
-             or correct the addresses"
+            "{peer} belongs to another founding of the cluster, or to another restore of the same \
+             backup (timeline {theirs:016x}), than the node that it met ({own:016x}): stop the \
+             nodes of the one that is not wanted, or correct the addresses"
         ),
     }
 }

@@ -29,6 +29,8 @@
 //! 8. Peers can be added, moved and removed while the network runs ([`Network::set_peer`],
 //!    [`Network::remove_peer`]). Connections with other peers are not affected. A removed peer
 //!    leaves no thread, socket, message or snapshot behind.
+//! 9. With [discovery](Network::start_discovering), nodes find each other after any change of
+//!    members and addresses, as long as each knows one running member or is known by one.
 //!
 //! A host name is looked up again for every new connection.
 //!
@@ -58,7 +60,10 @@
 //!   `duplicates` detects two processes that run as the same peer.
 //! - `known_peers` checks that a peer still has the data directory it had, and `peers_file` is the
 //!   file in which that is stored.
-//! - `snapshot` sends and receives snapshots.
+//! - `snapshot` sends and receives snapshots, and `requests` has connections for the owner's own
+//!   protocol.
+//! - `discovery` finds members that have joined or moved, with the `roster` of other nodes and the
+//!   `routes` to each peer.
 //! - `network` starts and stops the threads; `link` is the state that they share, and `links` the
 //!   set of peers.
 //!
@@ -72,6 +77,7 @@ mod config;
 mod dial;
 mod direct_write;
 mod directory;
+mod discovery;
 mod duplicates;
 mod event;
 pub mod format;
@@ -88,6 +94,9 @@ mod outgoing;
 pub mod peers_file;
 mod pings;
 mod problem;
+mod requests;
+mod roster;
+mod routes;
 mod snapshot;
 mod start_error;
 mod stats;
@@ -95,10 +104,14 @@ mod wire_types;
 
 pub use config::{Config, Limits, Snapshots, Timing};
 pub use directory::{Directory, DirectoryId};
+pub use discovery::{Discovery, Finding, Progress, is_ahead};
 pub use event::{NetEvent, Refusal, RefusalCode};
 pub use introduction::Introduction;
 pub use known_peers::FILE as PEERS_FILE;
 pub use network::{Network, StatsReader};
+pub use requests::{Requests, connect_to_join};
+pub use roster::{RequestsError, Roster, RosterPeer, await_caller, inquire};
+pub use routes::Routes;
 pub use snapshot::{SnapshotReceiver, SnapshotSender, SnapshotSink, SnapshotSource};
 pub use start_error::StartError;
 pub use stats::{NetStats, PeerStats, SnapshotProgress};

@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use pacing::LogThrottle;
@@ -14,9 +15,10 @@ use raft_core::NodeId;
 use crate::config::{Config, Limits, Snapshots, Timing};
 use crate::dial::{self, Addresses};
 use crate::directory::Claim;
+use crate::discovery::{Discoverer, Guest};
 use crate::duplicates::Duplicates;
 use crate::event::NetEvent;
-use crate::handshake::Identity;
+use crate::handshake::{Details, Identity};
 use crate::inbound_connections::InboundConnections;
 use crate::introduction::Introduction;
 use crate::known_peers::KnownPeers;
@@ -24,6 +26,8 @@ use crate::links::Links;
 use crate::outbox::Outbox;
 use crate::pings::Distance;
 use crate::problem::{LOG_INTERVAL, Problem};
+use crate::requests::Acceptor;
+use crate::routes::Routes;
 use crate::snapshot::{InboundSnapshot, OutboundSnapshot, SnapshotReceiver};
 use crate::stats::{Counter, Counters};
 
@@ -40,7 +44,13 @@ pub(crate) struct Shared {
     pub(crate) receiver: OnceLock<Box<SnapshotReceiver>>,
     /// Reports peers with a long round trip, once the owner has set it.
     pub(crate) distant: OnceLock<Distant>,
+    /// Takes the connections for requests, once the owner has set it.
+    pub(crate) acceptor: OnceLock<Box<Acceptor>>,
+    pub(crate) discoverer: Option<Discoverer>,
     pub(crate) links: Links,
+    /// All threads but those of inbound connections. Those of removed peers leave soon after they
+    /// have ended. Locked while the set of peers changes.
+    pub(crate) threads: Mutex<Vec<JoinHandle<()>>>,
     pub(crate) known_peers: KnownPeers,
     pub(crate) inbound_connections: InboundConnections,
     pub(crate) duplicates: Mutex<Duplicates>,
@@ -60,6 +70,7 @@ impl Shared {
     pub(crate) fn new(
         config: Config,
         known_peers: KnownPeers,
+        discoverer: Option<Discoverer>,
         on_event: Box<dyn Fn(NetEvent) + Send + Sync>,
     ) -> Self {
         Self {
@@ -76,7 +87,10 @@ impl Shared {
             snapshot_rate: config.snapshots.max_bytes_per_second.map_or(0, NonZeroU64::get).into(),
             receiver: OnceLock::new(),
             distant: OnceLock::new(),
+            acceptor: OnceLock::new(),
+            discoverer,
             links: Links::default(),
+            threads: Mutex::default(),
             known_peers,
             inbound_connections: InboundConnections::default(),
             duplicates: Mutex::default(),
@@ -87,6 +101,11 @@ impl Shared {
             on_introduction: Mutex::default(),
             stopped: AtomicBool::new(false),
         }
+    }
+
+    /// Returns what this node adds to its profile in a handshake with `peer`.
+    pub(crate) fn details(&self, peer: NodeId) -> Option<Details> {
+        self.discoverer.as_ref().map(|discoverer| discoverer.details(self, peer))
     }
 
     /// Passes the latest introduction of `peer` to the owner.
@@ -162,6 +181,9 @@ impl Shared {
             link.stop();
         }
         self.inbound_connections.stop();
+        if let Some(discoverer) = &self.discoverer {
+            discoverer.stop();
+        }
     }
 }
 
@@ -175,8 +197,14 @@ pub(crate) struct Distant {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) peer: NodeId,
-    /// Where the peer listens, as `host:port`.
-    address: Mutex<String>,
+    /// Where the peer may listen.
+    routes: Mutex<Routes>,
+    /// `None` if the owner has made it a peer.
+    pub(crate) guest: Mutex<Option<Guest>>,
+    /// The latest handshake of the peer had no details.
+    runs_earlier_release: AtomicBool,
+    /// The latest attempt to connect ended with a refusal by the peer.
+    pub(crate) refuses: AtomicBool,
     is_removed: AtomicBool,
     pub(crate) outbox: Outbox,
     pub(crate) counters: Counters,
@@ -192,10 +220,13 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(peer: NodeId, address: String, outbox: Outbox) -> Self {
+    pub(crate) fn new(peer: NodeId, routes: Routes, guest: Option<Guest>, outbox: Outbox) -> Self {
         Self {
             peer,
-            address: Mutex::new(address),
+            routes: Mutex::new(routes),
+            guest: Mutex::new(guest),
+            runs_earlier_release: AtomicBool::new(false),
+            refuses: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             outbox,
             counters: Counters::default(),
@@ -207,25 +238,72 @@ impl Link {
         }
     }
 
+    /// Returns the address of the connection, or of the next attempt to open one.
     pub(crate) fn address(&self) -> String {
-        lock(&self.address).clone()
+        lock(&self.routes).current().to_owned()
     }
 
-    /// Changes the address. Returns the earlier one if it was another one: connections then lead to
-    /// the wrong place, so they end, and are opened again at the new address.
-    pub(crate) fn set_address(&self, address: String) -> Option<String> {
-        let mut current = lock(&self.address);
-        if *current == address {
-            return None;
+    /// Returns all addresses at which the peer may be, beginning with the current one.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        lock(&self.routes).all()
+    }
+
+    /// Sets the configured address, and returns whether it is another one. Unless
+    /// `keeps_connection`, connections to other addresses end.
+    pub(crate) fn set_address(&self, address: &str, keeps_connection: bool) -> bool {
+        self.reroute(|routes| routes.configure(address, keeps_connection && self.is_connected()))
+    }
+
+    /// Adds an address at which the peer may be, and returns whether it is new.
+    pub(crate) fn suggest(&self, address: &str) -> bool {
+        self.reroute(|routes| routes.suggest(address, self.is_connected()))
+    }
+
+    /// Continues with the next address, because the peer was not reached at this one.
+    pub(crate) fn try_elsewhere(&self, address: &str) {
+        lock(&self.routes).fail(address);
+    }
+
+    /// Changes the routes. If the current address is another one then, connections lead to the
+    /// wrong place, so they end, and are opened again at the new address.
+    fn reroute(&self, change: impl FnOnce(&mut Routes) -> bool) -> bool {
+        let mut routes = lock(&self.routes);
+        let before = routes.current().to_owned();
+        let is_changed = change(&mut routes);
+        let has_moved = routes.current() != before;
+        drop(routes);
+        if has_moved {
+            // Only now: a connection that is being opened compares the addresses after it has
+            // become the current one, so it either sees the new address or is ended here.
+            self.socket_shutdown.end_current();
+            self.outbound_snapshot.reconnect();
+            self.outbox.retry_now();
         }
-        let before = std::mem::replace(&mut *current, address);
-        drop(current);
-        // Only now: a connection that is being opened compares the addresses after it has become
-        // the current one, so it either sees the new address or is ended here.
-        self.socket_shutdown.end_current();
-        self.outbound_snapshot.reconnect();
-        self.outbox.retry_now();
-        Some(before)
+        is_changed
+    }
+
+    /// Whether this node has a connection for its messages to the peer.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.counters.connected.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_guest(&self) -> bool {
+        lock(&self.guest).is_some()
+    }
+
+    /// Notes whether the peer sent details in a handshake.
+    pub(crate) fn note_release(&self, details: Option<&Details>) {
+        self.runs_earlier_release.store(details.is_none(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn runs_earlier_release(&self) -> bool {
+        self.runs_earlier_release.load(Ordering::Relaxed)
+    }
+
+    /// Whether an inquiry at the current address is likely to get a response.
+    pub(crate) fn takes_inquiries(&self) -> bool {
+        (self.is_connected() || self.refuses.load(Ordering::Relaxed))
+            && !self.runs_earlier_release()
     }
 
     /// Whether the peer was removed. Its threads may need a moment to end.

@@ -2,10 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
+use std::thread::{self, JoinHandle};
 
 use raft_core::NodeId;
 
-use crate::link::Link;
+use crate::discovery::Guest;
+use crate::link::{Link, Shared, lock};
+use crate::outbox::Outbox;
+use crate::outgoing;
+use crate::routes::Routes;
+use crate::start_error::StartError;
+
+/// The maximum number of guests: more than a cluster has members.
+const MAX_GUESTS: usize = 16;
 
 /// The current peers.
 ///
@@ -24,11 +33,114 @@ impl Links {
         self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    pub(crate) fn insert(&self, link: Arc<Link>) {
+    /// Returns whether this node and the peers that it is connected to are a majority.
+    pub(crate) fn reach_majority(&self) -> bool {
+        let links = self.all();
+        2 * (1 + links.iter().filter(|link| link.is_connected()).count()) > 1 + links.len()
+    }
+
+    fn insert(&self, link: Arc<Link>) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).insert(link.peer, link);
     }
 
-    pub(crate) fn remove(&self, peer: NodeId) -> Option<Arc<Link>> {
+    fn remove(&self, peer: NodeId) -> Option<Arc<Link>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&peer)
     }
+}
+
+impl Shared {
+    /// See [`Network::set_peer`](crate::Network::set_peer).
+    pub(crate) fn set_peer(
+        self: &Arc<Self>,
+        peer: NodeId,
+        address: &str,
+    ) -> Result<(), StartError> {
+        if peer == self.me.node_id {
+            return Err(StartError::PeerIsSelf { peer });
+        }
+        if address.is_empty() && self.discoverer.is_none() {
+            return Err(StartError::NoAddress { peer });
+        }
+        let mut threads = lock(&self.threads);
+        let Some(link) = self.links.get(peer) else {
+            log::debug!("{peer} at {address} is a peer from now on");
+            return self.add_link(&mut threads, peer, address, None);
+        };
+        *lock(&link.guest) = None;
+        if link.set_address(address, self.discoverer.is_some()) {
+            self.forget_problems(peer);
+            log::info!("{peer} is at {address} now");
+        }
+        Ok(())
+    }
+
+    /// Connects to a node that the owner has not named, unless it is a peer or a guest already.
+    pub(crate) fn add_guest(self: &Arc<Self>, peer: NodeId, address: &str, guest: Guest) {
+        let mut threads = lock(&self.threads);
+        let guests = self.links.all().iter().filter(|link| link.is_guest()).count();
+        if peer == self.me.node_id || self.links.get(peer).is_some() || guests >= MAX_GUESTS {
+            return;
+        }
+        log::info!("{peer} at {address} knows of later changes of the members: connecting to it");
+        if let Err(error) = self.add_link(&mut threads, peer, address, Some(guest)) {
+            log::warn!("cannot connect to {peer}: {error}");
+        }
+    }
+
+    fn add_link(
+        self: &Arc<Self>,
+        threads: &mut Vec<JoinHandle<()>>,
+        peer: NodeId,
+        address: &str,
+        guest: Option<Guest>,
+    ) -> Result<(), StartError> {
+        // The network stops while `threads` is locked, and would miss this link.
+        if self.is_stopped() {
+            return Ok(());
+        }
+        let mut routes = Routes::new(address);
+        for hint in self.discoverer.iter().flat_map(|discoverer| discoverer.hints(peer)) {
+            routes.suggest(&hint, false);
+        }
+        let outbox = Outbox::new(self.limits, self.network_delay);
+        let link = Arc::new(Link::new(peer, routes, guest, outbox));
+        // First, so that the thread finds its peer among the others.
+        self.links.insert(Arc::clone(&link));
+        let shared = Arc::clone(self);
+        let started = spawn(format!("raft-net-{peer}"), move || {
+            outgoing::run(&shared, &link);
+            link.outbound_snapshot.stop_and_join();
+        });
+        started.map(|thread| threads.push(thread)).inspect_err(|_| self.unlink(peer))
+    }
+
+    /// Removes a peer or a guest if it is `unwanted`. Returns whether it was removed.
+    pub(crate) fn remove_link(&self, peer: NodeId, unwanted: fn(&Link) -> bool) -> bool {
+        let mut threads = lock(&self.threads);
+        threads.retain(|thread| !thread.is_finished());
+        let is_unwanted = self.links.get(peer).is_some_and(|link| unwanted(&link));
+        if is_unwanted {
+            self.unlink(peer);
+            log::info!("{peer} is not a peer any more");
+        }
+        is_unwanted
+    }
+
+    fn unlink(&self, peer: NodeId) {
+        let Some(link) = self.links.remove(peer) else { return };
+        link.remove();
+        // In this order: after `leave`, all connections of the peer are known, and are shut.
+        self.known_peers.leave(peer);
+        self.inbound_connections.shut_all_of(peer);
+        lock(&self.duplicates).forget(peer);
+        self.forget_problems(peer);
+    }
+}
+
+pub(crate) fn spawn(
+    name: String,
+    work: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, StartError> {
+    let started = thread::Builder::new().name(name).spawn(work);
+    started.map_err(|source| StartError::Thread { source })
 }

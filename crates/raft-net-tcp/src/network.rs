@@ -3,24 +3,26 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{Message, NodeId};
 use socket2::SockRef;
 
-use crate::config::{self, Config};
+use crate::config::Config;
+use crate::discovery::{Discoverer, Discovery, Finding, Progress};
 use crate::event::NetEvent;
 use crate::format::{FRAME_OVERHEAD_BYTES, message_bytes};
 use crate::introduction::Introduction;
 use crate::known_peers::{KnownPeers, KnownTimeline};
 use crate::link::{Distant, Link, Shared, lock};
-use crate::outbox::{Outbox, Pushed};
+use crate::links::spawn;
+use crate::outbox::Pushed;
+use crate::requests::Requests;
 use crate::snapshot::{SnapshotSender, SnapshotSink};
 use crate::start_error::StartError;
 use crate::stats::{NetStats, PeerStats};
-use crate::{incoming, outgoing};
+use crate::{handshake, incoming, outgoing};
 
 /// The connections of one node with its peers.
 ///
@@ -29,9 +31,6 @@ pub struct Network {
     shared: Arc<Shared>,
     listener: TcpListener,
     local_address: SocketAddr,
-    /// The accepting thread, and the writer threads of all peers. Removed ones leave soon after
-    /// their threads have ended. Locked while the set of peers changes.
-    threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// Reads the counters of a network from any thread. It may outlive the network.
@@ -113,6 +112,45 @@ impl Network {
         introduction: Introduction,
         on_event: impl Fn(NetEvent) + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
+        Self::start_with(listener, config, introduction, None, Box::new(on_event))
+    }
+
+    /// Does the same as [`start_introduced`](Self::start_introduced), and finds members whose
+    /// addresses or membership have changed without this node:
+    ///
+    /// - A peer is tried at every address that it, another node or `discovery` has named. Its
+    ///   configured address may be empty, and a change of it does not end a working connection.
+    /// - A node of the same cluster and timeline that is no peer may exchange messages and
+    ///   snapshots with this one while it [knows more](crate::is_ahead).
+    /// - The node responds to [inquiries](crate::inquire) and takes [`Requests`].
+    ///
+    /// The owner must report its [`progress`](Self::progress). `on_finding` is called from the network's threads.
+    ///
+    /// # Errors
+    ///
+    /// As [`start`](Self::start).
+    pub fn start_discovering(
+        listener: TcpListener,
+        config: Config,
+        introduction: Introduction,
+        mut discovery: Discovery,
+        on_event: impl Fn(NetEvent) + Send + Sync + 'static,
+        on_finding: impl Fn(Finding) + Send + Sync + 'static,
+    ) -> Result<Self, StartError> {
+        if discovery.address.is_empty() || !handshake::is_address(&discovery.address) {
+            discovery.address = listener.local_addr().unwrap_or(config.listen).to_string();
+        }
+        let discoverer = Discoverer::new(discovery, Box::new(on_finding));
+        Self::start_with(listener, config, introduction, Some(discoverer), Box::new(on_event))
+    }
+
+    fn start_with(
+        listener: TcpListener,
+        config: Config,
+        introduction: Introduction,
+        discoverer: Option<Discoverer>,
+        on_event: Box<dyn Fn(NetEvent) + Send + Sync>,
+    ) -> Result<Self, StartError> {
         config.validate()?;
         let peers = config.peers.clone();
         let known_peers = KnownPeers::open(config.directory.as_ref(), introduction)?;
@@ -122,10 +160,9 @@ impl Network {
         listener.set_nonblocking(false).map_err(cannot_listen)?;
         let accepting = listener.try_clone().map_err(cannot_listen)?;
         let network = Self {
-            shared: Arc::new(Shared::new(config, known_peers, Box::new(on_event))),
+            shared: Arc::new(Shared::new(config, known_peers, discoverer, on_event)),
             listener,
             local_address,
-            threads: Mutex::default(),
         };
         for (peer, address) in peers {
             network.set_peer(peer, address)?;
@@ -133,7 +170,12 @@ impl Network {
         // Last, so that no peer is refused because this node does not know it yet.
         let shared = Arc::clone(&network.shared);
         let accept = move || incoming::run(&shared, &accepting);
-        lock(&network.threads).push(spawn("raft-net-accept".into(), accept)?);
+        lock(&network.shared.threads).push(spawn("raft-net-accept".into(), accept)?);
+        if network.shared.discoverer.is_some() {
+            let shared = Arc::clone(&network.shared);
+            let discover = move || shared.discoverer.iter().for_each(|it| it.run(&shared));
+            lock(&network.shared.threads).push(spawn("raft-net-find".into(), discover)?);
+        }
         Ok(network)
     }
 
@@ -154,32 +196,7 @@ impl Network {
     ///
     /// If `peer` is this node, the address is empty, or no thread can be started for the peer.
     pub fn set_peer(&self, peer: NodeId, address: impl Into<String>) -> Result<(), StartError> {
-        let (shared, address) = (&self.shared, address.into());
-        config::check_peer(shared.me.node_id, peer, &address)?;
-        let mut threads = lock(&self.threads);
-        if let Some(link) = shared.links.get(peer) {
-            if let Some(before) = link.set_address(address.clone()) {
-                shared.forget_problems(peer);
-                log::info!("{peer} is at {address} now, no longer at {before}");
-            }
-            return Ok(());
-        }
-        log::debug!("{peer} at {address} is a peer from now on");
-        let outbox = Outbox::new(shared.limits, shared.network_delay);
-        let link = Arc::new(Link::new(peer, address, outbox));
-        // First, so that the thread finds its peer among the others.
-        shared.links.insert(Arc::clone(&link));
-        let theirs = Arc::clone(shared);
-        let started = spawn(format!("raft-net-{peer}"), move || {
-            outgoing::run(&theirs, &link);
-            link.outbound_snapshot.stop_and_join();
-        });
-        let started = started.map(|thread| threads.push(thread));
-        drop(threads);
-        if started.is_err() {
-            self.remove_peer(peer);
-        }
-        started
+        self.shared.set_peer(peer, &address.into())
     }
 
     /// Removes a peer. Its connections, its queued messages and the snapshots in either direction
@@ -196,18 +213,7 @@ impl Network {
     /// The peer's data directory stays on record, because a removal that is not committed may be
     /// taken back: see [`forget_directory`](Self::forget_directory).
     pub fn remove_peer(&self, peer: NodeId) -> bool {
-        let shared = &self.shared;
-        let mut threads = lock(&self.threads);
-        threads.retain(|thread| !thread.is_finished());
-        let Some(link) = shared.links.remove(peer) else { return false };
-        link.remove();
-        // In this order: after `leave`, all connections of the peer are known, and are shut.
-        shared.known_peers.leave(peer);
-        shared.inbound_connections.shut_all_of(peer);
-        lock(&shared.duplicates).forget(peer);
-        shared.forget_problems(peer);
-        log::info!("{peer} is not a peer any more");
-        true
+        self.shared.remove_link(peer, |_| true)
     }
 
     /// Removes the record of the data directory that `peer` had ([`Config::directory`]). The next
@@ -253,6 +259,16 @@ impl Network {
             Pushed::Queued => {}
             Pushed::Dropped => link.counters.dropped_queue_full.add(1),
         }
+    }
+
+    /// Returns a handle with which any thread can report this node's progress.
+    pub fn progress(&self) -> Progress {
+        Progress(Arc::clone(&self.shared))
+    }
+
+    /// Returns a handle with which any thread can open and accept connections for requests.
+    pub fn requests(&self) -> Requests {
+        Requests(Arc::clone(&self.shared))
     }
 
     /// Returns a handle with which any thread can send snapshots.
@@ -388,19 +404,18 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.shared.stop();
+        let threads = {
+            // Locked first, so that no guest gets a thread meanwhile.
+            let mut threads = lock(&self.shared.threads);
+            self.shared.stop();
+            std::mem::take(&mut *threads)
+        };
         self.wake_acceptor();
-        let threads = std::mem::take(&mut *lock(&self.threads));
         for thread in threads {
             // A panic has been reported by the thread itself.
             let _ = thread.join();
         }
     }
-}
-
-fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, StartError> {
-    let started = thread::Builder::new().name(name).spawn(work);
-    started.map_err(|source| StartError::Thread { source })
 }
 
 impl fmt::Debug for Network {

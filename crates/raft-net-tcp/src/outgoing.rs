@@ -14,6 +14,7 @@ use wire::transport::Transport;
 
 use crate::compression::Compressor;
 use crate::dial;
+use crate::discovery::reachable;
 use crate::event::{NetEvent, Refusal, RefusalCode};
 use crate::format::{self, FormatError, Packet};
 use crate::handshake::{self, Acceptance, Answer, HandshakeError, Protocol, Purpose};
@@ -55,6 +56,10 @@ pub(crate) fn run(shared: &Shared, link: &Link) {
             backoff.reset();
         }
         report(shared, link, &address, &end);
+        link.refuses.store(matches!(end, AttemptEnd::Refused(_)), Ordering::Relaxed);
+        if !end.has_found_peer() {
+            link.try_elsewhere(&address);
+        }
         if !link.outbox.pause(timing.backoff_min / 2, backoff.next_wait()) {
             return;
         }
@@ -75,6 +80,20 @@ enum AttemptEnd {
         /// The peer had answered a ping.
         was_well: bool,
     },
+}
+
+impl AttemptEnd {
+    /// Returns whether the peer itself is at the address.
+    fn has_found_peer(&self) -> bool {
+        match self {
+            Self::Lost { .. } => true,
+            // These two are given only after the cluster and the receiver were checked.
+            Self::Refused(refusal) => {
+                matches!(refusal.code, RefusalCode::Sender | RefusalCode::Directory)
+            }
+            Self::NotReached(_) | Self::NotWanted(_) => false,
+        }
+    }
 }
 
 fn attempt(shared: &Shared, link: &Link, address: &str) -> AttemptEnd {
@@ -149,7 +168,7 @@ pub(crate) fn open_connection(
         match open_at(shared, link, purpose, socket_shutdown, (address, connect_timeout)) {
             Err(ConnectError::NotReached(error)) => not_reached = error,
             Err(refusal) if !refusal.is_final() => refused = refused.or(Some(refusal)),
-            // The peer moved meanwhile: see `Link::set_address`.
+            // The peer moved meanwhile: see `Link::reroute`.
             Ok(_) if link.address() != host_port => {
                 return Err(HandshakeError::Io(dial::stopped()).into());
             }
@@ -174,10 +193,12 @@ fn open_at(
             dial::connect(address, connect_timeout, socket_shutdown).map_err(HandshakeError::Io)?;
         let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
         match shake_hands(shared, link, protocol, &*stream, &mut frames)? {
-            Answer::Acceptance(Acceptance { client_address, claim, profile }) => {
+            Answer::Acceptance(Acceptance { client_address, claim, profile, details }) => {
                 let met = shared.known_peers.admit(link, claim, profile);
                 drop(met.map_err(ConnectError::NotWanted)?);
+                link.note_release(details.as_ref());
                 shared.introduce(link.peer);
+                let client_address = client_address.map(|it| reachable(&it, address.ip()));
                 let reads_compressed = profile.is_some_and(|profile| profile.reads_compressed());
                 return Ok(OpenConnection { stream, frames, client_address, reads_compressed });
             }
@@ -199,7 +220,8 @@ fn shake_hands(
     let timeout = shared.timing.handshake_timeout;
     stream.socket().set_write_timeout(Some(timeout))?;
     let greeted_at = Instant::now();
-    let hello = shared.me.hello(protocol, link.peer, shared.known_peers.profile());
+    let (profile, details) = (shared.known_peers.profile(), shared.details(link.peer));
+    let hello = shared.me.hello(protocol, link.peer, profile, details);
     stream.write_all(&hello)?;
     let body = handshake::read_frame(stream, frames, timeout)?;
     link.distance.guess(greeted_at.elapsed(), &shared.timing);

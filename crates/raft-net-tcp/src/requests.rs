@@ -1,0 +1,131 @@
+//! [`Requests`]: connections on the Raft port for the owner's own protocol.
+
+use std::fmt;
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::NodeId;
+use wire::transport::Transport;
+
+use crate::event::{Refusal, RefusalCode};
+use crate::handshake::{self, Answer, Hello, Protocol, Purpose};
+use crate::link::{Shared, SocketShutdown};
+use crate::outgoing::{ConnectError, open_connection};
+use crate::roster::{self, RequestsError};
+
+/// Takes a connection, with the id of its caller if that is a member.
+pub(crate) type Acceptor = dyn Fn(Option<NodeId>, TcpStream) + Send + Sync;
+
+/// Opens and accepts connections for the owner's own protocol between nodes: forwarded requests,
+/// for example. They pass the same handshake as those for Raft messages, so both ends know that the
+/// other is the right node of the right cluster. After that, the bytes are the owner's, and the
+/// caller sends the first ones.
+///
+/// It needs a network with [discovery](crate::Network::start_discovering).
+#[derive(Clone)]
+pub struct Requests(pub(crate) Arc<Shared>);
+
+impl Requests {
+    /// Opens a connection to a peer. Blocks for at most the timeouts for connecting and for the
+    /// handshake, and the time to look up a host name.
+    ///
+    /// # Errors
+    ///
+    /// If the peer is unknown, cannot be reached, or runs an earlier release.
+    pub fn connect(&self, peer: NodeId) -> Result<TcpStream, RequestsError> {
+        let failed = |why: &dyn fmt::Display| RequestsError::Failed(format!("{peer}: {why}"));
+        let link = self.0.links.get(peer).ok_or_else(|| failed(&"not a peer of this node"))?;
+        if link.runs_earlier_release() {
+            return Err(RequestsError::Unsupported);
+        }
+        let socket_shutdown = SocketShutdown::default();
+        match open_connection(&self.0, &link, &link.address(), Purpose::Requests, &socket_shutdown)
+        {
+            Ok(open) => detach(&*open.stream).map_err(|error| failed(&error)),
+            Err(ConnectError::NotReached(error)) => Err(failed(&error)),
+            Err(ConnectError::Refused(why) | ConnectError::NotWanted(why)) => Err(failed(&why)),
+        }
+    }
+
+    /// Sets the function that takes the connections of other nodes. It gets the id of a member, or
+    /// `None` for a node that [wants to join](connect_to_join). It is called from the network's
+    /// threads, and should return quickly. Only the first call has an effect.
+    pub fn accept(&self, acceptor: impl Fn(Option<NodeId>, TcpStream) + Send + Sync + 'static) {
+        // A second one is dropped.
+        let _ = self.0.acceptor.set(Box::new(acceptor));
+    }
+
+    /// Returns whether this node is still a peer. The network cannot close the connections that it
+    /// has handed over, so the owner must stop serving those of a removed member.
+    pub fn is_member(&self, peer: NodeId) -> bool {
+        self.0.links.get(peer).is_some_and(|link| !link.is_guest())
+    }
+}
+
+impl fmt::Debug for Requests {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Requests").finish_non_exhaustive()
+    }
+}
+
+/// Opens a connection for [requests](Requests) to a member of this cluster, from a node that is no
+/// member yet. Each step may take `timeout`.
+///
+/// # Errors
+///
+/// If no node responds at `address`, or one of another cluster or an earlier release.
+pub fn connect_to_join(
+    address: &str,
+    cluster_id: u64,
+    timeout: Duration,
+) -> Result<TcpStream, RequestsError> {
+    let failed = |why: &dyn fmt::Display| RequestsError::Failed(why.to_string());
+    let protocol = Protocol::newest(Purpose::Join);
+    let hello = handshake::anonymous_hello(protocol, cluster_id);
+    let (stream, body) = roster::exchange(address, &hello, timeout, &SocketShutdown::default())
+        .map_err(|why| roster::explain(address, timeout, &why))?;
+    match handshake::read_answer(protocol, &body).map_err(|why| failed(&why))? {
+        Answer::Acceptance(_) => detach(&*stream).map_err(|error| failed(&error)),
+        Answer::Refused(refusal) => Err(failed(&refusal)),
+        Answer::CallAgainIn(_) => Err(RequestsError::Unsupported),
+    }
+}
+
+/// Checks a caller that wants to send requests. `member` is its id, unless it wants to join.
+pub(crate) fn check(shared: &Shared, hello: &Hello, member: Option<NodeId>) -> Result<(), Refusal> {
+    let me = shared.me.node_id;
+    let (code, sentence) = if hello.cluster_id != shared.me.cluster_id {
+        (RefusalCode::Cluster, format!("{me} belongs to another cluster"))
+    } else if member.and_then(|id| shared.links.get(id)).is_some_and(|link| link.is_guest()) {
+        (RefusalCode::Sender, format!("{me} does not know the caller as a member yet"))
+    } else if shared.acceptor.get().is_none() {
+        (RefusalCode::Receiver, format!("{me} takes no requests"))
+    } else {
+        return Ok(());
+    };
+    Err(Refusal { code, sentence })
+}
+
+/// Completes the handshake with `acceptance`, and passes the connection to the owner.
+pub(crate) fn hand_over(
+    shared: &Shared,
+    member: Option<NodeId>,
+    mut stream: &dyn Transport,
+    acceptance: &[u8],
+) -> io::Result<()> {
+    stream.write_all(acceptance)?;
+    if let Some(acceptor) = shared.acceptor.get() {
+        acceptor(member, detach(stream)?);
+    }
+    Ok(())
+}
+
+/// Returns the socket of a connection, without the timeouts of the handshake.
+fn detach(stream: &dyn Transport) -> io::Result<TcpStream> {
+    let socket = stream.socket().try_clone()?;
+    socket.set_read_timeout(None)?;
+    socket.set_write_timeout(None)?;
+    Ok(socket)
+}
