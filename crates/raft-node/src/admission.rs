@@ -5,12 +5,10 @@
 //! peer can be wrong: its own directory may be old, or belong to another restore of the same
 //! backup. So a majority decides, and one peer alone cannot stop a node that the others know.
 //!
-//! Rules for a refused node; the first that matches applies:
-//! 1. A directory without history is new, and probably replaces a lost one. The node stops at once,
-//!    before it votes or acknowledges anything.
-//! 2. If the members that have not refused it, itself included, are no majority, it stops at once.
-//! 3. If a majority, including the node itself, accepts it, the node continues.
-//! 4. Otherwise the peers have [`GRACE`] to accept it, because they may be starting as well.
+//! Rules for a refused node whose directory has history; the first that matches applies:
+//! 1. If the members that have not refused it, itself included, are no majority, it stops at once.
+//! 2. If a majority, including the node itself, accepts it, the node continues.
+//! 3. Otherwise the peers have [`GRACE`] to accept it, because they may be starting as well.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -69,18 +67,12 @@ impl Admission {
 
     /// Notes that a peer has refused the data directory, and returns the decision. There are this
     /// many `members`, including this node.
-    pub(crate) fn refused(
-        &mut self,
-        peer: NodeId,
-        has_history: bool,
-        members: usize,
-        now: Instant,
-    ) -> Verdict {
+    pub(crate) fn refused(&mut self, peer: NodeId, members: usize, now: Instant) -> Verdict {
         self.accepted_by.remove(&peer);
         self.refused_by.insert(peer);
         let since = *self.refused_since.get_or_insert(now);
         let majority = members / 2 + 1;
-        if !has_history || members.saturating_sub(self.refused_by.len()) < majority {
+        if members.saturating_sub(self.refused_by.len()) < majority {
             Verdict::Stop
         } else if 1 + self.accepted_by.len() >= majority {
             Verdict::Continue
@@ -103,49 +95,42 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_a_new_directory_stops_at_the_first_refusal() {
-        let mut node = Admission::default();
-        node.accepted(peer(3));
-        assert_eq!(node.refused(peer(2), false, 3, Instant::now()), Verdict::Stop);
-    }
-
-    #[test]
     fn one_peer_does_not_stop_a_node_that_a_majority_knows() {
         let (mut node, start) = (Admission::default(), Instant::now());
         node.accepted(peer(3));
         for later in [SECOND, 100 * GRACE] {
-            assert_eq!(node.refused(peer(2), true, 3, start + later), Verdict::Continue);
+            assert_eq!(node.refused(peer(2), 3, start + later), Verdict::Continue);
         }
     }
 
     #[test]
     fn a_node_stops_as_soon_as_no_majority_can_know_it() {
         let (mut node, start) = (Admission::default(), Instant::now());
-        assert_eq!(node.refused(peer(2), true, 5, start), Verdict::Wait);
-        assert_eq!(node.refused(peer(2), true, 5, start), Verdict::Wait, "the same one again");
-        assert_eq!(node.refused(peer(3), true, 5, start), Verdict::Wait);
-        assert_eq!(node.refused(peer(4), true, 5, start), Verdict::Stop);
-        assert_eq!(Admission::default().refused(peer(2), true, 2, start), Verdict::Stop);
+        assert_eq!(node.refused(peer(2), 5, start), Verdict::Wait);
+        assert_eq!(node.refused(peer(2), 5, start), Verdict::Wait, "the same one again");
+        assert_eq!(node.refused(peer(3), 5, start), Verdict::Wait);
+        assert_eq!(node.refused(peer(4), 5, start), Verdict::Stop);
+        assert_eq!(Admission::default().refused(peer(2), 2, start), Verdict::Stop);
     }
 
     #[test]
     fn the_others_have_a_while_to_accept_it() {
         let (mut node, start) = (Admission::default(), Instant::now());
-        assert_eq!(node.refused(peer(2), true, 3, start), Verdict::Wait);
-        assert_eq!(node.refused(peer(2), true, 3, start + SECOND), Verdict::Wait);
-        assert_eq!(node.refused(peer(2), true, 3, start + GRACE), Verdict::Stop);
+        assert_eq!(node.refused(peer(2), 3, start), Verdict::Wait);
+        assert_eq!(node.refused(peer(2), 3, start + SECOND), Verdict::Wait);
+        assert_eq!(node.refused(peer(2), 3, start + GRACE), Verdict::Stop);
         node.accepted(peer(3));
-        assert_eq!(node.refused(peer(2), true, 3, start + GRACE), Verdict::Continue);
+        assert_eq!(node.refused(peer(2), 3, start + GRACE), Verdict::Continue);
     }
 
     #[test]
     fn the_last_answer_of_a_peer_counts() {
         let (mut node, start) = (Admission::default(), Instant::now());
-        assert_eq!(node.refused(peer(2), true, 3, start), Verdict::Wait);
+        assert_eq!(node.refused(peer(2), 3, start), Verdict::Wait);
         node.accepted(peer(2));
-        assert_eq!(node.refused(peer(3), true, 3, start + 2 * GRACE), Verdict::Continue);
+        assert_eq!(node.refused(peer(3), 3, start + 2 * GRACE), Verdict::Continue);
         // A peer that had accepted the node now refuses it.
-        assert_eq!(node.refused(peer(2), true, 3, start + 2 * GRACE), Verdict::Stop);
+        assert_eq!(node.refused(peer(2), 3, start + 2 * GRACE), Verdict::Stop);
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use handoff::{Receiver, RecvTimeoutError, Sender, unbounded};
 use log::{error, info};
-use raft_core::{ReadLog, SendSnapshot, Snapshot};
-use raft_net_tcp::SnapshotSender;
+use raft_core::{Position, ReadLog, SendSnapshot, Snapshot};
+use raft_net_tcp::{Progress, SnapshotSender};
 
 use crate::backend::Backend;
 use crate::problem::{Problem, ProblemHandler};
@@ -39,6 +39,8 @@ pub(crate) struct Surroundings<B: Backend> {
     pub(crate) snapshots: SnapshotSender,
     /// Receives snapshots from other nodes.
     pub(crate) receiver: Arc<SnapshotReceiver<B>>,
+    /// Tells the network how recent this node's members are.
+    pub(crate) progress: Progress,
     pub(crate) problems: ProblemHandler,
 }
 
@@ -47,7 +49,7 @@ impl<B: Backend> Applier<B> {
     pub(crate) fn start(backend: B, surroundings: Surroundings<B>) -> io::Result<Self> {
         let (queue, work) = unbounded();
         let reports = Reports::new(backend.version());
-        let worker = Worker { backend, reports, surroundings };
+        let worker = Worker { backend, reports, surroundings, unreported: None };
         let thread =
             std::thread::Builder::new().name("apply".into()).spawn(move || worker.run(&work))?;
         Ok(Self { queue, thread })
@@ -73,6 +75,8 @@ struct Worker<B: Backend> {
     backend: B,
     reports: Reports,
     surroundings: Surroundings<B>,
+    /// The last applied entry, if the network does not know it yet.
+    unreported: Option<Position>,
 }
 
 impl<B: Backend> Worker<B> {
@@ -87,9 +91,6 @@ impl<B: Backend> Worker<B> {
                 }
             }
             self.flush();
-            if let Some(version) = self.reports.changed_version(self.backend.version()) {
-                self.notify(Event::ClusterChanged(version));
-            }
             self.report_stored(if self.backend.is_storing() { STORED_STEP } else { 1 });
         }
         self.backend.stop();
@@ -117,8 +118,16 @@ impl<B: Backend> Worker<B> {
     }
 
     fn flush(&mut self) {
+        // First, so that no client or notice of the backend is ahead of the loop.
+        if let Some(version) = self.reports.changed_version(self.backend.version()) {
+            self.notify(Event::ClusterChanged(version));
+        }
         let flushed = self.backend.flush();
         self.surroundings.problems.or_halt(flushed);
+        // Only now has the backend reported the members up to there.
+        if let Some(applied) = self.unreported.take() {
+            self.surroundings.progress.note_applied(applied);
+        }
     }
 
     fn report_stored(&mut self, step: u64) {
@@ -134,7 +143,10 @@ impl<B: Backend> Worker<B> {
 
     fn execute(&mut self, work: ApplyWork<B::Application>) {
         let done = match work {
-            ApplyWork::Entries { entries, waiters } => self.backend.apply(&entries, waiters),
+            ApplyWork::Entries { entries, waiters } => {
+                self.unreported = entries.last_position().or(self.unreported);
+                self.backend.apply(&entries, waiters)
+            }
             ApplyWork::Query(query) => self.backend.query(query),
             ApplyWork::ReadLog(read) => {
                 (self.surroundings.read_log)(read);
@@ -174,6 +186,7 @@ impl<B: Backend> Worker<B> {
         };
         let installed = self.backend.install(complete);
         self.surroundings.problems.or_halt(installed);
+        self.unreported = Some(at);
         self.reports.replaced(self.backend.stored());
         info!("this node has installed a snapshot: the state is that at {}", at.index);
         self.notify(Event::SnapshotInstalled(Some(at.index)));

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use handoff::Sender;
 use log::error;
 use raft_core::{Index, Message, NodeId, ReadLog, Write};
-use raft_net_tcp::{Network, SnapshotSender, StatsReader};
+use raft_net_tcp::{Discovery, Network, Progress, Requests, SnapshotSender, StatsReader};
 use raft_storage::thread::{LogEvent, LogRequest, LogThread};
 use raft_storage::{FileDisk, Log};
 
@@ -64,6 +64,7 @@ pub struct Engine<B: Backend> {
     inside: Sender<Event<B::Application>>,
     raft_address: SocketAddr,
     meters: Meters,
+    requests: Requests,
 }
 
 /// What the threads of a node measure. Reading it makes none of them wait.
@@ -80,6 +81,7 @@ struct Threads<B: Backend> {
     log: LogThread<TimedLog>,
     applier: Applier<B>,
     network: Network,
+    progress: Progress,
     receiver: Arc<SnapshotReceiver<B>>,
     /// Whether the data directory holds anything that the cluster has committed.
     has_history: Arc<AtomicBool>,
@@ -94,6 +96,9 @@ impl<B: Backend> Runtime<B::Application> for Threads<B> {
     }
 
     fn persist(&self, write: Write) {
+        if let Some(last) = write.entries.last_position() {
+            self.progress.note_last(last);
+        }
         request(self.log.requests(), LogRequest::Write(write));
     }
 
@@ -172,6 +177,22 @@ impl<B: Backend> Engine<B> {
         inbox: Inbox<B::Application>,
         backend: impl FnOnce(SnapshotSender, Arc<SyncTimes>) -> io::Result<B>,
     ) -> Result<Self, raft_net_tcp::StartError> {
+        Self::start_discovering(parts, Discovery::default(), senders, inbox, backend)
+    }
+
+    /// Does the same as [`start`](Self::start), with what the settings and the state say about the
+    /// addresses of this node and the others. [`Discovery::last`] is taken from the replica.
+    ///
+    /// # Errors
+    ///
+    /// As [`start`](Self::start).
+    pub fn start_discovering(
+        parts: Parts<B>,
+        mut discovery: Discovery,
+        senders: EventSenders<B::Application>,
+        inbox: Inbox<B::Application>,
+        backend: impl FnOnce(SnapshotSender, Arc<SyncTimes>) -> io::Result<B>,
+    ) -> Result<Self, raft_net_tcp::StartError> {
         let Parts { replica, clock, log, peers, cluster, snapshot_files, fail, problems } = parts;
         let thread = |source| raft_net_tcp::StartError::Thread { source };
         // Threads that submit requests have their own senders. The inbox ends with the last one.
@@ -187,8 +208,10 @@ impl<B: Backend> Engine<B> {
         let has_history = Arc::new(AtomicBool::new(has_history));
         let known = peers.network.peers.iter().map(|(id, _)| *id).collect();
         let known = Arc::new(Mutex::new(known));
+        discovery.last = status.last;
         let network = peers::start(
             peers,
+            discovery,
             cluster,
             (inside.clone(), from_peers),
             Arc::clone(&has_history),
@@ -207,19 +230,22 @@ impl<B: Backend> Engine<B> {
             read_log: Box::new(move |read| request(&log_requests, LogRequest::Read(read))),
             snapshots: network.snapshots(),
             receiver: Arc::clone(&receiver),
+            progress: network.progress(),
             problems: problems.clone(),
         };
         let backend = backend(network.snapshots(), sync_times).map_err(thread)?;
         let applier = Applier::start(backend, surroundings).map_err(thread)?;
         let raft_address = network.local_address();
         let meters = Meters { network: network.stats_reader(), log_syncs };
-        let threads = Threads { log, applier, network, receiver, has_history, peers: known, fail };
+        let (progress, requests) = (network.progress(), network.requests());
+        let threads =
+            Threads { log, applier, network, progress, receiver, has_history, peers: known, fail };
         let event_loop = EventLoop::new(replica, inbox, clock, threads, problems);
         let the_loop = std::thread::Builder::new()
             .name("loop".into())
             .spawn(move || event_loop.run())
             .map_err(thread)?;
-        Ok(Self { the_loop, inside, raft_address, meters })
+        Ok(Self { the_loop, inside, raft_address, meters, requests })
     }
 
     /// Returns the address at which the node listens for the others.
@@ -230,6 +256,11 @@ impl<B: Backend> Engine<B> {
     /// Returns what the threads measure.
     pub fn meters(&self) -> &Meters {
         &self.meters
+    }
+
+    /// Returns the connections on the Raft port for the program's own protocol between nodes.
+    pub fn requests(&self) -> Requests {
+        self.requests.clone()
     }
 
     /// Returns the queue for events of this process's own threads.

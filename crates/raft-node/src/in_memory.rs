@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use handoff::Sender;
 use log::{info, warn};
-use raft_core::{Entries, Index, NodeId, Payload, SendSnapshot, Snapshot};
+use raft_core::{
+    ClusterConfig, Command, Entries, Index, NodeId, Payload, SendSnapshot, Snapshot, Time,
+};
 
 use crate::backend::Backend;
 use crate::clock::Clock;
 use crate::member::{Member, NodeCommand, Records};
 use crate::problem::Problem;
-use crate::replica::{Application, Event, NodeStatus, PendingQuery, RequestError};
+use crate::replica::{Application, ClusterVersion, Event, NodeStatus, PendingQuery, RequestError};
 use crate::saved_state::{Pieces, SavedState, StateFile};
 use crate::settings::Settings;
 use crate::state_machine::StateMachine;
@@ -27,7 +29,18 @@ const BYTES_PER_COMMAND: u64 = 64;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The part of a [`StateMachine`] in the event loop: it refuses nothing.
-pub(crate) struct InLoop<S>(PhantomData<fn(S)>);
+pub(crate) struct InLoop<S> {
+    /// The random name that this node gives the timeline if it founds the cluster.
+    timeline: u64,
+    is_founding: bool,
+    needs_snapshots: bool,
+    state: PhantomData<fn(S)>,
+}
+
+/// The cluster has got a new member. It does not know the state with which the founders began, so
+/// the log alone would give it another state.
+#[derive(Debug)]
+pub(crate) struct NeedsSnapshots;
 
 /// Takes the outcome of a request, on the thread that has it.
 pub(crate) struct Waiter<S: StateMachine>(Box<TakeOutcome<S>>);
@@ -74,9 +87,9 @@ pub struct Status {
     pub saved: Index,
 }
 
-impl<S> Default for InLoop<S> {
-    fn default() -> Self {
-        Self(PhantomData)
+impl<S> InLoop<S> {
+    pub(crate) fn new(timeline: u64) -> Self {
+        Self { timeline, is_founding: false, needs_snapshots: false, state: PhantomData }
     }
 }
 
@@ -94,7 +107,7 @@ impl<S: StateMachine> Application for InLoop<S> {
     type Waiter = Waiter<S>;
     type Query = Query;
     type Error = RequestError;
-    type Notice = ();
+    type Notice = NeedsSnapshots;
 
     fn explain(&self, why: RequestError) -> RequestError {
         why
@@ -104,6 +117,24 @@ impl<S: StateMachine> Application for InLoop<S> {
         if let Query::Status(known) = query {
             *known = Some(Box::new(status()));
         }
+    }
+
+    fn notice(&mut self, NeedsSnapshots: NeedsSnapshots) {
+        self.needs_snapshots = true;
+    }
+
+    fn needs_snapshots(&self) -> bool {
+        self.needs_snapshots
+    }
+
+    fn founds(&mut self) {
+        self.is_founding = true;
+    }
+
+    fn due_command(&mut self, _: Time, _: &ClusterConfig) -> Option<Command> {
+        // Only a leader without any command in its log does this, so no log gets two names.
+        let is_due = std::mem::take(&mut self.is_founding);
+        is_due.then(|| NodeCommand::timeline(self.timeline).encode().ok()).flatten()
     }
 }
 
@@ -140,7 +171,7 @@ impl<S: StateMachine> InMemory<S> {
         events: Sender<Event<InLoop<S>>>,
     ) -> Self {
         let SavedState { state, at, records, length_bytes } = saved;
-        Self {
+        let backend = Self {
             state,
             own: settings.id,
             started_with: settings.members.clone(),
@@ -154,14 +185,25 @@ impl<S: StateMachine> InMemory<S> {
             file,
             clock,
             events,
-        }
+        };
+        backend.report_peers();
+        backend
     }
 
     /// Tells the event loop to which nodes this one connects.
     fn report_peers(&self) {
+        // An error means that the loop has stopped; then the events are not needed.
+        let notify = |event| _ = self.events.send(event);
+        if self.records.has_members() {
+            if self.saved == Index::ZERO {
+                // The disk is full. A new member must not be reached before the log is cut.
+                return;
+            }
+            notify(Event::Notice(NeedsSnapshots));
+            notify(Event::Stored(self.saved));
+        }
         let peers = self.records.peers(self.own, &self.at.cluster, &self.started_with);
-        // An error means that the loop has stopped; then the event is not needed.
-        let _ = self.events.send(Event::PeersChanged(peers));
+        notify(Event::PeersChanged(peers));
     }
 
     /// Saves the state. On a full disk, the node refuses commands until there is space.
@@ -224,10 +266,13 @@ impl<S: StateMachine> Backend for InMemory<S> {
             }
             self.at.at = entry.at;
         }
+        let answers = self.state.apply_batch(&commands);
         if changes_members {
+            if self.records.has_members() && self.saved == Index::ZERO {
+                self.save()?;
+            }
             self.report_peers();
         }
-        let answers = self.state.apply_batch(&commands);
         let mut answers = indexes.into_iter().zip(answers).peekable();
         for (index, waiter) in waiters {
             // The clients of other nodes wait there.
@@ -267,7 +312,11 @@ impl<S: StateMachine> Backend for InMemory<S> {
     }
 
     fn check(&mut self) -> Result<(), Problem> {
-        if self.waits_for_room { self.save() } else { Ok(()) }
+        if self.waits_for_room {
+            self.save()?;
+            self.report_peers();
+        }
+        Ok(())
     }
 
     fn applied(&self) -> Index {
@@ -276,6 +325,10 @@ impl<S: StateMachine> Backend for InMemory<S> {
 
     fn stored(&self) -> Index {
         self.saved
+    }
+
+    fn version(&self) -> ClusterVersion {
+        ClusterVersion { feature_level: 0, timeline: self.records.timeline() }
     }
 
     fn snapshot(&mut self, request: &SendSnapshot) -> Result<(Snapshot, Pieces), String> {

@@ -13,6 +13,7 @@
 
 mod admission;
 mod apply;
+mod arrival;
 mod backend;
 mod clock;
 mod engine;
@@ -34,9 +35,11 @@ mod snapshots;
 mod start_error;
 mod startup;
 mod state_machine;
+mod superseded;
 mod sync_times;
 mod timed_log;
 
+pub use arrival::{Arrival, network_timing};
 pub use backend::{Backend, SnapshotError, SnapshotFiles};
 pub use clock::Clock;
 pub use engine::{Engine, Meters, Parts};
@@ -57,4 +60,5 @@ pub use snapshots::SnapshotBackoff;
 pub use start_error::StartError;
 pub use startup::{OpenLogError, OpenedLog, boot, open_log, seed};
 pub use state_machine::StateMachine;
+pub use superseded::Superseded;
 pub use sync_times::SyncTimes;

@@ -1,7 +1,8 @@
 //! [`Member`]: what all nodes of a cluster know of each other, beside their ids.
 //!
 //! A node is started with the members of its cluster. What changes later is recorded in the log:
-//! [`Records`] are the same on every node, and come before what a node was started with.
+//! [`Records`] are the same on every node. An address from the settings is still tried if the
+//! recorded one fails.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +50,10 @@ impl From<&str> for Member {
 const FOR_STATE: u8 = 0;
 const RECORD: u8 = 1;
 
+/// The timeline is stored as the context of a node with this id, which has no address and never
+/// joins. Earlier releases keep such a record without acting on it, so it needs no feature level.
+pub(crate) const TIMELINE: NodeId = NodeId::new(u64::MAX);
+
 /// A command in the log of a [`Node`](crate::Node).
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NodeCommand<'a> {
@@ -67,6 +72,12 @@ impl NodeCommand<'_> {
     /// Encodes a command for the state machine.
     pub(crate) fn for_state(command: &[u8]) -> Command {
         [&[FOR_STATE], command].concat().into()
+    }
+
+    /// Returns the command that names the timeline.
+    pub(crate) fn timeline(id: u64) -> Self {
+        let member = Member::default().with_context(id.to_le_bytes());
+        Self::Record { id: TIMELINE, member, is_new: true }
     }
 
     pub(crate) fn encode(&self) -> Result<Command, CodecError> {
@@ -117,6 +128,17 @@ impl Records {
         self.0.insert(id, Record { member, has_joined: !is_new });
     }
 
+    /// Returns the timeline, unless an earlier release has founded the cluster.
+    pub(crate) fn timeline(&self) -> Option<u64> {
+        let context = self.0.get(&TIMELINE)?.member.context.first_chunk()?;
+        Some(u64::from_le_bytes(*context))
+    }
+
+    /// Returns true if a member was added or moved.
+    pub(crate) fn has_members(&self) -> bool {
+        self.0.keys().any(|id| *id != TIMELINE)
+    }
+
     /// Follows the next configuration of the cluster.
     pub(crate) fn follow(&mut self, cluster: &ClusterConfig) {
         self.0.retain(|id, record| {
@@ -143,7 +165,7 @@ impl Records {
 
     /// Returns the addresses to which node `own` connects: those of the members, and of the nodes
     /// that are about to join. A new node knows no members yet: it connects to those with which it
-    /// was started.
+    /// was started. An unknown address is empty: that member announces it, or another one knows it.
     pub(crate) fn peers(
         &self,
         own: NodeId,
@@ -155,10 +177,8 @@ impl Records {
             peers.clone_from(started_with);
         }
         peers.extend(self.0.iter().map(|(id, record)| (*id, record.member.clone())));
-        peers.remove(&own);
-        let addresses = peers.into_iter().map(|(id, member)| (id, member.address));
-        // An unknown address cannot be connected to. That node connects to this one.
-        addresses.filter(|(_, address)| !address.is_empty()).collect()
+        peers.retain(|id, _| *id != own && *id != TIMELINE);
+        peers.into_iter().map(|(id, member)| (id, member.address)).collect()
     }
 
     pub(crate) fn to_rows(&self) -> Vec<Row> {

@@ -1,5 +1,6 @@
 //! [`Node`]: a member of a cluster that replicates a [`StateMachine`].
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -9,23 +10,25 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use log::{error, info};
-use raft_core::{ClusterConfig, Command, NodeId, Raft, Rejection, Time};
-use raft_net_tcp::{Directory, DirectoryId};
-use raft_storage::{FileDisk, Options};
+use raft_core::{Command, NodeId, Raft, Rejection, Time};
+use raft_net_tcp::{Directory, DirectoryId, Discovery};
+use raft_storage::{FileDisk, META_FILE, Options};
 
+use crate::arrival::Arrival;
 use crate::clock::Clock;
 use crate::engine::{Engine, Parts};
 use crate::event_loop::{LoopTiming, queues};
 use crate::in_memory::{InLoop, InMemory, Outcome, Query, Status, Waiter};
-use crate::member::{Member, NodeCommand, Records};
+use crate::member::{Member, NodeCommand, TIMELINE};
 use crate::peers::PeerSettings;
 use crate::rejoin::Rejoin;
 use crate::replica::{Call, ClusterVersion, Event, MemberChange, Replica, Request, RequestError};
 use crate::saved_state::{SavedState, StateFile};
 use crate::settings::Settings;
 use crate::start_error::StartError;
-use crate::startup::{OpenLogError, open_log};
+use crate::startup::{OpenLogError, open_log, seed};
 use crate::state_machine::StateMachine;
+use crate::superseded::Superseded;
 
 /// How many of the longest election timeouts the other members have to answer a node that returns.
 const ANSWER_TIMEOUTS: u32 = 20;
@@ -53,7 +56,8 @@ struct Running<S: StateMachine> {
 
 impl<S: StateMachine> Node<S> {
     /// Starts the node. `empty` is the state of a new cluster; a node that was there before goes on
-    /// with what it had.
+    /// with what it had, and a node that joins gets the state of the others. A member that has lost
+    /// its data directory rejoins, for which all other members must run.
     ///
     /// # Errors
     ///
@@ -63,24 +67,18 @@ impl<S: StateMachine> Node<S> {
         let listen = listener.local_addr()?;
         let file = StateFile::new(&settings.dir);
         let log_options = Options::new(settings.id, settings.cluster_id(), &*settings.cluster);
-        let peers_of = |records: &Records, cluster: &ClusterConfig| {
-            records.peers(settings.id, cluster, &settings.members)
-        };
-        let bootstrap_members = settings.bootstrap_members();
-        let peers = peers_of(&Records::default(), &bootstrap_members);
-        let begun = Rejoin::begin(&settings.dir, file.path(), settings.rejoins, !peers.is_empty())?;
-        if let Some(rejoin) = begun {
-            let timeout = ANSWER_TIMEOUTS * settings.election_timeout.1;
+        if let Some((rejoin, peers)) = arrive(&settings, &file, &listener)? {
             // The network that asks the others listens as well, and shuts its socket.
             drop(listener);
-            rejoin.finish(&log_options, settings.network(listen, peers), 0, timeout, |_| None)?;
+            let (network, timeout) = (settings.network(listen, peers), answer_timeout(&settings));
+            rejoin.finish(&log_options, network, 0, timeout, |_| None)?;
             listener = bind(&listen)?;
         }
         let restored = restore(&file)?;
         let is_new = restored.is_none();
-        let mut saved =
-            restored.unwrap_or_else(|| SavedState::at_the_beginning(empty, bootstrap_members));
-        let peers = peers_of(&saved.records, &saved.at.cluster);
+        let mut saved = restored
+            .unwrap_or_else(|| SavedState::at_the_beginning(empty, settings.bootstrap_members()));
+        let peers = saved.records.peers(settings.id, &saved.at.cluster, &settings.members);
         let disk = FileDisk::create(&settings.dir).map_err(OpenLogError::Open)?;
         let opened = open_log(&disk, &log_options, !peers.is_empty())?;
         if let Some(repaired) = &opened.repaired {
@@ -99,8 +97,9 @@ impl<S: StateMachine> Node<S> {
         let raft = Raft::restore(settings.core_config(), boot, Time::ZERO)?;
         info!("{} starts with its log up to {}", settings.id, opened.recovered.last);
         let (_, longest) = settings.election_timeout;
-        let replica = Replica::new(raft, InLoop::default(), longest, settings.log_retention)
-            .electing_at_start(settings.heartbeat_interval);
+        let replica =
+            Replica::new(raft, InLoop::new(seed(settings.id)), longest, settings.log_retention)
+                .electing_at_start(settings.heartbeat_interval);
         let mut network = settings.network(listen, peers);
         let (id, path) = (DirectoryId::new(opened.log.id()), settings.dir.clone());
         network.directory = Some(Directory { id, path, rejoins: false });
@@ -117,7 +116,7 @@ impl<S: StateMachine> Node<S> {
                 feature_level: 0,
                 longest_round_trip: settings.election_timeout.0 / ROUND_TRIPS_PER_ELECTION,
             },
-            cluster: ClusterVersion::default(),
+            cluster: ClusterVersion { feature_level: 0, timeline: saved.records.timeline() },
             snapshot_files: file.clone(),
             fail: Box::new(|failures: Vec<(Waiter<S>, RequestError)>| {
                 for (waiter, why) in failures {
@@ -126,7 +125,10 @@ impl<S: StateMachine> Node<S> {
             }),
             problems: settings.problems.clone(),
         };
-        let engine = Engine::start(parts, senders, inbox, |_, _| {
+        let mut discovery = Discovery::default();
+        discovery.address = settings.own_address();
+        (discovery.hints, discovery.applied) = (settings.peers().into_iter().collect(), applied);
+        let engine = Engine::start_discovering(parts, discovery, senders, inbox, |_, _| {
             Ok(InMemory::new(saved, &settings, file, clock, events))
         })?;
         let raft_address = engine.raft_address();
@@ -267,11 +269,19 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// If the change is refused, or its outcome is unknown.
+    /// If the change is refused, or its outcome is unknown. [`RequestError::IdInUse`] if a voter at
+    /// another address has this id.
     pub fn add_learner(&self, id: NodeId, member: impl Into<Member>) -> Result<(), RequestError> {
-        let is_new = !self.is_member(id)?;
+        // A node that has just started, or has just become the leader, may lack the latest members.
+        self.read(|_| ())?;
+        let (member, status) = (member.into(), self.status()?);
+        let cluster = &status.node.raft.cluster;
+        let is_elsewhere = status.members.get(&id).is_none_or(|it| it.address != member.address);
+        if id == TIMELINE || cluster.is_voter(id) && is_elsewhere {
+            return Err(RequestError::IdInUse(id));
+        }
         // The others must be able to reach the node when the log says that it is a member.
-        self.record(id, &member.into(), is_new)?;
+        self.record(id, &member, !cluster.is_member(id))?;
         self.change(&Call::ChangeMembers(MemberChange::AddLearner(id)))
     }
 
@@ -407,6 +417,45 @@ fn reader<S: StateMachine, T>(
 /// Waits for an outcome. The node answers every request, but a node that panics drops them.
 fn received<T>(outcome: &Receiver<Result<T, RequestError>>) -> Result<T, RequestError> {
     outcome.recv().unwrap_or(Err(RequestError::LeadershipLost))
+}
+
+/// Begins to rejoin if the node has lost its data directory. Returns the other members then.
+fn arrive(
+    settings: &Settings,
+    file: &StateFile,
+    listener: &TcpListener,
+) -> Result<Option<(Rejoin, BTreeMap<NodeId, String>)>, StartError> {
+    let (id, dir) = (settings.id, &settings.dir);
+    let mut arrival =
+        Arrival::new(id, settings.cluster_id(), settings.peers(), settings.heartbeat_interval);
+    let superseded = Superseded::find(dir)?;
+    if let Some(superseded) = &superseded {
+        let is_of_client = |command: &[u8]| {
+            !matches!(NodeCommand::decode(command), Ok(NodeCommand::Record { id: TIMELINE, .. }))
+        };
+        if !superseded.discard_unless_written(file.path(), is_of_client)? {
+            return Err(StartError::Superseded { marker: superseded.marker.clone() });
+        }
+        arrival.contacts.extend(superseded.contact.clone());
+    }
+    let is_unfinished = Rejoin::is_unfinished(dir);
+    if dir.join(META_FILE).exists() && !is_unfinished {
+        return Ok(None);
+    }
+    let is_known = settings.rejoins || is_unfinished || superseded.is_some();
+    if !arrival.was_member(|| listener.try_clone())? && !is_known {
+        return Ok(None);
+    }
+    // A state without a log is rejected, without waiting for the others.
+    if !file.path().exists() {
+        arrival.await_members(Some(answer_timeout(settings)))?;
+    }
+    let begun = Rejoin::begin(dir, file.path(), true, !arrival.peers.is_empty())?;
+    Ok(begun.map(|rejoin| (rejoin.reached_at(settings.own_address()), arrival.peers)))
+}
+
+fn answer_timeout(settings: &Settings) -> Duration {
+    ANSWER_TIMEOUTS * settings.election_timeout.1
 }
 
 fn listen(settings: &mut Settings) -> Result<TcpListener, StartError> {

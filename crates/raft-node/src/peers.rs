@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -10,11 +11,12 @@ use std::time::{Duration, Instant};
 use handoff::Sender;
 use pacing::LogThrottle;
 use raft_core::NodeId;
-use raft_net_tcp::{Introduction, NetEvent, Network, RefusalCode, StartError};
+use raft_net_tcp::{Discovery, Finding, Introduction, NetEvent, Network, RefusalCode, StartError};
 
 use crate::admission::{Admission, GRACE, Verdict};
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ClusterVersion, Event};
+use crate::superseded::Superseded;
 
 /// The shortest time between two warnings that a peer refuses this node although it continues.
 const REFUSAL_PAUSE: Duration = Duration::from_mins(10);
@@ -41,6 +43,7 @@ pub(crate) fn lock(peers: &Mutex<BTreeSet<NodeId>>) -> MutexGuard<'_, BTreeSet<N
 /// `has_history` says whether this node knows anything that is committed.
 pub(crate) fn start<A: Application>(
     settings: PeerSettings,
+    discovery: Discovery,
     cluster: ClusterVersion,
     (inside, peers): (Sender<Event<A>>, Sender<Event<A>>),
     has_history: Arc<AtomicBool>,
@@ -49,12 +52,14 @@ pub(crate) fn start<A: Application>(
 ) -> Result<Network, StartError> {
     let PeerSettings { listener, network: config, feature_level, longest_round_trip } = settings;
     let monitor = AdmissionMonitor {
+        dir: config.directory.as_ref().map(|directory| directory.path.clone()),
         has_history,
         peers: peers_now,
         state: Arc::new(Mutex::new((Admission::default(), LogThrottle::new(REFUSAL_PAUSE)))),
         problems: problems.clone(),
     };
-    let to_loop = inside.clone();
+    let (to_loop, of_findings) = (inside.clone(), monitor.clone());
+    let on_finding = move |finding| of_findings.found(finding);
     let on_event = move |event| {
         // An error means that the loop has stopped; then the event is not needed.
         let _ = match event {
@@ -78,7 +83,14 @@ pub(crate) fn start<A: Application>(
         Some(id) => introduction.with_timeline(id),
         None => introduction,
     };
-    let network = Network::start_introduced(listener, config, introduction, on_event)?;
+    let network = Network::start_discovering(
+        listener,
+        config,
+        introduction,
+        discovery,
+        on_event,
+        on_finding,
+    )?;
     network.require_feature_level(cluster.feature_level);
     network.on_introduction(move |peer, introduction| {
         let feature_level = introduction.feature_level;
@@ -92,7 +104,9 @@ pub(crate) fn start<A: Application>(
 }
 
 /// Ends the process if the other nodes refuse its data directory.
+#[derive(Clone)]
 struct AdmissionMonitor {
+    dir: Option<PathBuf>,
     has_history: Arc<AtomicBool>,
     /// The other nodes to which this one connects.
     peers: Arc<Mutex<BTreeSet<NodeId>>>,
@@ -101,6 +115,28 @@ struct AdmissionMonitor {
 }
 
 impl AdmissionMonitor {
+    fn found(&self, finding: Finding) {
+        match finding {
+            Finding::EarlierFounding { peer, address } => self.give_way(peer, &address),
+            Finding::Removed { peer } => self.problems.halt(&Problem::Removed { peer }),
+            _ => {}
+        }
+    }
+
+    /// Ends the process, because `peer` shows that the data directory replaces a lost one.
+    fn give_way(&self, peer: NodeId, address: &str) -> ! {
+        // Held to the end: several peers may call at the same time, and write the marker.
+        let _state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(Err(error)) = self.dir.as_ref().map(|dir| Superseded::mark(dir, address)) {
+            log::error!("cannot mark the data directory as superseded: {error}");
+        }
+        self.problems.halt(&if self.has_history.load(Ordering::Relaxed) {
+            Problem::EarlierFounding { peer }
+        } else {
+            Problem::RefusedByMajority { peer }
+        })
+    }
+
     fn accepted(&self, peer: NodeId) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).0.accepted(peer);
     }
@@ -136,9 +172,13 @@ impl AdmissionMonitor {
         if code != RefusalCode::Directory {
             return;
         }
+        if !has_history {
+            // The directory is new, and replaces a lost one. Nothing is voted or acknowledged yet.
+            self.give_way(peer, "");
+        }
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let (admission, warnings) = &mut *state;
-        match admission.refused(peer, has_history, members, now) {
+        match admission.refused(peer, members, now) {
             // This node may have acknowledged entries or votes that are not in this directory.
             Verdict::Stop => self.problems.halt(&Problem::RefusedByMajority { peer }),
             Verdict::Continue if warnings.is_due((), now) => {

@@ -29,6 +29,12 @@ pub enum Problem {
         /// The node that refused this one last.
         peer: NodeId,
     },
+    /// This node has lost its data directory, and has founded a second cluster with the same id.
+    /// Its directory is [`Superseded`](crate::Superseded).
+    EarlierFounding {
+        /// A member of the first cluster.
+        peer: NodeId,
+    },
     /// This node was removed from the cluster.
     Removed {
         /// The node that refused this one last.
@@ -64,6 +70,7 @@ impl Problem {
             | Self::StateFailed(_)
             | Self::FileMissing(_)
             | Self::RefusedByMajority { .. }
+            | Self::EarlierFounding { .. }
             | Self::Removed { .. } => true,
             Self::RefusedByOne { .. } | Self::OtherCluster { .. } | Self::DistantPeer { .. } => {
                 false
@@ -89,6 +96,12 @@ impl fmt::Display for Problem {
                 f,
                 "{peer} refuses this node, because it met it with another data directory: this \
                  node may have acknowledged there what is missing here"
+            ),
+            Self::EarlierFounding { peer } => write!(
+                f,
+                "{peer} knows this node from an earlier founding of the cluster: this node has \
+                 lost its data directory, and founded a second cluster. Start it again to rejoin \
+                 the first one"
             ),
             Self::Removed { peer } => {
                 write!(f, "this node is no member any more, {peer} says")

@@ -20,6 +20,9 @@
 //! If two members lost their directories, neither gets the other's answer, and both refuse to
 //! start. The entries that only these two had are lost, and nothing can tell which ones those were.
 //!
+//! Registering the new directory cannot be undone. So a node first makes sure that all members
+//! respond ([`Arrival::await_members`](crate::Arrival::await_members)).
+//!
 //! A marker file exists until everything is durable. If a crash interrupts the process, the next
 //! start begins again, whether it is asked to or not.
 
@@ -35,12 +38,13 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 use raft_core::{Body, Entries, HardState, Index, Message, NodeId, PersistId, Term, Write};
 use raft_net_tcp::{
-    Config, Directory, DirectoryId, Introduction, NetEvent, Network, PEERS_FILE, Refusal,
-    StartError,
+    Config, Directory, DirectoryId, Discovery, Introduction, NetEvent, Network, PEERS_FILE,
+    Refusal, StartError,
 };
 use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError};
 
 use crate::startup::seed;
+use crate::superseded::Superseded;
 
 /// The marker of an unfinished return.
 const MARKER: &str = "rejoining";
@@ -58,6 +62,8 @@ const FIRST_BOOTS: u64 = 1 << 19;
 pub struct Rejoin {
     dir: PathBuf,
     disk: FileDisk,
+    /// Where the other members reach this node; empty for the address at which it listens.
+    address: String,
 }
 
 impl Rejoin {
@@ -74,10 +80,7 @@ impl Rejoin {
         is_wanted: bool,
         has_peers: bool,
     ) -> Result<Option<Self>, RejoinError> {
-        let marker = dir.join(MARKER);
-        // If the marker cannot be checked, the normal start fails for the same reason and reports
-        // it.
-        let is_under_way = marker.try_exists().unwrap_or(false);
+        let is_under_way = Self::is_unfinished(dir);
         if !is_under_way && !is_wanted {
             return Ok(None);
         }
@@ -92,10 +95,24 @@ impl Rejoin {
         if state_file.try_exists()? {
             return Err(RejoinError::StateIsThere { file: state_file.to_owned() });
         }
-        File::create(&marker)?.sync_all()?;
+        File::create(dir.join(MARKER))?.sync_all()?;
         durable_fs::sync_directory(dir)?;
+        Superseded::unmark(dir)?;
         remove_failed_attempt(dir, &disk)?;
-        Ok(Some(Self { dir: dir.to_owned(), disk }))
+        Ok(Some(Self { dir: dir.to_owned(), disk, address: String::new() }))
+    }
+
+    /// Returns true if an earlier return was interrupted.
+    pub fn is_unfinished(dir: &Path) -> bool {
+        // If the marker cannot be checked, the normal start fails for the same reason and reports
+        // it.
+        dir.join(MARKER).exists()
+    }
+
+    /// Sets the address at which the other members reach this node, which may be a new one.
+    #[must_use]
+    pub fn reached_at(self, address: impl Into<String>) -> Self {
+        Self { address: address.into(), ..self }
     }
 
     /// Returns the disk, which has no log yet, or that of an attempt which was interrupted late.
@@ -122,14 +139,14 @@ impl Rejoin {
         answer_timeout: Duration,
         later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<(), RejoinError> {
-        let Self { dir, disk } = self;
+        let Self { dir, disk, address } = self;
         let own = options.node_id;
         // The log comes first, because its id identifies this directory to the other members.
         let (mut log, recovered) = Log::open(disk, options)?;
         let directory =
             Directory { id: DirectoryId::new(log.id()), path: dir.clone(), rejoins: true };
         let network = Config { directory: Some(directory), ..network };
-        let term = ask_all(network, feature_level, answer_timeout, later_peers)?;
+        let term = ask_all(network, address, feature_level, answer_timeout, later_peers)?;
         begin_again(own, &mut log, recovered.hard_state, term)?;
         drop(log);
         fs::remove_file(dir.join(MARKER))?;
@@ -184,6 +201,7 @@ fn begin_again(
 /// registers this directory in place of the lost one.
 fn ask_all(
     config: Config,
+    own_address: String,
     feature_level: u32,
     answer_timeout: Duration,
     later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
@@ -196,7 +214,10 @@ fn ask_all(
     let listener = TcpListener::bind(address).map_err(in_use)?;
     let terms = config.peers.iter().map(|(id, _)| (*id, None)).collect();
     let introduction = Introduction::new(feature_level);
-    let network = Network::start_introduced(listener, config, introduction, on_event)?;
+    let mut discovery = Discovery::default();
+    discovery.address = own_address;
+    let network =
+        Network::start_discovering(listener, config, introduction, discovery, on_event, drop)?;
     let answers = Answers { own, terms }.gather(&network, &events, answer_timeout, later_peers);
     network.shutdown();
     answers
@@ -312,6 +333,16 @@ pub enum RejoinError {
         /// How long they had.
         timeout: Duration,
     },
+    /// A member is connected to another process with the id of this node.
+    InUse {
+        /// The member.
+        peer: NodeId,
+    },
+    /// This node is not among the members.
+    NoMember {
+        /// The member that knows it.
+        peer: NodeId,
+    },
     /// A member refused this node.
     Refused {
         /// The member.
@@ -364,6 +395,15 @@ impl fmt::Display for RejoinError {
                      not answer within {timeout:?}"
                 )
             }
+            Self::InUse { peer } => write!(
+                f,
+                "{peer} is connected to another process with this node id: stop that one, or give \
+                 this node its own id"
+            ),
+            Self::NoMember { peer } => write!(
+                f,
+                "{peer} does not have this node among the members: it can only join with a new id"
+            ),
             Self::Refused { peer, refusal } => write!(f, "{peer} refused this node: {refusal}"),
             Self::Log(error) => error.fmt(f),
             Self::Network(error) => error.fmt(f),

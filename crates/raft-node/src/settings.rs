@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_core::{ClusterConfig, Config, NodeId};
 
+use crate::arrival::network_timing;
 use crate::member::Member;
 use crate::problem::ProblemHandler;
 use crate::replica::LogRetention;
@@ -21,8 +22,9 @@ pub struct Settings {
     /// The id of this node, which is one of the members.
     pub id: NodeId,
     /// All members with their addresses (`host:port`). The first start of a cluster decides who
-    /// belongs to it, so every node needs the same ones. Later, [`Node`](crate::Node) changes them,
-    /// and a member that was added or recorded since is where that says.
+    /// belongs to it, so every node needs the same ones. Later, [`Node`](crate::Node) changes them.
+    /// An address here is tried besides the recorded one, so nodes can start at new addresses: each
+    /// needs its own, and that of one running member.
     pub members: BTreeMap<NodeId, Member>,
     /// The data directory. It is created if it does not exist.
     pub dir: PathBuf,
@@ -33,7 +35,8 @@ pub struct Settings {
     /// [`add_learner`](crate::Node::add_learner). At later starts, this has no effect.
     pub joins: bool,
     /// This node has lost its data directory, and gets everything from the others: see
-    /// [`Rejoin`](crate::Rejoin). If there is a log, this has no effect.
+    /// [`Rejoin`](crate::Rejoin). If there is a log, this has no effect. A node finds that out by
+    /// itself if another member runs.
     pub rejoins: bool,
     /// How long a request waits for its outcome: 5 seconds.
     pub timeout: Duration,
@@ -102,15 +105,27 @@ impl Settings {
         ClusterConfig::of_voters(members.into_keys())
     }
 
+    /// Returns the addresses of the other members, as these settings have them.
+    pub(crate) fn peers(&self) -> BTreeMap<NodeId, String> {
+        let others = self.members.iter().filter(|(id, _)| **id != self.id);
+        others.map(|(id, member)| (*id, member.address.clone())).collect()
+    }
+
+    /// Returns the address at which the others reach this node; empty if there is none.
+    pub(crate) fn own_address(&self) -> String {
+        self.members.get(&self.id).map(|own| own.address.clone()).unwrap_or_default()
+    }
+
     /// Returns the settings of the network with these peers, without the data directory.
     pub(crate) fn network(
         &self,
         listen: SocketAddr,
         peers: BTreeMap<NodeId, String>,
     ) -> raft_net_tcp::Config {
-        let peers = peers.into_iter().collect();
+        // Members without an address are added when the node runs.
+        let peers = peers.into_iter().filter(|(_, address)| !address.is_empty()).collect();
         let mut config = raft_net_tcp::Config::new(self.id, self.cluster_id(), listen, peers);
-        config.timing = raft_net_tcp::Timing::for_heartbeat(self.heartbeat_interval);
+        config.timing = network_timing(self.heartbeat_interval);
         config
     }
 }

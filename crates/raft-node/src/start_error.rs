@@ -38,6 +38,12 @@ pub enum StartError {
     },
     /// The node cannot return without its data directory.
     Rejoin(RejoinError),
+    /// The node has founded a second cluster after it lost its data directory, and clients have
+    /// written to that: see [`Superseded`](crate::Superseded).
+    Superseded {
+        /// The file that marks the directory.
+        marker: PathBuf,
+    },
     /// The core refuses the settings, or what the log holds.
     Core(BootError),
     /// The network cannot be started, or the system refuses a thread.
@@ -64,6 +70,13 @@ impl fmt::Display for StartError {
                 file.display()
             ),
             Self::Rejoin(error) => error.fmt(f),
+            Self::Superseded { marker } => write!(
+                f,
+                "this data directory belongs to a second founding of the cluster, and holds \
+                 writes that the first one lacks: move it away to rejoin the first cluster; or \
+                 stop that cluster for good, and remove {}",
+                marker.display()
+            ),
             Self::Core(error) => error.fmt(f),
             Self::Network(error) => error.fmt(f),
             Self::Io(error) => write!(f, "a system call failed at the start: {error}"),

@@ -91,7 +91,7 @@ pub use crate::file_disk::FileDisk;
 pub use crate::log::Log;
 pub use crate::memory::MemoryLog;
 pub use crate::meta::{FILE as META_FILE, MAX_DESCRIPTION_BYTES};
-pub use crate::open::LOCK_FILE;
+pub use crate::open::{LOCK_FILE, is_file_of_log};
 pub use crate::options::Options;
 pub use crate::queue::LogQueue;
 pub use crate::record::MAX_PAYLOAD_BYTES;

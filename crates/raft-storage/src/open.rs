@@ -30,6 +30,12 @@ use crate::writer::Writer;
 /// The name of the file that is locked while the log is open.
 pub const LOCK_FILE: &str = "lock";
 
+/// Returns true for the names of the files that hold a log's entries, term and vote. The log is
+/// gone when these and the [meta file](crate::META_FILE) are removed.
+pub fn is_file_of_log(name: &str) -> bool {
+    number_of(name).is_some() || is_unfinished(name) || name == hard_state_copy::FILE
+}
+
 /// The number of the first segment of every log.
 const FIRST_SEGMENT: u32 = 1;
 

@@ -51,6 +51,12 @@ pub trait Application: Debug + Send + 'static {
         None
     }
 
+    /// Returns true if a node with an empty log must get a snapshot, because the log alone does not
+    /// produce the state. The first entry is then cut off as soon as the state is stored.
+    fn needs_snapshots(&self) -> bool {
+        false
+    }
+
     /// Takes news from the application's own threads.
     fn notice(&mut self, _notice: Self::Notice) {}
 
@@ -63,6 +69,10 @@ pub trait Application: Debug + Send + 'static {
 
     /// An applied entry has changed the feature level or the timeline of the cluster.
     fn cluster_changed(&mut self, _cluster: ClusterVersion) {}
+
+    /// This node has become the leader of a cluster that is being founded: its log was empty at the
+    /// start, and holds no command yet. [`leads`](Self::leads) follows.
+    fn founds(&mut self) {}
 
     /// This node has become the leader.
     fn leads(&mut self) {}
@@ -93,7 +103,8 @@ pub trait Application: Debug + Send + 'static {
 pub struct ClusterVersion {
     /// The feature level: what may be in the log. Nodes that know less are refused.
     pub feature_level: u32,
-    /// The name of the cluster's history since it was restored from a backup, if it was.
+    /// The name of the cluster's history, once a leader has chosen one. Two foundings of a cluster,
+    /// or two restores of a backup, have different names.
     pub timeline: Option<u64>,
 }
 
@@ -120,6 +131,8 @@ pub enum RequestError {
         /// How many other voters there are.
         others: usize,
     },
+    /// A voter has this id, at another address.
+    IdInUse(NodeId),
     /// Another leader has replaced the command in the log: it was not applied.
     Overwritten,
     /// This node has lost its leadership before it knew the outcome. The command may be applied
@@ -177,6 +190,9 @@ impl fmt::Display for RequestError {
                 "without {without}, only {running} of {others} voters run, which is no majority: \
                  start the others first, or replace one of them"
             ),
+            Self::IdInUse(id) => {
+                write!(f, "{id} is a voter at another address: give the new node an unused id")
+            }
             Self::Overwritten => write!(f, "another leader has replaced it: it was not applied"),
             Self::LeadershipLost => {
                 write!(f, "the node has lost its leadership: it may have been applied or not")

@@ -42,8 +42,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_core::{
-    Action, Command, Counters, Entries, Event as TraceEvent, Index, Input, Message, NodeId, Raft,
-    ReadPurpose, RoleChange, RoleKind, Status, Ticket, Time,
+    Action, Command, Counters, Entries, Event as TraceEvent, Index, Input, Message, NodeId,
+    Payload, Raft, ReadPurpose, RoleChange, RoleKind, Status, Ticket, Time,
 };
 
 pub use application::{Application, ClusterVersion, RequestError};
@@ -105,6 +105,8 @@ pub struct Replica<A: Application> {
     /// Also the time that a write has to find its outcome after this node has lost leadership.
     election_timeout_max: Duration,
     was_leader: bool,
+    /// The log was empty at the start, and has only got the empty entries of new leaders since.
+    is_blank: bool,
     keep: LogRetention,
     log_size: LogSize,
     /// The core has accepted the snapshot that has arrived last.
@@ -129,7 +131,9 @@ impl<A: Application> Replica<A> {
         election_timeout_max: Duration,
         keep: LogRetention,
     ) -> Self {
+        let status = raft.status();
         Self {
+            is_blank: status.last.index == Index::ZERO && !status.recovering,
             raft,
             application,
             pending: PendingRequests::default(),
@@ -385,6 +389,9 @@ impl<A: Application> Replica<A> {
                 Action::Persist(write) => {
                     self.disk.on_persist(now, &write, self.raft.term());
                     self.log_size.add(&write.entries);
+                    self.is_blank = self.is_blank
+                        && write.reset.is_none()
+                        && write.entries.iter().all(|entry| entry.payload == Payload::Noop);
                     effects.push(Effect::Persist(write));
                 }
                 Action::Apply(entries) => {
@@ -431,6 +438,9 @@ impl<A: Application> Replica<A> {
         let keep = self.application.log_retention().unwrap_or(self.keep);
         let input = keep.compact(upto, &self.log_size, &self.raft.status(), recently);
         self.step(now, input, effects);
+        if self.application.needs_snapshots() {
+            self.step(now, Input::Compact { upto: upto.min(Index::new(1)), keep: 0 }, effects);
+        }
     }
 
     /// Offers the snapshot that has arrived to the core, and discards it if the core does not need
@@ -474,6 +484,9 @@ impl<A: Application> Replica<A> {
             effects.push(Effect::Apply(ApplyWork::CancelSnapshots));
         }
         if leads && !self.was_leader {
+            if self.is_blank {
+                self.application.founds();
+            }
             self.application.leads();
         }
         self.was_leader = leads;

@@ -1,0 +1,129 @@
+//! [`Superseded`]: a data directory that was created for a member of a cluster which existed before.
+//!
+//! A member that starts on an empty directory while the others are down cannot know that it has
+//! lost its data. It starts as a founder, and may even found a second cluster. When it meets the
+//! earlier one, it marks its directory and stops. No node serves from a marked directory again:
+//!
+//! - If no client has written to it, the next start discards it, and the node rejoins.
+//! - Otherwise only the operator can decide which of the two clusters counts.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use raft_core::{Index, Payload};
+use raft_net_tcp::PEERS_FILE;
+use raft_storage::{FileDisk, Log, META_FILE, Options};
+
+/// The marker. It holds the address of a member of the earlier cluster, if that is known.
+const MARKER: &str = "superseded";
+
+/// The size of one read of the log.
+const READ_BYTES: usize = 1 << 20;
+
+/// A data directory that was created for a member of a cluster which existed before.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Superseded {
+    /// The file that marks the directory. An operator who wants to keep the later cluster stops the
+    /// earlier one, and removes this file.
+    pub marker: PathBuf,
+    /// The address of a member of the earlier cluster, if it is known.
+    pub contact: Option<String>,
+    dir: PathBuf,
+}
+
+impl Superseded {
+    /// Marks `dir`, durably.
+    pub(crate) fn mark(dir: &Path, contact: &str) -> io::Result<()> {
+        let mut file = File::create(dir.join(MARKER))?;
+        writeln!(file, "{contact}")?;
+        file.sync_all()?;
+        durable_fs::sync_directory(dir)
+    }
+
+    /// Removes the mark, because the node is rejoining.
+    pub(crate) fn unmark(dir: &Path) -> io::Result<()> {
+        remove(&dir.join(MARKER))
+    }
+
+    /// Returns `None` unless `dir` is marked.
+    ///
+    /// # Errors
+    ///
+    /// If the marker cannot be read.
+    pub fn find(dir: &Path) -> io::Result<Option<Self>> {
+        let marker = dir.join(MARKER);
+        // If the directory cannot be used, opening the log reports that in more detail.
+        if !marker.exists() {
+            return Ok(None);
+        }
+        let contact = Some(fs::read_to_string(&marker)?.trim().to_owned());
+        let contact = contact.filter(|address| !address.is_empty());
+        Ok(Some(Self { marker, contact, dir: dir.to_owned() }))
+    }
+
+    /// Removes the log and `state_file`, unless the log holds a command that `is_of_client`, or may
+    /// have held one. Returns whether the directory is now ready for a [`Rejoin`](crate::Rejoin).
+    ///
+    /// # Errors
+    ///
+    /// If the log cannot be read, or the files cannot be removed.
+    pub fn discard_unless_written(
+        &self,
+        state_file: &Path,
+        is_of_client: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<bool> {
+        let disk = FileDisk::create(&self.dir).map_err(io::Error::other)?;
+        // Without the meta file, an earlier attempt has checked the log, and was interrupted.
+        if self.dir.join(META_FILE).try_exists()? {
+            if is_written(disk, is_of_client)? {
+                return Ok(false);
+            }
+            remove(&self.dir.join(META_FILE))?;
+            durable_fs::sync_directory(&self.dir)?;
+        }
+        // Only files of the node: the operator may keep others here.
+        for item in fs::read_dir(&self.dir)? {
+            let item = item?;
+            let is_ours = |name: &str| name == PEERS_FILE || raft_storage::is_file_of_log(name);
+            if item.file_name().to_str().is_some_and(is_ours) {
+                remove(&item.path())?;
+            }
+        }
+        remove(state_file)?;
+        durable_fs::sync_directory(&self.dir)?;
+        Ok(true)
+    }
+}
+
+fn is_written(disk: FileDisk, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
+    let Some(identity) = raft_storage::identity(&disk).map_err(io::Error::other)? else {
+        return Ok(false);
+    };
+    let mut options = Options::new(identity.node_id, identity.cluster_id, identity.description);
+    options.background = false;
+    let (mut log, recovered) = Log::open(disk, &options).map_err(io::Error::other)?;
+    if recovered.damage.is_some() || recovered.start.index > Index::ZERO {
+        return Ok(true);
+    }
+    let (mut next, last) = (Index::new(1), recovered.last.index);
+    while next <= last {
+        for entry in log.read(next, last, READ_BYTES).map_err(io::Error::other)?.iter() {
+            match &entry.payload {
+                Payload::Command(command) if is_of_client(command) => return Ok(true),
+                // Other members would be left behind in the later cluster.
+                Payload::Config(_) => return Ok(true),
+                Payload::Command(_) | Payload::Noop => next = entry.at.index.next(),
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn remove(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
