@@ -53,7 +53,7 @@ pub use ids::{LeaseId, Revision};
 pub use import::{Import, ImportedChange, ImportedPut};
 pub use lease::{LeaseCommand, LeaseQuery, LeaseReply};
 pub use limits::Limits;
-pub use log_command::{ClusterCommand, FEATURE_LEVEL, LogCommand, LogCommandError};
+pub use log_command::{ClusterCommand, FEATURE_LEVEL, LogCommand, LogCommandError, TIMELINE_LEVEL};
 pub use members::{MemberCommand, MemberRecord, MemberRecords, NewMember, Wanted};
 pub use range::{Consistency, Direction, Range, RangeOptions, SortBy};
 pub use reply::{

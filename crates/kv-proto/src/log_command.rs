@@ -38,7 +38,11 @@ use crate::write::Write;
 /// | 1 | envelopes, tables beside the members, timelines of restored clusters, changes of members |
 /// | 2 | transactions |
 /// | 3 | ticks of the clock, leases, imports, identities, settings, reads of old state in writes |
-pub const FEATURE_LEVEL: u32 = 3;
+/// | 4 | a timeline in every cluster |
+pub const FEATURE_LEVEL: u32 = 4;
+
+/// The feature level from which every cluster has a timeline.
+pub const TIMELINE_LEVEL: u32 = 4;
 
 /// The first byte of an envelope.
 const ENVELOPE: u8 = 2;
@@ -92,6 +96,14 @@ pub enum ClusterCommand {
     },
     /// Changes settings that all nodes follow. An operator issues it.
     Settings(SettingsChange),
+    /// Names the timeline of a cluster that was not restored. Revisions and history stay as they
+    /// are. Has no effect if the timeline already has a name.
+    NameTimeline {
+        /// The random name.
+        id: u64,
+        /// The cluster is being founded: no client knows it without this timeline.
+        is_founding: bool,
+    },
 }
 
 /// The kind of command in an envelope. The order of the variants and fields is the format.
@@ -114,6 +126,10 @@ enum Kind {
     },
     Outcome(Identity),
     Settings(SettingsChange),
+    NameTimeline {
+        id: u64,
+        is_founding: bool,
+    },
 }
 
 /// Reason why a command of the log cannot be applied.
@@ -182,6 +198,10 @@ impl<'a> LogCommand<'a> {
             (Kind::Members(command), []) => ClusterCommand::Members(command),
             (Kind::Tick { millis }, []) => ClusterCommand::Tick { millis },
             (Kind::Settings(change), []) => ClusterCommand::Settings(change),
+            // Earlier releases reject the kind in an envelope of their own level.
+            (Kind::NameTimeline { id, is_founding }, []) if level >= TIMELINE_LEVEL => {
+                ClusterCommand::NameTimeline { id, is_founding }
+            }
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
             }
@@ -256,6 +276,7 @@ impl ClusterCommand {
         match self {
             Self::RaiseFeatureLevel(_) | Self::BeginTimeline { .. } | Self::Members(_) => 1,
             Self::Tick { .. } | Self::Settings(_) => 3,
+            Self::NameTimeline { .. } => TIMELINE_LEVEL,
         }
     }
 
@@ -271,6 +292,7 @@ impl ClusterCommand {
             Self::BeginTimeline { id, revision } => Kind::BeginTimeline { id, revision },
             Self::Members(command) => Kind::Members(command),
             Self::Tick { millis } => Kind::Tick { millis },
+            Self::NameTimeline { id, is_founding } => Kind::NameTimeline { id, is_founding },
         };
         put_envelope(self.feature_level(), &kind, out)
     }

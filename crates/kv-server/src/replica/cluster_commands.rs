@@ -5,14 +5,17 @@
 //! 1. The feature level rises to the highest one that every member supports: voters, learners, and
 //!    members that are leaving. A member that has not connected since this node started counts as
 //!    level 0, so the level does not rise while a member is down.
-//! 2. The first leader of a restored or recovered cluster names its timeline before it proposes
-//!    anything else. Only the first name counts: [`Store`](kv_store::Store) ignores later ones.
-//! 3. A change of leader can lose a command, so it is repeated until the state shows it.
+//! 2. A cluster that is being founded takes the lowest level of the founders that its leader has
+//!    met. It must not wait for one that may never start; an older latecomer is told to upgrade.
+//! 3. The first leader of a restored or recovered cluster names its timeline before it proposes
+//!    anything else. Other clusters get theirs together with [`TIMELINE_LEVEL`]. Only the first
+//!    name counts: [`Store`](kv_store::Store) ignores later ones.
+//! 4. A leader change can lose a command, so it is repeated until the state shows it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_proto::{ClusterCommand, FEATURE_LEVEL};
+use kv_proto::{ClusterCommand, FEATURE_LEVEL, TIMELINE_LEVEL};
 use kv_store::{ClusterState, Timeline};
 use raft_core::{ClusterConfig, NodeId, Time};
 use raft_node::ClusterVersion;
@@ -28,20 +31,43 @@ pub struct ClusterCommands {
     feature_level: u32,
     /// The feature level that each peer sent last.
     levels: BTreeMap<NodeId, u32>,
-    /// The command that names the timeline, while it has no name.
+    /// The command that names the timeline of a restored cluster, while it has no name.
     begin: Option<ClusterCommand>,
+    /// The name that this node would give any other timeline, while that has none.
+    name: Option<u64>,
+    /// This node is about to become a founding leader.
+    founds_next: bool,
+    /// This node leads a cluster that is being founded, and has proposed nothing yet.
+    is_founder: bool,
+    /// The level that this node has proposed last, until the state shows it.
+    rising_to: Option<u32>,
+    /// The commands that are due. They enter the log together.
+    queued: Vec<ClusterCommand>,
     /// When the last command was proposed.
     proposed_at: Option<Time>,
 }
 
 impl ClusterCommands {
     /// Creates the commands of node `own`, with the feature level and timeline of its state.
-    /// `begin` is the command for a timeline without a name. The caller creates it, because its id
-    /// is random and this module must be deterministic.
+    /// `begin` is the [`ClusterCommand::BeginTimeline`] for a timeline without a name. The caller
+    /// creates it, because its id is random and this module must be deterministic.
     pub fn new(own: NodeId, cluster: ClusterState, begin: ClusterCommand) -> Self {
-        let begin = (cluster.timeline == Timeline::Awaited).then_some(begin);
-        let feature_level = cluster.feature_level;
-        Self { own, feature_level, levels: BTreeMap::new(), begin, proposed_at: None }
+        let name = match (cluster.timeline, &begin) {
+            (Timeline::Original, ClusterCommand::BeginTimeline { id, .. }) => Some(*id),
+            _ => None,
+        };
+        Self {
+            own,
+            feature_level: cluster.feature_level,
+            levels: BTreeMap::new(),
+            begin: (cluster.timeline == Timeline::Awaited).then_some(begin),
+            name,
+            founds_next: false,
+            is_founder: false,
+            rising_to: None,
+            queued: Vec::new(),
+            proposed_at: None,
+        }
     }
 
     /// Notes the feature level of a peer. Peers send it on every connection, so a downgrade is
@@ -55,32 +81,65 @@ impl ClusterCommands {
         self.feature_level = cluster.feature_level;
         self.proposed_at = None;
         if cluster.timeline.is_some() {
-            self.begin = None;
+            (self.begin, self.name) = (None, None);
         }
+        self.rising_to = self.rising_to.filter(|level| *level > cluster.feature_level);
+    }
+
+    /// Notes that this node is about to lead a cluster whose log holds no command.
+    pub(crate) fn found(&mut self) {
+        self.founds_next = true;
     }
 
     /// Notes that this node has become the leader. A command of an earlier leader may be lost, so
     /// it is proposed again at once.
     pub(crate) fn lead(&mut self) {
-        self.proposed_at = None;
+        self.is_founder = std::mem::take(&mut self.founds_next);
+        (self.proposed_at, self.rising_to) = (None, None);
     }
 
-    /// Returns the command that the leader must propose now.
+    /// Returns true if this node, as the leader, is raising the level or about to do so.
+    pub(crate) fn is_rising(&self, members: &ClusterConfig) -> bool {
+        self.rising_to.is_some() || self.common_level(members) > self.feature_level
+    }
+
+    /// Returns the next command that the leader must propose now. Each goes in front of those that
+    /// were returned before it.
     pub(crate) fn due(&mut self, now: Time, members: &ClusterConfig) -> Option<ClusterCommand> {
         // This runs in every iteration of the event loop, almost always with nothing left to do.
-        if self.begin.is_none() && self.feature_level >= FEATURE_LEVEL {
+        if self.begin.is_none() && self.name.is_none() && self.feature_level >= FEATURE_LEVEL {
             return None;
         }
-        if self.proposed_at.is_some_and(|at| now < at + PAUSE) {
-            return None;
+        if self.queued.is_empty() && self.proposed_at.is_none_or(|at| now >= at + PAUSE) {
+            self.queue(members);
+            if !self.queued.is_empty() {
+                self.proposed_at = Some(now);
+            }
         }
-        let command = self.begin.clone().or_else(|| {
-            let level = members.members().map(|id| self.level_of(id)).min()?;
-            let rises = level > self.feature_level;
-            rises.then_some(ClusterCommand::RaiseFeatureLevel(level))
-        })?;
-        self.proposed_at = Some(now);
-        Some(command)
+        self.queued.pop()
+    }
+
+    /// Queues the commands that are due, in the order of the log.
+    fn queue(&mut self, members: &ClusterConfig) {
+        if let Some(begin) = &self.begin {
+            return self.queued.push(begin.clone());
+        }
+        let level = self.common_level(members).max(self.feature_level);
+        let is_founding = std::mem::take(&mut self.is_founder);
+        if level > self.feature_level {
+            self.rising_to = Some(level);
+            self.queued.push(ClusterCommand::RaiseFeatureLevel(level));
+        }
+        if let Some(id) = self.name.filter(|_| level >= TIMELINE_LEVEL) {
+            self.queued.push(ClusterCommand::NameTimeline { id, is_founding });
+        }
+    }
+
+    /// Returns the highest level that all members support, as far as they count.
+    fn common_level(&self, members: &ClusterConfig) -> u32 {
+        let counts =
+            |id: &NodeId| !self.is_founder || *id == self.own || self.levels.contains_key(id);
+        members.members().filter(counts).map(|id| self.level_of(id)).min().unwrap_or(0)
     }
 
     /// Returns true if a command that does not show its effect yet may be proposed again, and notes
@@ -112,6 +171,7 @@ mod tests {
     const BEGIN: ClusterCommand =
         ClusterCommand::BeginTimeline { id: 7, revision: Revision::new(1000) };
     const RAISE: ClusterCommand = ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL);
+    const NAME: ClusterCommand = ClusterCommand::NameTimeline { id: 7, is_founding: false };
 
     fn node(id: u64) -> NodeId {
         NodeId::new(id)
@@ -125,45 +185,76 @@ mod tests {
         ClusterCommands::new(node(1), cluster, BEGIN)
     }
 
+    /// Returns the commands that are due, in the order of the log.
+    fn due(
+        commands: &mut ClusterCommands,
+        seconds: u64,
+        members: &ClusterConfig,
+    ) -> Vec<ClusterCommand> {
+        let mut due: Vec<_> =
+            std::iter::from_fn(|| commands.due(after(seconds), members)).collect();
+        due.reverse();
+        due
+    }
+
     #[test]
     fn the_level_waits_for_every_member_the_learners_too() {
         let mut members = ClusterConfig::of_voters([1, 2].map(node));
         members.learners.insert(node(3));
         let mut commands = commands(ClusterState::default());
-        assert_eq!(commands.due(after(0), &members), None);
+        assert_eq!(due(&mut commands, 0, &members), []);
         commands.learn_level(node(2), FEATURE_LEVEL);
-        assert_eq!(commands.due(after(0), &members), None, "node 3 is down");
+        assert_eq!(due(&mut commands, 0, &members), [], "node 3 is down");
         commands.learn_level(node(3), 0);
-        assert_eq!(commands.due(after(0), &members), None, "node 3 runs an earlier release");
+        assert_eq!(due(&mut commands, 0, &members), [], "node 3 runs an earlier release");
+        assert!(!commands.is_rising(&members));
         commands.learn_level(node(3), FEATURE_LEVEL + 5);
-        assert_eq!(commands.due(after(0), &members), Some(RAISE));
-        let raised = ClusterVersion { feature_level: FEATURE_LEVEL, timeline: None };
-        commands.learn_version(raised);
-        assert_eq!(commands.due(after(9), &members), None, "it is done");
+        assert!(commands.is_rising(&members));
+        assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
+        commands.learn_version(ClusterVersion { feature_level: FEATURE_LEVEL, timeline: Some(7) });
+        assert_eq!(due(&mut commands, 9, &members), [], "it is done");
+        assert!(!commands.is_rising(&members));
+    }
+
+    #[test]
+    fn a_new_cluster_takes_the_lowest_level_of_the_founders_that_have_met() {
+        let members = ClusterConfig::of_voters([1, 2, 3].map(node));
+        let found_with = |level| {
+            let mut commands = commands(ClusterState::default());
+            commands.learn_level(node(2), level);
+            commands.found();
+            commands.lead();
+            (due(&mut commands, 0, &members), commands)
+        };
+        let name = ClusterCommand::NameTimeline { id: 7, is_founding: true };
+        assert_eq!(found_with(FEATURE_LEVEL).0, [RAISE, name]);
+        let (proposed, mut commands) = found_with(3);
+        assert_eq!(proposed, [ClusterCommand::RaiseFeatureLevel(3)]);
+        commands.learn_version(ClusterVersion { feature_level: 3, timeline: None });
+        commands.learn_level(node(2), FEATURE_LEVEL);
+        assert_eq!(due(&mut commands, 9, &members), [], "an existing cluster waits for node 3");
     }
 
     #[test]
     fn a_command_that_does_not_show_is_repeated_and_by_a_new_leader_at_once() {
         let members = ClusterConfig::of_voters([node(1)]);
         let mut commands = commands(ClusterState::default());
-        assert_eq!(commands.due(after(0), &members), Some(RAISE));
-        assert_eq!(commands.due(after(0), &members), None);
-        assert_eq!(commands.due(after(1), &members), Some(RAISE));
+        assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
+        assert_eq!(due(&mut commands, 0, &members), []);
+        assert_eq!(due(&mut commands, 1, &members), [RAISE, NAME]);
         commands.lead();
-        assert_eq!(commands.due(after(1), &members), Some(RAISE));
+        assert_eq!(due(&mut commands, 1, &members), [RAISE, NAME]);
     }
 
     #[test]
-    fn a_timeline_is_named_once_and_before_anything_else() {
+    fn the_timeline_of_a_restore_is_named_once_and_before_anything_else() {
         let members = ClusterConfig::of_voters([node(1)]);
         let timeline = Timeline::Awaited;
         let awaits = ClusterState { timeline, ..ClusterState::default() };
         let mut commands = commands(awaits);
-        assert_eq!(commands.due(after(0), &members), Some(BEGIN));
+        assert_eq!(due(&mut commands, 0, &members), [BEGIN]);
         // Another leader was faster.
         commands.learn_version(ClusterVersion { feature_level: 0, timeline: Some(8) });
-        assert_eq!(commands.due(after(0), &members), Some(RAISE));
-        let mut original = super::tests::commands(ClusterState::default());
-        assert_eq!(original.due(after(0), &members), Some(RAISE));
+        assert_eq!(due(&mut commands, 0, &members), [RAISE]);
     }
 }

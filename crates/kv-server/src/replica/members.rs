@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_proto::{ClusterCommand, Error, MemberCommand, MemberRecords, NewMember, Wanted};
-use raft_core::{ClusterConfig, ConfigChange, NodeId, Time};
+use raft_core::{ClusterConfig, ConfigChange, NodeId, Term, Time};
 use raft_node::RequestError;
 use raft_node::replica::{NodeStatus, check_majority_without, replacement};
 
@@ -45,6 +45,11 @@ impl MemberChanges {
     /// Notes that the records include an entry of this term.
     pub(super) fn learn_applied_term(&mut self, term: u64) {
         self.applied_term = term;
+    }
+
+    /// Returns true if the records include everything of the terms before this one.
+    pub(super) fn has_applied(&self, term: Term) -> bool {
+        self.applied_term >= term.get()
     }
 
     /// Returns the next step of the leader `own`, if one is due now.
@@ -77,7 +82,7 @@ impl MemberChanges {
     ) -> Result<(), Error> {
         let MemberCommand::Remove { id } = *command else { return Ok(()) };
         // The leader before may have accepted a removal, and handed over because it was its own.
-        if self.applied_term < status.raft.term.get() {
+        if !self.has_applied(status.raft.term) {
             return Err(Error::Busy);
         }
         let (id, now) = (NodeId::new(id), status.raft.now);

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_proto::identity::IDENTITY_LEVEL;
 use kv_proto::{
     ClusterCommand, Compact, Difference, Error, Identity, LeaseCommand, LeaseQuery, LogCommand,
     MemberCommand, MemberRecords, Revision, Write,
@@ -146,6 +147,22 @@ impl KvApplication {
 }
 
 impl KvApplication {
+    /// Rejects a request for the moment, unless this node knows that the feature level stays as it
+    /// is. Only a leader knows that, and only after it has applied what earlier leaders proposed.
+    #[cold]
+    fn await_level(&self, status: &NodeStatus) -> Result<(), Error> {
+        let raft = &status.raft;
+        if raft.role != RoleKind::Leader {
+            let why = Rejection::NotLeader { leader: raft.leader };
+            return Err(self.explain(RequestError::Rejected(why)));
+        }
+        let may_rise = |commands: &ClusterCommands| {
+            !self.changes.has_applied(raft.term) || commands.is_rising(&raft.cluster)
+        };
+        // Every client retries this one.
+        if self.commands.as_ref().is_some_and(may_rise) { Err(Error::NoLeader) } else { Ok(()) }
+    }
+
     /// Checks a write that not every release knows, and completes it.
     #[cold]
     fn check_later_write(
@@ -165,6 +182,7 @@ impl KvApplication {
             _ => Later::Transaction,
         };
         if self.feature_level < LogCommand::feature_level(command) {
+            self.await_level(&status())?;
             return Err(Error::level_missing(match later {
                 Later::Members(_) => "the members cannot change",
                 Later::Lease(..) => "leases are not possible",
@@ -237,6 +255,12 @@ impl Application for KvApplication {
                     return Ok(());
                 }
                 self.check_later_write(command, status)
+            }
+            // A new cluster gets identities of writes in a moment, and clients must not do without.
+            Call::Local(Query::Time) if self.feature_level < IDENTITY_LEVEL => {
+                let status = status();
+                let is_led = status.raft.leader.is_some_and(|leader| leader != self.own);
+                if is_led { Ok(()) } else { self.await_level(&status) }
             }
             // Only the leader has counted the time since the last tick.
             Call::Read(Query::Lease(LeaseQuery::TimeToLive { .. }, _)) => {
@@ -314,6 +338,10 @@ impl Application for KvApplication {
     fn cluster_changed(&mut self, cluster: ClusterVersion) {
         self.feature_level = cluster.feature_level;
         self.commands.iter_mut().for_each(|it| it.learn_version(cluster));
+    }
+
+    fn founds(&mut self) {
+        self.commands.iter_mut().for_each(ClusterCommands::found);
     }
 
     fn leads(&mut self) {

@@ -35,6 +35,13 @@ impl Store {
                 // Here they are compacted, so that no client can read at them.
                 self.links.compact(self.revision);
             }
+            ClusterCommand::NameTimeline { id, is_founding }
+                if before.timeline == Timeline::Original =>
+            {
+                let timeline =
+                    if is_founding { Timeline::Founded(id) } else { Timeline::Named(id) };
+                self.set_cluster(ClusterState { timeline, ..before });
+            }
             ClusterCommand::Members(command) => self.change_members(command)?,
             ClusterCommand::Tick { millis } => self.tick(millis),
             ClusterCommand::Settings(change) => self.change_settings(&change)?,

@@ -31,25 +31,27 @@ pub enum ImportState {
     Ended,
 }
 
-/// Distinguishes clusters that began with the same state. Two restores of one backup are two
-/// clusters, although the backup, the members and the addresses may be the same.
+/// Distinguishes clusters that began with the same state. Two foundings, or two restores of one
+/// backup, are two clusters, although the members and the addresses may be the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Timeline {
-    /// The cluster began with an empty state, so its id is sufficient.
+    /// The cluster began with an empty state, and has not reached the feature level of timelines.
     #[default]
     Original,
     /// The cluster began with a backup or with the state of a survivor. Its first leader has yet to
     /// name the timeline.
     Awaited,
-    /// The number that the first leader chose.
+    /// The number that a leader chose for a restored cluster, or for one that was upgraded.
     Named(u64),
+    /// The number that the first leader of a new cluster chose.
+    Founded(u64),
 }
 
 impl Timeline {
     /// The number, if the timeline is named.
     pub fn id(self) -> Option<u64> {
         match self {
-            Self::Named(id) => Some(id),
+            Self::Named(id) | Self::Founded(id) => Some(id),
             Self::Original | Self::Awaited => None,
         }
     }
@@ -58,6 +60,7 @@ impl Timeline {
 const ORIGINAL: u8 = 0;
 const AWAITED: u8 = 1;
 const NAMED: u8 = 2;
+const FOUNDED: u8 = 3;
 
 impl ClusterState {
     /// Encodes the table. It is empty for a cluster of level 0 with its original timeline.
@@ -70,11 +73,10 @@ impl ClusterState {
         match self.timeline {
             Timeline::Original => out.push(ORIGINAL),
             Timeline::Awaited => out.push(AWAITED),
-            Timeline::Named(id) => {
-                out.push(NAMED);
-                out.extend_from_slice(&id.to_le_bytes());
-            }
+            Timeline::Named(_) => out.push(NAMED),
+            Timeline::Founded(_) => out.push(FOUNDED),
         }
+        out.extend(self.timeline.id().into_iter().flat_map(u64::to_le_bytes));
         // Earlier levels do not know these fields, and pass over them.
         if (self.history_since, self.is_importing) != (Revision::ZERO, false) {
             put_number(self.history_since.get(), &mut out);
@@ -95,6 +97,7 @@ impl ClusterState {
             ORIGINAL => Timeline::Original,
             AWAITED => Timeline::Awaited,
             NAMED => Timeline::Named(cursor.array().map(u64::from_le_bytes)?),
+            FOUNDED => Timeline::Founded(cursor.array().map(u64::from_le_bytes)?),
             _ => return None,
         };
         if cursor.is_empty() {
