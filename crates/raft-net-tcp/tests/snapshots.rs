@@ -231,6 +231,22 @@ fn messages_are_not_delayed_by_a_slow_snapshot() {
 }
 
 #[test]
+fn exempt_bytes_do_not_count_against_the_rate_and_one_transfer_can_be_cancelled() {
+    let (one, two) = pair(|config| {
+        config.snapshots.max_bytes_per_second = std::num::NonZeroU64::new(2000);
+    });
+    let _collected = collect(&two, || Ok(()));
+    let sender = one.network.snapshots();
+    // At this rate each takes ten minutes.
+    sender.send(snapshot(1, 2), numbers(12, 100_000));
+    sender.exempt_from_rate(two.id, 1_300_000);
+    assert_eq!(outcome(&one), Some(AT));
+    sender.send(snapshot(1, 2), numbers(12, 100_000));
+    sender.cancel(two.id);
+    assert_eq!(outcome(&one), None);
+}
+
+#[test]
 fn after_an_interruption_the_sender_continues_where_the_receiver_asks() {
     let (one, played) = node_one(|_| {});
     let source = numbers(9, 50);

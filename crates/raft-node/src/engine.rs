@@ -114,6 +114,10 @@ impl<B: Backend> Runtime<B::Application> for Threads<B> {
         request(self.log.requests(), LogRequest::FreeRoom);
     }
 
+    fn snapshot_sender(&self) -> Option<SnapshotSender> {
+        Some(self.network.snapshots())
+    }
+
     fn discard_snapshot(&self) {
         self.receiver.discard_arrived();
     }

@@ -20,7 +20,7 @@ use raft_core::{DropReason, Event as TraceEvent, NodeId, Write};
 use crate::clock::Clock;
 use crate::log_messages;
 use crate::problem::{Problem, ProblemHandler};
-use crate::replica::{Application, ApplyWork, Effect, Event, Replica};
+use crate::replica::{Application, ApplyWork, Effect, Event, Pace, Replica};
 use crate::runtime::Runtime;
 
 /// The most events that wait from clients or from peers; a batch of requests counts as one.
@@ -178,7 +178,32 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             if !self.carry_out() {
                 return (self.inbox, self.runtime);
             }
+            if self.replica.snapshot_receivers().next().is_some() {
+                self.pace_snapshots();
+            }
             self.inbox.wait(self.clock.instant(self.replica.deadline()));
+        }
+    }
+
+    /// Reports the progress of the snapshots to the replica, and adapts them to the log's growth.
+    #[cold]
+    fn pace_snapshots(&mut self) {
+        let Some(sender) = self.runtime.snapshot_sender() else { return };
+        for to in self.replica.snapshot_receivers().collect::<Vec<_>>() {
+            let Some(sent) = sender.progress(to) else { continue };
+            match self.replica.pace_snapshot(to, sent.bytes) {
+                Some(Pace::Exempt(bytes)) => sender.exempt_from_rate(to, bytes),
+                Some(Pace::Abandon(log_bytes)) => {
+                    warn!(
+                        "{} abandons the snapshot for {to}: the log grew by {log_bytes} bytes \
+                         while {} were sent; check the network and the disks, reduce the writes, \
+                         or keep more of the log",
+                        self.own, sent.bytes
+                    );
+                    sender.cancel(to);
+                }
+                None => {}
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use raft_core::{Index, Message, NodeId, ReadLog, Write};
+use raft_net_tcp::SnapshotSender;
 
 use crate::replica::{Application, ApplyWork, ClusterVersion};
 
@@ -30,4 +31,9 @@ pub trait Runtime<A: Application>: Debug + Send {
     fn apply(&self, work: ApplyWork<A>);
     /// Answers requests that have failed.
     fn fail(&self, failures: Vec<(A::Waiter, A::Error)>);
+    /// Returns the sender of snapshots, so that the loop can follow their progress. Without one,
+    /// their rate does not adapt to writes, and the core's time limit for them applies.
+    fn snapshot_sender(&self) -> Option<SnapshotSender> {
+        None
+    }
 }

@@ -155,7 +155,8 @@ pub struct LogOptions {
     #[arg(value_parser = whole(0..=u64::MAX))]
     pub log_keep_entries: u64,
 
-    /// The largest part of the log that stays for nodes that are catching up
+    /// The largest part of the log that stays for nodes that are behind. A node that needs a
+    /// snapshot gets more while it is catching up
     #[arg(long, value_name = "SIZE", default_value_t = Size(LogRetention::default().bytes))]
     pub log_keep_size: Size,
 
@@ -170,7 +171,8 @@ pub struct LogOptions {
     #[arg(default_value_t = Size(raft_storage::Options::DEFAULT_RESERVE_BYTES))]
     pub log_reserve: Size,
 
-    /// The most bytes per second for sending a snapshot to another node; 0 for no limit
+    /// The most bytes per second for sending a snapshot to another node, in addition to the rate at
+    /// which the log grows; 0 for no limit
     #[arg(long, value_name = "SIZE", default_value_t = Size(32 << 20))]
     pub snapshot_rate: Size,
 }

@@ -95,8 +95,7 @@ pub(crate) fn while_writing(
     u32::try_from(acknowledged.len()).unwrap()
 }
 
-/// The pause between two writes of a writer. Without it, the log would be compacted again before a
-/// snapshot has arrived at 1 MiB/s, and the state would become too large for the next one.
+/// The pause between two writes of a writer, so that the state stays small.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Sets the flag when it is dropped.
@@ -182,6 +181,35 @@ fn a_follower_that_needs_a_snapshot_gets_it_under_load() {
     cluster.kill(leader);
     assert_there(&cluster, (0..MANY).step_by(50));
     put_many(&cluster, MANY, MANY + 10);
+}
+
+/// At its rate alone, the snapshot would take minutes. Far more is written meanwhile than the log
+/// keeps for other followers.
+#[test]
+fn one_snapshot_is_enough_although_writes_are_faster_than_its_rate() {
+    let (mut cluster, behind) = with_one_far_behind(&["--snapshot-rate", "16KiB"]);
+    cluster.restart(behind);
+    wait_for("a snapshot on its way", || is_receiving(&cluster, behind).then_some(()));
+    let (is_over, cluster) = (AtomicBool::new(false), &cluster);
+    let term = || cluster.client().get(b"any").unwrap().header.term;
+    let first_term = term();
+    std::thread::scope(|scope| {
+        let _over = Over(&is_over);
+        for writer in 0..16 {
+            let is_over = &is_over;
+            scope.spawn(move || {
+                let (mut client, value) = (cluster.client(), incompressible(writer, 4000));
+                while !is_over.load(Ordering::Relaxed) {
+                    put_surely(&mut client, &key(MANY + writer), &value);
+                }
+            });
+        }
+        wait_for("a snapshot", || (installs(cluster, behind) > 0).then_some(()));
+        let (goal, _) = wait_for("the leader's index", || cluster.applied(cluster.leader()));
+        wait_for("the rest of the log", || (cluster.applied(behind)?.0 >= goal).then_some(()));
+    });
+    // A new leader has not kept the log for it.
+    assert!(installs(cluster, behind) == 1 || term() > first_term);
 }
 
 #[test]

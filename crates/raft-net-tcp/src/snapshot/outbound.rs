@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::num::NonZeroU64;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -33,6 +33,8 @@ pub(super) struct Transfer {
     pub(super) socket_shutdown: SocketShutdown,
     pub(super) pieces: Counter,
     pub(super) bytes: Counter,
+    /// How many of its bytes do not count against the rate limit.
+    pub(super) exempt_bytes: AtomicU64,
 }
 
 impl Transfer {
@@ -170,6 +172,24 @@ impl SnapshotSender {
     pub fn limit_rate(&self, max_bytes_per_second: Option<NonZeroU64>) {
         let rate = max_bytes_per_second.map_or(0, NonZeroU64::get);
         self.0.snapshot_rate.store(rate, Ordering::Relaxed);
+    }
+
+    /// Lets the current transfer to `peer` send a total of `bytes` in addition to what the rate
+    /// limit allows. A leader passes the size of the entries that the peer has missed meanwhile, so
+    /// that the snapshot keeps pace with the log.
+    pub fn exempt_from_rate(&self, peer: NodeId, bytes: u64) {
+        if let Some(link) = self.0.links.get(peer)
+            && let Some((transfer, _)) = &lock(&link.outbound_snapshot.0).latest
+        {
+            transfer.exempt_bytes.store(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Cancels the transfer to `peer`. Its outcome is still delivered.
+    pub fn cancel(&self, peer: NodeId) {
+        if let Some(link) = self.0.links.get(peer) {
+            link.outbound_snapshot.cancel();
+        }
     }
 
     /// Cancels all transfers, because this node does not lead any more. Their outcomes are still

@@ -39,7 +39,7 @@ pub(super) fn send_snapshot(
     match &outcome {
         Ok(()) => log::info!("{to} has the snapshot that ends at index {}: {amount}", at.index),
         Err(Failure::Cancelled) => {
-            log::info!("the snapshot for {to} is not needed any more, after {amount}");
+            log::info!("the snapshot for {to} is cancelled, after {amount}");
         }
         Err(failure) if shared.may_log(Some(to), Problem::SnapshotSent) => {
             log::warn!(
@@ -92,6 +92,8 @@ struct SendSession<'a> {
     /// Identifies this snapshot, so that a later connection can resume it.
     id: u64,
     rate: RateLimiter,
+    /// How many bytes were sent that did not count against `rate`.
+    exempted_bytes: u64,
     /// How many pieces the source has provided so far. The receiver cannot ask for a later one.
     known: u64,
     /// When the receiver last answered.
@@ -111,7 +113,18 @@ impl<'a> SendSession<'a> {
         let last_progress = Instant::now();
         let rate = RateLimiter::new(shared.snapshots.max_bytes_per_second, last_progress);
         let id = RandomState::new().hash_one(message.to);
-        Self { shared, link, transfer, message, source, id, rate, known: 0, last_progress }
+        Self {
+            shared,
+            link,
+            transfer,
+            message,
+            source,
+            id,
+            rate,
+            exempted_bytes: 0,
+            known: 0,
+            last_progress,
+        }
     }
 
     /// Tries again until the snapshot is installed, or there is no progress for too long.
@@ -199,11 +212,18 @@ impl<'a> SendSession<'a> {
         let mut stream = connection.stream;
         self.rate.set(NonZeroU64::new(self.shared.snapshot_rate.load(Ordering::Relaxed)));
         for slice in bytes.chunks(self.rate.slice_bytes()) {
-            if !self.transfer.pause(self.rate.wait(Instant::now())) {
+            let exempted_bytes = self.exempted_bytes + slice.len() as u64;
+            let is_exempt = exempted_bytes <= self.transfer.exempt_bytes.load(Ordering::Relaxed);
+            let wait = if is_exempt { Duration::ZERO } else { self.rate.wait(Instant::now()) };
+            if !self.transfer.pause(wait) {
                 return Err(Failure::Cancelled);
             }
             stream.write_all(slice).map_err(|error| connection.broke(&error))?;
-            self.rate.goes(slice.len(), Instant::now());
+            if is_exempt {
+                self.exempted_bytes = exempted_bytes;
+            } else {
+                self.rate.goes(slice.len(), Instant::now());
+            }
             self.transfer.bytes.add(slice.len());
         }
         Ok(())

@@ -10,9 +10,9 @@ use raft_core::{Entries, Index, Input, Status, Time};
 pub struct LogRetention {
     /// The number of committed entries that are always kept.
     pub entries: u64,
-    /// The largest size of all kept entries. Up to this size, entries are also kept for a follower
-    /// that is connected and further behind. It is catching up, perhaps after a snapshot, and would
-    /// never finish if the log were compacted ahead of it again.
+    /// The maximum size of all kept entries. Up to this size, entries are also kept for a follower
+    /// that is connected and further behind. Only a member that needs a snapshot gets more, during
+    /// the transfer and while it is gaining afterwards.
     pub bytes: u64,
 }
 
@@ -44,7 +44,7 @@ impl LogRetention {
 }
 
 /// The distance between two samples of the log's size, in bytes.
-const STEP_BYTES: u64 = 1 << 20;
+pub(super) const STEP_BYTES: u64 = 1 << 20;
 
 /// The most samples: enough for 64 GiB of entries.
 const MAX_SAMPLES: usize = 1 << 16;
@@ -75,6 +75,17 @@ impl LogSize {
         if self.samples.len() > MAX_SAMPLES {
             self.samples.pop_front();
         }
+    }
+
+    /// Returns the size of all entries that this process has written.
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
+    /// Returns the size of the entries after `index`, rounded up to a sample.
+    pub(super) fn bytes_after(&self, index: Index) -> u64 {
+        let at = self.samples.partition_point(|(sampled, _)| *sampled <= index);
+        self.written_bytes - at.checked_sub(1).map_or(0, |last| self.samples[last].1)
     }
 
     /// Returns the index behind which the last `bytes` of the log begin, rounded up to a sample.

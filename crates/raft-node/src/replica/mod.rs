@@ -24,9 +24,10 @@
 //!
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
 //! requests, and `member_change` those that change the members; `application` has the program's own
-//! part.
+//! part. `log_retention` and `catch_up` decide how much of the log is kept.
 
 mod application;
+mod catch_up;
 pub mod disk_health;
 mod event;
 mod first_election;
@@ -43,10 +44,12 @@ use std::time::Duration;
 
 use raft_core::{
     Action, Command, Counters, Entries, Event as TraceEvent, Index, Input, Message, NodeId,
-    Payload, Raft, ReadPurpose, RoleChange, RoleKind, Status, Ticket, Time,
+    Payload, Position, Raft, ReadPurpose, RoleChange, RoleKind, SendSnapshot, Status, Ticket, Time,
 };
 
 pub use application::{Application, ClusterVersion, RequestError};
+pub(crate) use catch_up::Pace;
+use catch_up::{Budget, CatchUp};
 use disk_health::DiskHealth;
 pub use disk_health::{DiskNotice, DiskState};
 pub use event::{ApplyWork, Call, Deadline, Effect, Event, NodeStatus, PendingQuery, Request};
@@ -109,6 +112,9 @@ pub struct Replica<A: Application> {
     is_blank: bool,
     keep: LogRetention,
     log_size: LogSize,
+    /// The state up to this index is durable.
+    stored: Index,
+    catch_up: CatchUp,
     /// The core has accepted the snapshot that has arrived last.
     installs: bool,
     stop_by: Option<Time>,
@@ -143,6 +149,8 @@ impl<A: Application> Replica<A> {
             was_leader: false,
             keep,
             log_size: LogSize::default(),
+            stored: Index::ZERO,
+            catch_up: CatchUp::default(),
             installs: false,
             stop_by: None,
             transfer: LeadershipTransfer::NotAsked,
@@ -220,10 +228,11 @@ impl<A: Application> Replica<A> {
                 effects.extend(self.disk.on_state_room(waits).map(Effect::Disk));
             }
             Event::LogRead(read) => self.step(now, Input::LogRead(read), effects),
-            Event::Stored(upto) => self.on_stored(now, upto, effects),
-            Event::SnapshotSent { to, arrived } => {
-                self.step(now, Input::SnapshotSent { to, arrived }, effects);
+            Event::Stored(upto) => {
+                self.stored = upto;
+                self.compact(now, effects);
             }
+            Event::SnapshotSent { to, arrived } => self.on_snapshot_sent(now, to, arrived, effects),
             Event::Notice(notice) => self.application.notice(notice),
             Event::SnapshotArrived(message) => self.on_snapshot_arrived(now, message, effects),
             Event::SnapshotInstalled(upto) => self.on_snapshot_installed(now, upto, effects),
@@ -258,6 +267,9 @@ impl<A: Application> Replica<A> {
         {
             effects.push(Effect::Disk(DiskNotice::TransfersLeadership(target)));
             self.step(now, Input::TransferLeadership(TRANSFER_OF_FULL, target), effects);
+        }
+        if self.catch_up.is_review_due(now) {
+            self.review_catch_up(now, effects);
         }
         if !self.traces.is_empty() {
             self.follow_traces(now, effects);
@@ -412,9 +424,7 @@ impl<A: Application> Replica<A> {
                 // The applied entry tells the application.
                 Action::ConfigChanged(_) => {}
                 Action::Compact(upto) => effects.push(Effect::Compact(upto)),
-                Action::SendSnapshot(request) => {
-                    effects.push(Effect::Apply(ApplyWork::SendSnapshot(request)));
-                }
+                Action::SendSnapshot(request) => self.send_snapshot(now, request, effects),
                 Action::InstallSnapshot(snapshot) => {
                     self.installs = true;
                     effects.push(Effect::Apply(ApplyWork::InstallSnapshot(snapshot)));
@@ -431,15 +441,65 @@ impl<A: Application> Replica<A> {
     }
 
     /// Compacts the log up to the stored state, except for entries that other nodes may still need.
-    fn on_stored(&mut self, now: Time, upto: Index, effects: &mut Vec<Effect<A>>) {
+    fn compact(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         // A follower that was silent for an election timeout counts as disconnected. `since` stops
         // at zero, so this is also correct right after the start.
         let recently = Time::ZERO + now.since(Time::ZERO + self.election_timeout_max);
-        let keep = self.application.log_retention().unwrap_or(self.keep);
-        let input = keep.compact(upto, &self.log_size, &self.raft.status(), recently);
+        let upto = self.catch_up.keep_after().map_or(self.stored, |kept| kept.min(self.stored));
+        let input = self.retention().compact(upto, &self.log_size, &self.raft.status(), recently);
         self.step(now, input, effects);
         if self.application.needs_snapshots() {
             self.step(now, Input::Compact { upto: upto.min(Index::new(1)), keep: 0 }, effects);
+        }
+    }
+
+    fn retention(&self) -> LogRetention {
+        self.application.log_retention().unwrap_or(self.keep)
+    }
+
+    fn budget(&self) -> Budget {
+        Budget { retention: self.retention(), is_disk_full: self.disk.is_full() }
+    }
+
+    #[cold]
+    fn send_snapshot(&mut self, now: Time, request: SendSnapshot, effects: &mut Vec<Effect<A>>) {
+        if self.catch_up.begin(&request, &self.log_size) {
+            effects.push(Effect::Apply(ApplyWork::SendSnapshot(request)));
+        } else {
+            // The transfer continues in place of the new one. The core expects an outcome for each.
+            self.step(now, Input::SnapshotSent { to: request.to, arrived: None }, effects);
+        }
+    }
+
+    /// Returns the members that are being sent a snapshot.
+    pub(crate) fn snapshot_receivers(&self) -> impl Iterator<Item = NodeId> {
+        self.catch_up.receivers()
+    }
+
+    /// Notes how much of the snapshot for `to` was sent, and returns how it continues.
+    pub(crate) fn pace_snapshot(&mut self, to: NodeId, sent_bytes: u64) -> Option<Pace> {
+        self.catch_up.pace(to, sent_bytes, &self.log_size, self.budget())
+    }
+
+    fn on_snapshot_sent(
+        &mut self,
+        now: Time,
+        to: NodeId,
+        arrived: Option<Position>,
+        effects: &mut Vec<Effect<A>>,
+    ) {
+        self.catch_up.end(to, arrived.map(|at| at.index), &self.log_size);
+        self.step(now, Input::SnapshotSent { to, arrived }, effects);
+        // The core compacts nothing during a transfer, and after a failure the next one is near.
+        self.compact(now, effects);
+    }
+
+    #[cold]
+    fn review_catch_up(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
+        let (peers, budget) = (self.raft.status().peers, self.budget());
+        if self.catch_up.review(now, &peers, self.stored, &self.log_size, budget) {
+            // No further state may be stored for a long time, least of all on a full disk.
+            self.compact(now, effects);
         }
     }
 
