@@ -3,6 +3,7 @@
 
 use std::io;
 use std::num::NonZeroU64;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,9 @@ use handoff::Sender;
 use kv_gateway::Durations;
 use kv_gateway::etcd::RaisedAlarms;
 use kv_proto::admin::{Health, Membership, Trace};
-use kv_proto::{AdminCall, AdminReply, AnyReply, Error, FEATURE_LEVEL, Header, Setting};
+use kv_proto::{
+    AdminCall, AdminReply, AnyReply, BackupRequest, Error, FEATURE_LEVEL, Header, Setting,
+};
 use kv_store::{Clock as StoreClock, Store, StoreError};
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
@@ -93,12 +96,13 @@ impl KvBackend {
         events: Sender<Event>,
         outbound: OutboundSnapshots,
     ) -> io::Result<Self> {
+        let data_dir = file.path.parent().map(Path::to_owned).unwrap_or_default();
         let backend = Self {
             peers: Peers::new(identity.node_id, file.started_with.clone(), events.clone()),
             watched: WatchedFile::new(file.path.clone()),
             file,
             readers: Readers::start(replies.clone(), clock)?,
-            backups: Backups::start(replies.clone(), clock)?,
+            backups: Backups::start(replies.clone(), clock, data_dir)?,
             state_machine: StateMachine::new(store, identity),
             clock,
             replies,
@@ -304,11 +308,12 @@ impl KvBackend {
         if self.replies.is_full() { Err(Error::Busy) } else { Ok(()) }
     }
 
-    fn back_up(&self, request_id: RequestId, piece: u64, term: u64, deadline: Deadline) {
+    fn back_up(&self, request_id: RequestId, backup: BackupRequest, term: u64, deadline: Deadline) {
+        let BackupRequest { piece, consistency } = backup;
         let store = self.state_machine.store();
         let snapshots = if piece == 0 { store.snapshots() } else { None };
         let header = self.state_machine.header(term);
-        self.backups.submit(Work { request_id, piece, header, deadline, snapshots });
+        self.backups.submit(Work { request_id, piece, consistency, header, deadline, snapshots });
     }
 }
 
@@ -351,7 +356,9 @@ impl Backend for KvBackend {
                 let reason = "the event loop has added nothing to a status".to_owned();
                 self.batch.push(Reply { request_id, result: Err(Error::Internal { reason }) });
             }
-            Query::Backup(backup) => self.back_up(request_id, backup.piece, term, deadline),
+            Query::Backup(backup) => self.back_up(request_id, backup, term, deadline),
+            // An error means that the node stops.
+            Query::Revision(reply) => _ = reply.try_send(self.state_machine.store().revision()),
             Query::Digests(difference) => {
                 self.batch.push(self.state_machine.digests(request_id, term, difference));
             }

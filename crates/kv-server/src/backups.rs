@@ -16,18 +16,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use kv_proto::{BackupPiece, Error, Header, Reply as ProtoReply};
-use kv_store::StoreError;
+use kv_proto::{BackupPiece, Consistency, Error, Header, Reply as ProtoReply};
 use kv_store::snapshot::{Snapshot, Snapshots};
+use kv_store::{RevisionTime, StoreError};
 use log::{error, info};
 use raft_node::Clock;
 
 use crate::clients::{Replies, Reply};
 use crate::replica::{Deadline, RequestId, read_error};
+use crate::timeline;
 
 /// The most backups at once.
 const MAX_BACKUPS: usize = 4;
@@ -44,6 +46,7 @@ const MAX_REST: Duration = Duration::from_millis(50);
 pub(crate) struct Work {
     pub(crate) request_id: RequestId,
     pub(crate) piece: u64,
+    pub(crate) consistency: Consistency,
     /// The header of the answer.
     pub(crate) header: Header,
     pub(crate) deadline: Deadline,
@@ -61,9 +64,10 @@ pub(crate) struct Backups {
 impl Backups {
     /// Starts the thread. Answers go to `replies`; `clock` is the clock of the replica, which
     /// measures the timeouts of requests.
-    pub(crate) fn start(replies: Replies, clock: Clock) -> io::Result<Self> {
+    pub(crate) fn start(replies: Replies, clock: Clock, data_dir: PathBuf) -> io::Result<Self> {
         let (queue, work) = unbounded();
-        let worker = Worker { open: BTreeMap::new(), replies, clock, rest: Duration::ZERO };
+        let worker =
+            Worker { open: BTreeMap::new(), replies, clock, data_dir, rest: Duration::ZERO };
         let thread =
             thread::Builder::new().name("backups".into()).spawn(move || worker.run(&work))?;
         Ok(Self { queue, thread })
@@ -90,6 +94,7 @@ struct Worker {
     open: BTreeMap<u64, Open>,
     replies: Replies,
     clock: Clock,
+    data_dir: PathBuf,
     /// How long to sleep after the last piece.
     rest: Duration,
 }
@@ -122,7 +127,8 @@ impl Worker {
         work.deadline.check(self.clock.now()).map_err(|why| read_error(&why))?;
         let connection = work.request_id.connection;
         if work.piece == 0 {
-            self.begin(connection, work.snapshots, work.deadline)?;
+            let time = self.time_of(&work);
+            self.begin(connection, work.snapshots, time, work.deadline)?;
         }
         let Some(open) = self.open.get_mut(&connection) else {
             return Err(none_under_way(work.piece));
@@ -143,10 +149,21 @@ impl Worker {
         Ok(BackupPiece { bytes: bytes.into(), is_last, done, total })
     }
 
+    /// Returns the time for a backup, from which a restore computes its first revision.
+    fn time_of(&self, first: &Work) -> Option<RevisionTime> {
+        if first.consistency == Consistency::Stale {
+            // The cluster may be far ahead of this node.
+            return timeline::last_recorded(&self.data_dir);
+        }
+        let unix_micros = timeline::unix_micros(self.clock.now().since(first.deadline.asked_at));
+        Some(RevisionTime { revision: first.header.revision, unix_micros })
+    }
+
     fn begin(
         &mut self,
         connection: u64,
         snapshots: Option<Snapshots>,
+        time: Option<RevisionTime>,
         deadline: Deadline,
     ) -> Result<(), Error> {
         self.open.remove(&connection);
@@ -156,9 +173,12 @@ impl Worker {
         let Some(snapshots) = snapshots else { return Err(no_file()) };
         let rest = deadline.expires_at.since(self.clock.now());
         let taken = snapshots.take_within(rest).map_err(|error| cannot_be_read(&error))?;
-        let Some(snapshot) = taken else {
+        let Some(mut snapshot) = taken else {
             return Err(read_error(&deadline.timed_out(self.clock.now())));
         };
+        if let Some(time) = time {
+            snapshot.set_time(time);
+        }
         info!("a client backs up the state at index {}", snapshot.position().index);
         self.open.insert(connection, Open { snapshot, asked_at: Instant::now() });
         Ok(())

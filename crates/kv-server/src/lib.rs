@@ -25,10 +25,10 @@
 //!   nodes.
 //! * `maintenance` runs periodic tasks as a client of all nodes: it compares their states, and
 //!   removes old revisions. `peers` follows the members, also when this node was down meanwhile.
-//! * `timeline` chooses the revision at which a restored or recovered cluster continues.
+//! * [`offline`] has the subcommands for stopped nodes. `timeline` chooses the revision at which a
+//!   restored or recovered cluster continues.
 //! * `replica` is the server's part in the loop, without I/O: which requests a node refuses, and
 //!   what a leader proposes by itself.
-//! * [`offline`] has the subcommands for stopped nodes.
 //! * `cluster_settings` has the settings that the node follows.
 //! * `log_messages` has the texts for the log, and `config` turns flags into checked values.
 //! * [`console`] writes standard output and standard error without waiting for their readers, and

@@ -28,6 +28,7 @@ use crate::startup::{
     store_options,
 };
 use crate::state_machine::version;
+use crate::timeline::Recorder;
 use crate::watches::{WatchThread, Watches};
 
 /// A running node.
@@ -38,6 +39,7 @@ pub struct Server {
     gateway: Gateway,
     watches: Watches,
     maintenance: MaintenanceThread,
+    _revision_time: Recorder,
     advertised_address: String,
     data: String,
 }
@@ -168,7 +170,17 @@ impl Server {
         let events = engine.events().clone();
         let maintenance =
             start_maintenance(settings, cluster_id, news, &clients, events, watches.clone())?;
-        Ok(Self { engine, clients, gateway, watches, maintenance, advertised_address, data })
+        let recorder = Recorder::start(settings.data_dir.clone(), engine.events().clone())?;
+        Ok(Self {
+            engine,
+            clients,
+            gateway,
+            watches,
+            maintenance,
+            _revision_time: recorder,
+            advertised_address,
+            data,
+        })
     }
 
     /// Returns the address at which it listens for the other nodes.

@@ -75,5 +75,6 @@ pub use read::pending::PendingRange;
 pub use store::{AHEAD, Applied, Options, Stats, Store};
 pub use tables::RESTORED_FEATURE_LEVEL;
 pub use tables::cluster::{ClusterState, ImportState, Timeline};
+pub use tables::revision_time::RevisionTime;
 pub use tables::timed::Clock;
 pub use value_log::{Position, Steps};

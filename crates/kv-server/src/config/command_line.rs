@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use flags::{Configuration, ConfigurationError, ConfigurationFlags};
+use flags::{Configuration, ConfigurationError, ConfigurationFlags, whole};
 
 use super::options::{MemberOptions, NodeOptions};
 use super::timing::TimingMode;
@@ -69,9 +69,9 @@ pub enum Command {
     },
     /// Create a node of a new cluster from a snapshot
     ///
-    /// Run this once for each member of the new cluster, with the same snapshot, --cluster and
-    /// --token. Then start the nodes as usual. They form a new cluster, even at the old addresses:
-    /// nodes of the old cluster cannot join it.
+    /// Run this once for each member of the new cluster, with the same snapshot, --cluster, --token
+    /// and --bump-revision. Then start the nodes as usual. They form a new cluster, even at the old
+    /// addresses: nodes of the old cluster cannot join it.
     Restore(RestoreOptions),
     /// Turn one surviving node into a new cluster
     ///
@@ -139,6 +139,10 @@ pub struct RestoreOptions {
     #[arg(long, value_name = "WORD", default_value = "", hide_default_value = true)]
     pub token: String,
 
+    /// The first revision of the new cluster.
+    #[command(flatten)]
+    pub revision: RevisionOptions,
+
     /// The configuration file of the new node
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -154,6 +158,22 @@ pub struct RecoverOptions {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+
+    /// The first revision of the new cluster.
+    #[command(flatten)]
+    pub revision: RevisionOptions,
+}
+
+/// The flags for the first revision of a restored or recovered cluster.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct RevisionOptions {
+    /// Continue this many revisions above the last one in the data
+    ///
+    /// Give more than the old cluster can have made since: otherwise revisions and fencing tokens
+    /// are used twice. The default is a million for each second since the data was current.
+    // etcd's revisions are signed, and the cluster needs room to go on.
+    #[arg(long, value_name = "N", value_parser = whole(1..=1_u64 << 60))]
+    pub bump_revision: Option<u64>,
 }
 
 #[cfg(test)]

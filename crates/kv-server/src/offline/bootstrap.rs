@@ -6,12 +6,15 @@
 
 use std::path::Path;
 
+use kv_proto::Revision;
 use kv_store::{Position as StorePosition, RESTORED_FEATURE_LEVEL};
+use log::warn;
 use raft_core::{Entries, HardState, Index, NodeId, PersistId, Position, Term, Write};
 use raft_storage::{FileDisk, Log, Options};
 
 use super::OfflineError;
 use crate::config::Members;
+use crate::timeline::{self, Bump};
 
 /// The state with which a new cluster starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,4 +64,18 @@ impl ClusterOrigin {
         };
         Ok(log.append(&[write])?)
     }
+}
+
+/// Records in `dir` how far the first revision of the new cluster is above `current`, or warns that
+/// this is unknown.
+pub(super) fn record_bump(
+    dir: &Path,
+    bump: Option<Bump>,
+    current: Revision,
+) -> Result<(), OfflineError> {
+    if let (_, Some(warning)) = timeline::first_revision(bump, current) {
+        warn!("{warning}");
+    }
+    let written = bump.map_or(Ok(()), |bump| bump.write(dir));
+    written.map_err(|error| OfflineError::io("write to", dir, error))
 }

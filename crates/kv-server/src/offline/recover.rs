@@ -16,17 +16,18 @@
 use std::io::{BufRead, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use kv_store::{Position as StorePosition, Retention, Store};
+use kv_store::{Position as StorePosition, Retention, Store, Timeline};
 use raft_core::{Index, Payload};
 use raft_storage::{
     Disk, FileDisk, LOCK_FILE, Log, LogIdentity, META_FILE, OpenError, Options, Recovered, Verified,
 };
 
-use super::bootstrap::ClusterOrigin;
+use super::bootstrap::{ClusterOrigin, record_bump};
 use super::{OfflineError, files};
 use crate::config::STATE_FILE;
 use crate::config::{Members, RecoverOptions};
 use crate::log_messages;
+use crate::timeline::{self, Bump};
 
 /// The directory in which the new node is created. An incomplete one is created again.
 const PARTIAL: &str = "recovering.partial";
@@ -69,7 +70,7 @@ pub fn run(
         if !options.yes {
             confirm(answers, out)?;
         }
-        survivor.create_partial()?;
+        survivor.create_partial(options.revision.bump_revision)?;
     }
     let aside = finish(dir)?;
     let new = raft_storage::verify(&FileDisk::existing(dir)?)?;
@@ -185,7 +186,7 @@ impl<'a> Survivor<'a> {
     }
 
     /// Creates the new node beside the old one, complete and durable.
-    fn create_partial(mut self) -> Result<(), OfflineError> {
+    fn create_partial(mut self, bump_revision: Option<u64>) -> Result<(), OfflineError> {
         let partial = self.dir.join(PARTIAL);
         files::remove(&partial)?;
         FileDisk::create(&partial)?;
@@ -194,6 +195,12 @@ impl<'a> Survivor<'a> {
         let mut store = Store::open(&state, &store_options())?;
         self.apply_rest(&mut store)?;
         let members = self.new_members(&store)?;
+        let bump = bump_revision.map(Bump::By).or_else(|| match store.cluster().timeline {
+            // The survivor has not made the jump of its own restore yet.
+            Timeline::Awaited => Bump::read(self.dir),
+            _ => timeline::last_recorded(self.dir).map(Bump::Since),
+        });
+        record_bump(&partial, bump, store.revision())?;
         store.begin_cluster()?;
         let (at, (_, state_digest)) = (store.position(), store.digest());
         drop(store);

@@ -11,13 +11,15 @@
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use kv_proto::Revision;
 use kv_store::snapshot::Restore;
 use raft_storage::{FileDisk, LOCK_FILE, META_FILE};
 
-use super::bootstrap::ClusterOrigin;
+use super::bootstrap::{ClusterOrigin, record_bump};
 use super::{OfflineError, files, snapshot};
 use crate::config::STATE_FILE;
 use crate::config::{MemberSettings, RestoreOptions};
+use crate::timeline::Bump;
 
 /// The directory of the files until all of them are complete.
 const RESTORING: &str = "restoring";
@@ -34,7 +36,7 @@ pub(crate) fn is_unfinished(dir: &Path) -> bool {
 /// If the flags contradict each other, the directory is not empty, the snapshot is damaged, or the
 /// directory cannot be written.
 pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineError> {
-    let RestoreOptions { snapshot: file, member, token, config: _ } = options;
+    let RestoreOptions { snapshot: file, member, token, revision, config: _ } = options;
     let MemberSettings { node_id, members, data_dir: dir, .. } = MemberSettings::try_from(member)?;
     refuse_used(&dir)?;
     let (summary, _) = snapshot::check(&file)?;
@@ -43,10 +45,17 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         state_digest: summary.state_digest,
         term: summary.position.term,
     };
+    // The first leader decides, so nodes with different bumps must not form one cluster.
+    let token = match revision.bump_revision {
+        Some(revisions) => format!("{token} bumped by {revisions}"),
+        None => token,
+    };
     let cluster_id = origin.cluster_id(&members, &token);
     let partial = dir.join(RESTORING);
     FileDisk::create(&partial)?;
     restore_state(&file, &partial)?;
+    let bump = revision.bump_revision.map(Bump::By).or(summary.time.map(Bump::Since));
+    record_bump(&partial, bump, Revision::new(summary.revision))?;
     origin.create_log(&partial, node_id, &members, cluster_id)?;
     files::move_all(&partial, &dir, |name| name != META_FILE && name != LOCK_FILE)?;
     files::move_all(&partial, &dir, |name| name == META_FILE)?;
@@ -65,7 +74,7 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     if !others.is_empty() {
         writeln!(
             out,
-            "Do the same for node {} with the same snapshot and --cluster, each with its own \
+            "Do the same for node {} with the same snapshot and flags, but its own \
              --node-id and --data-dir, before you start them.",
             others.join(" and node ")
         )?;

@@ -281,6 +281,7 @@ impl Application for KvApplication {
             | Query::Transaction(_)
             | Query::Time
             | Query::Backup(_)
+            | Query::Revision(_)
             | Query::Admin(_)
             | Query::Trace(..)
             | Query::ConfirmRead(_) => {}

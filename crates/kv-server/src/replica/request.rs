@@ -1,8 +1,11 @@
 //! The requests of clients, as the event loop and the apply thread see them.
 
+use crossbeam_channel::Sender;
 use kv_gateway::{Answer, Report};
 use kv_proto::admin::Health;
-use kv_proto::{AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, StatusReply};
+use kv_proto::{
+    AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, Revision, StatusReply,
+};
 use raft_core::Index;
 use raft_node::replica::Stage;
 
@@ -45,6 +48,8 @@ pub enum Query {
     Status(Option<Box<StatusReply>>),
     /// Return a piece of a backup. The first piece fixes the state that the backup shows.
     Backup(BackupRequest),
+    /// Send the revision of a linearizable read to this channel.
+    Revision(Sender<Revision>),
     /// Return earlier digests of this node's state. The event loop adds the known difference from
     /// the state of other nodes.
     Digests(Option<Difference>),
@@ -72,9 +77,11 @@ impl Query {
             | Self::Report(..)
             | Self::Health(_) => true,
             Self::Admin(call) => matches!(call, AdminCall::Membership | AdminCall::SyncTime { .. }),
-            Self::Lease(..) | Self::Transaction(_) | Self::Trace(..) | Self::ConfirmRead(_) => {
-                false
-            }
+            Self::Lease(..)
+            | Self::Transaction(_)
+            | Self::Revision(_)
+            | Self::Trace(..)
+            | Self::ConfirmRead(_) => false,
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }
     }

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use kv_client::{Client, Options};
 
-use crate::node::{Cluster, TIMEOUT, ready, refused, run, server, terminate};
+use crate::node::{Cluster, TIMEOUT, ready, refused, run, server, terminate, wait_for};
 
 fn recover(dir: &Path, more: &[&str]) -> Command {
     let mut command = server();
@@ -38,6 +38,8 @@ fn survivor() -> Cluster {
     let doomed = if cluster.leader() == 2 { 1 } else { 2 };
     cluster.kill(doomed);
     client.put(b"last", b"acknowledged by node 3").unwrap();
+    let recorded = cluster.data(3).join("revision-time");
+    wait_for("the time to be recorded", || recorded.exists().then_some(()));
     cluster.kill_all();
     cluster
 }
@@ -73,6 +75,16 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     // No revision exists in both clusters after the recovery.
     let second = client.put(b"new", b"again").unwrap().header.revision;
     assert!(second > first.next(), "{second} after {first}");
+    assert!(first.get() > 1_000_000_000 && second.get() < crate::restore::FIFTEEN_DIGITS);
+    terminate(&mut child, "-TERM");
+
+    // The operator can name the bump. It also holds if the node is recovered again before it runs.
+    assert_eq!(run(&mut recover(&dir, &["--yes", "--bump-revision", "1000"])).0, Some(0));
+    let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
+    assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
+    let mut child = start(&out, &cluster.client_address(3));
+    let third = client_of(&cluster).put(b"new", b"once more").unwrap().header.revision;
+    assert_eq!(third.get(), second.get() + 1001);
     terminate(&mut child, "-TERM");
 }
 

@@ -194,4 +194,7 @@ fn directories_and_a_backup_of_feature_level_3_open_completely() {
     assert_eq!(code, Some(0), "{err}");
     new.start_all();
     assert_content(&mut new.client(), &expected);
+    // The release has recorded no time in its backups.
+    assert!(err.contains("no recorded time") && err.contains("--bump-revision"), "{err}");
+    assert!(new.kv().put("token", "").unwrap().get() > 1_700_000_000_000_000);
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kv_client::{BackupOptions, Client};
-use kv_proto::{Range, RangeReply};
+use kv_proto::{Consistency, Range, RangeReply};
 use raft_net_tcp::peers_file;
 
 use crate::node::{Cluster, refused, run, server, wait_for};
@@ -20,10 +20,23 @@ fn save(cluster: &Cluster, id: usize, file: &Path) {
 
 /// Creates the data directory of node `id` of `cluster` from the snapshot in `file`.
 pub(crate) fn restore(cluster: &Cluster, id: usize, file: &Path) -> (Option<i32>, String, String) {
+    restore_with(cluster, id, file, &[])
+}
+
+/// Does the same with additional flags.
+pub(crate) fn restore_with(
+    cluster: &Cluster,
+    id: usize,
+    file: &Path,
+    flags: &[&str],
+) -> (Option<i32>, String, String) {
     let mut command = server();
     command.args(["restore", "--node-id", &id.to_string(), "--cluster", &cluster.flag()]);
-    run(command.arg("--snapshot").arg(file).arg("--data-dir").arg(cluster.data(id)))
+    run(command.args(flags).arg("--snapshot").arg(file).arg("--data-dir").arg(cluster.data(id)))
 }
+
+/// Lua's JSON encoder rounds numbers from here on.
+pub(crate) const FIFTEEN_DIGITS: u64 = 100_000_000_000_000;
 
 pub(crate) fn everything(client: &mut Client) -> RangeReply {
     client.range(&Range::prefix(b"")).unwrap().reply
@@ -32,6 +45,7 @@ pub(crate) fn everything(client: &mut Client) -> RangeReply {
 /// Returns a cluster of one node with old revisions, and a backup of it.
 fn one_with_backup() -> (Cluster, PathBuf) {
     let cluster = Cluster::start(1);
+    cluster.wait_for_features();
     let mut client = cluster.client();
     for number in 0..50_u64 {
         client.put(format!("key/{}", number % 20).as_bytes(), &number.to_le_bytes()).unwrap();
@@ -45,6 +59,7 @@ fn one_with_backup() -> (Cluster, PathBuf) {
 #[test]
 fn a_backup_taken_under_load_becomes_a_cluster_of_three() {
     let old = Cluster::start(3);
+    old.wait_for_features();
     let mut writer = old.client();
     let file = old.folder().join("backup.snap");
     let last = std::thread::scope(|scope| {
@@ -107,11 +122,72 @@ fn a_restored_cluster_has_the_same_pairs_and_revisions() {
     // The old cluster may have continued after the backup, so its later revisions must not be
     // reused.
     let revision = restored.header.revision;
-    assert!(revision.get() > 1_700_000_000_000_000, "{revision}: microseconds since 1970");
+    assert!((1_000_000_000..FIFTEEN_DIGITS).contains(&revision.get()), "{revision}");
     let mut early = Range::key(b"key/7");
     early.options.revision = Some(kv_proto::Revision::new(9));
     let refused = new.client().range(&early).unwrap_err().to_string();
     assert!(refused.contains(&revision.to_string()), "{refused}");
+}
+
+/// Restores a cluster of one node without a warning. Returns it, and the revision of its first put.
+fn restore_and_put(file: &Path, flags: &[&str]) -> (Cluster, u64) {
+    let mut new = Cluster::unstarted(1);
+    let (code, _, err) = restore_with(&new, 1, file, flags);
+    assert_eq!((code, err.as_str()), (Some(0), ""));
+    new.start_all();
+    let revision = new.kv().put("token", "").unwrap().get();
+    (new, revision)
+}
+
+#[test]
+fn rule_37_revisions_rise_with_every_restore_and_keep_few_digits() {
+    let (_old, file) = one_with_backup();
+    let (_, first) = restore_and_put(&file, &[]);
+    let (restored, second) = restore_and_put(&file, &[]);
+    save(&restored, 1, &file);
+    let (_, third) = restore_and_put(&file, &[]);
+    assert!(first < second && second < third && third < FIFTEEN_DIGITS, "{first} {second} {third}");
+}
+
+#[test]
+fn the_operator_can_name_the_bump_and_all_nodes_need_the_same() {
+    let (old, file) = one_with_backup();
+    let saved = old.kv().revision().unwrap().get();
+    let (_, revision) = restore_and_put(&file, &["--bump-revision", "1000"]);
+    assert_eq!(revision, saved + 1001);
+    let new = Cluster::unstarted(3);
+    let ids = [(1, "5"), (2, "5"), (3, "6")].map(|(id, bump)| {
+        assert_eq!(restore_with(&new, id, &file, &["--bump-revision", bump]).0, Some(0));
+        let disk = raft_storage::FileDisk::existing(new.data(id)).unwrap();
+        raft_storage::identity(&disk).unwrap().unwrap().cluster_id
+    });
+    assert!(ids[0] == ids[1] && ids[1] != ids[2], "{ids:?}");
+}
+
+/// The others may have gone on for any time since the node was cut off.
+#[test]
+fn a_stale_backup_has_the_time_at_which_its_node_was_last_known_to_be_current() {
+    let mut cluster = Cluster::start(3);
+    cluster.wait_for_features();
+    let recorded = cluster.data(1).join("revision-time");
+    wait_for("the time to be recorded", || recorded.exists().then_some(()));
+    // So that its state file has the feature level.
+    cluster.stop(1);
+    cluster.kill_all();
+    fs::write(&recorded, "revision 1 at 1700000000000000\n").unwrap();
+    cluster.restart(1);
+    let client = Client::new(
+        [cluster.client_address(1)],
+        kv_client::Options { timeout: crate::node::TIMEOUT },
+    )
+    .unwrap();
+    let time = wait_for("a backup at a feature level with tables", || {
+        let options = BackupOptions { consistency: Consistency::Stale };
+        let pieces = client.backup(options).unwrap();
+        let bytes: Vec<u8> = pieces.flat_map(|piece| piece.unwrap().bytes.to_vec()).collect();
+        kv_store::snapshot::verify(&mut bytes.as_slice()).unwrap().time
+    });
+    assert_eq!(time.unix_micros, 1_700_000_000_000_000);
 }
 
 /// A node of the old cluster must not take part in the new one at the same addresses, because its

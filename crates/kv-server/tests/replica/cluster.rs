@@ -500,6 +500,7 @@ impl Node {
             | Query::Admin(_)
             | Query::Health(_)
             | Query::Report(..)
+            | Query::Revision(_)
             | Query::ConfirmRead(_) => {
                 panic!("nobody asks for this here")
             }

@@ -7,9 +7,10 @@ use kv_proto::FEATURE_LEVEL;
 use super::SnapshotError;
 use super::piece::{Content, Piece, read_piece, take_record};
 use crate::codec::Cursor;
-use crate::tables::MEMBERS;
 use crate::tables::journal::LoadedJournal;
+use crate::tables::revision_time::RevisionTime;
 use crate::tables::timed::TableChange;
+use crate::tables::{MEMBERS, REVISION_TIME};
 use crate::value_log::{Position, Record, State};
 
 /// The content of a valid snapshot.
@@ -25,6 +26,8 @@ pub struct Summary {
     pub records: u64,
     /// The members of the cluster, as the log set them; empty if it never did.
     pub members: Vec<u8>,
+    /// The time of a backup, if it has recorded one.
+    pub time: Option<RevisionTime>,
 }
 
 /// Checks pieces in their order.
@@ -185,6 +188,7 @@ impl Verifier {
             state_digest: state.checkpoint.digest,
             records: content.records,
             members: state.tables.get(MEMBERS).to_vec(),
+            time: RevisionTime::decode(state.tables.get(REVISION_TIME)),
         })
     }
 }

@@ -7,7 +7,8 @@ use redb::{ReadOnlyTable, ReadableTableMetadata};
 
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
 use crate::error::StoreError;
-use crate::tables::MEMBERS;
+use crate::tables::revision_time::RevisionTime;
+use crate::tables::{MEMBERS, REVISION_TIME};
 use crate::value_log::{
     Block, FileView, GarbageBitmap, GarbageBitmaps, Position, Queue, RECORDS, SEGMENT_RECORDS,
     State, StateFile, ValueLog, bad_block, journal_row,
@@ -125,6 +126,16 @@ impl Snapshot {
     /// The members of the cluster at that position.
     pub fn members(&self) -> &[u8] {
         self.state.tables.get(MEMBERS)
+    }
+
+    /// Dates a backup. Call this before the first piece is made.
+    ///
+    /// Does nothing at feature level 0, whose releases cannot read tables. Later ones ignore this
+    /// table, so they can still restore the backup.
+    pub fn set_time(&mut self, time: RevisionTime) {
+        if !self.state.tables.has_only_members() {
+            self.state.tables.set(REVISION_TIME, time.encode());
+        }
     }
 
     /// The progress, as the part that is done and the total. Only for people: the unit has no

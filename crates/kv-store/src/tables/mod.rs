@@ -12,6 +12,7 @@
 //! | 1 | [`cluster`]: the feature level, and the timeline | 1 |
 //! | 2 | `kv_proto::MemberRecords`: members that were added, removed or moved | 1 |
 //! | 3 | `kv_proto::ClusterSettings`: settings that all nodes follow | 3 |
+//! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //!
 //! Invariants:
 //! 1. An empty table is the same as a missing one.
@@ -29,6 +30,7 @@ pub(crate) mod cluster;
 pub(crate) mod journal;
 pub(crate) mod leases;
 pub(crate) mod outcomes;
+pub(crate) mod revision_time;
 pub(crate) mod timed;
 
 /// The least feature level of a restored or recovered cluster: the first whose nodes know the entry
@@ -50,6 +52,9 @@ pub(crate) const MEMBER_RECORDS: TableId = TableId(2);
 
 /// See [`ClusterSettings`](kv_proto::ClusterSettings).
 pub(crate) const SETTINGS: TableId = TableId(3);
+
+/// See [`revision_time`].
+pub(crate) const REVISION_TIME: TableId = TableId(64);
 
 /// All tables. A clone is cheap: the writer gets one whenever a table changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,6 +94,7 @@ impl Tables {
     pub(crate) fn begin_cluster(&mut self) {
         self.set(MEMBERS, Vec::new());
         self.set(MEMBER_RECORDS, Vec::new());
+        self.set(REVISION_TIME, Vec::new());
         let before = self.cluster().unwrap_or_default();
         let feature_level = before.feature_level.max(RESTORED_FEATURE_LEVEL);
         let cluster = ClusterState { feature_level, timeline: Timeline::Awaited, ..before };

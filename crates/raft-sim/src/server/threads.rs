@@ -422,6 +422,7 @@ impl World {
             | Query::Health(_)
             | Query::Trace(..)
             | Query::Report(..)
+            | Query::Revision(_)
             | Query::ConfirmRead(_) => {}
         }
         Ok(())

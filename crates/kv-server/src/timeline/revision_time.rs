@@ -1,0 +1,85 @@
+//! [`Recorder`]: keeps a recent [`RevisionTime`] in the data directory, for `recover` and for stale
+//! backups.
+//!
+//! A node may have been cut off for any time, while the others went on. So neither the present time
+//! nor the times of its files date its state. Only a linearizable read does: when it began, the
+//! cluster had not passed the revision that it returns.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use kv_store::RevisionTime;
+use log::debug;
+
+use super::{Bump, unix_micros};
+use crate::replica::{Event, Query, Request, RequestId};
+
+const FILE: &str = "revision-time";
+
+/// The time between two records. An old one stays valid, and only makes the bump larger.
+const INTERVAL: Duration = Duration::from_mins(10);
+
+/// The pause after a failed read.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The timeout of a read. It is long enough for the slowest timing preset.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the last record in a data directory, if it has one.
+pub(crate) fn last_recorded(dir: &Path) -> Option<RevisionTime> {
+    // A new cluster that has not recorded anything yet is bounded by its own origin.
+    match Bump::read_file(&dir.join(FILE)).or_else(|| Bump::read(dir))? {
+        Bump::Since(time) => Some(time),
+        Bump::By(_) => None,
+    }
+}
+
+/// A handle to the thread that records. The thread ends when this is dropped.
+#[derive(Debug)]
+#[must_use = "the thread ends when this is dropped"]
+pub(crate) struct Recorder {
+    _until_dropped: Sender<()>,
+}
+
+impl Recorder {
+    /// Starts the thread. `events` leads to the event loop.
+    pub(crate) fn start(dir: PathBuf, events: handoff::Sender<Event>) -> io::Result<Self> {
+        let (until_dropped, stop) = bounded::<()>(0);
+        let run = move || {
+            let mut pause = RETRY_INTERVAL;
+            while stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                let Some(time) = read(&events) else {
+                    pause = RETRY_INTERVAL;
+                    continue;
+                };
+                pause = INTERVAL;
+                if let Err(error) = record(&dir, time) {
+                    debug!("cannot write {}: {error}", dir.join(FILE).display());
+                }
+            }
+        };
+        std::thread::Builder::new().name("revision-time".into()).spawn(run)?;
+        Ok(Self { _until_dropped: until_dropped })
+    }
+}
+
+fn read(events: &handoff::Sender<Event>) -> Option<RevisionTime> {
+    let unix_micros = unix_micros(Duration::ZERO);
+    let (reply, revision) = bounded(1);
+    // The request belongs to no connection. If it fails, it is dropped, and `reply` with it.
+    let call = Query::Revision(reply).into_call();
+    let request = Request { waiter: RequestId::default(), timeout: READ_TIMEOUT, call };
+    events.send(Event::Requests(vec![request])).ok()?;
+    Some(RevisionTime { revision: revision.recv().ok()?, unix_micros })
+}
+
+/// Replaces the file. It is not synced: after a power failure, an older record is as valid, and an
+/// incomplete one is ignored.
+fn record(dir: &Path, time: RevisionTime) -> io::Result<()> {
+    let partial = dir.join(FILE).with_extension("tmp");
+    Bump::Since(time).write_file(&partial)?;
+    fs::rename(partial, dir.join(FILE))
+}
