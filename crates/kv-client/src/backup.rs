@@ -11,6 +11,7 @@ use crate::client::Client;
 use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
 use crate::error::{Error, with_hint};
+use crate::pin::Pin;
 
 /// Number of pieces requested in advance: enough to keep the connection busy, few enough to need
 /// little memory.
@@ -60,7 +61,13 @@ impl Client {
         let addresses = self.endpoints().all();
         for (address, left) in addresses.iter().zip((1..=addresses.len()).rev()) {
             let attempt_deadline = deadline.part(u32::try_from(left).unwrap_or(u32::MAX));
-            match Backup::begin(address, self.options().timeout, options, &attempt_deadline) {
+            match Backup::begin(
+                address,
+                &self.pin,
+                self.options().timeout,
+                options,
+                &attempt_deadline,
+            ) {
                 Ok(backup) => return Ok(backup),
                 Err(ConnectionError::Refused(error)) if !error.is_temporary() => {
                     return Err(Error::Server(error));
@@ -79,11 +86,14 @@ impl Client {
 impl Backup {
     fn begin(
         address: &str,
+        pin: &Pin,
         timeout: Duration,
         options: BackupOptions,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
         let mut connection = Connection::open(address, deadline)?;
+        let admitted = pin.admit(connection.welcome().cluster_id, connection.timeline());
+        admitted.map_err(|mismatch| ConnectionError::Lost(mismatch.to_string()))?;
         let version = connection.welcome().version;
         if version < SINCE_VERSION {
             return Err(ConnectionError::Refused(kv_proto::Error::UnsupportedVersion {

@@ -5,10 +5,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    AnyCall, AnyReply, AnyResponse, Call, ClusterCommand, Command, Compact, CompactReply, Delete,
-    DeleteReply, Header, Import, KeyValue, LeaseCommand, LeaseQuery, LeaseReply, Limits,
-    MemberCommand, Outcome, Put, PutReply, Range, RangeReply, Reply, Response, StatusReply,
-    Transaction, TransactionReply,
+    AnyCall, AnyReply, AnyRequest, AnyResponse, Call, ClusterCommand, Command, Compact,
+    CompactReply, Delete, DeleteReply, Forward, HEADER_BYTES, Header, Import, KeyValue,
+    LeaseCommand, LeaseQuery, LeaseReply, Limits, MemberCommand, Outcome, Put, PutReply, Range,
+    RangeReply, Reply, Response, StatusReply, Transaction, TransactionReply,
 };
 use log::debug;
 use pacing::Backoff;
@@ -19,6 +19,7 @@ use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
 use crate::error::{Error, with_hint};
 use crate::identity::Identities;
 use crate::pages::Pages;
+use crate::pin::{Mismatch, OpenError, Pin};
 use crate::shared::Connections;
 use crate::transport::Transport;
 use crate::version::expect_version;
@@ -83,8 +84,8 @@ pub struct Client {
     connection: Option<Transport>,
     /// Connections that this client shares with others. `None` if it has one of its own.
     shared: Option<Arc<Connections>>,
-    /// Set by the first handshake. The client then refuses nodes of other clusters.
-    pub(crate) cluster_id: Option<u64>,
+    /// The cluster of this client, and of those that share its connections.
+    pub(crate) pin: Pin,
     /// The limits of the last connected node.
     limits: Limits,
     /// The connected node has not returned the addresses of the other nodes yet.
@@ -104,6 +105,17 @@ pub(crate) enum Effect {
     EachTime,
 }
 
+/// How an attempt is meant to reach the leader.
+#[derive(Debug)]
+enum Route {
+    /// It goes to the current endpoint, whichever node that is.
+    Direct,
+    /// The current endpoint should be this leader, says the follower at `from`.
+    Redirected { leader: u64, from: String },
+    /// The connected follower forwards it.
+    Forwarded,
+}
+
 impl Client {
     /// Creates a client for the cluster whose nodes serve clients at these addresses (`HOST:PORT`).
     /// One address is enough, because the client learns the others from it. Opens no connection
@@ -121,7 +133,7 @@ impl Client {
             endpoints: Endpoints::new(endpoints)?,
             connection: None,
             shared: None,
-            cluster_id: None,
+            pin: Pin::default(),
             limits: Limits::default(),
             members_asked: Instant::now(),
             awaits_members: false,
@@ -141,7 +153,7 @@ impl Client {
             endpoints: self.endpoints.clone(),
             connection: None,
             shared: self.shared.clone(),
-            cluster_id: self.cluster_id,
+            pin: self.pin.clone(),
             limits: self.limits,
             members_asked: self.members_asked,
             awaits_members: false,
@@ -162,8 +174,6 @@ impl Client {
             }
             self.endpoints.follow(&other.endpoints);
         }
-        // The other one may never have been connected.
-        self.cluster_id = self.cluster_id.or(other.cluster_id);
         self.limits = other.limits;
         self.identities.follow(&other.identities);
     }
@@ -407,9 +417,10 @@ impl Client {
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         let mut free_redirects = FREE_REDIRECTS;
         let mut last_failure: Option<FailedAttempt> = None;
+        let mut route = Route::Direct;
         loop {
             let address = self.endpoints.current().to_owned();
-            let failure = match self.attempt(call, is_write, expected, deadline) {
+            let failure = match self.attempt(call, &route, is_write, expected, deadline) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
@@ -428,7 +439,9 @@ impl Client {
             }
             let is_free = failure.redirect().is_some() && free_redirects > 0;
             free_redirects -= u32::from(is_free);
-            self.choose_next_endpoint(&failure);
+            route = self.choose_route(&route, &failure);
+            let is_free = is_free || matches!(route, Route::Forwarded);
+            let failure = self.explain(failure);
             last_failure = Some(FailedAttempt::more_informative(
                 last_failure,
                 FailedAttempt { address, failure },
@@ -445,11 +458,18 @@ impl Client {
     fn attempt<T>(
         &mut self,
         call: &AnyCall<'_>,
+        route: &Route,
         is_write: bool,
         expected: fn(AnyReply) -> Option<T>,
         deadline: &Deadline,
     ) -> Result<Answer<T>, Failure> {
         let mut connection = self.connected(deadline)?;
+        let node = connection.welcome().node_id;
+        if let Route::Redirected { leader, .. } = *route
+            && leader != node
+        {
+            self.endpoints.note_dead_end(leader, format!("it leads to node {node}"));
+        }
         if let Err(error) = expect_version(call, connection.welcome().version) {
             self.connection = Some(connection);
             return Err(Failure::Refused(error));
@@ -458,8 +478,13 @@ impl Client {
         let mut attempt_deadline = if is_write { *deadline } else { deadline.part(ATTEMPT_PARTS) };
         // The request carries the deadline of the whole call, not of this attempt: the server
         // should give up only when the caller does.
+        let mut inner = Vec::new();
+        let call = match route {
+            Route::Forwarded => forwarded(call, &mut inner).map_err(Failure::Refused)?,
+            _ => call.clone(),
+        };
         let sent = connection
-            .send(call.clone(), deadline)
+            .send(call, deadline)
             .and_then(|id| connection.flush(&attempt_deadline).map(|()| id));
         let id = sent.map_err(Failure::from_before_sending)?;
         loop {
@@ -533,16 +558,15 @@ impl Client {
         let address = self.endpoints.current();
         let opened = match &self.shared {
             Some(connections) => {
-                connections.channel(address, &attempt_deadline).map(Transport::Shared)
+                connections.channel(address, &self.pin, &attempt_deadline).map(Transport::Shared)
             }
-            None => Connection::open(address, &attempt_deadline)
+            None => Connection::open_pinned(address, &self.pin, &attempt_deadline)
                 .map(|connection| Transport::Own(Box::new(connection))),
         };
-        let mut connection = opened.map_err(Failure::from_before_sending)?;
-        let cluster_id = connection.welcome().cluster_id;
-        if *self.cluster_id.get_or_insert(cluster_id) != cluster_id {
-            return Err(Failure::NotSent("the node belongs to another cluster".into()));
-        }
+        let mut connection = opened.map_err(|error| match error {
+            OpenError::Connection(error) => Failure::from_before_sending(error),
+            OpenError::Mismatch(mismatch) => Failure::Mismatch(mismatch),
+        })?;
         self.limits = connection.welcome().limits;
         self.ask_for_members(&mut connection, deadline)?;
         self.awaits_members = true;
@@ -583,6 +607,50 @@ impl Client {
         self.endpoints.learn_members(status);
     }
 
+    /// Chooses the route and the endpoint of the next attempt, after one on the route `last`.
+    fn choose_route(&mut self, last: &Route, failure: &Failure) -> Route {
+        // Only nodes of this release have a timeline, and a pinned client connects to no other.
+        let can_forward = self.pin.timeline().is_some();
+        if let Route::Redirected { leader, from } = last
+            && let Some(reason) = failure.why_not_reached()
+        {
+            self.endpoints.note_dead_end(*leader, reason);
+            if can_forward {
+                // The other addresses that the cluster has named are probably no better.
+                self.connection = None;
+                self.endpoints.redirect(from);
+                return Route::Direct;
+            }
+        }
+        let Failure::Refused(kv_proto::Error::NotLeader { leader, client_address }) = failure
+        else {
+            self.choose_next_endpoint(failure);
+            return Route::Direct;
+        };
+        let is_useless = client_address.is_none() || self.endpoints.dead_end(*leader).is_some();
+        if is_useless && can_forward && !matches!(last, Route::Forwarded) {
+            return Route::Forwarded;
+        }
+        let from = self.endpoints.current().to_owned();
+        self.choose_next_endpoint(failure);
+        client_address
+            .as_ref()
+            .map_or(Route::Direct, |_| Route::Redirected { leader: *leader, from })
+    }
+
+    /// Adds to a redirect why following it has not helped.
+    fn explain(&self, failure: Failure) -> Failure {
+        if let Failure::Refused(error @ kv_proto::Error::NotLeader { leader, .. }) = &failure
+            && let Some(reason) = self.endpoints.dead_end(*leader)
+        {
+            return Failure::DeadEnd(format!(
+                "{error}, but this client does not reach the leader at that address ({reason}); \
+                 check that node and its --client-advertise"
+            ));
+        }
+        failure
+    }
+
     /// Chooses the endpoint of the next attempt.
     fn choose_next_endpoint(&mut self, failure: &Failure) {
         match failure {
@@ -605,6 +673,15 @@ impl Client {
             }
         }
     }
+}
+
+/// Wraps a call, so that a follower forwards it. `frame` takes its bytes.
+fn forwarded<'a>(
+    call: &AnyCall<'_>,
+    frame: &'a mut Vec<u8>,
+) -> Result<AnyCall<'a>, kv_proto::Error> {
+    AnyRequest::new(0, 0, call.clone()).write(frame)?;
+    Ok(AnyCall::Forward(Forward::new(&frame[HEADER_BYTES..])))
 }
 
 fn lease_reply(reply: AnyReply) -> Option<LeaseReply> {
@@ -647,6 +724,10 @@ enum Failure {
     TimedOut,
     /// The server certainly did not receive the request.
     NotSent(String),
+    /// The request was not sent, because the node may not be one of this client's cluster.
+    Mismatch(Mismatch),
+    /// The server has named a leader that this client could not reach.
+    DeadEnd(String),
     /// The server answered with an error.
     Refused(kv_proto::Error),
     /// The request was sent, but no valid answer came.
@@ -673,7 +754,7 @@ impl Failure {
     /// Returns whether a write that failed like this may have been applied, or may be later.
     fn may_be_applied(&self) -> bool {
         match self {
-            Self::TimedOut | Self::NotSent(_) => false,
+            Self::TimedOut | Self::NotSent(_) | Self::Mismatch(_) | Self::DeadEnd(_) => false,
             Self::Refused(error) => error.outcome() == Outcome::Unknown,
             Self::NoAnswer(_) => true,
         }
@@ -685,7 +766,11 @@ impl Failure {
             Self::NoAnswer(reason) if is_write => {
                 Some(Error::NoAnswer { address: address.into(), reason: reason.clone() })
             }
-            Self::TimedOut | Self::NotSent(_) | Self::NoAnswer(_) => None,
+            Self::TimedOut
+            | Self::NotSent(_)
+            | Self::Mismatch(_)
+            | Self::DeadEnd(_)
+            | Self::NoAnswer(_) => None,
             Self::Refused(error) if error.outcome() == Outcome::Unknown => {
                 is_write.then(|| Error::Server(error.clone()))
             }
@@ -700,10 +785,22 @@ impl Failure {
             // The end of the call cuts the last attempt short, which says nothing about the server.
             Self::TimedOut => 0,
             Self::NotSent(_) => 1,
+            Self::Mismatch(_) => 2,
             // A redirect only says that a leader exists, not why that leader did not answer.
-            Self::Refused(kv_proto::Error::NotLeader { .. }) => 2,
-            Self::NoAnswer(_) => 3,
-            Self::Refused(_) => 4,
+            Self::Refused(kv_proto::Error::NotLeader { .. }) => 3,
+            Self::DeadEnd(_) => 4,
+            Self::NoAnswer(_) => 5,
+            Self::Refused(_) => 6,
+        }
+    }
+
+    /// Returns the reason if the attempt has not reached a node of the cluster.
+    fn why_not_reached(&self) -> Option<String> {
+        match self {
+            Self::TimedOut => Some(ConnectionError::TimedOut.to_string()),
+            Self::NotSent(reason) => Some(reason.clone()),
+            Self::Mismatch(mismatch) => Some(mismatch.to_string()),
+            Self::DeadEnd(_) | Self::Refused(_) | Self::NoAnswer(_) => None,
         }
     }
 
@@ -721,7 +818,8 @@ impl Failure {
         match self {
             Self::TimedOut => with_hint(&ConnectionError::TimedOut.to_string()),
             Self::NotSent(reason) => with_hint(&reason),
-            Self::NoAnswer(reason) => reason,
+            Self::Mismatch(mismatch) => mismatch.to_string(),
+            Self::DeadEnd(reason) | Self::NoAnswer(reason) => reason,
             Self::Refused(error) => error.to_string(),
         }
     }

@@ -15,6 +15,7 @@ use crate::client::{Answer, Client};
 use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
 use crate::error::{Error, with_hint};
+use crate::pin::{Mismatch, Pin};
 use crate::version::HEALTH_SINCE_VERSION;
 
 /// A node that does not answer within this time counts as unreachable.
@@ -51,7 +52,7 @@ impl Client {
     /// [`Error::Unavailable`], or [`Error::Server`] if the node refuses to answer.
     pub fn status(&self, address: &str) -> Result<Answer<StatusReply>, Error> {
         let deadline = Deadline::after(self.options().timeout);
-        let answer = ask(address, &deadline).map(|(answer, _)| answer);
+        let answer = ask(address, &deadline).map(|answer| answer.status);
         answer.map_err(|error| failed(error, address, &deadline))
     }
 
@@ -110,6 +111,9 @@ impl Client {
     /// Returns the status of every configured node. Asks all known addresses in parallel, then the
     /// addresses that it learned from the answers, so that unreachable nodes cost little time.
     ///
+    /// A node of another founding than this client's has no status in the result. A client that
+    /// knows no timeline yet takes that of most nodes.
+    ///
     /// # Errors
     ///
     /// [`Error::Unavailable`] if no node answers.
@@ -121,7 +125,9 @@ impl Client {
         for _ in 0..2 {
             let new = self.endpoints().all()[asked..].to_vec();
             asked += new.len();
-            for (address, answer) in new.iter().zip(ask_all(&new, &deadline)) {
+            let answers = ask_all(&new, &deadline);
+            survey.choose_timeline(&self.pin, &answers);
+            for (address, answer) in new.iter().zip(answers) {
                 survey.record(address, answer);
             }
             for address in survey.members.values().filter_map(|m| m.client_address.as_ref()) {
@@ -136,14 +142,36 @@ impl Client {
 #[derive(Default)]
 struct Survey {
     cluster_id: Option<u64>,
+    timeline: Option<u64>,
     members: BTreeMap<u64, Member>,
     alive: BTreeMap<u64, (NodeStatus, Option<Difference>)>,
     silent: BTreeMap<String, String>,
 }
 
 impl Survey {
+    /// Decides which founding the result describes, unless earlier answers have done so.
+    fn choose_timeline(&mut self, pin: &Pin, answers: &[Result<NodeAnswer, ConnectionError>]) {
+        let mut ids = answers.iter().flatten().map(|answer| answer.status.header.cluster_id);
+        let Some(cluster_id) = self.cluster_id.or_else(|| ids.next()) else { return };
+        let timelines: Vec<u64> = answers
+            .iter()
+            .flatten()
+            .filter(|answer| answer.status.header.cluster_id == cluster_id)
+            .filter_map(|answer| answer.timeline)
+            .collect();
+        let count = |id: &u64| timelines.iter().filter(|other| *other == id).count();
+        // Of equal ones, the first wins.
+        let most_common = timelines.iter().copied().rev().max_by_key(count);
+        let pinned = pin.timeline().filter(|_| pin.cluster_id() == Some(cluster_id));
+        self.timeline = self.timeline.or(pinned).or(most_common);
+        if self.timeline.is_some() {
+            // The status of a cluster with another id is reported too, and changes no pin.
+            let _ = pin.admit(cluster_id, self.timeline);
+        }
+    }
+
     fn record(&mut self, address: &str, answer: Result<NodeAnswer, ConnectionError>) {
-        let (Answer { header, reply }, difference) = match answer {
+        let NodeAnswer { status: Answer { header, reply }, difference, timeline } = match answer {
             Ok(answer) => answer,
             Err(error) => {
                 self.silent.insert(address.into(), error.to_string());
@@ -159,6 +187,10 @@ impl Survey {
             );
             return;
         }
+        if timeline.is_some() && timeline != self.timeline {
+            self.silent.insert(address.into(), Mismatch::OtherTimeline.to_string());
+            return;
+        }
         for member in reply.members {
             let known = self.members.entry(member.id).or_insert_with(|| member.clone());
             // A node learns the client addresses of the others from their messages, so one answer
@@ -170,7 +202,7 @@ impl Survey {
     }
 
     fn finish(mut self, deadline: &Deadline) -> Result<ClusterStatus, Error> {
-        let Some(cluster_id) = self.cluster_id else {
+        let Some(cluster_id) = self.cluster_id.filter(|_| !self.alive.is_empty()) else {
             let (address, reason) = self.silent.pop_first().unwrap_or_default();
             let reason = with_hint(&reason);
             return Err(Error::Unavailable { waited: deadline.allowed(), address, reason });
@@ -210,8 +242,13 @@ fn ask_all(addresses: &[String], deadline: &Deadline) -> Vec<Result<NodeAnswer, 
     })
 }
 
-/// The status of a node, and the difference to the state of other nodes.
-type NodeAnswer = (Answer<StatusReply>, Option<Difference>);
+/// What a node says about itself.
+struct NodeAnswer {
+    status: Answer<StatusReply>,
+    /// The difference to the state of other nodes.
+    difference: Option<Difference>,
+    timeline: Option<u64>,
+}
 
 fn ask(address: &str, deadline: &Deadline) -> Result<NodeAnswer, ConnectionError> {
     let mut connection = Connection::open(address, deadline)?;
@@ -223,7 +260,8 @@ fn ask(address: &str, deadline: &Deadline) -> Result<NodeAnswer, ConnectionError
         ..DIGESTS_SINCE_VERSION => None,
         _ => Some(digests(&mut connection, deadline)?),
     };
-    Ok((status, digests.and_then(|answer| answer.reply.difference)))
+    let difference = digests.and_then(|answer| answer.reply.difference);
+    Ok(NodeAnswer { status, difference, timeline: connection.timeline() })
 }
 
 fn digests(

@@ -15,12 +15,15 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, Call, ClientHello, FrameReader, HEADER_BYTES, Limits,
-    MAX_HELLO_BYTES, Part, Response, ServerHello, Welcome,
+    AdminCall, AnyCall, AnyReply, AnyRequest, AnyResponse, Call, ClientHello, FrameReader,
+    HEADER_BYTES, Limits, MAX_HELLO_BYTES, Part, Response, ServerHello, TIMELINE_SINCE_VERSION,
+    Welcome,
 };
 use socket2::{SockRef, TcpKeepalive};
 
+use crate::client::Answer;
 use crate::deadline::Deadline;
+use crate::pin::{AwaitedTimeline, OpenError, Pin, TIMELINE_REQUEST};
 
 /// A connection after its handshake.
 #[derive(Debug)]
@@ -31,6 +34,8 @@ pub struct Connection {
     /// Requests that are queued and not yet written.
     out: Vec<u8>,
     welcome: Welcome,
+    timeline: Option<u64>,
+    awaited: Option<AwaitedTimeline>,
     next_id: u64,
 }
 
@@ -47,6 +52,27 @@ impl Connection {
         let resolved = addresses::resolve(address, deadline.remaining().unwrap_or_default())
             .map_err(|error| ConnectionError::Unreachable(error.to_string()))?;
         Self::open_first(address, &resolved, deadline)
+    }
+
+    /// As [`open`](Self::open), to a node of the pinned cluster. Responses must be received with
+    /// [`receive_any`](Self::receive_any).
+    pub(crate) fn open_pinned(
+        address: &str,
+        pin: &Pin,
+        deadline: &Deadline,
+    ) -> Result<Self, OpenError> {
+        let mut connection = Self::open(address, deadline)?;
+        let Welcome { cluster_id, version, .. } = connection.welcome;
+        pin.admit(cluster_id, connection.timeline).map_err(OpenError::Mismatch)?;
+        if connection.timeline.is_none() {
+            connection.awaited = Some(AwaitedTimeline::new(pin));
+            if version >= TIMELINE_SINCE_VERSION {
+                let call = AnyCall::Admin(AdminCall::Timeline);
+                connection.send_as(TIMELINE_REQUEST, call, deadline)?;
+                connection.flush(deadline)?;
+            }
+        }
+        Ok(connection)
     }
 
     /// Connects to the first of the `resolved` addresses whose server accepts this client.
@@ -74,20 +100,37 @@ impl Connection {
         socket_address: SocketAddr,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
-        let stream = connect(socket_address, deadline)?;
+        Self::greet(address.into(), connect(socket_address, deadline)?, deadline)
+    }
+
+    /// Performs the handshake on a blocking stream that already leads to a server.
+    ///
+    /// # Errors
+    ///
+    /// As [`open`](Self::open).
+    pub fn over(stream: TcpStream, deadline: &Deadline) -> Result<Self, ConnectionError> {
+        Self::greet(stream.peer_addr()?.to_string(), stream, deadline)
+    }
+
+    fn greet(
+        address: String,
+        stream: TcpStream,
+        deadline: &Deadline,
+    ) -> Result<Self, ConnectionError> {
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
         let mut frames = FrameReader::new(MAX_HELLO_BYTES);
         let mut out = Vec::new();
         ClientHello::default().write(&mut out).map_err(ConnectionError::Refused)?;
         write_all(&stream, &mut out, deadline)?;
-        let hello = read_frame(&stream, &mut frames, deadline, ServerHello::decode)?;
+        let (hello, timeline) =
+            read_frame(&stream, &mut frames, deadline, ServerHello::decode_with_timeline)?;
         let welcome = match hello {
             ServerHello::Welcome(welcome) => welcome,
             ServerHello::Refused(error) => return Err(ConnectionError::Refused(error)),
         };
         frames.set_max_body_bytes(welcome.limits.max_response_frame_bytes());
-        Ok(Self { address: address.into(), stream, frames, out, welcome, next_id: 1 })
+        Ok(Self { address, stream, frames, out, welcome, timeline, awaited: None, next_id: 1 })
     }
 
     /// Returns the address of the server, as it was given to [`open`](Self::open).
@@ -98,6 +141,35 @@ impl Connection {
     /// Returns the server's part of the handshake.
     pub fn welcome(&self) -> &Welcome {
         &self.welcome
+    }
+
+    /// Returns the timeline that the server has named in the handshake. Servers with different
+    /// timelines belong to different clusters, even if their cluster ids are equal.
+    pub fn timeline(&self) -> Option<u64> {
+        self.timeline
+    }
+
+    /// Sends one request and waits for its response. Responses to earlier requests are discarded.
+    ///
+    /// # Errors
+    ///
+    /// [`ConnectionError::Refused`] with the server's error if the request has failed. After any
+    /// other error, a write may or may not have been applied.
+    pub fn call(
+        &mut self,
+        call: AnyCall<'_>,
+        deadline: &Deadline,
+    ) -> Result<Answer<AnyReply>, ConnectionError> {
+        let id = self.send_any(call, deadline)?;
+        self.flush(deadline)?;
+        loop {
+            let response = self.receive_any(deadline)?;
+            // A response without an id is the reason for closing the connection.
+            if response.id().is_none_or(|responded| responded == id) {
+                let (header, reply) = response.into_result().map_err(ConnectionError::Refused)?;
+                return Ok(Answer { header, reply });
+            }
+        }
     }
 
     /// Queues a request and returns its id. Writes nothing before [`flush`](Self::flush), so that
@@ -137,6 +209,7 @@ impl Connection {
         call: AnyCall<'_>,
         deadline: &Deadline,
     ) -> Result<(), ConnectionError> {
+        self.awaited.iter().try_for_each(AwaitedTimeline::check)?;
         let request = AnyRequest::new(id, deadline.remaining_millis(), call);
         queue_request(&request, &self.welcome.limits, &mut self.out)
     }
@@ -172,7 +245,7 @@ impl Connection {
     ///
     /// As [`receive`](Self::receive).
     pub fn receive_any(&mut self, deadline: &Deadline) -> Result<AnyResponse, ConnectionError> {
-        read_frame(&self.stream, &mut self.frames, deadline, AnyResponse::decode)
+        read_response(&self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
     }
 
     /// Returns the next answer if it was already read from the socket together with an earlier one.
@@ -253,7 +326,7 @@ impl Connection {
     pub(crate) fn take_receiver(&mut self) -> Result<Receiver, ConnectionError> {
         let stream = self.stream.try_clone()?;
         let frames = mem::replace(&mut self.frames, FrameReader::new(0));
-        Ok(Receiver { stream, frames })
+        Ok(Receiver { stream, frames, awaited: self.awaited.clone() })
     }
 
     /// Returns another handle of the socket, to close the connection from another thread.
@@ -263,7 +336,8 @@ impl Connection {
 
     /// Returns whether the connection still looks open, without sending anything.
     pub(crate) fn is_open(&mut self) -> bool {
-        if self.stream.set_nonblocking(true).is_err() {
+        let is_rejected = self.awaited.as_ref().is_some_and(|awaited| awaited.check().is_err());
+        if is_rejected || self.stream.set_nonblocking(true).is_err() {
             return false;
         }
         let is_open = self.drain();
@@ -290,6 +364,7 @@ impl Connection {
 pub(crate) struct Receiver {
     stream: TcpStream,
     frames: FrameReader,
+    pub(crate) awaited: Option<AwaitedTimeline>,
 }
 
 impl Receiver {
@@ -298,7 +373,7 @@ impl Receiver {
         &mut self,
         deadline: &Deadline,
     ) -> Result<AnyResponse, ConnectionError> {
-        read_frame(&self.stream, &mut self.frames, deadline, AnyResponse::decode)
+        read_response(&self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
     }
 }
 
@@ -379,6 +454,21 @@ pub(crate) fn write_counted(
         }
     };
     (written, result)
+}
+
+/// Reads the next response to a request of the caller.
+fn read_response(
+    stream: &TcpStream,
+    frames: &mut FrameReader,
+    awaited: Option<&AwaitedTimeline>,
+    deadline: &Deadline,
+) -> Result<AnyResponse, ConnectionError> {
+    loop {
+        let response = read_frame(stream, frames, deadline, AnyResponse::decode)?;
+        if !awaited.map_or(Ok(false), |awaited| awaited.consume(&response))? {
+            return Ok(response);
+        }
+    }
 }
 
 /// Reads until a whole frame has arrived.

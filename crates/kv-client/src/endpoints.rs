@@ -1,6 +1,6 @@
 //! Addresses of the nodes: configured by the user, or learned from other nodes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use addresses::Address;
 use kv_proto::StatusReply;
@@ -14,6 +14,17 @@ const MAX_ENDPOINTS: usize = 64;
 /// late to learn of those that have joined since.
 pub(crate) const MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long a client lets followers forward its requests before it tries the leader's address again.
+const DEAD_END_LIFETIME: Duration = Duration::from_mins(1);
+
+/// A redirect that has not led to the leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct DeadEnd {
+    leader: u64,
+    reason: String,
+    found_at: Instant,
+}
+
 /// The known client addresses and the current one.
 ///
 /// Invariant: there is at least one address, and no duplicate.
@@ -21,6 +32,7 @@ pub(crate) const MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Endpoints {
     addresses: Vec<String>,
     current: usize,
+    dead_end: Option<DeadEnd>,
 }
 
 impl Endpoints {
@@ -46,7 +58,7 @@ impl Endpoints {
         if addresses.is_empty() {
             return Err(Error::NoEndpoints);
         }
-        Ok(Self { addresses, current: 0 })
+        Ok(Self { addresses, current: 0, dead_end: None })
     }
 
     /// Returns the address to use now.
@@ -85,6 +97,21 @@ impl Endpoints {
             self.learn(address);
         }
         self.redirect(other.current());
+        let found_at = |it: &Self| it.dead_end.as_ref().map(|dead_end| dead_end.found_at);
+        if found_at(other) > found_at(self) {
+            self.dead_end.clone_from(&other.dead_end);
+        }
+    }
+
+    /// Remembers why the address of this leader does not lead to it.
+    pub(crate) fn note_dead_end(&mut self, leader: u64, reason: String) {
+        self.dead_end = Some(DeadEnd { leader, reason, found_at: Instant::now() });
+    }
+
+    /// Returns that reason, if it is recent.
+    pub(crate) fn dead_end(&self, leader: u64) -> Option<&str> {
+        let dead_end = self.dead_end.as_ref().filter(|dead_end| dead_end.leader == leader)?;
+        (dead_end.found_at.elapsed() < DEAD_END_LIFETIME).then_some(&dead_end.reason)
     }
 
     /// Switches to this address if it is valid, otherwise to the next one.

@@ -38,9 +38,19 @@
 //! 4. While an earlier release is a member of the cluster, there are no identities. Then a write
 //!    that was sent and got no answer fails with that error at once.
 //!
+//! # One cluster
+//!
+//! A client stays with the cluster that it has reached first. It sends no request to a node with
+//! another cluster id or another timeline, such as one that was founded again on empty directories.
+//! To use such a cluster, create a new client.
+//!
+//! If the leader's address does not lead to the leader, for example because it is a loopback
+//! address or that of a load balancer, the client asks a follower to forward its writes.
+//!
 //! Reading order: [`deadline`] limits the time of a call, [`connection`] is the socket, `shared`
-//! lets many threads use it, [`endpoints`] remembers the addresses of the nodes, and [`client`] is
-//! the loop that implements the rules above. [`pages`] and [`cluster`] are built on it. [`backup`]
+//! lets many threads use it, [`endpoints`] remembers the addresses of the nodes, `pin` the identity
+//! of the cluster, and [`client`] is the loop that implements the rules above.
+//! [`pages`] and [`cluster`] are built on it. [`backup`]
 //! fetches the whole store from one node. [`kv`] is the client for many threads, with [`txn`],
 //! [`lease`], [`watch`] and [`recipes`].
 //!
@@ -62,6 +72,7 @@ pub mod kv;
 pub mod lease;
 pub mod outcome;
 pub mod pages;
+mod pin;
 pub mod recipes;
 mod shared;
 mod transport;

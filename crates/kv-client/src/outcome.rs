@@ -12,6 +12,7 @@ use crate::error::Error;
 pub struct Unanswered {
     identity: Identity,
     cluster_id: u64,
+    timeline: Option<u64>,
 }
 
 /// The final outcome of an [`Unanswered`] write.
@@ -33,8 +34,8 @@ impl Client {
     /// Returns the latest write with an identity, if its outcome is unknown. Call this before the
     /// next write, which would let the cluster forget that outcome.
     pub fn take_unanswered(&mut self) -> Option<Unanswered> {
-        let cluster_id = self.cluster_id?;
-        Some(Unanswered { identity: self.identities.take_in_doubt()?, cluster_id })
+        let (cluster_id, timeline) = (self.pin.cluster_id()?, self.pin.timeline());
+        Some(Unanswered { identity: self.identities.take_in_doubt()?, cluster_id, timeline })
     }
 
     /// Asks what became of a write. If it has not been applied yet, it never will be.
@@ -45,8 +46,13 @@ impl Client {
     /// says nothing about the write: ask again.
     pub fn outcome(&mut self, write: &Unanswered) -> Result<Settled, Error> {
         // Another cluster has never seen the write, and would answer "not applied".
-        if *self.cluster_id.get_or_insert(write.cluster_id) != write.cluster_id {
-            let reason = format!("the write was sent to cluster {:x}: ask there", write.cluster_id);
+        if self.pin.admit(write.cluster_id, write.timeline.or(self.pin.timeline())).is_err() {
+            let timeline =
+                write.timeline.map(|id| format!(", timeline {id:x}")).unwrap_or_default();
+            let reason = format!(
+                "the write was sent to cluster {:x}{timeline}: ask there",
+                write.cluster_id
+            );
             return Err(Error::Server(kv_proto::Error::InvalidOptions { reason }));
         }
         self.settle(write.identity, &Deadline::after(self.options().timeout))

@@ -19,6 +19,7 @@ use kv_proto::{AnyCall, AnyRequest, AnyResponse, Response, Welcome};
 
 use crate::connection::{Connection, ConnectionError, Receiver, queue_request, write_counted};
 use crate::deadline::Deadline;
+use crate::pin::{AwaitedTimeline, OpenError, Pin};
 
 /// The open connections of a client.
 #[derive(Debug, Default)]
@@ -32,12 +33,13 @@ impl Connections {
     pub(crate) fn channel(
         &self,
         address: &str,
+        pin: &Pin,
         deadline: &Deadline,
-    ) -> Result<Channel, ConnectionError> {
+    ) -> Result<Channel, OpenError> {
         if let Some(connection) = find(address, &mut locked(&self.open)) {
             return Ok(Channel::new(connection));
         }
-        let connection = Connection::open(address, deadline)?;
+        let connection = Connection::open_pinned(address, pin, deadline)?;
         // Many threads may have found none at the same time. Only the first connection stays.
         let mut open = locked(&self.open);
         if let Some(connection) = find(address, &mut open) {
@@ -61,6 +63,7 @@ fn find(address: &str, open: &mut Vec<Weak<SharedConnection>>) -> Option<Arc<Sha
 struct SharedConnection {
     address: String,
     welcome: Welcome,
+    awaited: Option<AwaitedTimeline>,
     queue: Mutex<Queue>,
     writer: Mutex<Writer>,
     waiting: Arc<Waiting>,
@@ -101,6 +104,7 @@ struct WaitingState {
 impl SharedConnection {
     fn start(mut connection: Connection) -> Result<Arc<Self>, ConnectionError> {
         let receiver = connection.take_receiver()?;
+        let awaited = receiver.awaited.clone();
         let waiting = Arc::new(Waiting::default());
         let receiving = Arc::clone(&waiting);
         thread::Builder::new()
@@ -111,6 +115,7 @@ impl SharedConnection {
         Ok(Arc::new(Self {
             address: connection.address().to_owned(),
             welcome: connection.welcome().clone(),
+            awaited,
             queue: Mutex::default(),
             writer: Mutex::new(Writer { socket, buffer, end: 0, failure: None }),
             waiting,
@@ -120,11 +125,15 @@ impl SharedConnection {
     fn has_room(&self) -> bool {
         let waiting = locked(&self.waiting.0);
         let limit = self.welcome.limits.max_in_flight as usize;
-        waiting.end.is_none() && waiting.by_request.len() < limit
+        waiting.end.is_none() && self.check_timeline().is_ok() && waiting.by_request.len() < limit
     }
 
     fn is_open(&self) -> bool {
-        locked(&self.waiting.0).end.is_none()
+        locked(&self.waiting.0).end.is_none() && self.check_timeline().is_ok()
+    }
+
+    fn check_timeline(&self) -> Result<(), ConnectionError> {
+        self.awaited.iter().try_for_each(AwaitedTimeline::check)
     }
 
     /// Queues a request. Returns its id, and the number of bytes that were ever queued then.
@@ -134,6 +143,7 @@ impl SharedConnection {
         deadline: &Deadline,
         answers: &mpsc::Sender<Received>,
     ) -> Result<(u64, u64), ConnectionError> {
+        self.check_timeline()?;
         let mut queue = locked(&self.queue);
         let id = queue.last_id + 1;
         let start = queue.bytes.len();

@@ -24,6 +24,7 @@ use crate::deadline::Deadline;
 use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
 use crate::error::Error;
 use crate::kv::Kv;
+use crate::pin::{Mismatch, OpenError, Pin};
 use crate::version::expect_version;
 
 /// After this time without news, the watch checks that its node is in contact with the others.
@@ -48,7 +49,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 pub struct Watcher {
     watch: Watch,
     endpoints: Endpoints,
-    cluster_id: Option<u64>,
+    pin: Pin,
     timeout: Duration,
     place: Place,
     events: VecDeque<Event>,
@@ -90,12 +91,11 @@ impl Watcher {
         let current = kv.revision()?;
         watch.options.progress = true;
         let next = watch.options.from.unwrap_or(current.next());
-        let (endpoints, cluster_id) =
-            kv.with(|client| (client.endpoints().clone(), client.cluster_id));
+        let (endpoints, pin) = kv.with(|client| (client.endpoints().clone(), client.pin.clone()));
         Ok(Self {
             watch,
             endpoints,
-            cluster_id,
+            pin,
             timeout: kv.options().timeout,
             place: Place { next, received: 0 },
             events: VecDeque::new(),
@@ -270,14 +270,18 @@ impl Watcher {
     /// Creates the watch at the current endpoint.
     fn connect(&self) -> Result<OpenWatch, ConnectionError> {
         let deadline = Deadline::after(self.timeout).part(ATTEMPT_PARTS);
-        let mut connection = Connection::open(self.endpoints.current(), &deadline)?;
+        let opened = Connection::open_pinned(self.endpoints.current(), &self.pin, &deadline);
+        let mut connection = opened.map_err(|error| match error {
+            OpenError::Connection(error) => error,
+            // It may be catching up.
+            OpenError::Mismatch(why @ Mismatch::NoTimeline) => ConnectionError::Lost(why.to_string()),
+            OpenError::Mismatch(_) => {
+                let reason = "the node belongs to another cluster, perhaps a restored one: read the \
+                              keys again with a new client";
+                ConnectionError::Refused(kv_proto::Error::InvalidOptions { reason: reason.into() })
+            }
+        })?;
         let welcome = connection.welcome();
-        if self.cluster_id.is_some_and(|id| id != welcome.cluster_id) {
-            let reason = "the node belongs to another cluster, perhaps a restored one: read the \
-                          keys again with a new client";
-            let error = kv_proto::Error::InvalidOptions { reason: reason.into() };
-            return Err(ConnectionError::Refused(error));
-        }
         let call = AnyCall::Watch(self.watch.clone().from_revision(self.place.next));
         expect_version(&call, welcome.version).map_err(ConnectionError::Refused)?;
         let id = connection.send_any(call, &deadline)?;

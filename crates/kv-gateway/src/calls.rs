@@ -14,12 +14,12 @@ use kv_proto::{
     Range, RangeReply, Reply, StatusReply, Write, WriteOutcome,
 };
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::connections::Answers;
 use crate::identities::Identities;
-use crate::leader::Leader;
+use crate::leader::{Leader, Target};
 use crate::node::Node;
 
 /// The most requests that the node carries out at a time. Further ones wait.
@@ -33,6 +33,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long the node is not asked again who leads: much less than an election takes.
 const LEADER_KNOWN: Duration = Duration::from_millis(50);
+
+/// How long a call that cannot be retried waits for a leader after its successor is known. A leader
+/// that has handed over still responds to what it had accepted.
+const HANDOVER_GRACE: Duration = Duration::from_millis(250);
 
 /// One copy of a call gets this fraction of the timeout, if others may follow.
 const ATTEMPT_PARTS: u32 = 3;
@@ -61,6 +65,9 @@ pub(crate) struct Calls<N: Node> {
     /// How long an operation may take.
     timeout: Duration,
     state: Mutex<State<N::Request>>,
+    /// The leader according to the status of this node. The lock lets all calls that wait for a
+    /// slow leader share one request for it.
+    known_leader: AsyncMutex<Recent<Option<u64>>>,
     has_queued: Notify,
     permits: Semaphore,
     identities: Identities,
@@ -76,8 +83,7 @@ struct State<R> {
     waiting: HashMap<u64, oneshot::Sender<Done>>,
     /// The requests of this moment.
     queued: Vec<R>,
-    /// The id and the client address of another node that leads.
-    named_leader: Recent<(u64, Arc<str>)>,
+    named_leader: Recent<Target>,
     had_leader: Recent<()>,
 }
 
@@ -109,6 +115,7 @@ impl<N: Node> Calls<N> {
             leader: Leader::default(),
             timeout,
             state: Mutex::new(state),
+            known_leader: AsyncMutex::new(Recent(None)),
             has_queued: Notify::new(),
             permits: Semaphore::new(MAX_REQUESTS),
             identities: Identities::default(),
@@ -164,9 +171,10 @@ impl<N: Node> Calls<N> {
 
     /// Asks the leader for the time, which this node may take long to reach.
     #[cold]
-    async fn ask_leader_for_time(&self, address: &str, timeout: Duration) {
+    async fn ask_leader_for_time(&self, leader: &Target, timeout: Duration) {
         let asked_at = Instant::now();
-        let done = self.leader.ask(address, AnyCall::Time, timeout).await;
+        let superseded = self.wait_for_successor(leader.id);
+        let done = self.leader.ask(&self.node, leader, AnyCall::Time, timeout, superseded).await;
         if let Ok((_, AnyReply::Time(millis))) = done {
             self.identities.learn_time(millis, asked_at);
         }
@@ -208,6 +216,13 @@ impl<N: Node> Calls<N> {
     /// Does the same with an operation whose copies do no harm, and repeats it if it has no answer.
     pub(crate) async fn call_freely(&self, call: &AnyCall<'_>) -> Done {
         self.repeat(call, Copies::Harmless, Instant::now() + self.timeout).await
+    }
+
+    /// Makes one attempt, for a caller that retries by itself.
+    pub(crate) async fn call_once(&self, call: &AnyCall<'_>, timeout: Duration) -> Done {
+        let copies =
+            if matches!(call, AnyCall::Write(..)) { Copies::Named } else { Copies::Avoided };
+        self.attempt(call, copies, timeout).await
     }
 
     /// Makes attempts until the result is final, or the time is over.
@@ -253,8 +268,9 @@ impl<N: Node> Calls<N> {
         let leader = match known {
             Some(leader) => leader,
             None => match self.ask(call.clone(), own_timeout).await {
-                Err(Error::NotLeader { leader, client_address: Some(address) }) => {
-                    let leader = (leader, Arc::from(address));
+                Err(Error::NotLeader { leader, client_address }) => {
+                    let leader =
+                        Target { id: leader, client_address: client_address.map(Arc::from) };
                     self.state().named_leader = Recent::new(leader.clone());
                     leader
                 }
@@ -268,26 +284,24 @@ impl<N: Node> Calls<N> {
     /// Asks another node that leads.
     async fn forward(
         &self,
-        (id, address): (u64, Arc<str>),
+        leader: Target,
         call: &AnyCall<'_>,
         copies: Copies,
         timeout: Duration,
     ) -> Done {
-        let asked = self.leader.ask(&address, call.clone(), timeout);
-        let (header, reply) = if copies == Copies::Harmless {
-            // A leader that is frozen or cut off closes no connection. Its successor counts the
-            // time of the leases, so a renewal must not wait for the timeout.
-            tokio::select! {
-                biased;
-                done = asked => done?,
-                () = Box::pin(self.wait_for_successor(id)) => return Err(Error::LeadershipLost),
+        // A leader that is frozen or cut off closes no connection, so only this node's own view
+        // tells that waiting is useless.
+        let superseded = async {
+            self.wait_for_successor(leader.id).await;
+            if copies == Copies::Avoided {
+                sleep(HANDOVER_GRACE).await;
             }
-        } else {
-            asked.await?
         };
+        let asked = self.leader.ask(&self.node, &leader, call.clone(), timeout, superseded);
+        let (header, reply) = asked.await?;
         self.written.fetch_max(header.revision.get(), Ordering::Relaxed);
         if let AnyReply::Outcome(WriteOutcome::NotApplied | WriteOutcome::Forgotten) = reply {
-            Box::pin(self.ask_leader_for_time(&address, timeout)).await;
+            Box::pin(self.ask_leader_for_time(&leader, timeout)).await;
         }
         Ok((header, reply))
     }
@@ -295,12 +309,23 @@ impl<N: Node> Calls<N> {
     /// Waits until this node knows of another leader than that with this id.
     async fn wait_for_successor(&self, id: u64) {
         loop {
+            // Nearly all calls are over before this.
             sleep(LEADER_KNOWN).await;
-            let leader = self.status().await.ok().and_then(|(_, status)| status.node.leader);
-            if leader.is_some_and(|leader| leader != id) {
+            if Box::pin(self.known_leader()).await.is_some_and(|leader| leader != id) {
+                self.state().named_leader.0.take_if(|(named, _)| named.id == id);
                 return;
             }
         }
+    }
+
+    async fn known_leader(&self) -> Option<u64> {
+        let mut known = self.known_leader.lock().await;
+        if let Some(leader) = known.fresh() {
+            return leader;
+        }
+        let leader = self.status().await.ok().and_then(|(_, status)| status.node.leader);
+        *known = Recent::new(leader);
+        leader
     }
 
     /// Returns whether this node knows a leader. Some clients ask that with every request.
@@ -448,11 +473,11 @@ mod tests {
     use kv_proto::identity::MAX_VALID_MILLIS;
     use kv_proto::{
         AnyResponse, Command, DiskState, FrameReader, LeaseReply, Limits, Member, NodeStatus,
-        PROTOCOL_VERSION, Put, PutReply, Revision, Role, ServerHello, Welcome,
+        PROTOCOL_VERSION, Put, PutReply, Revision, Role, Welcome,
     };
 
     use super::*;
-    use crate::{Answer, Connections, Report, WatchCall};
+    use crate::{Answer, Connections, MemberConnection, Report, WatchCall};
 
     /// A node that fails with these errors in turn, and from then on with the last one.
     struct Failing(Mutex<Vec<Error>>);
@@ -502,7 +527,7 @@ mod tests {
         type Request = AnyResponse;
 
         fn check(&self, request: AnyRequest<'_>) -> Result<AnyResponse, Error> {
-            let (leader, address) = self.1.lock().unwrap().clone();
+            let leader = self.1.lock().unwrap().0;
             let reply = match request.call {
                 AnyCall::Time => AnyReply::Time(Some(0)),
                 AnyCall::Call(Call::Status) => {
@@ -521,9 +546,18 @@ mod tests {
                     };
                     Reply::Status(StatusReply { node, members: Vec::new() }).into()
                 }
-                _ => return Err(Error::NotLeader { leader, client_address: Some(address) }),
+                _ => return Err(Error::NotLeader { leader, client_address: None }),
             };
             Ok(AnyResponse::done(request.id, HEADER, reply))
+        }
+
+        fn connect(&self, id: u64, _: Option<String>, answer: Answer<MemberConnection>) {
+            let (node_id, address) = self.1.lock().unwrap().clone();
+            assert_eq!(id, node_id);
+            let (version, cluster_id) = (PROTOCOL_VERSION, HEADER.cluster_id);
+            let (limits, server) = (Limits::default(), String::new());
+            let welcome = Welcome { version, cluster_id, node_id, limits, server };
+            answer.send(MemberConnection { stream: TcpStream::connect(address).unwrap(), welcome });
         }
 
         fn submit(&self, responses: Vec<AnyResponse>) {
@@ -555,21 +589,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let serve = move |mut socket: TcpStream| {
-            let (mut frames, mut out, mut is_greeted) = (FrameReader::new(1024), Vec::new(), false);
+            let (mut frames, mut out) = (FrameReader::new(1024), Vec::new());
             while frames.fill(&mut socket).is_ok_and(|count| count > 0) {
                 while let Some(body) = frames.next_frame().unwrap() {
-                    if !std::mem::replace(&mut is_greeted, true) {
-                        let welcome = Welcome {
-                            version: PROTOCOL_VERSION,
-                            cluster_id: HEADER.cluster_id,
-                            node_id: 2,
-                            limits: Limits::default(),
-                            server: String::new(),
-                        };
-                        ServerHello::Welcome(welcome).write(&mut out).unwrap();
-                        continue;
-                    }
                     let AnyRequest { id, call, .. } = AnyRequest::decode(body).unwrap();
+                    let AnyCall::Forward(forward) = call else { panic!("{call:?} has no caller") };
+                    let call = AnyRequest::decode(forward.request).unwrap().call;
                     let response = match script(call) {
                         Some(Ok(reply)) => AnyResponse::done(id, HEADER, reply),
                         Some(Err(error)) => kv_proto::Response::Failed { id, error }.into(),
@@ -599,6 +624,26 @@ mod tests {
         *led.lock().unwrap() = (2, silent);
         let renew = Write::Lease(LeaseCommand::Renew { ids: Vec::new() });
         assert_eq!(write_at_follower(led, &renew).await, Ok(renewed()));
+    }
+
+    #[tokio::test]
+    async fn no_write_waits_for_a_silent_leader_once_its_successor_is_known() {
+        let stored = || AnyReply::from(Reply::Put(PutReply::default()));
+        let put = Command::Put(Put::new(b"k", b"v"));
+        let without_identity = Command::Compact(kv_proto::Compact::Keep(1));
+        for (command, right) in
+            [(put, Ok(stored())), (without_identity, Err(Error::LeadershipLost))]
+        {
+            let next = start_leader(move |_| Some(Ok(stored())));
+            let led = Led::default();
+            let elected = Arc::clone(&led);
+            let silent = start_leader(move |_| {
+                *elected.lock().unwrap() = (3, next.clone());
+                None
+            });
+            *led.lock().unwrap() = (2, silent);
+            assert_eq!(write_at_follower(led, &Write::Command(command)).await, right);
+        }
     }
 
     #[tokio::test]

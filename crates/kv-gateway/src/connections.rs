@@ -10,6 +10,7 @@ use kv_proto::AnyResponse;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::etcd::RaisedAlarms;
+use crate::relay::{Relay, Relayed};
 
 /// The version of HTTP that a client speaks, as the first bytes of its connection say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +29,7 @@ pub struct Connections {
     // The same is true for answers: the number of requests is limited.
     answers: UnboundedSender<Answers>,
     open: Arc<AtomicUsize>,
+    relay: Relay,
     alarms: RaisedAlarms,
 }
 
@@ -75,6 +77,7 @@ impl Drop for Counted {
 pub struct Arrivals {
     pub(crate) events: UnboundedReceiver<Event>,
     pub(crate) answers: UnboundedReceiver<Answers>,
+    pub(crate) relayed: UnboundedReceiver<Relayed>,
     pub(crate) connections: Connections,
 }
 
@@ -82,9 +85,15 @@ pub struct Arrivals {
 pub fn connections() -> (Connections, Arrivals) {
     let (queue, events) = unbounded_channel();
     let (answers, answered) = unbounded_channel();
-    let connections =
-        Connections { queue, answers, open: Arc::default(), alarms: RaisedAlarms::default() };
-    (connections.clone(), Arrivals { events, answers: answered, connections })
+    let (relay, relayed) = Relay::new();
+    let connections = Connections {
+        queue,
+        answers,
+        open: Arc::default(),
+        relay,
+        alarms: RaisedAlarms::default(),
+    };
+    (connections.clone(), Arrivals { events, answers: answered, relayed, connections })
 }
 
 impl Connections {
@@ -113,6 +122,11 @@ impl Connections {
     /// Returns a handle to the alarms that clients raise.
     pub fn alarms(&self) -> RaisedAlarms {
         self.alarms.clone()
+    }
+
+    /// Returns the way to the leader for requests of the native protocol.
+    pub fn relay(&self) -> &Relay {
+        &self.relay
     }
 
     /// Returns the number of connections that were handed over and are still open.

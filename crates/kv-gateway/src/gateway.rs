@@ -22,6 +22,7 @@ use crate::body::Incoming;
 use crate::connections::{Arrival, Arrivals, Connections, Event, HttpVersion};
 use crate::http2::{self, Memory};
 use crate::node::Node;
+use crate::relay;
 use crate::routes::Routes;
 
 /// The largest head of a request.
@@ -65,7 +66,7 @@ impl Gateway {
     /// If the operating system refuses a resource.
     pub fn start(arrivals: Arrivals, node: impl Node, settings: Settings) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let Arrivals { events, answers, connections } = arrivals;
+        let Arrivals { events, answers, relayed, connections } = arrivals;
         let alarms = connections.alarms();
         let thread = std::thread::Builder::new().name("gateway".into()).spawn(move || {
             let head_timeout = settings.head_timeout;
@@ -74,6 +75,7 @@ impl Gateway {
             runtime.spawn(async move { submits.calls().submit().await });
             runtime.spawn(async move { delivers.calls().deliver(answers).await });
             runtime.spawn(async move { renews.serve_renewals().await });
+            runtime.spawn(relay::serve(relayed, Arc::clone(routes.etcd())));
             runtime.block_on(serve(events, head_timeout, &routes));
             // Dropping the runtime closes the connections that are still open.
         })?;

@@ -1,13 +1,14 @@
-//! [`Leader`]: sends requests on to the node that leads, like any client of the native protocol.
+//! [`Leader`]: forwards requests to the node that leads, in the native protocol. The node opens the
+//! connection ([`Node::connect`]) and makes sure that it leads to that member.
 
 use std::collections::HashMap;
 use std::io::{self, Read};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, ClientHello, Error, FrameReader, MAX_HELLO_BYTES, Outcome,
-    ServerHello,
+    AnyCall, AnyRequest, AnyResponse, Error, Forward, FrameReader, HEADER_BYTES, Outcome,
 };
 use log::debug;
 use tokio::io::AsyncWriteExt;
@@ -15,12 +16,13 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::calls::Done;
+use crate::node::{Answer, MemberConnection, Node};
 
-/// How long connecting may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The first protocol version with [`Forward`].
+const FORWARD_SINCE_VERSION: u16 = 6;
 
 /// How long an answer may come after the deadline of its request.
 const ANSWER_GRACE: Duration = Duration::from_millis(250);
@@ -28,21 +30,38 @@ const ANSWER_GRACE: Duration = Duration::from_millis(250);
 /// The most requests that are written at once, and that wait for it.
 const WRITTEN_TOGETHER: usize = 256;
 
+/// Another node that leads.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) id: u64,
+    /// Needed only if it runs an earlier release.
+    pub(crate) client_address: Option<Arc<str>>,
+}
+
 /// The connection to the leader. It is opened when it is needed.
 #[derive(Debug, Default)]
 pub(crate) struct Leader(Mutex<Link>);
 
 #[derive(Debug, Default)]
 struct Link {
-    address: String,
+    leader: u64,
     next_id: u64,
-    requests: Option<Sender<Asked>>,
+    queue: Option<Queue>,
+}
+
+/// The way to one connection.
+#[derive(Clone, Debug)]
+struct Queue {
+    requests: Sender<Asked>,
+    /// Until this is set, no request was sent.
+    is_connected: Arc<AtomicBool>,
 }
 
 /// A request with its answer still to come.
 #[derive(Debug)]
 struct Asked {
     id: u64,
+    timeout_millis: u32,
     frame: Vec<u8>,
     caller: Caller,
 }
@@ -57,16 +76,23 @@ struct Caller {
 type Waiting = Mutex<HashMap<u64, Caller>>;
 
 impl Leader {
-    /// Asks the node at `address` to carry out an operation.
-    pub(crate) async fn ask(&self, address: &str, call: AnyCall<'_>, timeout: Duration) -> Done {
+    /// Asks the leader to execute an operation. Gives up when `superseded` completes.
+    pub(crate) async fn ask(
+        &self,
+        node: &Arc<impl Node>,
+        leader: &Target,
+        call: AnyCall<'_>,
+        timeout: Duration,
+        superseded: impl Future<Output = ()>,
+    ) -> Done {
         let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let (answer, answered) = oneshot::channel();
-        let (id, requests) = self.connection_to(address);
+        let (id, Queue { requests, is_connected }) = self.connection_to(node, leader);
         let mut frame = Vec::new();
         AnyRequest::new(id, timeout_millis, call).write(&mut frame)?;
         let deadline = Instant::now() + timeout;
         let asked = async {
-            let asked = Asked { id, frame, caller: Caller { answer, deadline } };
+            let asked = Asked { id, timeout_millis, frame, caller: Caller { answer, deadline } };
             requests.send(asked).await.map_err(|_| Error::NoLeader)?;
             drop(requests);
             // Without an answer, the request may have arrived or not.
@@ -74,47 +100,64 @@ impl Leader {
         };
         let waited_millis = u64::from(timeout_millis);
         let timed_out = Error::Timeout { waited_millis, outcome: Outcome::Unknown };
-        timeout_at(deadline, asked).await.unwrap_or(Err(timed_out))
+        tokio::select! {
+            biased;
+            done = timeout_at(deadline, asked) => done.unwrap_or(Err(timed_out)),
+            // A request whose caller has left is not sent later.
+            () = superseded => {
+                let may_be_sent = is_connected.load(Ordering::Relaxed);
+                Err(if may_be_sent { Error::LeadershipLost } else { Error::NoLeader })
+            }
+        }
     }
 
     /// Returns the id for the next request, and the queue that takes it.
-    fn connection_to(&self, address: &str) -> (u64, Sender<Asked>) {
+    fn connection_to(&self, node: &Arc<impl Node>, leader: &Target) -> (u64, Queue) {
         let link = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         link.next_id += 1;
-        link.requests.take_if(|requests| requests.is_closed() || link.address != address);
-        let requests = link.requests.get_or_insert_with(|| {
+        link.queue.take_if(|queue| queue.requests.is_closed() || link.leader != leader.id);
+        let queue = link.queue.get_or_insert_with(|| {
             let (requests, asked) = channel(WRITTEN_TOGETHER);
-            address.clone_into(&mut link.address);
-            tokio::spawn(serve(address.to_owned(), asked));
-            requests
+            link.leader = leader.id;
+            let is_connected = Arc::default();
+            tokio::spawn(serve(Arc::clone(node), leader.clone(), asked, Arc::clone(&is_connected)));
+            Queue { requests, is_connected }
         });
-        (link.next_id, requests.clone())
+        (link.next_id, queue.clone())
     }
 }
 
 /// Serves one connection to the leader.
-async fn serve(address: String, mut asked: Receiver<Asked>) {
-    let connected = timeout(CONNECT_TIMEOUT, connect(&address)).await;
-    let (reader, writer, frames) =
-        match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(connected) => connected,
-            Err(why) => {
-                debug!("no connection to the leader at {address}: {why}");
-                asked.close();
-                while let Some(Asked { caller, .. }) = asked.recv().await {
-                    // Nothing was sent, so that another attempt is safe.
-                    let _ = caller.answer.send(Err(Error::NoLeader));
-                }
-                return;
-            }
-        };
+async fn serve(
+    node: Arc<impl Node>,
+    leader: Target,
+    mut asked: Receiver<Asked>,
+    is_connected: Arc<AtomicBool>,
+) {
+    let Target { id, client_address } = leader;
+    let client_address = client_address.as_deref().map(str::to_owned);
+    let connected = Answer::to(|answer| node.connect(id, client_address, answer)).await;
+    let Some((stream, welcome)) = connected.and_then(|MemberConnection { stream, welcome }| {
+        stream.set_nonblocking(true).ok()?;
+        Some((TcpStream::from_std(stream).ok()?, welcome))
+    }) else {
+        asked.close();
+        while let Some(Asked { caller, .. }) = asked.recv().await {
+            // Nothing was sent, so that another attempt is safe.
+            let _ = caller.answer.send(Err(Error::NoLeader));
+        }
+        return;
+    };
+    is_connected.store(true, Ordering::Relaxed);
+    let (reader, writer) = stream.into_split();
+    let frames = FrameReader::new(welcome.limits.max_response_frame_bytes());
     let waiting = Waiting::default();
     let ended = tokio::select! {
         ended = read(reader, frames, &waiting) => ended,
-        ended = write(writer, asked, &waiting) => ended,
+        ended = write(writer, welcome.version, asked, &waiting) => ended,
         () = overdue(&waiting) => Err(io::ErrorKind::TimedOut.into()),
     };
-    debug!("the connection to the leader at {address} has ended: {ended:?}");
+    debug!("the connection to the leader, node {id}, has ended: {ended:?}");
 }
 
 /// Waits until an answer is overdue. The leader answers every request by its deadline, so the
@@ -127,29 +170,6 @@ async fn overdue(waiting: &Waiting) {
         if waiting.values().any(|caller| caller.deadline < before) {
             return;
         }
-    }
-}
-
-async fn connect(address: &str) -> io::Result<(OwnedReadHalf, OwnedWriteHalf, FrameReader)> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    let (reader, mut writer) = stream.into_split();
-    let mut hello = Vec::new();
-    ClientHello::default().write(&mut hello).map_err(io::Error::other)?;
-    writer.write_all(&hello).await?;
-    let mut frames = FrameReader::new(MAX_HELLO_BYTES);
-    let welcome = loop {
-        if let Some(body) = frames.next_frame().map_err(io::Error::other)? {
-            break ServerHello::decode(body).map_err(io::Error::other)?;
-        }
-        fill(&mut frames, &reader).await?;
-    };
-    match welcome {
-        ServerHello::Welcome(welcome) => {
-            frames.set_max_body_bytes(welcome.limits.max_response_frame_bytes());
-            Ok((reader, writer, frames))
-        }
-        ServerHello::Refused(error) => Err(io::Error::other(error)),
     }
 }
 
@@ -180,6 +200,7 @@ fn answered(response: AnyResponse) -> Done {
 
 async fn write(
     mut writer: OwnedWriteHalf,
+    version: u16,
     mut asked: Receiver<Asked>,
     waiting: &Waiting,
 ) -> io::Result<()> {
@@ -188,12 +209,18 @@ async fn write(
         frames.clear();
         {
             let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            for Asked { id, frame, caller } in batch.drain(..) {
+            for Asked { id, timeout_millis, frame, caller } in batch.drain(..) {
                 if caller.answer.is_closed() {
                     // Its client has left.
                     continue;
                 }
-                frames.extend_from_slice(&frame);
+                if version < FORWARD_SINCE_VERSION {
+                    frames.extend_from_slice(&frame);
+                } else {
+                    let call = AnyCall::Forward(Forward::new(&frame[HEADER_BYTES..]));
+                    let request = AnyRequest::new(id, timeout_millis, call);
+                    request.write(&mut frames).map_err(io::Error::other)?;
+                }
                 waiting.insert(id, caller);
             }
         }

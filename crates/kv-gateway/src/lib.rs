@@ -14,7 +14,7 @@
 //!
 //! The crate knows the node as a [`Node`], which answers questions later and from any thread.
 //! `calls` hands it the requests of etcd's clients in batches, and sends on to the leader
-//! (`leader`) what only that can do.
+//! (`leader`) what only that can do. Other threads of the node use the same way through a [`Relay`].
 //!
 //! Limits: `kv-server` counts these connections with those of its other clients. A client has a
 //! limited time to send the head of a request ([`Settings::head_timeout`]), of 64 KiB at most. The
@@ -37,13 +37,15 @@ mod metrics;
 mod node;
 mod origin;
 mod process;
+mod relay;
 mod report;
 mod routes;
 mod watches;
 
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use gateway::{Gateway, Settings};
-pub use node::{Answer, MAX_QUESTIONS, Node};
+pub use node::{Answer, Founding, MAX_QUESTIONS, MemberConnection, Node};
+pub use relay::Relay;
 pub use report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report, RequestReport,
     StoreReport, WatchReport,

@@ -1,10 +1,11 @@
 //! [`Node`]: what the gateway asks of the node behind it.
 
 use std::fmt;
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::{AnyRequest, ClusterSettings, Error, Setting};
+use kv_proto::{AnyRequest, ClusterSettings, Error, Setting, Welcome};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -28,6 +29,18 @@ pub trait Node: Send + Sync + 'static {
 
     /// Lets another voter lead, and answers when it does. This node must lead.
     fn transfer_leadership(&self, to: u64, answer: Answer<()>);
+
+    /// Opens a connection to another member, and to no one else. `client_address` is where that
+    /// member serves clients.
+    fn connect(&self, id: u64, client_address: Option<String>, answer: Answer<MemberConnection>) {
+        drop((id, client_address, answer));
+    }
+
+    /// Returns how the cluster was founded, or `None` while the state of this node does not show
+    /// it. Cheap enough for every request.
+    fn founding(&self) -> Option<Founding> {
+        Some(Founding::Earlier)
+    }
 
     /// Returns the value that a limit of the cluster has now. Cheap enough for every request.
     fn limit(&self, setting: Setting) -> u64 {
@@ -53,10 +66,35 @@ pub trait Node: Send + Sync + 'static {
     fn watch(&self, stream: u64, call: WatchCall);
 }
 
+/// A connection of the native protocol to another member, after its handshake.
+#[derive(Debug)]
+pub struct MemberConnection {
+    /// The socket.
+    pub stream: TcpStream,
+    /// The member's part of the handshake.
+    pub welcome: Welcome,
+}
+
+/// How a cluster was founded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Founding {
+    /// With this timeline, before its first response.
+    WithTimeline(u64),
+    /// By an earlier release, or from a backup: clients may know it by its cluster id alone.
+    Earlier,
+}
+
 /// The way back for an answer. Only the first one counts.
 pub struct Answer<T>(Sender<T>);
 
 impl<T> Answer<T> {
+    /// Asks a question. The result is `None` if the node drops the answer.
+    pub(crate) async fn to(question: impl FnOnce(Self)) -> Option<T> {
+        let (sender, mut answer) = mpsc::channel(1);
+        question(Self(sender));
+        answer.recv().await
+    }
+
     /// Sends the answer.
     pub fn send(&self, answer: T) {
         // The client may have left, or was answered already.
@@ -120,9 +158,7 @@ impl<N: Node> Questions<N> {
     async fn ask<T>(&self, question: impl FnOnce(Answer<T>)) -> Result<T, NoAnswer> {
         let answered = async {
             let _permit: Option<SemaphorePermit<'_>> = self.permits.acquire().await.ok();
-            let (sender, mut answer) = mpsc::channel(1);
-            question(Answer(sender));
-            answer.recv().await
+            Answer::to(question).await
         };
         match timeout(self.timeout, answered).await {
             Ok(answer) => answer.ok_or(NoAnswer::Refused),

@@ -28,6 +28,9 @@ pub enum AdminCall {
     /// Requests the [`Health`] of a node, which responds from its own state, whatever that is.
     /// Since protocol version 6.
     Health,
+    /// Requests the timeline from a node whose handshake had none. The response has no timeout: it
+    /// precedes the first other response after the node has a timeline. Since protocol version 6.
+    Timeline,
 }
 
 /// Answers an [`AdminCall`]. The order of the variants and fields is the format.
@@ -54,6 +57,8 @@ pub enum AdminReply {
     },
     /// The health of a node.
     Health(Health),
+    /// The id of the cluster's timeline.
+    Timeline(u64),
 }
 
 /// What a node reports in addition to its [status](crate::NodeStatus): which cluster it belongs to,

@@ -1,7 +1,7 @@
 //! The handshake: one frame in each direction, before any request.
 //!
 //! Its layout is the same in every protocol version, so that two sides without a common version can
-//! still report that.
+//! still report that. Only a welcome, which has the common version, may have more at its end.
 
 use serde::{Deserialize, Serialize};
 use wire::codec;
@@ -18,7 +18,8 @@ use crate::limits::Limits;
 /// [`DiskState`](crate::DiskState) in the status of a node. Version 3 adds
 /// [`Sending`](crate::Sending) to that status. Version 4 adds
 /// [`Transaction`](crate::Transaction)s. Version 5 adds the calls of [`AnyCall`](crate::AnyCall)
-/// and changes of leases. Version 6 adds [`AdminCall::Health`](crate::AdminCall::Health). No
+/// and changes of leases. Version 6 adds [`AdminCall::Health`](crate::AdminCall::Health), the
+/// [timeline](ServerHello::write_with_timeline) of the cluster, and [`Forward`](crate::Forward). No
 /// version changed an earlier one: a client of an older version never receives the newer answers.
 ///
 /// [`Call::Backup`]: crate::Call::Backup
@@ -26,6 +27,9 @@ pub const PROTOCOL_VERSION: u16 = 6;
 
 /// The oldest protocol version that this crate supports.
 pub const OLDEST_PROTOCOL_VERSION: u16 = 1;
+
+/// The first protocol version in which a server names its timeline.
+pub const TIMELINE_SINCE_VERSION: u16 = 6;
 
 /// Largest body of a handshake frame, in bytes. Both sides limit their frame reader to it until the
 /// handshake is complete.
@@ -124,7 +128,24 @@ impl ServerHello {
     ///
     /// If a string is above the codec's limit. `out` is unchanged then.
     pub fn write(&self, out: &mut Vec<u8>) -> Result<(), Error> {
-        Ok(write_frame(out, self, &[])?)
+        self.write_with_timeline(None, out)
+    }
+
+    /// As [`write`](Self::write), with the timeline of the server's cluster if the version of the
+    /// connection has one. The timeline tells apart two clusters with the same id.
+    ///
+    /// # Errors
+    ///
+    /// As [`write`](Self::write).
+    pub fn write_with_timeline(
+        &self,
+        timeline: Option<u64>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        match timeline.filter(|_| self.may_have_timeline()) {
+            Some(timeline) => Ok(write_frame(out, &(self, timeline), &[])?),
+            None => Ok(write_frame(out, self, &[])?),
+        }
     }
 
     /// Decodes a welcome from the body of a frame.
@@ -133,6 +154,25 @@ impl ServerHello {
     ///
     /// [`Error::Malformed`] if the body is no welcome.
     pub fn decode(body: &[u8]) -> Result<Self, Error> {
-        Ok(codec::decode_all(body)?)
+        Self::decode_with_timeline(body).map(|(hello, _)| hello)
+    }
+
+    /// As [`decode`](Self::decode), and also returns the timeline if the server has named one.
+    ///
+    /// # Errors
+    ///
+    /// As [`decode`](Self::decode).
+    pub fn decode_with_timeline(body: &[u8]) -> Result<(Self, Option<u64>), Error> {
+        match codec::decode::<Self>(body)? {
+            (hello, []) => Ok((hello, None)),
+            (hello, rest) if hello.may_have_timeline() => {
+                Ok((hello, Some(codec::decode_all(rest)?)))
+            }
+            _ => Err(Error::malformed("bytes behind a handshake")),
+        }
+    }
+
+    fn may_have_timeline(&self) -> bool {
+        matches!(self, Self::Welcome(welcome) if welcome.version >= TIMELINE_SINCE_VERSION)
     }
 }

@@ -46,7 +46,8 @@ pub use command::{Command, Compact, Delete, LeaseChange, Put};
 pub use error::{Error, Outcome, Part};
 pub use exit::ExitCode;
 pub use hello::{
-    ClientHello, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, ServerHello, Welcome,
+    ClientHello, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, ServerHello,
+    TIMELINE_SINCE_VERSION, Welcome,
 };
 pub use identity::{Identity, WriteOutcome};
 pub use ids::{LeaseId, Revision};
@@ -61,7 +62,7 @@ pub use reply::{
     Header, KeyValue, Member, NodeStatus, PutReply, RangeReply, Reply, Role, Sending, StateDigest,
     StatusReply,
 };
-pub use request::{AnyCall, AnyRequest, BackupRequest, Call, Request};
+pub use request::{AnyCall, AnyRequest, BackupRequest, Call, Forward, Request};
 pub use response::{AnyResponse, Response};
 pub use settings::{ClusterSettings, Setting, SettingsChange};
 pub use span::{Span, prefix_end};

@@ -82,6 +82,31 @@ pub enum AnyCall<'a> {
     /// As [`Call::Write`], but the answer is the way of the write through the cluster. Contains the
     /// bytes of a [`Command`](crate::Command).
     Trace(&'a [u8]),
+    /// Contains another request. Since protocol version 6.
+    Forward(Forward<'a>),
+}
+
+/// A request that reaches the leader through another node.
+///
+/// A client sends it if it cannot reach the leader itself: the node forwards the request instead of
+/// responding with [`Error::NotLeader`]. That node sends it to the leader in the same form, and
+/// there it is not forwarded again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Forward<'a> {
+    /// The original caller, as the forwarding node has identified it. Empty for an anonymous one,
+    /// which is the only kind so far.
+    pub caller: &'a [u8],
+    /// The body of the request's frame. The id and the timeout of the outer request replace those
+    /// in it.
+    pub request: &'a [u8],
+}
+
+impl<'a> Forward<'a> {
+    /// Wraps the body of a request of an anonymous caller.
+    pub const fn new(request: &'a [u8]) -> Self {
+        Self { caller: &[], request }
+    }
 }
 
 /// Requests a piece of a backup.
@@ -145,6 +170,8 @@ enum LaterKind {
     Admin(AdminCall),
     /// Raw bytes: the command.
     Trace,
+    /// Raw bytes: the caller, then the request.
+    Forward { caller_bytes: u32 },
 }
 
 impl<'a> AnyRequest<'a> {
@@ -183,6 +210,9 @@ impl<'a> AnyRequest<'a> {
             AnyCall::EndWatch => (LaterKind::EndWatch, [&[], &[]]),
             AnyCall::Admin(call) => (LaterKind::Admin(*call), [&[], &[]]),
             AnyCall::Trace(command) => (LaterKind::Trace, [command, &[]]),
+            AnyCall::Forward(Forward { caller, request }) => {
+                (LaterKind::Forward { caller_bytes: length(caller) }, [caller, request])
+            }
         };
         let kind = Kind::Later(Box::new(kind));
         write_frame(out, &Meta { id: self.id, timeout_millis: self.timeout_millis, kind }, &raw)
@@ -277,6 +307,12 @@ fn later_call(kind: LaterKind, raw: &[u8]) -> Result<AnyCall<'_>, Error> {
             Ok(AnyCall::Watch(Watch { key, range_end, options }))
         }
         (LaterKind::Trace, command) => Ok(AnyCall::Trace(command)),
+        (LaterKind::Forward { caller_bytes }, raw) => {
+            let (caller, request) = raw
+                .split_at_checked(caller_bytes as usize)
+                .ok_or_else(|| Error::malformed("a forwarded request shorter than its caller"))?;
+            Ok(AnyCall::Forward(Forward { caller, request }))
+        }
         (LaterKind::Lease(query), []) => Ok(AnyCall::Lease(query)),
         (LaterKind::WatchProgress, []) => Ok(AnyCall::WatchProgress),
         (LaterKind::EndWatch, []) => Ok(AnyCall::EndWatch),

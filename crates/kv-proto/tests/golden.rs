@@ -93,6 +93,40 @@ fn handshakes() {
 }
 
 #[test]
+fn a_welcome_ends_with_the_timeline_since_version_6() {
+    let written = |version, timeline| {
+        let (limits, server) = (Limits::default(), String::new());
+        let welcome = Welcome { version, cluster_id: 0xc1, node_id: 2, limits, server };
+        let mut frame = Vec::new();
+        let hello = ServerHello::Welcome(welcome);
+        hello.write_with_timeline(timeline, &mut frame).expect("a hello is short");
+        frame.split_off(HEADER_BYTES)
+    };
+    assert_eq!(written(5, Some(258)), written(5, None));
+    let named = written(6, Some(258));
+    expect(
+        named.strip_prefix(&*written(6, None)).expect("only the end differs"),
+        "0201000000000000",
+    );
+    assert_eq!(ServerHello::decode_with_timeline(&named).map(|it| it.1), Ok(Some(258)));
+    assert_eq!(ServerHello::decode(&named), ServerHello::decode(&written(6, None)));
+}
+
+#[test]
+fn a_forwarded_request_follows_its_caller() {
+    use kv_proto::{AnyCall, AnyRequest, Forward};
+    let mut forward = Forward::new(b"(a request)");
+    forward.caller = b"me";
+    let (request, mut frame) = (AnyRequest::new(258, 5_000, AnyCall::Forward(forward)), Vec::new());
+    request.write(&mut frame).expect("the request is short");
+    expect(
+        &frame[HEADER_BYTES..],
+        "0201000000000000 88130000 05000000 09000000 02000000 6d65 2861207265717565737429",
+    );
+    assert_eq!(AnyRequest::decode(&frame[HEADER_BYTES..]), Ok(request));
+}
+
+#[test]
 fn requests() {
     expect(
         &request(Call::Write(b"(a command)")),

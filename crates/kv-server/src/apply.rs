@@ -122,6 +122,7 @@ impl KvBackend {
             alarms: RaisedAlarms::default(),
         };
         backend.listen_to_store();
+        backend.publish_timeline();
         Ok(backend)
     }
 
@@ -155,6 +156,12 @@ impl KvBackend {
         // An error means that the loop has stopped; then the event is not needed.
         let notify = move |waits| _ = events.send(Event::StateRoom(waits));
         self.state_machine.store().on_full_disk(notify);
+    }
+
+    /// Must be called whenever the state has changed, before any response from it is sent.
+    fn publish_timeline(&self) {
+        let store = self.state_machine.store();
+        self.replies.timeline.follow(store.cluster(), store.revision());
     }
 
     /// Follows the settings and members of the cluster, beginning with those in the store. Without
@@ -327,7 +334,9 @@ impl Backend for KvBackend {
         entries: &Entries,
         waiters: Vec<(Index, RequestId)>,
     ) -> Result<(), Problem> {
-        self.state_machine.apply(entries, &waiters, &mut self.batch).map_err(|it| failed(&it))
+        self.state_machine.apply(entries, &waiters, &mut self.batch).map_err(|it| failed(&it))?;
+        self.publish_timeline();
+        Ok(())
     }
 
     fn query(&mut self, query: PendingQuery) -> Result<(), Problem> {
@@ -452,6 +461,7 @@ impl Backend for KvBackend {
             .replace(|store| file.install(store, received))
             .map_err(|error| failed(&error))?;
         self.listen_to_store();
+        self.publish_timeline();
         // The members of the snapshot may be others.
         self.known_changes = u64::MAX;
         self.watched = WatchedFile::new(self.file.path.clone());

@@ -21,10 +21,11 @@
 //!   store's file still exists. `readers` are the threads that read values from disk. `backups`
 //!   sends the state to clients that save it.
 //! * `watches` reports the changes of the store to the clients that watch them.
-//! * `clients` serves the clients' sockets, and `snapshots` makes and takes in the state of other
-//!   nodes.
-//! * `maintenance` runs periodic tasks as a client of all nodes: it compares their states, and
-//!   removes old revisions. `peers` follows the members, also when this node was down meanwhile.
+//! * `clients` serves the sockets of clients and the requests of other nodes. `snapshots` makes and
+//!   takes in the state of other nodes.
+//! * `maintenance` runs periodic tasks: it compares the states of the nodes, and removes old
+//!   revisions. `peers` follows the members, also when this node was down meanwhile.
+//! * `node_calls` sends requests to other members. `known_timeline` has what clients learn.
 //! * [`offline`] has the subcommands for stopped nodes. `timeline` chooses the revision at which a
 //!   restored or recovered cluster continues.
 //! * `replica` is the server's part in the loop, without I/O: which requests a node refuses, and
@@ -47,10 +48,12 @@ mod cluster_settings;
 mod config;
 pub mod console;
 pub mod demo;
+mod known_timeline;
 mod log_messages;
 pub mod logging;
 mod maintenance;
 mod metrics;
+mod node_calls;
 pub mod offline;
 mod peers;
 mod readers;

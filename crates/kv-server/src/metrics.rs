@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,21 +10,26 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Answer, Arrivals, ClientReport, Connections, Durations, Gateway, LogReport, Node, PeerReport,
-    Report, RequestReport, StoreReport, WatchAnswer, WatchCall,
+    Answer, Arrivals, ClientReport, Connections, Durations, Founding, Gateway, LogReport,
+    MemberConnection, Node, PeerReport, Report, RequestReport, StoreReport, WatchAnswer, WatchCall,
 };
 use kv_proto::{AnyCall, AnyRequest, Error, Limits, Part, Setting};
+use log::debug;
 use raft_core::NodeId;
 use raft_net_tcp::PeerStats;
 use raft_node::{Histogram, Meters};
 
 use crate::clients::{Bounds, ClientCounters, HELLO_TIMEOUT, Reply, check};
 use crate::config::Timing;
+use crate::node_calls::NodeCalls;
 use crate::replica::{Call, Event, Query, Request, RequestId};
 use crate::watches::{self, ClientId, Watches};
 
 /// The most bytes around a write in its request: number, timeout and identity.
 const WRITE_OVERHEAD_BYTES: u64 = 64;
+
+/// How long another member may take for the handshake of the native protocol.
+const MEMBER_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node, as the gateway sees it. What its threads count is read here; the rest comes from the
 /// event loop and the apply thread, through which the report passes like a request.
@@ -42,6 +48,7 @@ pub(crate) struct Observer {
     pub(crate) limits: Limits,
     pub(crate) http: Connections,
     pub(crate) watches: Watches,
+    pub(crate) calls: NodeCalls,
 }
 
 /// Returns how long a node with this timing may take to answer a question. A read may wait for an
@@ -145,6 +152,28 @@ impl Node for Observer {
             }
         }
         check(RequestId::GATEWAY, request, &self.limits)
+    }
+
+    fn connect(&self, id: u64, client_address: Option<String>, answer: Answer<MemberConnection>) {
+        let calls = self.calls.clone();
+        let connect = move || -> Result<MemberConnection, kv_client::ConnectionError> {
+            let connection = calls.connect(id, client_address.as_deref(), MEMBER_HELLO_TIMEOUT)?;
+            let stream = connection.as_fd().try_clone_to_owned()?.into();
+            Ok(MemberConnection { stream, welcome: connection.welcome().clone() })
+        };
+        // Connecting blocks, and the gateway opens one connection at a time.
+        let thread = std::thread::Builder::new().name("connect".into());
+        let spawned = thread.spawn(move || match connect() {
+            Ok(connection) => answer.send(connection),
+            Err(why) => debug!("requests cannot be forwarded to node {id}: {why}"),
+        });
+        if let Err(why) = spawned {
+            debug!("no thread to connect to node {id}: {why}");
+        }
+    }
+
+    fn founding(&self) -> Option<Founding> {
+        self.calls.timeline.founding()
     }
 
     fn limit(&self, setting: Setting) -> u64 {

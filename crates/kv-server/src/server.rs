@@ -1,7 +1,7 @@
 //! Starts every part of a node, and stops them in order.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ use crate::console;
 use crate::log_messages;
 use crate::maintenance::{LaterFlags, Maintenance, MaintenanceThread, NodeNews};
 use crate::metrics::{self, Observer};
+use crate::node_calls::NodeCalls;
 use crate::peers::Peers;
 use crate::replica::{Event, Notice, Replica, RequestId};
 use crate::snapshots::{OutboundSnapshots, StateFile};
@@ -147,7 +148,9 @@ impl Server {
                 .with_alarms(http.alarms())
                 .following(in_force, peers))
         })?;
+        let calls = connect_nodes(identity, &engine, &clients, &http);
         let observer = Observer {
+            calls: calls.clone(),
             cluster_id,
             node_id: settings.node_id,
             data_dir: settings.data_dir.clone(),
@@ -168,8 +171,7 @@ impl Server {
         )?;
         let advertised_address = settings.client_address.to_string();
         let events = engine.events().clone();
-        let maintenance =
-            start_maintenance(settings, cluster_id, news, &clients, events, watches.clone())?;
+        let maintenance = start_maintenance(settings, calls, news, events, watches.clone())?;
         let recorder = Recorder::start(settings.data_dir.clone(), engine.events().clone())?;
         Ok(Self {
             engine,
@@ -287,18 +289,31 @@ fn problem_handler(settings: &Settings) -> ProblemHandler {
     })
 }
 
+/// Serves the requests of other nodes, and returns the way for those of this one.
+fn connect_nodes(
+    identity: Header,
+    engine: &Engine<KvBackend>,
+    clients: &Clients,
+    http: &kv_gateway::Connections,
+) -> NodeCalls {
+    let (network, members) = (engine.requests(), engine.requests());
+    network.accept(clients.serve_nodes(move |id| members.is_member(id)));
+    let Header { node_id, cluster_id, .. } = identity;
+    let (timeline, relay) = (clients.replies().timeline, http.relay().clone());
+    NodeCalls { node_id, cluster_id, timeline, network, relay }
+}
+
 fn start_maintenance(
     settings: &Settings,
-    cluster_id: u64,
+    calls: NodeCalls,
     news: NodeNews,
-    clients: &Clients,
     events: Sender<Event>,
     watches: Watches,
 ) -> io::Result<MaintenanceThread> {
     let maintenance = Maintenance {
         node_id: settings.node_id,
-        cluster_id,
-        own_address: own_address(clients.address()).to_string(),
+        cluster_id: calls.cluster_id,
+        calls,
         client_delay: settings.timing.client_delay,
         data_dir: settings.data_dir.clone(),
         news,
@@ -312,16 +327,6 @@ fn start_maintenance(
         // restrict.
         let _ = events.send(Event::Notice(Notice::Difference(difference)));
     })
-}
-
-/// Returns the address at which a server that listens at `bound` is reached from its own machine.
-fn own_address(bound: SocketAddr) -> SocketAddr {
-    let ip = match bound.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
-        ip => ip,
-    };
-    SocketAddr::new(ip, bound.port())
 }
 
 #[cfg(test)]

@@ -327,6 +327,8 @@ impl Shared {
                 asked.for_each(|watch| watch.is_asked = true);
                 return true;
             }
+            // A server without a timeline does not respond.
+            AnyCall::Admin(kv_proto::AdminCall::Timeline) => return true,
             call => panic!("no test expects {call:?}"),
         };
         let played = match &call {

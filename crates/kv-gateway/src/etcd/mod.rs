@@ -4,7 +4,7 @@
 //! reads it for everything that works with any message. `Etcd` finds the method of a request.
 //! Each service has a file: `kv` with `transaction`, `ranges` and `long_answers`; `watch` with
 //! `backlog`; `lease`; `cluster`; `maintenance` with `snapshot` and `alarms`; `auth`; and `queue`
-//! for locks and elections. `about` has the services of gRPC itself.
+//! for locks and elections. `about` has the services of gRPC itself, `founding` the cluster id.
 //!
 //! `grpc` and `json` are the two forms of a request. Both end in `Etcd::call`, or, for a method
 //! with many messages, in `Etcd::stream`.
@@ -19,6 +19,7 @@ mod backlog;
 pub mod client;
 mod cluster;
 mod convert;
+mod founding;
 mod grpc;
 mod json;
 mod kv;
@@ -38,7 +39,7 @@ mod watch;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper::Response;
@@ -78,6 +79,8 @@ pub(crate) struct Etcd<N: Node> {
     calls: Calls<N>,
     node: Arc<Questions<N>>,
     cluster_id: u64,
+    /// The cluster id in headers is final.
+    is_founded: AtomicBool,
     member_id: u64,
     /// A folder for temporary files.
     scratch_dir: PathBuf,
@@ -108,6 +111,7 @@ impl<N: Node> Etcd<N> {
             calls,
             node,
             cluster_id,
+            is_founded: AtomicBool::new(false),
             member_id,
             scratch_dir,
             term,
@@ -147,6 +151,9 @@ impl<N: Node> Etcd<N> {
     /// Answers a method that has one request and one answer. Both are encoded; the answer has the
     /// prefix of gRPC.
     async fn call(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Bytes> {
+        if self.needs_founding(path) {
+            Box::pin(self.await_founding()).await?;
+        }
         match path {
             "/etcdserverpb.KV/Range" => with(request, |it| self.range(it)).await,
             "/etcdserverpb.KV/Put" => with(request, |it| self.put(it)).await,
@@ -240,6 +247,9 @@ impl<N: Node> Etcd<N> {
         mut requests: Requests,
         answers: &Answers,
     ) -> Result<()> {
+        if self.needs_founding(path) {
+            Box::pin(self.await_founding()).await?;
+        }
         // In boxes, so that each of many streams has only the memory of its own method.
         match path {
             WATCH => Box::pin(self.watch(requests, answers)).await,
@@ -277,7 +287,7 @@ impl<N: Node> Etcd<N> {
     fn header(&self, header: &Header) -> ResponseHeader {
         let term = self.term.fetch_max(header.term, Ordering::Relaxed).max(header.term);
         ResponseHeader {
-            cluster_id: self.cluster_id,
+            cluster_id: self.visible_cluster_id(),
             // The leader may have answered. The client talks to this node.
             member_id: self.member_id,
             revision: convert::revision(header.revision),

@@ -14,7 +14,10 @@ pub(crate) fn decode(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
         0 => AnyRequest::decode(body).ok()?.write(&mut frame).ok()?,
         1 => AnyResponse::decode(body).ok()?.write(&mut frame).ok()?,
         2 => ClientHello::decode(body).ok()?.write(&mut frame).ok()?,
-        3 => ServerHello::decode(body).ok()?.write(&mut frame).ok()?,
+        3 => {
+            let (hello, timeline) = ServerHello::decode_with_timeline(body).ok()?;
+            hello.write_with_timeline(timeline, &mut frame).ok()?;
+        }
         _ => {
             let mut write = Vec::new();
             Write::decode(body).ok()?.encode(&mut write).ok()?;

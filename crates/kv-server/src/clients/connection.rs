@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use kv_gateway::HttpVersion;
 use kv_proto::{
-    AnyResponse, ClientHello, Error, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, Part, Response,
-    ServerHello, Welcome,
+    AdminReply, AnyReply, AnyResponse, ClientHello, Error, Header, MAX_HELLO_BYTES,
+    OLDEST_PROTOCOL_VERSION, Part, Response, ServerHello, Welcome,
 };
 use log::{debug, trace};
 use mio::Registry;
@@ -20,10 +20,12 @@ use wire::frame::{FrameError, FrameReader};
 
 use super::Reply;
 use super::bounds::reply_bytes;
+use super::callers::Caller;
 use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
-use super::parse::{Exception, Refusal, parse};
+use super::parse::{Exception, Forwarded, Refusal, parse_from};
 use super::watch_answers::{self, WatchAnswers};
+use crate::known_timeline::KnownTimeline;
 use crate::replica::Request;
 use crate::watches::{Answer, WatchCall};
 
@@ -40,8 +42,12 @@ const MAX_READS_IN_A_ROW: usize = 8;
 /// An empty send buffer that is larger than this is freed.
 const KEPT_BUFFER_BYTES: usize = 256 << 10;
 
+/// The room for the envelope around a forwarded request, which may have the maximum size itself.
+const ENVELOPE_BYTES: usize = 4 << 10;
+
 pub(super) struct Connection {
     id: usize,
+    pub(super) caller: Caller,
     stream: TcpStream,
     peer: SocketAddr,
     reader: FrameReader,
@@ -69,6 +75,9 @@ pub(super) struct Connection {
     /// Reading has stopped before the end of the input, because a limit is reached.
     is_paused: bool,
     counters: Arc<ClientCounters>,
+    timeline: KnownTimeline,
+    /// The id of a request for the timeline that has no response yet.
+    timeline_request: Option<u64>,
 }
 
 /// What was read from the connections.
@@ -77,6 +86,7 @@ pub(super) struct Incoming {
     pub(super) requests: Vec<Request>,
     /// Each with its connection, and the client's number for the watch.
     pub(super) watch_calls: Vec<(usize, u64, WatchCall)>,
+    pub(super) forwarded: Vec<Forwarded>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -106,13 +116,16 @@ pub(super) enum Reading {
 impl Connection {
     pub(super) fn new(
         id: usize,
+        caller: Caller,
         stream: TcpStream,
         peer: SocketAddr,
         max_owed_bytes: usize,
         counters: Arc<ClientCounters>,
+        timeline: KnownTimeline,
     ) -> Self {
         Self {
             id,
+            caller,
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
@@ -131,6 +144,8 @@ impl Connection {
             stage: Stage::New,
             is_paused: false,
             counters,
+            timeline,
+            timeline_request: None,
         }
     }
 
@@ -141,8 +156,9 @@ impl Connection {
     /// Reads the input. Adds valid requests to `incoming`, and answers invalid ones at once.
     pub(super) fn read(&mut self, welcome: &Welcome, incoming: &mut Incoming) -> Reading {
         for _ in 0..MAX_READS_IN_A_ROW {
+            let may_be_http = self.is_new() && self.caller == Caller::Client;
             let protocol =
-                if self.is_new() { protocol(self.reader.unread()) } else { Some(Protocol::Native) };
+                if may_be_http { protocol(self.reader.unread()) } else { Some(Protocol::Native) };
             match protocol {
                 Some(Protocol::Http(version)) => return Reading::Http(version),
                 Some(Protocol::Native) if !self.take_frames(welcome, incoming) => {
@@ -156,7 +172,7 @@ impl Connection {
             }
             match self.reader.fill(&mut self.stream) {
                 Ok(0) => return self.closed("it closed the connection"),
-                Ok(count) => add(&self.counters.received_bytes, count),
+                Ok(count) => self.count(&self.counters.received_bytes, count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Reading::Done,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return self.closed(&error.to_string()),
@@ -212,6 +228,13 @@ impl Connection {
         Reading::More
     }
 
+    /// Counts the traffic of a client.
+    fn count(&self, counter: &AtomicU64, bytes: usize) {
+        if self.caller == Caller::Client {
+            counter.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+    }
+
     fn closed(&self, why: &str) -> Reading {
         trace!("client {} is gone: {why}", self.peer);
         Reading::Closed
@@ -233,7 +256,9 @@ impl Connection {
                 Ok(Some(body)) if is_new => {
                     Frame::Hello(ClientHello::decode(body).and_then(|hello| hello.negotiate()))
                 }
-                Ok(Some(body)) => Frame::Request(parse(self.id, body, &welcome.limits)),
+                Ok(Some(body)) => {
+                    Frame::Request(parse_from(self.caller, self.id, body, &welcome.limits))
+                }
                 Err(error) => Frame::Broken(self.explain(error)),
             };
             match outcome {
@@ -251,6 +276,15 @@ impl Connection {
                 Frame::Request(Err(Exception::Watch(id, call))) => {
                     self.watch_answers.get_or_insert_default();
                     incoming.watch_calls.push((self.id, id, call));
+                }
+                Frame::Request(Err(Exception::Timeline(id))) => {
+                    self.timeline_request = Some(id);
+                    self.announce_timeline();
+                }
+                Frame::Request(Err(Exception::Forward(forwarded))) => {
+                    self.in_flight += 1;
+                    self.promised_bytes += forwarded.waiter.most_reply_bytes;
+                    incoming.forwarded.push(*forwarded);
                 }
                 Frame::Request(Err(Exception::Refused(Refusal { id: Some(id), error }))) => {
                     self.counters.failed(&error);
@@ -283,13 +317,18 @@ impl Connection {
     fn open(&mut self, version: u16, welcome: &Welcome) {
         self.stage = Stage::Open;
         self.version = version;
-        self.reader.set_max_body_bytes(welcome.limits.max_request_bytes as usize);
+        let max_request_bytes = welcome.limits.max_request_bytes as usize;
+        self.reader.set_max_body_bytes(match self.caller {
+            Caller::Client => max_request_bytes,
+            Caller::Member(_) => max_request_bytes + ENVELOPE_BYTES,
+            Caller::Joining => MAX_HELLO_BYTES,
+        });
         self.max_in_flight = welcome.limits.max_in_flight;
         self.say_hello(&ServerHello::Welcome(Welcome { version, ..welcome.clone() }));
     }
 
     pub(super) fn say_hello(&mut self, hello: &ServerHello) {
-        if let Err(error) = hello.write(&mut self.unsent) {
+        if let Err(error) = hello.write_with_timeline(self.timeline.id(), &mut self.unsent) {
             debug!("no hello to client {}: {error}", self.peer);
         }
     }
@@ -346,7 +385,22 @@ impl Connection {
         });
     }
 
+    /// Responds to the request for the timeline, if this node has one by now.
+    #[cold]
+    fn announce_timeline(&mut self) {
+        if let Some(timeline) = self.timeline.id()
+            && let Some(id) = self.timeline_request.take()
+        {
+            let reply = AnyReply::Admin(Box::new(AdminReply::Timeline(timeline)));
+            self.write(AnyResponse::done(id, Header::default(), reply));
+        }
+    }
+
     fn write(&mut self, response: impl Into<AnyResponse>) {
+        // The client must know the cluster before it sees anything of its state.
+        if self.timeline_request.is_some() {
+            self.announce_timeline();
+        }
         let response = response.into();
         let Err(error) = response.write(&mut self.unsent) else { return };
         let Some(id) = response.id() else { return };
@@ -418,7 +472,7 @@ impl Connection {
                     self.sent += count;
                     self.all_sent += count as u64;
                     self.watch_answers.iter_mut().for_each(|answers| answers.sent(self.all_sent));
-                    add(&self.counters.sent_bytes, count);
+                    self.count(&self.counters.sent_bytes, count);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return true,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -436,10 +490,6 @@ impl Connection {
         }
         true
     }
-}
-
-fn add(counter: &AtomicU64, bytes: usize) {
-    counter.fetch_add(bytes as u64, Ordering::Relaxed);
 }
 
 enum Frame {

@@ -79,11 +79,16 @@ impl ClientCounters {
 
     /// Notes in requests when they have arrived.
     pub(crate) fn arrived(&self, requests: &mut [Request], now: Instant) {
-        let since_start = now.saturating_duration_since(self.started_at).as_nanos();
-        let arrived_nanos = u64::try_from(since_start).unwrap_or(u64::MAX);
+        let arrived_nanos = self.nanos_at(now);
         for request in requests {
             request.waiter.arrived_nanos = arrived_nanos;
         }
+    }
+
+    /// Returns a time as requests have it.
+    pub(super) fn nanos_at(&self, now: Instant) -> u64 {
+        let since_start = now.saturating_duration_since(self.started_at).as_nanos();
+        u64::try_from(since_start).unwrap_or(u64::MAX)
     }
 
     /// Counts the answer to a request.

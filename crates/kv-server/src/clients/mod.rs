@@ -3,6 +3,9 @@
 //! A connection that begins like HTTP goes to `kv-gateway`, and counts as a client until it ends.
 //! TLS, when there is any, will be recognised at the same place (`first_bytes`).
 //!
+//! Other nodes send requests too. Their connections come from the Raft port (`nodes`), and each
+//! connection knows its caller (`callers`).
+//!
 //! The thread reads requests from the sockets, checks them, and sends them to the event loop in
 //! batches. Answers return through a queue and a waker. Each limit has its consequence:
 //!
@@ -23,10 +26,12 @@
 //! - Clients that connect faster than they are accepted wait in the system's queue (`BACKLOG`).
 
 mod bounds;
+mod callers;
 mod connection;
 mod counters;
 mod first_bytes;
 mod keepalive;
+mod nodes;
 mod parse;
 mod renewals;
 mod replies;
@@ -48,6 +53,7 @@ use log::{debug, error};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 use pacing::LogThrottle;
+use raft_core::NodeId;
 use socket2::SockRef;
 
 pub use bounds::{Bounds, FREE_HELD_BYTES};
@@ -62,7 +68,10 @@ pub(crate) use replies::{Replies, ReservedBytes};
 use crate::replica::{Event, RequestId};
 use crate::watches::{ClientId, Watches};
 use bounds::Held;
+use callers::Caller;
 use connection::{Connection, Incoming, Reading};
+use nodes::{Entrance, NodeConnections};
+use parse::Forwarded;
 use renewals::Renewals;
 use replies::ReplyQueue;
 
@@ -97,6 +106,7 @@ pub struct Clients {
     closing: Arc<Closing>,
     address: SocketAddr,
     counters: Arc<ClientCounters>,
+    entrance: Entrance,
 }
 
 /// Where connections and requests go that this thread does not serve itself.
@@ -141,6 +151,7 @@ impl Clients {
         let counters = Arc::new(ClientCounters::new(bounds.slow_after));
         let (replies, queue) = replies::queue(waker, elsewhere.http.clone(), Arc::clone(&counters));
         let closing = Arc::new(Closing::default());
+        let (nodes, entrance) = NodeConnections::new();
         let server = Server {
             poll,
             listeners,
@@ -149,6 +160,7 @@ impl Clients {
             welcome,
             counters: Arc::clone(&counters),
             connections: HashMap::new(),
+            nodes,
             next_id: FIRST_CONNECTION,
             readable: Vec::new(),
             unsent: Vec::new(),
@@ -173,12 +185,21 @@ impl Clients {
             }
             outcome
         })?;
-        Ok(Self { thread, replies, closing, address, counters })
+        Ok(Self { thread, replies, closing, address, counters, entrance })
     }
 
     /// Returns the first address at which it listens.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns the function that takes the connections of other nodes, each with the id of its
+    /// caller if that is a member. A member is served as long as `is_member` is true for it.
+    pub fn serve_nodes<F: Fn(NodeId) -> bool + Send + Sync + 'static>(
+        &self,
+        is_member: F,
+    ) -> impl Fn(Option<NodeId>, std::net::TcpStream) + Send + Sync + use<F> {
+        self.entrance.clone().open(is_member, self.replies())
     }
 
     /// Returns what the thread counts.
@@ -230,6 +251,8 @@ struct Server {
     welcome: Welcome,
     counters: Arc<ClientCounters>,
     connections: HashMap<usize, Connection>,
+    /// Those of the connections that are not of clients.
+    nodes: NodeConnections,
     /// Ids are never reused, so a late reply cannot reach another client.
     next_id: usize,
     /// Connections that may have something to read.
@@ -274,7 +297,9 @@ impl Server {
             }
             self.handle_events(&events);
             self.take_replies();
+            self.accept_nodes();
             self.read_all();
+            self.forward_requests();
             self.send_requests(event_loop.as_ref());
             self.send_watch_calls();
             self.send_all();
@@ -334,6 +359,18 @@ impl Server {
             for request in &refused {
                 self.deliver(Reply::shutting_down(request), now);
             }
+        }
+    }
+
+    /// Passes the requests of clients that cannot reach the leader to the gateway, which forwards
+    /// those of its own clients too.
+    fn forward_requests(&mut self) {
+        for Forwarded { waiter, timeout, body } in self.incoming.forwarded.drain(..) {
+            let arrived_nanos = self.counters.nanos_at(Instant::now());
+            let (request_id, replies) =
+                (RequestId { arrived_nanos, ..waiter }, self.replies.clone());
+            let respond = move |result| replies.send(vec![Reply { request_id, result }]);
+            self.elsewhere.http.relay().send(body, timeout, respond);
         }
     }
 
@@ -400,7 +437,7 @@ impl Server {
         let mut drained = 0;
         while let Some(listener) = self.listeners.get(drained) {
             match listener.accept() {
-                Ok((stream, peer)) => self.accept(stream, peer),
+                Ok((stream, peer)) => self.accept(Caller::Client, stream, peer),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained += 1,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -414,7 +451,16 @@ impl Server {
         }
     }
 
-    fn accept(&mut self, mut stream: TcpStream, peer: SocketAddr) {
+    fn accept_nodes(&mut self) {
+        while let Some((caller, stream)) = self.nodes.next_arrival() {
+            match stream.set_nonblocking(true).and_then(|()| stream.peer_addr()) {
+                Ok(peer) => self.accept(caller, TcpStream::from_std(stream), peer),
+                Err(error) => debug!("{caller:?} was gone before it was accepted: {error}"),
+            }
+        }
+    }
+
+    fn accept(&mut self, caller: Caller, mut stream: TcpStream, peer: SocketAddr) {
         let id = self.next_id;
         self.next_id += 1;
         let interest = Interest::READABLE | Interest::WRITABLE;
@@ -426,11 +472,12 @@ impl Server {
         if let Err(error) = set_up {
             return debug!("client {peer} was gone before it was accepted: {error}");
         }
-        let counters = Arc::clone(&self.counters);
+        let (counters, timeline) = (Arc::clone(&self.counters), self.replies.timeline.clone());
+        let max_owed_bytes = self.bounds.max_owed_bytes;
         let mut connection =
-            Connection::new(id, stream, peer, self.bounds.max_owed_bytes, counters);
-        let count = self.connections.len() + self.elsewhere.http.open();
-        if count >= self.bounds.max_connections {
+            Connection::new(id, caller, stream, peer, max_owed_bytes, counters, timeline);
+        let count = self.native_clients() + self.elsewhere.http.open();
+        if caller == Caller::Client && count >= self.bounds.max_connections {
             self.counters.refused_connections.fetch_add(1, Ordering::Relaxed);
             self.warn(&format_args!("client {peer} was refused: {count} are connected already"));
             connection.say_hello(&ServerHello::Refused(Error::Busy));
@@ -438,6 +485,11 @@ impl Server {
             return;
         }
         self.connections.insert(id, connection);
+        if caller != Caller::Client
+            && let Some(oldest) = self.nodes.add(id, caller)
+        {
+            self.close(oldest);
+        }
         self.count_connections();
         self.hellos.push_back((Instant::now() + HELLO_TIMEOUT, id));
         self.readable.push(id);
@@ -459,6 +511,9 @@ impl Server {
 
     fn remove(&mut self, id: usize) -> Option<Connection> {
         let connection = self.connections.remove(&id)?;
+        if connection.caller != Caller::Client {
+            self.nodes.remove(id);
+        }
         self.held.change(connection.held_bytes(), 0);
         self.unfetched.change(connection.counted_bytes, 0);
         if connection.has_watches() {
@@ -468,8 +523,12 @@ impl Server {
         Some(connection)
     }
 
+    fn native_clients(&self) -> usize {
+        self.connections.len() - self.nodes.count()
+    }
+
     fn count_connections(&self) {
-        self.counters.connections.store(self.connections.len() as u64, Ordering::Relaxed);
+        self.counters.connections.store(self.native_clients() as u64, Ordering::Relaxed);
     }
 
     /// Gives a connection to the thread that serves HTTP.
@@ -547,6 +606,11 @@ impl Server {
     fn read_all(&mut self) {
         for id in std::mem::take(&mut self.readable) {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
+            if self.nodes.is_removed(connection.caller) {
+                debug!("a connection of {:?} is closed: it was removed", connection.caller);
+                self.close(id);
+                continue;
+            }
             let before = connection.held_bytes();
             let reading = connection.read(&self.welcome, &mut self.incoming);
             let has_room = self.held.change(before, connection.held_bytes());

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use kv_proto::{
-    AdminCall, AnyCall, AnyRequest, Call, ClusterCommand, Command, Error, Limits, LogCommand, Write,
+    AdminCall, AnyCall, AnyRequest, Call, ClusterCommand, Command, Error, Forward, Limits,
+    LogCommand, Part, Write,
 };
 
 use raft_core::{Index, NodeId};
 
 use super::bounds::most_reply_bytes;
+use super::callers::Caller;
 use crate::replica::{self, Request, RequestId};
 use crate::watches::WatchCall;
 
@@ -19,6 +21,18 @@ pub enum Exception {
     Refused(Refusal),
     /// It is about the watch with this number.
     Watch(u64, WatchCall),
+    /// It has this id, and asks for the timeline.
+    Timeline(u64),
+    /// Its client cannot reach the leader, so this node forwards it.
+    Forward(Box<Forwarded>),
+}
+
+/// A valid request that this node forwards if it does not lead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Forwarded {
+    pub(super) waiter: RequestId,
+    pub(super) timeout: Duration,
+    pub(super) body: Vec<u8>,
 }
 
 /// A request that is refused.
@@ -37,9 +51,19 @@ pub struct Refusal {
 ///
 /// If the request is malformed, exceeds a limit, or does not go to the replica.
 pub fn parse(connection: usize, body: &[u8], limits: &Limits) -> Result<Request, Exception> {
-    let refuse = |id, error| Exception::Refused(Refusal { id, error });
+    parse_from(Caller::Client, connection, body, limits)
+}
+
+/// As [`parse`], for any caller.
+pub(super) fn parse_from(
+    caller: Caller,
+    connection: usize,
+    body: &[u8],
+    limits: &Limits,
+) -> Result<Request, Exception> {
     let request = AnyRequest::decode(body).map_err(|error| refuse(None, error))?;
     let id = request.id;
+    caller.admit(&request.call).map_err(|error| refuse(Some(id), error))?;
     let watch_call = match request.call {
         AnyCall::Watch(watch) => {
             watch.validate(limits).map_err(|error| refuse(Some(id), error))?;
@@ -47,12 +71,55 @@ pub fn parse(connection: usize, body: &[u8], limits: &Limits) -> Result<Request,
         }
         AnyCall::WatchProgress => WatchCall::Progress,
         AnyCall::EndWatch => WatchCall::Cancel,
+        AnyCall::Admin(AdminCall::Timeline) => return Err(Exception::Timeline(id)),
+        AnyCall::Forward(forward) => {
+            let checked = check_forwarded(connection as u64, &request, forward, limits);
+            let checked = checked.map_err(|error| refuse(Some(id), error))?;
+            // One hop only: nodes that disagree about the leader must not pass a request around.
+            if caller != Caller::Client {
+                return Ok(checked);
+            }
+            let Request { waiter, timeout, .. } = checked;
+            let body = forward.request.to_vec();
+            return Err(Exception::Forward(Box::new(Forwarded { waiter, timeout, body })));
+        }
         _ => {
             let checked = check(connection as u64, request, limits);
             return checked.map_err(|error| refuse(Some(id), error));
         }
     };
     Err(Exception::Watch(id, watch_call))
+}
+
+fn refuse(id: Option<u64>, error: Error) -> Exception {
+    Exception::Refused(Refusal { id, error })
+}
+
+/// Checks the request inside `outer`.
+#[inline(never)]
+fn check_forwarded(
+    connection: u64,
+    outer: &AnyRequest<'_>,
+    forward: Forward<'_>,
+    limits: &Limits,
+) -> Result<Request, Error> {
+    let invalid = |reason: &str| Err(Error::InvalidOptions { reason: reason.to_owned() });
+    // The request must not run with more rights than its caller has.
+    if !forward.caller.is_empty() {
+        return invalid("this release knows no users, so a forwarded request cannot name one");
+    }
+    let size_bytes = forward.request.len() as u64;
+    let limit_bytes = u64::from(limits.max_request_bytes);
+    if size_bytes > limit_bytes {
+        return Err(Error::TooLarge { part: Part::Request, size_bytes, limit_bytes });
+    }
+    match AnyRequest::decode(forward.request)?.call {
+        // These belong to one connection.
+        AnyCall::Call(Call::Backup(_)) | AnyCall::Admin(AdminCall::Timeline) => {
+            invalid("such a request cannot be forwarded")
+        }
+        call => check(connection, AnyRequest::new(outer.id, outer.timeout_millis, call), limits),
+    }
 }
 
 /// Checks a decoded request of any client against the limits.

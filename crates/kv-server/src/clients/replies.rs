@@ -12,6 +12,7 @@ use mio::Waker;
 
 use super::bounds::reply_bytes;
 use super::counters::ClientCounters;
+use crate::known_timeline::KnownTimeline;
 use crate::replica::{Request, RequestId};
 use crate::watches::Answer;
 
@@ -60,6 +61,8 @@ pub struct Replies {
     /// The thread was woken and has not read the queue yet, so another system call to wake it is
     /// not needed.
     is_woken: Arc<AtomicBool>,
+    /// Clients learn it ahead of the responses.
+    pub(crate) timeline: KnownTimeline,
 }
 
 /// Memory that is reserved for answers that are not complete. It counts as under way until this is
@@ -103,7 +106,11 @@ pub(super) fn queue(
     };
     let waker = Arc::new(waker);
     let of_watches = watch_sender;
-    (Replies { sender, http, counters, of_watches, under_way_bytes, waker, is_woken }, queue)
+    let timeline = KnownTimeline::default();
+    (
+        Replies { sender, http, counters, of_watches, under_way_bytes, waker, is_woken, timeline },
+        queue,
+    )
 }
 
 impl Replies {

@@ -1,6 +1,6 @@
 //! Periodic tasks of a node: compares its state with that of the others, and removes old revisions.
 //!
-//! The tasks run as a client that connects to the client ports of all nodes. So they need no
+//! The tasks send ordinary requests to this node and the others ([`NodeCalls`]). So they need no
 //! support in consensus or the log, cost writes nothing, and do only what an operator could do by
 //! hand.
 //!
@@ -22,9 +22,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
-use kv_client::{Client, Error, Options};
+use kv_client::{Answer, ConnectionError};
 use kv_proto::{
-    ClusterSettings, Compact, Difference, DigestsReply, Member, MemberCommand, Revision, Role,
+    AnyCall, AnyReply, Call, ClusterCommand, ClusterSettings, Command, Compact, Difference,
+    DigestsReply, Error, Member, MemberCommand, Reply, Revision, Role,
 };
 use log::{debug, error, info, warn};
 use raft_core::NodeId;
@@ -35,6 +36,7 @@ use compare::{Comparison, compare};
 use revision_ages::RevisionAges;
 
 use crate::cluster_settings::{ChangedFlags, SettingsInForce};
+use crate::node_calls::NodeCalls;
 use crate::peers::{self, Peers};
 use crate::{console, log_messages};
 
@@ -61,8 +63,8 @@ pub(crate) struct Maintenance {
     pub(crate) node_id: u64,
     /// The id of its cluster.
     pub(crate) cluster_id: u64,
-    /// The address at which this node serves clients.
-    pub(crate) own_address: String,
+    /// The way to this node and the others.
+    pub(crate) calls: NodeCalls,
     /// The artificial delay of answers to clients.
     pub(crate) client_delay: Duration,
     /// The data directory, which records the flags.
@@ -131,10 +133,13 @@ impl Maintenance {
             if let Some(flags) = flags.try_iter().last() {
                 self.news.changed_flags = ChangedFlags::find(&self.data_dir, &flags);
             }
-            let timeout = ANSWER_TIMEOUT + 2 * self.client_delay;
-            let own = Client::new([self.own_address.clone()], Options { timeout });
-            let Ok(mut own) = own else { continue };
-            let Ok(status) = own.status(&self.own_address) else { continue };
+            let timeout = self.timeout();
+            let status = match self.calls.call(AnyCall::Call(Call::Status), timeout) {
+                Ok(Answer { header, reply: AnyReply::Reply(Reply::Status(reply)) }) => {
+                    Answer { header, reply }
+                }
+                _ => continue,
+            };
             if status.reply.node.leader.is_none() {
                 self.look_for_members(&status.reply.members, timeout);
             }
@@ -144,22 +149,26 @@ impl Maintenance {
                     Err(why) => debug!("the new address of this node is not recorded yet: {why}"),
                 }
             }
-            self.propose_flags(&mut own);
+            self.propose_flags();
             ages.keep(self.news.settings.keep_time());
             let expired = ages.note(Instant::now(), status.header.revision);
             if let (Some(oldest), Role::Leader) = (expired, status.reply.node.role) {
-                match compact_before(&mut own, oldest) {
+                match self.compact_before(oldest) {
                     Ok(()) => ages.confirm(oldest),
                     Err(why) => debug!("revisions before {oldest} are not removed yet: {why}"),
                 }
             }
-            let now = self.compare(&own, &status.reply.members).after(known.as_ref());
+            let now = self.compare(&status.reply.members).after(known.as_ref());
             if is_news(known.as_ref(), now.as_ref()) {
                 log_difference(self.node_id, now.as_ref());
                 known.clone_from(&now);
                 on_change(now);
             }
         }
+    }
+
+    fn timeout(&self) -> Duration {
+        ANSWER_TIMEOUT + 2 * self.client_delay
     }
 
     /// Connects to the members that other nodes know: one of them may lead. Ends the process if
@@ -179,10 +188,10 @@ impl Maintenance {
     }
 
     /// Proposes the values of changed flags to the cluster, until it has them.
-    fn propose_flags(&mut self, own: &mut Client) {
+    fn propose_flags(&mut self) {
         let Some(changed) = &self.news.changed_flags else { return };
-        match own.change_settings(changed.change.clone()) {
-            Ok(_) => {
+        match self.propose(ClusterCommand::Settings(changed.change.clone()), &[], self.timeout()) {
+            Ok(()) => {
                 info!("the cluster follows the changed flags of this node: {}", changed.names);
                 changed.record();
                 self.news.changed_flags = None;
@@ -193,46 +202,58 @@ impl Maintenance {
 
     /// Records where this node is now. It asks the others: they cannot reach this node yet, so it
     /// may not know who leads.
-    fn record_move(&self, moved: MemberCommand, members: &[Member]) -> Result<(), Error> {
-        let others = members.iter().filter(|member| member.id != self.node_id);
-        let others = others.filter_map(|member| member.client_address.clone());
-        // All others may have been removed.
-        let all = others.chain([self.own_address.clone()]);
-        Client::new(all, Options { timeout: MOVE_TIMEOUT })?.change_members(moved).map(drop)
+    fn record_move(&self, moved: MemberCommand, members: &[Member]) -> Result<(), ConnectionError> {
+        self.propose(ClusterCommand::Members(moved), members, MOVE_TIMEOUT)
     }
 
-    fn compare(&self, client: &Client, members: &[Member]) -> Comparison {
+    /// Sends a command to the leader. If this node knows none, it tries `members`.
+    fn propose(
+        &self,
+        command: ClusterCommand,
+        members: &[Member],
+        timeout: Duration,
+    ) -> Result<(), ConnectionError> {
+        let mut bytes = Vec::new();
+        command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
+        self.calls.call_leader(members, &AnyCall::Call(Call::Write(&bytes)), timeout).map(drop)
+    }
+
+    fn compare(&self, members: &[Member]) -> Comparison {
         if members.len() < 2 {
             return Comparison::default();
         }
-        let said = members.iter().filter_map(|member| self.ask(client, member)).collect();
+        let said = members.iter().filter_map(|member| self.ask(member)).collect();
         compare(self.node_id, members.len(), &said)
     }
 
-    fn ask(&self, client: &Client, member: &Member) -> Option<(u64, DigestsReply)> {
-        let answer = client.digests(member.client_address.as_ref()?);
+    fn ask(&self, member: &Member) -> Option<(u64, DigestsReply)> {
+        let answer = self.calls.call_member(member, AnyCall::Call(Call::Digests), self.timeout());
         let answer =
             answer.inspect_err(|why| debug!("node {} returned no digest: {why}", member.id));
-        // The address may belong to another node by now.
-        let is_expected = |id: u64, node: u64| id == self.cluster_id && node == member.id;
-        let answer = answer.ok()?;
-        is_expected(answer.header.cluster_id, answer.header.node_id)
-            .then_some((member.id, answer.reply))
-    }
-}
-
-/// Removes the revisions before `oldest` with commands in the log.
-fn compact_before(own: &mut Client, oldest: Revision) -> Result<(), Error> {
-    let mut compact = Compact::Revision(oldest);
-    for _ in 0..COMPACTIONS_PER_ROUND {
-        match own.compact(compact) {
-            Ok(answer) if answer.reply.overdue > 0 => compact = Compact::Keep(u64::MAX),
-            // All are removed, or `--keep-revisions` had removed more already.
-            Ok(_) | Err(Error::Server(kv_proto::Error::Compacted { .. })) => break,
-            Err(why) => return Err(why),
+        match answer.ok()?.reply {
+            AnyReply::Reply(Reply::Digests(digests)) => Some((member.id, digests)),
+            _ => None,
         }
     }
-    Ok(())
+
+    /// Removes the revisions before `oldest` with commands in the log.
+    fn compact_before(&self, oldest: Revision) -> Result<(), ConnectionError> {
+        let mut compact = Compact::Revision(oldest);
+        for _ in 0..COMPACTIONS_PER_ROUND {
+            let mut bytes = Vec::new();
+            Command::Compact(compact).encode(&mut bytes).map_err(ConnectionError::Refused)?;
+            let answer = self.calls.call(AnyCall::Call(Call::Write(&bytes)), self.timeout());
+            match answer.map(|answer| answer.reply) {
+                Ok(AnyReply::Reply(Reply::Compact(reply))) if reply.overdue > 0 => {
+                    compact = Compact::Keep(u64::MAX);
+                }
+                // All are removed, or `--keep-revisions` had removed more already.
+                Ok(_) | Err(ConnectionError::Refused(Error::Compacted { .. })) => break,
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns true if a result must be logged. The index is ignored, because it changes with every

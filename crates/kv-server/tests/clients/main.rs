@@ -1,6 +1,7 @@
 //! The thread that serves clients, alone: a client that uses too much memory is closed, and the
 //! others are served.
 
+mod nodes;
 mod watches;
 
 use std::io::Write;

@@ -15,6 +15,8 @@ mod emptied;
 mod etcd;
 mod failing_disk;
 mod faults;
+mod forwarding;
+mod foundings;
 mod full_disk;
 mod health;
 mod history;

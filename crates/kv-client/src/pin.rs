@@ -1,0 +1,120 @@
+//! [`Pin`]: the one cluster that a client talks to.
+//!
+//! 1. The first handshake fixes the cluster id. Two foundings with the same flags share that id, so
+//!    the first timeline that the client learns is fixed too.
+//! 2. From then on, no request goes to a node with another timeline, or with none: that one may be
+//!    about to found another cluster.
+//! 3. A node that has no timeline at the handshake is asked for it. It responds ahead of the first
+//!    result from a state with a timeline, so the client has no such result without the timeline.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use kv_proto::{AdminReply, AnyResponse};
+
+use crate::connection::ConnectionError;
+
+/// The id of the request for the timeline. Other requests count up from 1.
+pub(crate) const TIMELINE_REQUEST: u64 = u64::MAX;
+
+/// The identity of a cluster, as far as it is known. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pin(Arc<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    cluster_id: OnceLock<u64>,
+    timeline: OnceLock<u64>,
+}
+
+/// Reason why a node is not accepted as one of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mismatch {
+    OtherCluster,
+    OtherTimeline,
+    NoTimeline,
+}
+
+impl Pin {
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
+        self.0.cluster_id.get().copied()
+    }
+
+    pub(crate) fn timeline(&self) -> Option<u64> {
+        self.0.timeline.get().copied()
+    }
+
+    /// Checks the identity of a node, and fixes what was not known before.
+    pub(crate) fn admit(&self, cluster_id: u64, timeline: Option<u64>) -> Result<(), Mismatch> {
+        if *self.0.cluster_id.get_or_init(|| cluster_id) != cluster_id {
+            return Err(Mismatch::OtherCluster);
+        }
+        self.admit_timeline(timeline)
+    }
+
+    fn admit_timeline(&self, timeline: Option<u64>) -> Result<(), Mismatch> {
+        match timeline {
+            Some(id) if *self.0.timeline.get_or_init(|| id) != id => Err(Mismatch::OtherTimeline),
+            None if self.timeline().is_some() => Err(Mismatch::NoTimeline),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Watches over a connection whose node had no timeline at the handshake. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct AwaitedTimeline {
+    pin: Pin,
+    of_node: Arc<OnceLock<u64>>,
+}
+
+impl AwaitedTimeline {
+    pub(crate) fn new(pin: &Pin) -> Self {
+        Self { pin: pin.clone(), of_node: Arc::default() }
+    }
+
+    /// Fails if the connection must take no more requests. The client may have learned its timeline
+    /// from another connection.
+    pub(crate) fn check(&self) -> Result<(), ConnectionError> {
+        let admitted = self.pin.admit_timeline(self.of_node.get().copied());
+        admitted.map_err(|mismatch| ConnectionError::Lost(mismatch.to_string()))
+    }
+
+    /// Returns true for the response with the timeline, which no caller waits for. Fails if that is
+    /// the timeline of another cluster.
+    pub(crate) fn consume(&self, response: &AnyResponse) -> Result<bool, ConnectionError> {
+        if let AnyResponse::Admin { id: TIMELINE_REQUEST, reply, .. } = response
+            && let AdminReply::Timeline(timeline) = **reply
+        {
+            self.of_node.get_or_init(|| timeline);
+            return self.check().map(|()| true);
+        }
+        Ok(false)
+    }
+}
+
+/// Reason why a connection to the pinned cluster could not be opened.
+#[derive(Debug)]
+pub(crate) enum OpenError {
+    Connection(ConnectionError),
+    Mismatch(Mismatch),
+}
+
+impl From<ConnectionError> for OpenError {
+    fn from(error: ConnectionError) -> Self {
+        Self::Connection(error)
+    }
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::OtherCluster => "the node belongs to another cluster",
+            Self::OtherTimeline => {
+                "the node belongs to another cluster with the same id, which was founded or \
+                 restored separately"
+            }
+            Self::NoTimeline => "the node does not have the state of this cluster yet",
+        })
+    }
+}

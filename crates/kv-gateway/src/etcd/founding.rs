@@ -1,0 +1,59 @@
+//! The cluster id in the headers of responses.
+//!
+//! Two foundings with the same flags have the same native cluster id, but clients of etcd have only
+//! this number to tell clusters apart. So it includes the timeline of a cluster that was founded
+//! with one. Clients never see it change: no call begins before the node knows the founding.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Etcd;
+use super::status::Result;
+use crate::node::{Founding, Node};
+
+/// The time between two looks at the founding.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long a cluster that serves reads may take to commit its timeline.
+const TIMELINE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl<N: Node> Etcd<N> {
+    /// Returns the cluster id as clients of etcd see it.
+    pub(super) fn visible_cluster_id(&self) -> u64 {
+        match self.calls.node().founding() {
+            // Clients take 0 for a missing id.
+            Some(Founding::WithTimeline(timeline)) => (self.cluster_id ^ timeline).max(1),
+            Some(Founding::Earlier) | None => self.cluster_id,
+        }
+    }
+
+    /// Returns true if a call of this method must [wait](Self::await_founding) first.
+    pub(super) fn needs_founding(&self, path: &str) -> bool {
+        // The services of gRPC itself have no headers.
+        !self.is_founded.load(Ordering::Relaxed) && !path.starts_with("/grpc.")
+    }
+
+    /// Waits until the cluster id is final. Fails like a read if the cluster has no leader.
+    pub(super) async fn await_founding(&self) -> Result<()> {
+        let known = async {
+            while self.calls.node().founding().is_none() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        // With a member of the first release, nothing enters the log before the first write.
+        let is_absent = async {
+            self.calls.confirm().await?;
+            sleep(TIMELINE_TIMEOUT).await;
+            self.calls.confirm().await
+        };
+        tokio::select! {
+            biased;
+            () = known => {}
+            confirmed = is_absent => confirmed?,
+        }
+        self.is_founded.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}

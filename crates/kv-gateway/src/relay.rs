@@ -1,0 +1,81 @@
+//! [`Relay`]: lets other threads of the node use the gateway's forwarding to the leader.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_proto::{AnyRequest, Error};
+use tokio::sync::mpsc::error::SendError;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::calls::Done;
+use crate::etcd::Etcd;
+use crate::node::Node;
+
+/// The maximum memory of all requests in flight. Further ones are rejected as busy.
+const MAX_BYTES: usize = 64 << 20;
+
+/// The memory of a request besides its body: an estimate.
+const REQUEST_BYTES: usize = 2 << 10;
+
+/// Executes requests of the native protocol on this node, or on the leader if they need one.
+#[derive(Clone, Debug)]
+pub struct Relay {
+    // The queue needs no bound: its requests hold permits.
+    queue: UnboundedSender<Relayed>,
+    memory: Arc<Semaphore>,
+}
+
+/// A request on its way to the gateway.
+pub(crate) struct Relayed {
+    body: Vec<u8>,
+    timeout: Duration,
+    respond: Box<dyn FnOnce(Done) + Send>,
+    memory: OwnedSemaphorePermit,
+}
+
+impl Relay {
+    pub(crate) fn new() -> (Self, UnboundedReceiver<Relayed>) {
+        let (queue, requests) = unbounded_channel();
+        (Self { queue, memory: Arc::new(Semaphore::new(MAX_BYTES)) }, requests)
+    }
+
+    /// Makes one attempt with the request in `body`; retries are up to the caller. `respond` gets
+    /// the result and must not block. It is dropped if the gateway stops in the meantime.
+    pub fn send(
+        &self,
+        body: Vec<u8>,
+        timeout: Duration,
+        respond: impl FnOnce(Done) + Send + 'static,
+    ) {
+        let bytes = u32::try_from(body.len() + REQUEST_BYTES).unwrap_or(u32::MAX);
+        let Ok(memory) = Arc::clone(&self.memory).try_acquire_many_owned(bytes) else {
+            return respond(Err(Error::Busy));
+        };
+        let request = Relayed { body, timeout, respond: Box::new(respond), memory };
+        if let Err(SendError(request)) = self.queue.send(request) {
+            (request.respond)(Err(Error::ShuttingDown));
+        }
+    }
+}
+
+/// Executes the requests of all relays.
+pub(crate) async fn serve<N: Node>(mut requests: UnboundedReceiver<Relayed>, etcd: Arc<Etcd<N>>) {
+    while let Some(Relayed { body, timeout, respond, memory }) = requests.recv().await {
+        let etcd = Arc::clone(&etcd);
+        tokio::spawn(async move {
+            respond(match AnyRequest::decode(&body) {
+                Ok(request) => etcd.calls().call_once(&request.call, timeout).await,
+                Err(error) => Err(error),
+            });
+            drop(memory);
+        });
+    }
+}
+
+impl fmt::Debug for Relayed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Relayed").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,102 @@
+//! [`NodeConnections`]: the connections that other nodes have opened on the Raft port.
+//!
+//! They do not count as clients, so clients cannot lock them out. Each caller has a limit of its
+//! own, at which its oldest connection is closed: the newest one is the one that it uses.
+
+use std::fmt;
+use std::net::TcpStream;
+use std::sync::{Arc, OnceLock};
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use log::debug;
+use raft_core::NodeId;
+
+use super::Replies;
+use super::callers::Caller;
+
+/// The maximum number of connections of one member, and of all joining nodes together.
+const MAX_CONNECTIONS: usize = 16;
+
+/// The maximum number of connections that wait for the thread.
+const MAX_ARRIVALS: usize = 64;
+
+/// Tells whether a node is still a member.
+type IsMember = Arc<OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>>;
+
+/// The part of the thread that serves clients.
+pub(super) struct NodeConnections {
+    arrivals: Receiver<(Caller, TcpStream)>,
+    is_member: IsMember,
+    /// The ids of the open connections, oldest first.
+    open: Vec<(usize, Caller)>,
+}
+
+/// Passes connections to the thread.
+#[derive(Clone)]
+pub(super) struct Entrance {
+    arrivals: Sender<(Caller, TcpStream)>,
+    is_member: IsMember,
+}
+
+impl NodeConnections {
+    pub(super) fn new() -> (Self, Entrance) {
+        let ((sender, arrivals), is_member) = (bounded(MAX_ARRIVALS), IsMember::default());
+        let entrance = Entrance { arrivals: sender, is_member: Arc::clone(&is_member) };
+        (Self { arrivals, is_member, open: Vec::new() }, entrance)
+    }
+
+    /// Returns the next connection that waits for the thread.
+    pub(super) fn next_arrival(&self) -> Option<(Caller, TcpStream)> {
+        self.arrivals.try_recv().ok()
+    }
+
+    /// Records a connection. Returns the id of another one that must be closed for it.
+    pub(super) fn add(&mut self, id: usize, caller: Caller) -> Option<usize> {
+        self.open.push((id, caller));
+        let mut of_caller = self.open.iter().filter(|(_, other)| *other == caller);
+        let (oldest, _) = of_caller.next()?;
+        (of_caller.count() >= MAX_CONNECTIONS).then_some(*oldest)
+    }
+
+    pub(super) fn remove(&mut self, id: usize) {
+        self.open.retain(|(other, _)| *other != id);
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Returns true for a member that was removed after its handshake.
+    pub(super) fn is_removed(&self, caller: Caller) -> bool {
+        let Caller::Member(id) = caller else { return false };
+        self.is_member.get().is_some_and(|is_member| !is_member(id))
+    }
+}
+
+impl Entrance {
+    /// Returns the function that takes the connection of a member, or of a joining node.
+    pub(super) fn open(
+        self,
+        is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static,
+        replies: Replies,
+    ) -> impl Fn(Option<NodeId>, TcpStream) + Send + Sync + 'static {
+        let Self { arrivals, is_member: slot } = self;
+        // A node has one network, so a second function would be the same.
+        let _ = slot.set(Box::new(is_member));
+        move |member, stream| {
+            let caller = member.map_or(Caller::Joining, Caller::Member);
+            match arrivals.try_send((caller, stream)) {
+                Ok(()) => replies.wake(),
+                Err(_) => {
+                    debug!("a connection of {caller:?} is closed: this node is busy or stops")
+                }
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Entrance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entrance").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,134 @@
+//! Connections of other nodes, as the Raft port hands them over.
+
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kv_client::{Connection, ConnectionError, Deadline};
+use kv_proto::{
+    AdminCall, AnyCall, AnyRequest, Call, ClusterCommand, Command, Error, Forward, HEADER_BYTES,
+    MemberCommand, NewMember, Put, Range, Watch,
+};
+use kv_server::testing::{self, Bounds};
+use raft_core::NodeId;
+
+use crate::{TIMEOUT, next_requests, start};
+
+const MEMBER: Option<NodeId> = Some(NodeId::new(2));
+
+fn deadline() -> Deadline {
+    Deadline::after(TIMEOUT)
+}
+
+/// Passes a new connection to `accept`, and returns its other end.
+fn connect(accept: &impl Fn(Option<NodeId>, TcpStream), caller: Option<NodeId>) -> Connection {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    accept(caller, listener.accept().unwrap().0);
+    Connection::over(stream, &deadline()).unwrap()
+}
+
+fn send(connection: &mut Connection, call: AnyCall<'_>) {
+    connection.send_any(call, &deadline()).unwrap();
+    connection.flush(&deadline()).unwrap();
+}
+
+fn is_rejected(connection: &mut Connection, call: AnyCall<'_>) -> bool {
+    let result = connection.call(call, &deadline());
+    matches!(result, Err(ConnectionError::Refused(Error::InvalidOptions { .. })))
+}
+
+fn encoded(command: MemberCommand) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    ClusterCommand::Members(command).encode(&mut bytes).unwrap();
+    bytes
+}
+
+fn put() -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Command::Put(Put::new(b"k", b"v")).encode(&mut bytes).unwrap();
+    bytes
+}
+
+fn body(call: AnyCall<'_>) -> Vec<u8> {
+    let mut frame = Vec::new();
+    AnyRequest::new(0, 0, call).write(&mut frame).unwrap();
+    frame.split_off(HEADER_BYTES)
+}
+
+#[test]
+fn nodes_and_clients_do_not_take_each_others_places() {
+    let (clients, _events) = start(Bounds { max_connections: 1, ..Bounds::default() });
+    let (accept, address) = (clients.serve_nodes(|_| true), clients.address().to_string());
+    let _before = connect(&accept, MEMBER);
+    let _client = Connection::open(&address, &deadline()).unwrap();
+    let refused = Connection::open(&address, &deadline());
+    assert!(refused.is_err(), "the clients are at their limit");
+    let _after = (connect(&accept, MEMBER), connect(&accept, None));
+}
+
+#[test]
+fn joining_nodes_displace_only_each_other() {
+    let (clients, events) = start(Bounds::default());
+    let accept = clients.serve_nodes(|_| true);
+    let mut member = connect(&accept, MEMBER);
+    let mut joining: Vec<_> = (0..40).map(|_| connect(&accept, None)).collect();
+    assert!(matches!(joining[0].receive(&deadline()), Err(ConnectionError::Lost(_))));
+    send(&mut member, AnyCall::Call(Call::Status));
+    assert_eq!(next_requests(&events).len(), 1);
+}
+
+#[test]
+fn a_joining_node_may_only_ask_about_the_members_and_add_itself() {
+    let (clients, events) = start(Bounds::default());
+    let mut joining = connect(&clients.serve_nodes(|_| true), None);
+    let (put, removal) = (put(), encoded(MemberCommand::Remove { id: 1 }));
+    let wrapped = body(AnyCall::Call(Call::Write(&put)));
+    for call in [
+        AnyCall::Call(Call::Write(&put)),
+        AnyCall::Call(Call::Write(&removal)),
+        AnyCall::Call(Call::Range(Range::key("k"))),
+        AnyCall::Watch(Watch::prefix(b"k")),
+        AnyCall::Admin(AdminCall::TransferLeadership { to: None }),
+        AnyCall::Forward(Forward::new(&wrapped)),
+    ] {
+        assert!(is_rejected(&mut joining, call.clone()), "{call:?}");
+    }
+    let (raft_address, client_address) = ("a:1".to_owned(), "a:2".to_owned());
+    let role = NewMember::Voter;
+    let addition = encoded(MemberCommand::Add { id: 4, raft_address, client_address, role });
+    for call in [
+        AnyCall::Call(Call::Status),
+        AnyCall::Admin(AdminCall::Membership),
+        AnyCall::Call(Call::Write(&addition)),
+    ] {
+        send(&mut joining, call);
+        assert_eq!(next_requests(&events).len(), 1);
+    }
+}
+
+#[test]
+fn a_member_forwards_requests_until_it_is_removed() {
+    let (clients, events) = start(Bounds::default());
+    let is_member = Arc::new(AtomicBool::new(true));
+    let flag = Arc::clone(&is_member);
+    let mut member = connect(&clients.serve_nodes(move |_| flag.load(Ordering::SeqCst)), MEMBER);
+    let put = put();
+    let request = body(AnyCall::Call(Call::Write(&put)));
+    let forward = Forward::new(&request);
+    send(&mut member, AnyCall::Forward(forward));
+    let requests = next_requests(&events);
+    assert!(matches!(&requests[0].call, testing::Call::Write(command) if **command == *put));
+    assert_eq!(requests[0].waiter.request, 1, "the id of the outer request counts");
+
+    let mut of_a_user = forward;
+    of_a_user.caller = b"root";
+    assert!(is_rejected(&mut member, AnyCall::Forward(of_a_user)));
+    let nested = body(AnyCall::Forward(forward));
+    assert!(is_rejected(&mut member, AnyCall::Forward(Forward::new(&nested))));
+
+    is_member.store(false, Ordering::SeqCst);
+    let result = member.call(AnyCall::Forward(forward), &deadline());
+    assert!(matches!(result, Err(ConnectionError::Lost(_))), "{result:?}");
+    assert!(events.is_empty());
+}
