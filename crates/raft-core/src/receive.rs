@@ -99,6 +99,9 @@ impl Raft {
             Body::Vote { last } => self.on_vote(from, last, self.hears_from_leader(), out),
             Body::TransferVote { last } => self.on_vote(from, last, false, out),
             Body::TimeoutNow { last } => self.on_timeout_now(from, last, out),
+            Body::VoteReply { granted: false } if self.is_declining(from) => {
+                self.on_transfer_declined();
+            }
             Body::VoteReply { granted } => self.on_vote_reply(from, granted, out),
             Body::Append { prev, entries, commit } => {
                 self.on_append(from, prev, entries, commit, out);

@@ -11,6 +11,8 @@
 //! 2. Nothing is proposed meanwhile; only a joint configuration may still be left.
 //! 3. The target obeys only a leader whose log ends where its own does. So it has the entry that
 //!    made it a voter, and a message that arrives when the leader has gone on does nothing.
+//! 4. The owner of the target may decline in its place, by refusing the leader its vote in the
+//!    leader's own term. The leader then goes on at once. Earlier releases ignore that message.
 //!
 //! A leader that steps down of its own accord, with nobody to choose its successor, asks one to
 //! take over in the same way, and does not wait to see what comes of it.
@@ -147,6 +149,17 @@ impl Raft {
         };
         self.transfer = None;
         out.push(Action::Resolved(ticket, outcome));
+    }
+
+    /// Whether a refused vote from this node declines the hand-over (rule 4). A late reply from the
+    /// election looks the same, which costs no more than a hand-over that fails.
+    pub(crate) fn is_declining(&self, from: NodeId) -> bool {
+        matches!(self.role, Role::Leader(_)) && self.is_transfer_to(from)
+    }
+
+    /// Gives up the hand-over at the end of this step.
+    pub(crate) fn on_transfer_declined(&mut self) {
+        self.transfer = self.transfer.map(|it| Transfer { give_up_at: self.now, ..it });
     }
 
     /// When a hand-over is given up.

@@ -98,6 +98,18 @@ fn thesis_3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout()
 }
 
 #[test]
+fn a_transfer_ends_at_once_when_its_target_declines() {
+    let mut cluster = led_by_1(3);
+    let term = cluster.status(n(1)).term.get();
+    let ticket = cluster.transfer(n(1), n(2));
+    cluster.receive(message(3, 1, term, Body::VoteReply { granted: false }));
+    assert_eq!(cluster.outcome(ticket), None, "only the target can decline");
+    cluster.receive(message(2, 1, term, Body::VoteReply { granted: false }));
+    assert_eq!(cluster.outcome(ticket), Some(Outcome::Rejected(failed(1))));
+    assert_eq!(cluster.status(n(1)).transfer_to, None);
+}
+
+#[test]
 fn thesis_3_10_the_leader_says_it_again_if_it_was_lost() {
     let mut cluster = led_by_1(3);
     let ticket = cluster.transfer(n(1), n(2));

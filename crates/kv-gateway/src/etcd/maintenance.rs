@@ -1,6 +1,9 @@
 //! The service `Maintenance`, but for snapshots and alarms.
 
+use std::time::Duration;
+
 use kv_proto::{Error, KeyValue, LeaseId, Range};
+use tokio::time::{Instant, sleep};
 
 use super::Etcd;
 use super::convert::{asked_revision, revision, signed};
@@ -10,15 +13,26 @@ use super::messages::{
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use super::ranges::Pages;
-use super::status::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER, Result, Status, TIMED_OUT};
+use super::status::{BAD_TRANSFEREE, Code, NO_LEADER, NOT_LEADER, Result, Status, TIMED_OUT};
 use super::{CLUSTER_VERSION, VERSION};
 use crate::node::{NoAnswer, Node};
 
 /// The hash of an empty store. Clients take 0 for a missing hash.
 const EMPTY_HASH: u32 = 1;
 
-/// A transfer of leadership ends after one election timeout, which is much shorter than etcd's.
-const TRANSFER_ATTEMPTS: usize = 4;
+/// A transfer of leadership fails after one election timeout. If that is shorter than etcd's, the
+/// transfer is retried for this long.
+const TRANSFER_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The pause before a transfer is retried, in which the writes that have waited proceed.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
+
+/// Clients would retry after `Unavailable`.
+const NOT_TRANSFERRED: Status = Status::new(
+    Code::FailedPrecondition,
+    "etcdserver: the transferee did not take over: it is down or behind, or its disk is full or \
+     was recently slow",
+);
 
 const BAD_VERSION: Status = Status::invalid("etcdserver: wrong downgrade target version format");
 
@@ -103,14 +117,17 @@ impl<N: Node> Etcd<N> {
         if !report.peers.iter().any(|peer| peer.id == target && !peer.is_learner) {
             return Err(BAD_TRANSFEREE);
         }
-        for _ in 0..TRANSFER_ATTEMPTS {
-            if self.node.transfer_leadership(target).await.is_ok()
-                || self.node.report().await?.raft.leader == Some(target)
-            {
-                return Ok(MoveLeaderResponse::default());
+        let give_up_at = Instant::now() + TRANSFER_PATIENCE;
+        while self.node.transfer_leadership(target).await.is_err() {
+            sleep(TRANSFER_PAUSE).await;
+            if self.node.report().await?.raft.leader == Some(target) {
+                break;
+            }
+            if Instant::now() >= give_up_at {
+                return Err(NOT_TRANSFERRED);
             }
         }
-        Err(TIMED_OUT)
+        Ok(MoveLeaderResponse::default())
     }
 
     /// Every release reads the data of the one before it, and writes nothing that the other members

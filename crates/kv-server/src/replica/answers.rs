@@ -55,8 +55,8 @@ fn rejected(addresses: &MemberAddresses, why: Rejection) -> Error {
         },
         // These two answer a transfer of leadership.
         Rejection::TransferFailed { .. } => Error::InvalidOptions {
-            reason: "that node did not take over, because it is down or behind: see 'kv-cli \
-                     status'"
+            reason: "that node did not take over, because it is down or behind, or its disk is \
+                     full or was recently slow: see 'kv-cli status'"
                 .to_owned(),
         },
         Rejection::UnknownMember { node } => Error::InvalidOptions {

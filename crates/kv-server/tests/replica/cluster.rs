@@ -180,6 +180,13 @@ impl Cluster {
         self.turn(node);
     }
 
+    /// Requests a transfer of leadership, whose success is answered with the status.
+    pub(crate) fn transfer(&mut self, node: u64, request: u64, to: u64) {
+        let call = Call::TransferLeadership(Some(NodeId::new(to)), Query::Status(None));
+        self.request(node, request, TIMEOUT, call);
+        self.turn(node);
+    }
+
     pub(crate) fn stop(&mut self, node: u64) {
         self.event(node, Event::Stop);
         self.turn(node);

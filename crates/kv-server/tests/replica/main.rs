@@ -5,6 +5,7 @@ mod cluster;
 mod disk;
 mod leases;
 mod starting;
+mod transfer;
 
 use std::time::Duration;
 

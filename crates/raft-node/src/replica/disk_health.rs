@@ -6,14 +6,14 @@
 //! 1. With a full disk, a leader refuses writes of clients. Its answer says so, and nothing has
 //!    changed.
 //! 2. With a full disk, a leader transfers its leadership: to one voter after the other, and then
-//!    again after pauses that grow. It also ignores requests to take over. So leadership moves to a
-//!    node with free space, and stays where it is if there is none.
+//!    again after pauses that grow. It also declines requests to take over. So leadership moves to
+//!    a node with free space, and stays where it is if there is none.
 //! 3. If the log has hardly any space left, or the state file has none, the node drops commands
 //!    from the leader, and the entries behind them, as if they were lost on the network. It accepts
 //!    only as many as `FullDiskBudget` allows: the remaining space is for votes, and for the
 //!    entries that a new leader needs.
 //! 4. raft-core gives up leadership if the disk stands still for an election timeout, or is slower
-//!    than those of the others for four. For a while afterwards the node ignores requests to take
+//!    than those of the others for four. For a while afterwards the node declines requests to take
 //!    over. A long queue on a disk that works is no reason.
 //!
 //! All of this ends by itself when the disk has space, or is fast, again.
@@ -220,12 +220,15 @@ impl DiskHealth {
         DiskNotice::Stalled(self.oldest_wait(now))
     }
 
-    /// Returns the part of a message that the node accepts, or `None` to drop the message (rules 2,
-    /// 3 and 4).
-    pub(crate) fn admit(&self, now: Time, mut message: Message) -> Option<Message> {
+    /// Returns true if the message asks this node to take over, and it must not (rules 2 and 4).
+    pub(crate) fn declines(&self, now: Time, message: &Message) -> bool {
+        matches!(message.body, Body::TimeoutNow { .. })
+            && (self.is_full() || now < self.declines_until)
+    }
+
+    /// Returns the part of a message that the node accepts, or `None` to drop the message (rule 3).
+    pub(crate) fn admit(&self, mut message: Message) -> Option<Message> {
         match (&mut message.body, self.shortage()) {
-            // The sender asks this node to take over. Without an answer, it asks another voter.
-            (Body::TimeoutNow { .. }, _) if self.is_full() || now < self.declines_until => None,
             (Body::Append { entries, .. }, Some(shortage)) if !entries.is_empty() => {
                 let count = self.budget.count(entries, message.term, shortage);
                 // A shorter message is valid: the leader sends the other entries again. If none is

@@ -23,8 +23,9 @@
 //! [`disk_health`] describes what changes with a full or a slow disk.
 //!
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
-//! requests, and `member_change` those that change the members; `application` has the program's own
-//! part. `log_retention` and `catch_up` decide how much of the log is kept.
+//! requests, and `member_change` those that change the members; `transfer` moves the leadership;
+//! `application` has the program's own part. `log_retention` and `catch_up` decide how much of the
+//! log is kept.
 
 mod application;
 mod catch_up;
@@ -38,13 +39,14 @@ mod pending;
 mod requests;
 mod slow_writes;
 mod trace;
+mod transfer;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_core::{
     Action, Command, Counters, Entries, Event as TraceEvent, Index, Input, Message, NodeId,
-    Payload, Position, Raft, ReadPurpose, RoleChange, RoleKind, SendSnapshot, Status, Ticket, Time,
+    Payload, Position, Raft, ReadPurpose, RoleChange, RoleKind, SendSnapshot, Ticket, Time,
 };
 
 pub use application::{Application, ClusterVersion, RequestError};
@@ -63,6 +65,7 @@ pub use slow_writes::SlowWrite;
 use slow_writes::SlowWrites;
 pub use trace::{Stage, StageEvent};
 use trace::{Traces, Waiting};
+use transfer::{Transfers, successor};
 
 /// How long a stopping server waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -87,14 +90,6 @@ const OWN_COMMAND: Ticket = Ticket::new(u64::MAX - 3);
 /// is ignored: the members show it.
 const OWN_CHANGE: Ticket = Ticket::new(u64::MAX - 4);
 
-/// The transfer of leadership by a server that stops.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LeadershipTransfer {
-    NotAsked,
-    UnderWay,
-    Over,
-}
-
 /// One replica. See the module's documentation.
 #[derive(Debug)]
 pub struct Replica<A: Application> {
@@ -118,7 +113,7 @@ pub struct Replica<A: Application> {
     /// The core has accepted the snapshot that has arrived last.
     installs: bool,
     stop_by: Option<Time>,
-    transfer: LeadershipTransfer,
+    transfers: Transfers,
     traces: Traces<A::Waiter, A::Query>,
     slow_writes: SlowWrites,
     disk: DiskHealth,
@@ -153,7 +148,7 @@ impl<A: Application> Replica<A> {
             catch_up: CatchUp::default(),
             installs: false,
             stop_by: None,
-            transfer: LeadershipTransfer::NotAsked,
+            transfers: Transfers::default(),
             traces: Traces::new(election_timeout_max),
             slow_writes: SlowWrites::new(election_timeout_max),
             disk: DiskHealth::new(election_timeout_max, FullDiskBudget::default()),
@@ -195,8 +190,11 @@ impl<A: Application> Replica<A> {
     pub fn handle(&mut self, now: Time, event: Event<A>, effects: &mut Vec<Effect<A>>) {
         match event {
             Event::Wake => self.on_wake(now, effects),
+            Event::Message(message) if self.disk.declines(now, &message) => {
+                self.decline_transfer(&message, effects);
+            }
             Event::Message(message) => {
-                if let Some(message) = self.disk.admit(now, message) {
+                if let Some(message) = self.disk.admit(message) {
                     self.step(now, Input::Message(message), effects);
                 }
             }
@@ -241,7 +239,10 @@ impl<A: Application> Replica<A> {
                     self.on_request(now, request, effects);
                 }
             }
-            Event::Stop => self.stop_by = self.stop_by.or(Some(now + STOP_TIMEOUT)),
+            Event::Stop => {
+                self.stop_by = self.stop_by.or(Some(now + STOP_TIMEOUT));
+                self.transfers.on_stop();
+            }
         }
     }
 
@@ -254,14 +255,7 @@ impl<A: Application> Replica<A> {
         {
             self.step(now, Input::ChangeConfig(OWN_CHANGE, change), effects);
         }
-        // Writes were proposed before this, because the core refuses them during a transfer.
-        if self.stop_by.is_some() && self.transfer == LeadershipTransfer::NotAsked {
-            let is_asked = self.transfer_leadership(now, TRANSFER_OF_STOPPING, effects);
-            self.transfer =
-                if is_asked { LeadershipTransfer::UnderWay } else { LeadershipTransfer::Over };
-        } else if self.was_leader && self.application.must_transfer_leadership(now) {
-            self.transfer_leadership(now, TRANSFER_OF_APPLICATION, effects);
-        }
+        self.advance_transfers(now, effects);
         if let Some(target) =
             self.disk.transfer_target(now, self.is_active_leader(), || self.raft.status())
         {
@@ -281,7 +275,7 @@ impl<A: Application> Replica<A> {
         let is_idle = self.pending.is_empty()
             && self.traces.is_empty()
             && self.committed.is_empty()
-            && self.transfer != LeadershipTransfer::UnderWay;
+            && !self.transfers.delays_stop();
         if self.stop_by.is_some_and(|by| is_idle || now >= by) {
             self.give_up_all(now, effects);
             effects.push(Effect::Stop);
@@ -331,21 +325,6 @@ impl<A: Application> Replica<A> {
     /// Returns true if the node leads and is not stopping.
     fn is_active_leader(&self) -> bool {
         self.was_leader && self.stop_by.is_none()
-    }
-
-    /// Transfers leadership to the voter that has most of the log, so that the cluster need not
-    /// wait for an election timeout. Returns false if there is no other voter.
-    fn transfer_leadership(
-        &mut self,
-        now: Time,
-        ticket: Ticket,
-        effects: &mut Vec<Effect<A>>,
-    ) -> bool {
-        let target = successor(&self.raft.status(), &[]);
-        if let Some(target) = target {
-            self.step(now, Input::TransferLeadership(ticket, target), effects);
-        }
-        target.is_some()
     }
 
     /// Answers all waiting requests, whose outcome this node will not learn.
@@ -414,8 +393,8 @@ impl<A: Application> Replica<A> {
                     ReadPurpose::Apply => Effect::Apply(ApplyWork::ReadLog(read)),
                     ReadPurpose::Replicate(_) => Effect::ReadLog(read),
                 }),
-                Action::Resolved(TRANSFER_OF_STOPPING, _) => {
-                    self.transfer = LeadershipTransfer::Over;
+                Action::Resolved(TRANSFER_OF_STOPPING, outcome) => {
+                    self.transfers.on_stop_transfer_resolved(&outcome);
                 }
                 Action::Resolved(ticket, outcome) => {
                     self.on_resolved(now, ticket, outcome, effects);
@@ -550,17 +529,9 @@ impl<A: Application> Replica<A> {
             self.application.leads();
         }
         self.was_leader = leads;
+        self.transfers.on_role_changed();
         // From here on, election timeouts decide.
         self.first_election = None;
         effects.push(Effect::RoleChanged(change));
     }
-}
-
-/// Returns the node to which a leader should transfer its leadership: the voter that has most of
-/// the log can take over soonest. Passes over those that were `asked` before.
-fn successor(status: &Status, asked: &[NodeId]) -> Option<NodeId> {
-    let voters = &status.cluster.voters;
-    let is_candidate = |id: &NodeId| voters.contains(id) && !asked.contains(id);
-    let others = status.peers.iter().filter(|peer| is_candidate(&peer.id));
-    others.max_by_key(|peer| (peer.matched, peer.heard_at)).map(|peer| peer.id)
 }

@@ -10,7 +10,7 @@ use super::pending::{PendingRequest, RequestKind};
 use super::trace::Waiting;
 use super::{
     Application, ApplyWork, Call, Deadline, DiskHealth, Effect, NodeStatus, PendingQuery, Replica,
-    Request, RequestError, successor,
+    Request, RequestError,
 };
 
 /// The longest timeout that a client can request.
@@ -80,10 +80,8 @@ impl<A: Application> Replica<A> {
                 Err(why) => self.fail(waiter, why, effects),
             },
             Call::TransferLeadership(to, query) => {
-                let status = self.raft.status();
-                let to = to.or_else(|| successor(&status, &[])).unwrap_or(status.id);
                 let ticket = self.pending.add(waiter, now, timeout, RequestKind::Transfer(query));
-                self.step(now, Input::TransferLeadership(ticket, to), effects);
+                self.request_transfer(now, ticket, to, effects);
             }
         }
     }
