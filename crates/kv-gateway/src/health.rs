@@ -8,6 +8,8 @@ use serde_json::json;
 use crate::node::{Node, Questions};
 use crate::report::Report;
 
+const INCOMPLETE: &str = "the node has no complete state yet";
+
 /// A question about the health of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
@@ -63,7 +65,7 @@ async fn problem<N: Node>(node: &Questions<N>, parameters: Parameters<'_>) -> Op
         return Some("ALARM CORRUPT".to_owned());
     }
     if parameters.is("serializable", "true") {
-        return None;
+        return report.store.is_incomplete.then(|| format!("RANGE ERROR:etcdserver: {INCOMPLETE}"));
     }
     if report.raft.leader.is_none() {
         return Some("RAFT NO LEADER".to_owned());
@@ -100,7 +102,7 @@ pub(crate) async fn probe<N: Node>(
     for name in names.iter().filter(is_asked) {
         let outcome = match *name {
             "linearizable_read" => node.confirm_read().await.map_err(|why| why.to_string()),
-            name => check(name, &report),
+            name => check(probe, name, &report),
         };
         checks.push((name, outcome));
     }
@@ -120,10 +122,14 @@ pub(crate) async fn probe<N: Node>(
 }
 
 /// Carries out a check that needs only the report.
-fn check(name: &str, report: &Result<Report, String>) -> Result<(), String> {
+fn check(probe: Probe, name: &str, report: &Result<Report, String>) -> Result<(), String> {
     let report = report.as_ref().map_err(Clone::clone)?;
     match name {
         "data_corruption" if report.store.is_corrupt => Err("alarm activated: CORRUPT".to_owned()),
+        // A restart would only make the node begin again.
+        "serializable_read" if report.store.is_incomplete && probe == Probe::Ready => {
+            Err(INCOMPLETE.to_owned())
+        }
         "non_learner" if report.raft.is_learner => Err("not supported for learner".to_owned()),
         _ => Ok(()),
     }

@@ -117,6 +117,8 @@ pub struct StoreReport {
     pub is_disk_full: bool,
     /// A majority has another state than this node.
     pub is_corrupt: bool,
+    /// The node is still receiving or replaying its state.
+    pub is_incomplete: bool,
 }
 
 /// The watches of the node.

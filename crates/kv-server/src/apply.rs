@@ -22,6 +22,7 @@ use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem, SyncTimes};
 use crate::backups::{Backups, Work};
 use crate::clients::{Replies, Reply, reply_bytes};
 use crate::cluster_settings::SettingsInForce;
+use crate::completeness::Completeness;
 use crate::peers::Peers;
 use crate::readers::{QueuedRead, READS_TOGETHER, Readers};
 use crate::replica::{
@@ -73,6 +74,7 @@ pub struct KvBackend {
     commits: Arc<Histogram>,
     sync_times: Arc<SyncTimes>,
     alarms: RaisedAlarms,
+    completeness: Completeness,
 }
 
 impl KvBackend {
@@ -120,6 +122,7 @@ impl KvBackend {
             commits: Arc::default(),
             sync_times: Arc::default(),
             alarms: RaisedAlarms::default(),
+            completeness: Completeness::Complete,
         };
         backend.listen_to_store();
         backend.publish_timeline();
@@ -138,6 +141,27 @@ impl KvBackend {
     pub(crate) fn with_sync_times(mut self, sync_times: Arc<SyncTimes>) -> Self {
         self.sync_times = sync_times;
         self
+    }
+
+    /// Keeps stale reads from the state until it is complete.
+    #[must_use]
+    pub(crate) fn with_completeness(mut self, completeness: Completeness) -> Self {
+        self.completeness = completeness;
+        self.report_completeness();
+        self
+    }
+
+    /// Lets stale reads and watches use the state from now on.
+    fn finish_state(&mut self) {
+        self.completeness.finish();
+        self.report_completeness();
+        self.watches.iter().for_each(WatchThread::open);
+    }
+
+    fn report_completeness(&self) {
+        let notice = Notice::CompleteState(self.completeness.is_complete());
+        // An error means that the loop has stopped; then the event is not needed.
+        let _ = self.events.send(Event::Notice(notice));
     }
 
     /// Includes these alarms in the health of the node.
@@ -217,7 +241,7 @@ impl KvBackend {
         health.timeline = cluster.timeline.id();
         health.feature_level = cluster.feature_level;
         health.supported_level = FEATURE_LEVEL;
-        health.has_complete_state = self.state_machine.applied() > Index::ZERO;
+        health.has_complete_state = self.completeness.is_complete();
         health.is_importing = cluster.is_importing;
         health.alarms = self.alarms.kinds();
         health
@@ -373,6 +397,7 @@ impl Backend for KvBackend {
             }
             Query::Report(mut report, answer) => {
                 self.state_machine.report(&mut report);
+                report.store.is_incomplete = !self.completeness.is_complete();
                 report.commits = Durations {
                     counts: self.commits.counts(),
                     total_seconds: self.commits.total().as_secs_f64(),
@@ -396,6 +421,7 @@ impl Backend for KvBackend {
                 self.batch.push(Reply { request_id, result: Ok((header, reply)) });
             }
             Query::ConfirmRead(answer) => answer.send(()),
+            Query::CaughtUp => self.finish_state(),
         }
         Ok(())
     }
@@ -409,6 +435,9 @@ impl Backend for KvBackend {
         // end the process.
         self.check()?;
         self.report_members();
+        if self.completeness.is_replayed(self.applied()) {
+            self.finish_state();
+        }
         self.report_term();
         self.report_clock();
         self.batch_bytes = 0;

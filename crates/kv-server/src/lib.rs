@@ -45,6 +45,7 @@ mod apply;
 mod backups;
 mod clients;
 mod cluster_settings;
+mod completeness;
 mod config;
 pub mod console;
 pub mod demo;

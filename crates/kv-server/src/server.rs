@@ -15,6 +15,7 @@ use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
 use crate::apply::KvBackend;
 use crate::clients::{Bounds, Clients, Elsewhere, Reply};
 use crate::cluster_settings::{ChangedFlags, SettingsInForce};
+use crate::completeness::Completeness;
 use crate::config::{Settings, Timing};
 use crate::console;
 use crate::log_messages;
@@ -71,7 +72,7 @@ impl Server {
         let raft_listener = listen_to_peers(settings.raft_bind)?;
         let client_binds = [&settings.client_bind].into_iter().chain(&settings.more_client_binds);
         let listeners = client_binds.copied().map(listen).collect::<Result<_, _>>()?;
-        let Recovery { cluster_id, log, store, replica, clock, moved } = recover(settings)?;
+        let Recovery { cluster_id, log, store, mut replica, clock, moved } = recover(settings)?;
         let data = describe(&settings.data_dir, &replica);
         let timing = LoopTiming {
             idle_wait: settings.timing.event_loop_delay,
@@ -97,7 +98,8 @@ impl Server {
         let (http, http_arrivals) = kv_gateway::connections();
         let in_force = SettingsInForce::new(&settings.flags);
         let bounds = bounds(&in_force, &settings.timing);
-        let watch_thread = WatchThread::start(&store, identity)?;
+        let completeness = Completeness::at_start(&settings.data_dir, &store, &mut replica);
+        let watch_thread = WatchThread::start(&store, identity, completeness.is_complete())?;
         let watches = watch_thread.watches();
         let clients = Clients::start(
             listeners,
@@ -146,6 +148,7 @@ impl Server {
                 .with_watches(watch_thread)
                 .with_sync_times(sync_times)
                 .with_alarms(http.alarms())
+                .with_completeness(completeness)
                 .following(in_force, peers))
         })?;
         let calls = connect_nodes(identity, &engine, &clients, &http);

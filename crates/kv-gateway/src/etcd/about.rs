@@ -30,9 +30,10 @@ impl<N: Node> Etcd<N> {
         if !is_known(&request.service) {
             return Err(Status::new(Code::NotFound, "unknown service"));
         }
-        // A node without a leader answers no requests.
-        let has_leader = self.calls.has_leader().await;
-        let status = if has_leader { ServingStatus::Serving } else { ServingStatus::NotServing };
+        // A node without a leader answers no requests, and one without its state no watches.
+        let serves = self.calls.has_leader().await
+            && self.node.report().await.is_ok_and(|report| !report.store.is_incomplete);
+        let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(HealthCheckResponse { status: status as i32 })
     }
 

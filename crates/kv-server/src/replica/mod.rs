@@ -70,6 +70,7 @@ pub struct KvApplication {
     own: NodeId,
     addresses: MemberAddresses,
     divergence: Divergence,
+    has_complete_state: bool,
     /// `None` in tests whose log holds only writes of clients.
     commands: Option<ClusterCommands>,
     records: Arc<MemberRecords>,
@@ -90,6 +91,8 @@ pub struct KvApplication {
 pub enum Notice {
     /// The known difference between this node's state and that of the others.
     Difference(Option<Difference>),
+    /// Whether the state is complete enough for stale reads. It is, unless this says otherwise.
+    CompleteState(bool),
     /// The members that were added, removed or moved.
     Members(Arc<MemberRecords>),
     /// The first entry of this term was applied, and the members up to it were reported.
@@ -109,6 +112,7 @@ impl KvApplication {
             own,
             addresses,
             divergence: Divergence::new(own.get()),
+            has_complete_state: true,
             commands: None,
             records: Arc::default(),
             changes: MemberChanges::default(),
@@ -262,6 +266,11 @@ impl Application for KvApplication {
                 let is_led = status.raft.leader.is_some_and(|leader| leader != self.own);
                 if is_led { Ok(()) } else { self.await_level(&status) }
             }
+            // As a linearizable read, it waits until the node has caught up, or goes to the leader.
+            Call::Local(query) if !self.has_complete_state && query.reads_keys() => {
+                *call = Call::Read(query.clone());
+                Ok(())
+            }
             // Only the leader has counted the time since the last tick.
             Call::Read(Query::Lease(LeaseQuery::TimeToLive { .. }, _)) => {
                 let raft = status().raft;
@@ -284,6 +293,7 @@ impl Application for KvApplication {
             | Query::Revision(_)
             | Query::Admin(_)
             | Query::Trace(..)
+            | Query::CaughtUp
             | Query::ConfirmRead(_) => {}
             Query::Status(known) => {
                 *known = Some(Box::new(answers::status(&status(), &self.addresses)));
@@ -314,6 +324,7 @@ impl Application for KvApplication {
     fn notice(&mut self, notice: Notice) {
         match notice {
             Notice::Difference(difference) => self.divergence.learn(difference),
+            Notice::CompleteState(is_complete) => self.has_complete_state = is_complete,
             Notice::Members(records) => {
                 self.addresses.follow(&records);
                 self.records = records;

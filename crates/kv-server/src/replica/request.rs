@@ -63,9 +63,16 @@ pub enum Query {
     Trace(Index, Vec<Stage>),
     /// Answer as soon as this node could answer a read. The state is not needed.
     ConfirmRead(Answer<()>),
+    /// Note that this node has caught up with its cluster. No client waits for this.
+    CaughtUp,
 }
 
 impl Query {
+    /// Returns true if the query begins to read keys.
+    pub(super) fn reads_keys(&self) -> bool {
+        matches!(self, Self::Range(_) | Self::Backup(BackupRequest { piece: 0, .. }))
+    }
+
     /// Returns the operation that answers this query with the consistency that it asks for.
     pub fn into_call(self) -> Call {
         let is_local = match &self {
@@ -81,7 +88,8 @@ impl Query {
             | Self::Transaction(_)
             | Self::Revision(_)
             | Self::Trace(..)
-            | Self::ConfirmRead(_) => false,
+            | Self::ConfirmRead(_)
+            | Self::CaughtUp => false,
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }
     }

@@ -80,6 +80,8 @@ pub(super) enum Message {
     Close(ClientId),
     /// The client has fetched answers and has room for more.
     HasRoom(ClientId),
+    /// The state is complete, so watches may begin.
+    Open,
     /// Entries were applied.
     Applied,
     /// The store was replaced by a snapshot.
@@ -106,7 +108,7 @@ impl Watches {
     pub fn call(&self, client: ClientId, id: u64, call: WatchCall, outlet: Outlet) {
         let message = Message::Call { client, id, call, outlet };
         if let Err(SendError(message)) = self.messages.send(message) {
-            refuse(message);
+            refuse(message, &Error::ShuttingDown);
         }
     }
 
@@ -132,10 +134,10 @@ impl Watches {
     }
 }
 
-/// Refuses what arrives after the end.
-pub(super) fn refuse(message: Message) {
+/// Rejects a message that does not reach the hub.
+pub(super) fn refuse(message: Message, why: &Error) {
     if let Message::Call { id, call: WatchCall::Create(_), outlet, .. } = message {
-        let reply = WatchReply::Ended(WatchEnd::Failed(Error::ShuttingDown));
+        let reply = WatchReply::Ended(WatchEnd::Failed(why.clone()));
         outlet(Answer { id, header: Header::default(), reply, unfetched: Unfetched::none() });
     }
 }
@@ -171,6 +173,7 @@ impl fmt::Debug for Message {
             Self::Call { .. } => "Call",
             Self::Close(_) => "Close",
             Self::HasRoom(_) => "HasRoom",
+            Self::Open => "Open",
             Self::Applied => "Applied",
             Self::Replaced(_) => "Replaced",
             Self::Read(..) => "Read",

@@ -164,7 +164,7 @@ impl Hub {
             }
             Message::Settings(settings) => self.settings = settings,
             // The caller advances after every message, and ends after a stop.
-            Message::Applied | Message::Stop => {}
+            Message::Applied | Message::Open | Message::Stop => {}
         }
     }
 

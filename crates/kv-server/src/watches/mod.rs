@@ -22,6 +22,7 @@
 //!
 //! What the hub does not do: it never waits for a client, a disk or the apply thread.
 
+mod gate;
 mod handle;
 mod history;
 mod hub;

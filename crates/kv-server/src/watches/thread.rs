@@ -10,6 +10,7 @@ use kv_proto::{ClusterSettings, Error, Header};
 use kv_store::Store;
 use log::error;
 
+use super::gate::Gate;
 use super::handle::{Message, Signal, Watches, refuse};
 use super::history::HistoryReader;
 use super::hub::Hub;
@@ -30,12 +31,12 @@ pub struct WatchThread {
 
 impl WatchThread {
     /// Starts the thread for a store. `identity` is the header of every answer, without its
-    /// revision and term.
+    /// revision and term. Unless the store `is_complete`, watches wait for [`open`](Self::open).
     ///
     /// # Errors
     ///
     /// If the operating system refuses a thread.
-    pub fn start(store: &Store, identity: Header) -> io::Result<Self> {
+    pub fn start(store: &Store, identity: Header, is_complete: bool) -> io::Result<Self> {
         // Only tests have a store without a file.
         let Some(feed) = store.feed() else {
             return Ok(Self { watches: Watches::none(), thread: None });
@@ -46,13 +47,19 @@ impl WatchThread {
         let history = HistoryReader::start(messages.clone())?;
         let watches = Watches { messages: messages.clone(), signal: Arc::clone(&signal) };
         let hub = Hub::new(feed, identity, signal, history, messages);
-        let thread = thread::Builder::new().name("watch".into()).spawn(move || run(hub, &inbox))?;
+        let run = move || run(hub, Gate::new(is_complete), &inbox);
+        let thread = thread::Builder::new().name("watch".into()).spawn(run)?;
         Ok(Self { watches, thread: Some(thread) })
     }
 
     /// Returns a handle for other threads.
     pub fn watches(&self) -> Watches {
         self.watches.clone()
+    }
+
+    /// Must be called when the store has become complete.
+    pub fn open(&self) {
+        self.send(Message::Open);
     }
 
     /// Must be called after entries were applied, the last of them in this term.
@@ -91,7 +98,7 @@ impl Drop for WatchThread {
     }
 }
 
-fn run(mut hub: Hub, inbox: &Receiver<Message>) {
+fn run(mut hub: Hub, mut gate: Gate, inbox: &Receiver<Message>) {
     let mut progress_at = Instant::now() + PROGRESS_INTERVAL;
     let mut has_more = false;
     loop {
@@ -99,7 +106,8 @@ fn run(mut hub: Hub, inbox: &Receiver<Message>) {
             // A wait without time would still give the processor away.
             inbox.try_recv().ok()
         } else {
-            match inbox.recv_deadline(progress_at) {
+            match inbox.recv_deadline(gate.deadline().map_or(progress_at, |at| at.min(progress_at)))
+            {
                 Ok(message) => Some(message),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -108,10 +116,12 @@ fn run(mut hub: Hub, inbox: &Receiver<Message>) {
         for message in first.into_iter().chain(inbox.try_iter().take(MESSAGES_TOGETHER)) {
             if let Message::Stop = message {
                 hub.end_all(&Error::ShuttingDown);
-                return inbox.try_iter().for_each(refuse);
+                gate.fail_all(&Error::ShuttingDown);
+                return inbox.try_iter().for_each(|it| refuse(it, &Error::ShuttingDown));
             }
-            hub.handle(message);
+            gate.pass(message, &mut hub);
         }
+        gate.expire();
         if Instant::now() >= progress_at {
             hub.report_quiet();
             progress_at = Instant::now() + PROGRESS_INTERVAL;

@@ -237,7 +237,8 @@ fn any_watch(dice: &mut Dice, current: Revision, compacted: Revision) -> Watch {
 fn every_watch_reports_every_change_once_and_in_order() {
     let mut writer = Writer::new();
     (0..3_000).for_each(|_| writer.write());
-    let thread = WatchThread::start(&writer.store, Header { node_id: 7, ..Header::default() });
+    let thread =
+        WatchThread::start(&writer.store, Header { node_id: 7, ..Header::default() }, true);
     let thread = thread.unwrap();
     let clients = (0..CLIENTS).flat_map(|id| [ClientId::Connection(id), ClientId::Stream(id)]);
     let answers = clients.map(|client| (client, unbounded())).collect::<HashMap<_, _>>();

@@ -23,6 +23,7 @@ mod history;
 mod hostile;
 mod hosts;
 mod http;
+mod incomplete;
 mod interrupted;
 mod keepalive;
 mod leases;

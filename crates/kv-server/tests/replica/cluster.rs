@@ -506,6 +506,7 @@ impl Node {
             | Query::Digests(_)
             | Query::Admin(_)
             | Query::Health(_)
+            | Query::CaughtUp
             | Query::Report(..)
             | Query::Revision(_)
             | Query::ConfirmRead(_) => {

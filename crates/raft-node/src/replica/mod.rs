@@ -32,6 +32,7 @@ mod catch_up;
 pub mod disk_health;
 mod event;
 mod first_election;
+mod first_read;
 pub mod full_disk_budget;
 pub mod log_retention;
 mod member_change;
@@ -56,6 +57,7 @@ use disk_health::DiskHealth;
 pub use disk_health::{DiskNotice, DiskState};
 pub use event::{ApplyWork, Call, Deadline, Effect, Event, NodeStatus, PendingQuery, Request};
 use first_election::FirstElection;
+use first_read::FirstRead;
 pub use full_disk_budget::FullDiskBudget;
 pub use log_retention::LogRetention;
 use log_retention::LogSize;
@@ -90,6 +92,9 @@ const OWN_COMMAND: Ticket = Ticket::new(u64::MAX - 3);
 /// is ignored: the members show it.
 const OWN_CHANGE: Ticket = Ticket::new(u64::MAX - 4);
 
+/// The ticket for the read that shows that this node has caught up.
+const FIRST_READ: Ticket = Ticket::new(u64::MAX - 5);
+
 /// One replica. See the module's documentation.
 #[derive(Debug)]
 pub struct Replica<A: Application> {
@@ -114,6 +119,7 @@ pub struct Replica<A: Application> {
     installs: bool,
     stop_by: Option<Time>,
     transfers: Transfers,
+    first_read: Option<FirstRead<A>>,
     traces: Traces<A::Waiter, A::Query>,
     slow_writes: SlowWrites,
     disk: DiskHealth,
@@ -149,6 +155,7 @@ impl<A: Application> Replica<A> {
             installs: false,
             stop_by: None,
             transfers: Transfers::default(),
+            first_read: None,
             traces: Traces::new(election_timeout_max),
             slow_writes: SlowWrites::new(election_timeout_max),
             disk: DiskHealth::new(election_timeout_max, FullDiskBudget::default()),
@@ -255,6 +262,7 @@ impl<A: Application> Replica<A> {
         {
             self.step(now, Input::ChangeConfig(OWN_CHANGE, change), effects);
         }
+        self.advance_first_read(now, effects);
         self.advance_transfers(now, effects);
         if let Some(target) =
             self.disk.transfer_target(now, self.is_active_leader(), || self.raft.status())
@@ -396,6 +404,9 @@ impl<A: Application> Replica<A> {
                 Action::Resolved(TRANSFER_OF_STOPPING, outcome) => {
                     self.transfers.on_stop_transfer_resolved(&outcome);
                 }
+                Action::Resolved(FIRST_READ, outcome) => {
+                    self.on_first_read_resolved(now, &outcome, effects);
+                }
                 Action::Resolved(ticket, outcome) => {
                     self.on_resolved(now, ticket, outcome, effects);
                 }
@@ -530,6 +541,7 @@ impl<A: Application> Replica<A> {
         }
         self.was_leader = leads;
         self.transfers.on_role_changed();
+        self.first_read.iter_mut().for_each(FirstRead::on_role_changed);
         // From here on, election timeouts decide.
         self.first_election = None;
         effects.push(Effect::RoleChanged(change));

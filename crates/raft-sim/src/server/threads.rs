@@ -420,6 +420,7 @@ impl World {
             Query::Backup(_)
             | Query::Admin(_)
             | Query::Health(_)
+            | Query::CaughtUp
             | Query::Trace(..)
             | Query::Report(..)
             | Query::Revision(_)
