@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use kv_proto::AnyResponse;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use crate::drain::AfterDrain;
 use crate::etcd::RaisedAlarms;
 use crate::relay::{Relay, Relayed};
 
@@ -50,6 +51,7 @@ impl fmt::Debug for Answers {
 #[derive(Debug)]
 pub(crate) enum Event {
     Arrived(Arrival),
+    Drain(AfterDrain),
     Stop,
 }
 
@@ -112,6 +114,13 @@ impl Connections {
     pub fn answer(&self, responses: Vec<AnyResponse>, held: impl Send + 'static) {
         // An error means that the gateway has stopped, and all connections are closed.
         let _ = self.answers.send(Answers { responses, _held: Box::new(held) });
+    }
+
+    /// Moves the clients to other nodes, and completes their requests. The node must serve until
+    /// `after` runs, which is within [`DRAIN_TIMEOUT`](crate::DRAIN_TIMEOUT).
+    pub fn drain(&self, after: AfterDrain) {
+        // An error means that the gateway has stopped; then `after` runs here.
+        let _ = self.queue.send(Event::Drain(after));
     }
 
     pub(crate) fn stop(&self) {

@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use hyper::Request;
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -16,10 +17,11 @@ use log::{debug, error};
 use tokio::io::{AsyncReadExt, join};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use crate::body::Incoming;
 use crate::connections::{Arrival, Arrivals, Connections, Event, HttpVersion};
+use crate::drain::{DRAIN_TIMEOUT, GRACE_PERIOD};
 use crate::http2::{self, Memory};
 use crate::node::Node;
 use crate::relay;
@@ -82,8 +84,7 @@ impl Gateway {
         Ok(Self { thread, connections })
     }
 
-    /// Begins to stop: connections without a request are closed, and the others get half a second
-    /// more.
+    /// Begins to stop: connections that a drain has not closed get half a second more.
     pub fn close(&self) {
         self.connections.stop();
     }
@@ -102,22 +103,37 @@ async fn serve<N: Node>(
     head_timeout: Duration,
     routes: &Arc<Routes<N>>,
 ) {
-    let (stop, _) = watch::channel(());
-    let memory = Memory::default();
-    while let Some(Event::Arrived(arrival)) = events.recv().await {
-        let (stop, routes, memory) =
-            (stop.subscribe(), Arc::clone(routes), memory.for_connection());
-        tokio::spawn(async move {
-            if let Err(why) = serve_connection(arrival, routes, memory, head_timeout, stop).await {
-                debug!("an HTTP connection has ended: {why}");
+    let (drain, memory) = (routes.etcd().drain(), Memory::default());
+    loop {
+        match events.recv().await {
+            Some(Event::Arrived(arrival)) => {
+                let (hold, routes, memory) =
+                    (drain.hold(), Arc::clone(routes), memory.for_connection());
+                tokio::spawn(async move {
+                    if let Err(why) = serve_connection(arrival, routes, memory, head_timeout).await
+                    {
+                        debug!("an HTTP connection has ended: {why}");
+                    }
+                    drop(hold);
+                });
             }
-        });
+            Some(Event::Drain(after)) => {
+                drain.begin();
+                let drain = drain.clone();
+                tokio::spawn(async move {
+                    if timeout(DRAIN_TIMEOUT, drain.finished()).await.is_err() {
+                        debug!("HTTP requests are still in progress after {DRAIN_TIMEOUT:?}");
+                    }
+                    drop(after);
+                });
+            }
+            Some(Event::Stop) | None => break,
+        }
     }
     // Connections that arrive from now on are closed.
     drop(events);
-    stop.send_replace(());
-    // Each connection has a receiver until it ends.
-    if tokio::time::timeout(STOP_TIMEOUT, stop.closed()).await.is_err() {
+    drain.begin();
+    if timeout(STOP_TIMEOUT, drain.finished()).await.is_err() {
         debug!("HTTP requests under way are cut off, because the node stops");
     }
 }
@@ -127,11 +143,11 @@ async fn serve_connection<N: Node>(
     routes: Arc<Routes<N>>,
     memory: Memory,
     head_timeout: Duration,
-    mut stop: watch::Receiver<()>,
 ) -> io::Result<()> {
     let Arrival { stream, version, first_bytes, counted: _counted } = arrival;
     stream.set_nonblocking(true)?;
-    let (socket, stop) = (TcpStream::from_std(stream)?, stop.changed());
+    let drain = routes.etcd().drain().clone();
+    let (socket, stop) = (TcpStream::from_std(stream)?, drain.begun());
     match version {
         HttpVersion::Http1 => {
             let served = Box::pin(serve_http1(socket, first_bytes, routes, head_timeout, stop));
@@ -155,7 +171,13 @@ async fn serve_http1<N: Node>(
     let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
     let service = service_fn(move |request: Request<_>| {
         let routes = Arc::clone(&routes);
-        async move { Ok::<_, Infallible>(routes.answer_any(request.map(Incoming::Http1)).await) }
+        async move {
+            let mut response = routes.answer_any(request.map(Incoming::Http1)).await;
+            if routes.etcd().drain().has_begun() {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -163,9 +185,16 @@ async fn serve_http1<N: Node>(
         .max_buf_size(MAX_HEAD_BYTES)
         .serve_connection(stream, service);
     let mut connection = pin!(connection);
+    // Only a response can tell the client to leave. Closing a connection that is idle for a moment
+    // would fail the request that is on its way.
+    let stop = async {
+        stop.await;
+        sleep(GRACE_PERIOD).await;
+    };
     tokio::select! {
+        biased;
         ended = connection.as_mut() => return ended,
-        _ = stop => {}
+        () = stop => {}
     }
     connection.as_mut().graceful_shutdown();
     connection.await

@@ -27,6 +27,7 @@
 mod body;
 mod calls;
 mod connections;
+mod drain;
 pub mod etcd;
 mod gateway;
 mod health;
@@ -43,6 +44,7 @@ mod routes;
 mod watches;
 
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
+pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gateway::{Gateway, Settings};
 pub use node::{Answer, Founding, MAX_QUESTIONS, MemberConnection, Node};
 pub use relay::Relay;

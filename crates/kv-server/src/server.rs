@@ -13,7 +13,7 @@ use raft_core::NodeId;
 use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
 
 use crate::apply::KvBackend;
-use crate::clients::{Bounds, Clients, Elsewhere, Reply};
+use crate::clients::{Bounds, Clients, Drainer, Elsewhere, Reply};
 use crate::cluster_settings::{ChangedFlags, SettingsInForce};
 use crate::completeness::Completeness;
 use crate::config::{Settings, Timing};
@@ -48,14 +48,27 @@ pub struct Server {
 
 /// Stops a server from another thread.
 #[derive(Clone, Debug)]
-pub struct Stopper(Sender<Event>);
+pub struct Stopper {
+    clients: Drainer,
+    events: Sender<Event>,
+}
 
 impl Stopper {
-    /// Asks the server to finish the requests under way and to stop. Returns at once; further calls
-    /// have no effect.
+    /// Asks the server to shut down gracefully: it drains its HTTP clients while it still serves,
+    /// hands over its leadership, finishes the remaining requests, and stops. Returns immediately;
+    /// further calls have no effect.
     pub fn stop(&self) {
-        // If the loop is gone, it has stopped.
-        let _ = self.0.send(Event::Stop);
+        self.stop_and_report(|| {});
+    }
+
+    /// Does the same, and calls `on_drained` when the drain is over.
+    pub(crate) fn stop_and_report(&self, on_drained: impl FnOnce() + Send + 'static) {
+        let events = self.events.clone();
+        self.clients.drain(move || {
+            // If the loop is gone, it has stopped.
+            let _ = events.send(Event::Stop);
+            on_drained();
+        });
     }
 }
 
@@ -94,7 +107,7 @@ impl Server {
         };
         let network = network_config(settings, cluster_id, Some(directory(settings, &log)));
         let events = senders.inside.clone();
-        let stopper = Stopper(events.clone());
+        let to_loop = events.clone();
         let (http, http_arrivals) = kv_gateway::connections();
         let in_force = SettingsInForce::new(&settings.flags);
         let bounds = bounds(&in_force, &settings.timing);
@@ -108,7 +121,7 @@ impl Server {
             settings.timing.client_delay,
             bounds.clone(),
             senders.clients.clone(),
-            move || stopper.stop(),
+            move || _ = to_loop.send(Event::Stop),
         )?;
         let (replies, failures) = (clients.replies(), clients.replies());
         let fail = move |failed: Vec<(RequestId, Error)>| {
@@ -210,7 +223,7 @@ impl Server {
 
     /// Returns a handle that stops the server from another thread.
     pub fn stopper(&self) -> Stopper {
-        Stopper(self.engine.events().clone())
+        Stopper { clients: self.clients.drainer(), events: self.engine.events().clone() }
     }
 
     /// Returns the place for flags that change while the node runs.

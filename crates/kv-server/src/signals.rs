@@ -10,19 +10,22 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, bounded};
 use flags::{Configuration, ConfigurationError};
+use kv_gateway::DRAIN_TIMEOUT;
 use log::warn;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
+use crate::clients::FIRST_BYTES_TIMEOUT;
 use crate::config::Options;
 use crate::console::{self, print_error, print_note};
 use crate::logging;
 use crate::maintenance::LaterFlags;
 use crate::server::{Server, Stopper};
 
-/// The longest time that a node takes to stop. Without it, a disk that hangs would block the stop
-/// for ever.
+/// The longest time that a node takes to stop after its drain. Without it, a disk that hangs would
+/// block the stop for ever.
 const STOP_LIMIT: Duration = Duration::from_millis(2_800);
 
 /// The exit code of a node that ends before its requests have answers.
@@ -103,11 +106,12 @@ impl Watcher {
     fn stop(&mut self, name: &str, advice: &str) {
         match self.node.get() {
             Some((stopper, _)) if !self.is_stopping => {
-                limit_stop();
+                let (draining, drained) = bounded(0);
+                limit_stop(drained);
                 print_note(&format_args!(
                     "{name}: this node finishes the requests under way and stops{advice}"
                 ));
-                stopper.stop();
+                stopper.stop_and_report(move || drop(draining));
             }
             Some(_) => {
                 let why = format_args!(
@@ -178,9 +182,10 @@ fn ignores_hangup() -> bool {
 }
 
 /// Ends the process when an orderly stop takes too long. As after a crash, acknowledged writes are
-/// durable.
-fn limit_stop() {
-    let limit = || {
+/// durable. `drained` is disconnected when the drain is over.
+fn limit_stop(drained: Receiver<()>) {
+    let limit = move || {
+        let _ = drained.recv_timeout(FIRST_BYTES_TIMEOUT + DRAIN_TIMEOUT);
         thread::sleep(STOP_LIMIT);
         print_error(&format_args!(
             "this node has not stopped within {STOP_LIMIT:?} and waits no longer: requests under \

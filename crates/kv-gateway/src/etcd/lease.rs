@@ -1,6 +1,7 @@
 //! The service `Lease`.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
@@ -18,7 +19,7 @@ use super::messages::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use super::ranges::Pages;
-use super::status::{LEASE_EXISTS, Result, TTL_TOO_LARGE};
+use super::status::{LEASE_EXISTS, Result, STOPPED, TTL_TOO_LARGE};
 use super::stream::{Answers, Requests};
 use crate::calls::{Done, unexpected};
 use crate::node::Node;
@@ -98,10 +99,13 @@ impl<N: Node> Etcd<N> {
         mut requests: Requests,
         answers: &Answers,
     ) -> Result<()> {
-        let (mut waiting, mut is_open) = (VecDeque::new(), true);
+        let (mut waiting, mut is_open, mut is_draining) = (VecDeque::new(), true, false);
+        let mut drain = pin!(self.drain.begun());
         loop {
-            let may_receive = is_open && waiting.len() < MAX_RENEWALS;
+            let may_receive = is_open && !is_draining && waiting.len() < MAX_RENEWALS;
             tokio::select! {
+                // In a drain, the renewals that have arrived are completed first.
+                biased;
                 request = requests.next::<LeaseKeepAliveRequest>(), if may_receive => {
                     match request? {
                         Some(request) => waiting.push_back((request.id, self.renew(request.id))),
@@ -114,7 +118,8 @@ impl<N: Node> Etcd<N> {
                     let answer = LeaseKeepAliveResponse { header, id, ttl: seconds(ttl_millis) };
                     answers.send(&answer).await?;
                 }
-                else => return Ok(()),
+                () = &mut drain, if is_open && !is_draining => is_draining = true,
+                else => return if is_open { Err(STOPPED) } else { Ok(()) },
             }
         }
     }

@@ -50,10 +50,11 @@ use prost::Message;
 use self::lease::Renewals;
 use self::messages::ResponseHeader;
 use self::schema::SCHEMA;
-use self::status::{Code, NO_LEADER, Result, Status};
+use self::status::{Code, NO_LEADER, Result, STOPPED, Status};
 use self::stream::{Answers, Format, Requests};
 use crate::body::Body;
 use crate::calls::Calls;
+use crate::drain::Drain;
 use crate::http2::Memory;
 use crate::node::{Node, Questions};
 
@@ -91,6 +92,7 @@ pub(crate) struct Etcd<N: Node> {
     /// The backlogs of all streams of watches.
     backlogs: Memory,
     raised: RaisedAlarms,
+    drain: Drain,
     /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
     first_compaction: AtomicI64,
 }
@@ -118,12 +120,17 @@ impl<N: Node> Etcd<N> {
             renewals,
             backlogs: Memory::default(),
             raised,
+            drain: Drain::default(),
             first_compaction: AtomicI64::new(-1),
         }
     }
 
     pub(crate) fn calls(&self) -> &Calls<N> {
         &self.calls
+    }
+
+    pub(crate) fn drain(&self) -> &Drain {
+        &self.drain
     }
 
     /// Answers a request of gRPC.
@@ -236,6 +243,7 @@ impl<N: Node> Etcd<N> {
                 result = etcd.stream(&path, requests, &answers) => result,
                 () = answers.closed() => return,
                 status = etcd.exceeded(limits) => Err(status),
+                () = etcd.drain.begun(), if is_endless(&path) => Err(STOPPED),
             };
             answers.end(result).await;
         });
@@ -328,6 +336,11 @@ fn is_stream(path: &str) -> bool {
         path,
         WATCH | KEEP_ALIVE | RANGE | SNAPSHOT | OBSERVE | HEALTH | REFLECTION | OLD_REFLECTION
     )
+}
+
+/// Returns whether a stream runs until its client leaves, and can be resumed at any point.
+fn is_endless(path: &str) -> bool {
+    matches!(path, WATCH | OBSERVE | HEALTH)
 }
 
 /// Decodes a request, and encodes its answer.

@@ -20,8 +20,9 @@ use super::messages::{
     ResponseOpResponse, SortOrder, SortTarget, TxnRequest, TxnResponse, UnlockRequest,
     UnlockResponse,
 };
-use super::status::{Code, Result, Status};
+use super::status::{Code, Result, STOPPED, Status};
 use super::stream::{Answers, Requests};
+use crate::drain::Hold;
 use crate::node::Node;
 use crate::watches::WatchStream;
 
@@ -45,15 +46,22 @@ struct Place<N: Node> {
     lease: i64,
     created: i64,
     header: Option<ResponseHeader>,
-    is_kept: bool,
+    /// The key has had its turn, or has left already.
+    is_settled: bool,
+    /// A node that stops waits until the key has left.
+    hold: Hold,
 }
 
 impl<N: Node> Drop for Place<N> {
     fn drop(&mut self) {
-        if !self.is_kept {
+        if !self.is_settled {
             let (etcd, key, created) = (Arc::clone(&self.etcd), self.key.clone(), self.created);
-            // If it fails, the lease ends it.
-            tokio::spawn(async move { etcd.leave(key, created).await });
+            let hold = self.hold.clone();
+            tokio::spawn(async move {
+                // If it fails, the lease ends it.
+                let _ = etcd.leave(key, created).await;
+                drop(hold);
+            });
         }
     }
 }
@@ -61,10 +69,10 @@ impl<N: Node> Drop for Place<N> {
 impl<N: Node> Etcd<N> {
     pub(super) async fn lock(self: &Arc<Self>, request: LockRequest) -> Result<LockResponse> {
         let mut place = self.join(&request.name, request.lease, Bytes::new()).await?;
-        if let Some(header) = self.wait_for_turn(&place).await? {
+        if let Some(header) = self.wait_for_turn(&mut place).await? {
             place.header = Some(header);
         }
-        place.is_kept = true;
+        place.is_settled = true;
         Ok(LockResponse { header: place.header.take(), key: place.key.clone() })
     }
 
@@ -78,8 +86,8 @@ impl<N: Node> Etcd<N> {
         request: CampaignRequest,
     ) -> Result<CampaignResponse> {
         let mut place = self.join(&request.name, request.lease, request.value).await?;
-        self.wait_for_turn(&place).await?;
-        place.is_kept = true;
+        self.wait_for_turn(&mut place).await?;
+        place.is_settled = true;
         let leader = LeaderKey {
             name: request.name,
             key: place.key.clone(),
@@ -153,6 +161,7 @@ impl<N: Node> Etcd<N> {
             success: vec![put(&key, &value, lease)],
             failure: vec![operation(RequestOpRequest::RequestRange(get))],
         };
+        let hold = self.drain.hold();
         let TxnResponse { header, responses, .. } = self.txn(request).await.map_err(passed_on)?;
         let found = responses.into_iter().next().and_then(|it| it.response);
         let found = match found {
@@ -163,8 +172,16 @@ impl<N: Node> Etcd<N> {
             Some(found) => found.create_revision,
             None => header.as_ref().map_or(0, |header| header.revision),
         };
-        let place =
-            Place { etcd: Arc::clone(self), prefix, key, lease, created, header, is_kept: false };
+        let place = Place {
+            etcd: Arc::clone(self),
+            prefix,
+            key,
+            lease,
+            created,
+            header,
+            is_settled: false,
+            hold,
+        };
         if let Some(found) = found.filter(|found| found.value != value) {
             self.put_again(found.key, created, value, lease).await?;
         }
@@ -173,7 +190,10 @@ impl<N: Node> Etcd<N> {
 
     /// Waits until no older key is in the queue. Returns the header of that moment, unless there
     /// was none from the start.
-    async fn wait_for_turn(self: &Arc<Self>, place: &Place<N>) -> Result<Option<ResponseHeader>> {
+    async fn wait_for_turn(
+        self: &Arc<Self>,
+        place: &mut Place<N>,
+    ) -> Result<Option<ResponseHeader>> {
         let mut has_waited = false;
         loop {
             let before = RangeRequest {
@@ -188,7 +208,16 @@ impl<N: Node> Etcd<N> {
             has_waited = true;
             let before = Watch::key(before.key.to_vec());
             let mut changes = Changes::new(self, before, read_at(header.as_ref()));
-            while changes.next().await?.is_some_and(|event| event.kind != EventKind::Delete) {}
+            tokio::select! {
+                deleted = changes.next_delete() => deleted?,
+                () = self.drain.begun() => {
+                    // The key goes first: a retry at another node would take it for its own, and
+                    // then lose it.
+                    let _ = self.leave(place.key.clone(), place.created).await;
+                    place.is_settled = true;
+                    return Err(STOPPED);
+                }
+            }
         }
         if !has_waited {
             return Ok(None);
@@ -244,6 +273,12 @@ impl<N: Node> Changes<N> {
         let stream = WatchStream::new(Arc::clone(etcd.calls.node()));
         stream.create(0, watch.from_revision(after.next()));
         Self { stream, events: Vec::new().into_iter() }
+    }
+
+    /// Waits until a key is deleted, or the changes end.
+    async fn next_delete(&mut self) -> Result<()> {
+        while self.next().await?.is_some_and(|event| event.kind != EventKind::Delete) {}
+        Ok(())
     }
 
     async fn next(&mut self) -> Result<Option<Event>> {

@@ -35,8 +35,9 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
 
 use self::frame::{Code, StreamId, Violation};
-use self::session::Session;
+use self::session::{STOPPING, Session};
 use crate::body::{Body, Incoming};
+use crate::drain::GRACE_PERIOD;
 
 pub(crate) use self::memory::Memory;
 pub(crate) use self::session::{Exceeded, Limits};
@@ -59,8 +60,8 @@ pub(crate) trait Service: Send + Sync + 'static {
     fn limits(&self) -> Limits;
 }
 
-/// Serves a connection of which `input` was read already. After `stop`, it accepts no further
-/// requests, and ends with the last answer.
+/// Serves a connection of which `input` was read already. After `stop`, it accepts only the
+/// requests that are in flight, and ends with the last answer.
 pub(crate) async fn serve(
     socket: TcpStream,
     input: Vec<u8>,
@@ -79,7 +80,12 @@ pub(crate) async fn serve(
             ended = poll_fn(|context| connection.poll(context)) => return ended,
             _ = stop => {}
         }
-        connection.session.lock().go_away(Code::NoError, "the node stops");
+        connection.session.lock().announce_stop();
+        let polled = poll_fn(|context| connection.poll(context));
+        if let Ok(ended) = timeout(GRACE_PERIOD, polled).await {
+            return ended;
+        }
+        connection.session.lock().go_away(Code::NoError, STOPPING);
         poll_fn(|context| connection.poll(context)).await
     };
     let result = served.await;

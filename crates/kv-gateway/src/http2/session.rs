@@ -49,6 +49,9 @@ const MAX_EARLY_RESETS: usize = 10_000;
 /// How many frames of settings may arrive at once. Each can change the window of every stream.
 const MAX_SETTINGS: usize = 32;
 
+/// The reason in the `GOAWAY` of a graceful shutdown.
+pub(super) const STOPPING: &str = "the node stops";
+
 const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
 
 /// Beyond these, requests are refused.
@@ -77,6 +80,8 @@ pub(super) struct Session {
     streams: BTreeMap<StreamId, Stream>,
     /// The highest stream that the client has opened.
     last_stream: StreamId,
+    /// The client was told to open no further stream.
+    is_stop_announced: bool,
     /// No further stream is served.
     is_going_away: bool,
     early_resets: usize,
@@ -164,6 +169,7 @@ impl Session {
             expected: Expected::Preface,
             streams: BTreeMap::new(),
             last_stream: 0,
+            is_stop_announced: false,
             is_going_away: false,
             early_resets: 0,
             memory,
@@ -226,13 +232,27 @@ impl Session {
         }
     }
 
+    /// Tells the client to open no further stream, without rejecting those in flight (RFC 9113,
+    /// section 6.8). All of them have arrived when the ping is acknowledged.
+    pub(super) fn announce_stop(&mut self) {
+        if !self.is_going_away {
+            self.is_stop_announced = true;
+            self.put_go_away(MAX_NUMBER, Code::NoError, STOPPING);
+            self.put(frame::PING, 0, 0, &[0; 8]);
+        }
+    }
+
     /// Tells the client that later streams are not served, so that it may repeat them elsewhere.
     pub(super) fn go_away(&mut self, code: Code, reason: &str) {
         // A second one would name a later stream.
         if !std::mem::replace(&mut self.is_going_away, true) {
-            let numbers = [self.last_stream, code as u32].map(u32::to_be_bytes);
-            self.put(frame::GOAWAY, 0, 0, &[numbers.as_flattened(), reason.as_bytes()].concat());
+            self.put_go_away(self.last_stream, code, reason);
         }
+    }
+
+    fn put_go_away(&mut self, last_stream: StreamId, code: Code, reason: &str) {
+        let numbers = [last_stream, code as u32].map(u32::to_be_bytes);
+        self.put(frame::GOAWAY, 0, 0, &[numbers.as_flattened(), reason.as_bytes()].concat());
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -341,6 +361,7 @@ impl Session {
             frame::WINDOW_UPDATE => self.on_window_update(stream, frame.number().into())?,
             frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
             frame::PING if !frame.has(frame::ACK) => self.put(kind, frame::ACK, 0, frame.payload),
+            frame::PING if self.is_stop_announced => self.go_away(Code::NoError, STOPPING),
             // A client that goes away closes the connection when it has its answers. Unknown kinds
             // must be ignored.
             _ => {}

@@ -144,6 +144,17 @@ async fn a_stop_waits_for_requests_under_way_and_takes_no_others() {
 /// `POST /` with `http`, from the static table.
 const POST: &[u8] = &[0x83, 0x84, 0x86];
 
+#[test]
+fn a_request_that_crosses_the_announcement_of_a_stop_is_served() {
+    let (mut session, mut requests) = (Session::new(Memory::default(), LIMITS), Vec::new());
+    session.announce_stop();
+    let whole = END_HEADERS | END_STREAM;
+    let acknowledged = (PING, frame::ACK, 0, [0; 8].as_slice());
+    let input = frames([(HEADERS, whole, 1, POST), acknowledged, (HEADERS, whole, 3, POST)]);
+    session.receive(&input, &mut requests).unwrap();
+    assert_eq!(requests.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1]);
+}
+
 /// Returns the handshake of a client, and these frames.
 fn frames<'a>(frames: impl IntoIterator<Item = (u8, u8, StreamId, &'a [u8])>) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();

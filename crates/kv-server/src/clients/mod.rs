@@ -41,13 +41,13 @@ use std::collections::{HashMap, VecDeque};
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
-use kv_gateway::{Connections, HttpVersion};
+use kv_gateway::{AfterDrain, Connections, HttpVersion};
 use kv_proto::{Error, ServerHello, Setting, Welcome};
 use log::{debug, error};
 use mio::net::{TcpListener, TcpStream};
@@ -81,6 +81,9 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the server waits after that for clients to close their connections. Requests that were
 /// already on their way arrive within this time.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long a drain waits for the first bytes of connections that were just accepted.
+pub(crate) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The pause after a failure to accept a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -121,10 +124,34 @@ pub struct Elsewhere {
 /// The progress of a stop.
 #[derive(Debug, Default)]
 struct Closing {
+    /// A drain was requested.
+    drains: AtomicBool,
+    /// What follows the drain, until the gateway has it.
+    after_drain: Mutex<Option<AfterDrain>>,
     /// New requests are refused.
     refuses: AtomicBool,
     /// All replies are in the queue: the thread may end after it has sent them.
     is_final: AtomicBool,
+}
+
+/// Begins the drain from another thread.
+#[derive(Clone, Debug)]
+pub(crate) struct Drainer {
+    closing: Arc<Closing>,
+    replies: Replies,
+}
+
+impl Drainer {
+    /// Stops listening, so that new clients go to other nodes, and lets the gateway drain its
+    /// connections. Native connections need no drain: their clients retry what a stopping node
+    /// rejects. Only the first call has an effect.
+    pub(crate) fn drain(&self, after: impl FnOnce() + Send + 'static) {
+        let mut slot = self.closing.after_drain.lock().unwrap_or_else(PoisonError::into_inner);
+        if !self.closing.drains.swap(true, Ordering::AcqRel) {
+            *slot = Some(AfterDrain::new(after));
+            self.replies.wake();
+        }
+    }
 }
 
 impl Clients {
@@ -175,6 +202,7 @@ impl Clients {
             queue,
             closing: Arc::clone(&closing),
             accept_at: None,
+            drain_by: None,
             hellos: VecDeque::new(),
         };
         let thread = std::thread::Builder::new().name("clients".into()).spawn(move || {
@@ -210,6 +238,10 @@ impl Clients {
     /// Returns a sender for answers.
     pub fn replies(&self) -> Replies {
         self.replies.clone()
+    }
+
+    pub(crate) fn drainer(&self) -> Drainer {
+        Drainer { closing: Arc::clone(&self.closing), replies: self.replies() }
     }
 
     /// Refuses new requests, and soon drops the queue to the event loop. Replies to earlier
@@ -273,6 +305,8 @@ struct Server {
     queue: ReplyQueue,
     closing: Arc<Closing>,
     accept_at: Option<Instant>,
+    /// When the gateway begins its drain at the latest.
+    drain_by: Option<Instant>,
     /// The time until which each new connection must have sent its hello, in order.
     hellos: VecDeque<(Instant, usize)>,
 }
@@ -303,12 +337,33 @@ impl Server {
             self.send_requests(event_loop.as_ref());
             self.send_watch_calls();
             self.send_all();
+            if self.closing.drains.load(Ordering::Acquire) {
+                self.advance_drain();
+            }
             if is_final {
                 let by = *stop_by.get_or_insert_with(|| Instant::now() + STOP_TIMEOUT);
                 if self.has_finished() || Instant::now() >= by {
                     return self.finish(&mut events);
                 }
             }
+        }
+    }
+
+    /// Closes the listeners, and begins the drain of the gateway once that has all its connections.
+    #[cold]
+    fn advance_drain(&mut self) {
+        let now = Instant::now();
+        if !self.listeners.is_empty() {
+            // Closing a listener resets the connections in its queue.
+            self.accept_all();
+            self.listeners.clear();
+            self.drain_by = Some(now + FIRST_BYTES_TIMEOUT);
+        }
+        let is_due =
+            |by: &mut Instant| *by <= now || !self.connections.values().any(Connection::is_new);
+        if self.drain_by.take_if(is_due).is_some() {
+            let mut after = self.closing.after_drain.lock().unwrap_or_else(PoisonError::into_inner);
+            after.take().into_iter().for_each(|after| self.elsewhere.http.drain(after));
         }
     }
 
@@ -396,6 +451,7 @@ impl Server {
             self.hellos.front().map(|(by, _)| until(*by)),
             self.delayed.front().map(|(at, _)| until(*at)),
             self.accept_at.map(until),
+            self.drain_by.map(until),
         ];
         timeouts.into_iter().flatten().min()
     }

@@ -8,6 +8,7 @@ mod leases;
 mod maintenance;
 mod members;
 mod queues;
+mod stopping;
 mod streams;
 mod transactions;
 mod watches;
