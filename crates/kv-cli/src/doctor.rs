@@ -13,6 +13,7 @@ use kv_client::{Client, ClusterStatus, Connection, Deadline, Options};
 use serde::Serialize;
 
 use crate::failure::Failure;
+use crate::health::{Finding, Survey};
 use crate::metrics::{self, Metrics, Offset};
 use crate::output::{self, Format, size, written};
 use crate::settings;
@@ -37,22 +38,6 @@ const LEADER_CHANGES_PER_DAY: f64 = 10.0;
 /// A limit is reported when this part of it is used.
 const NEARLY_REACHED: f64 = 0.9;
 
-/// A problem and its remedy.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Finding {
-    /// The node that has it. `None` for the whole cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<u64>,
-    problem: String,
-    remedy: String,
-}
-
-impl Finding {
-    fn new(node: Option<u64>, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { node, problem: problem.into(), remedy: remedy.into() }
-    }
-}
-
 /// What a node tells besides its status.
 #[derive(Debug, Default)]
 struct Details {
@@ -76,7 +61,10 @@ pub(crate) fn run(
     let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
     let addresses = up.filter_map(|row| Some((row.member.id, row.member.client_address.as_ref()?)));
     let details: Vec<_> = addresses.map(|(id, address)| ask(id, address, can_serve)).collect();
-    let findings = examine(&cluster, can_serve, &details);
+    let mut findings = examine(&cluster, can_serve, &details);
+    // Only a missing quorum is worse.
+    let at = usize::from(!can_serve);
+    findings.splice(at..at, Survey::take(client, &cluster).findings(&cluster));
     print(&cluster, &findings, format, out)?;
     match findings.len() {
         0 => Ok(()),
@@ -114,9 +102,9 @@ fn print(
         let nodes = cluster.nodes.len();
         return written(output::json(out, &Report { nodes, findings }));
     }
-    let mut rows = findings.iter().map(|Finding { node, problem, remedy }| {
-        let place = node.map_or_else(|| "cluster".into(), |id| format!("node {id}"));
-        [&place, problem, remedy].map(|text| words::visible(text.as_bytes()))
+    let mut rows = findings.iter().map(|finding| {
+        [&finding.place(), &finding.problem, &finding.remedy]
+            .map(|text| words::visible(text.as_bytes()))
     });
     written(match format {
         _ if findings.is_empty() => writeln!(out, "all {} nodes are well", cluster.nodes.len()),

@@ -27,6 +27,7 @@ mod endpoints;
 mod events;
 mod export;
 mod failure;
+mod health;
 mod hints;
 mod history;
 mod input;

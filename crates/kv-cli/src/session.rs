@@ -113,10 +113,10 @@ impl Session {
                 Err(program::run_with_parent(parent, &command))
             }
             Action::Doctor => doctor::run(client, format, &mut out),
-            Action::Status { watch: false } => self.status(&mut out),
-            Action::Status { watch: true } => {
-                repeat::every_second(&mut out, |out| self.status(out))
-            }
+            Action::Status { watch: false } => status::run(&mut self.client, self.format, &mut out),
+            Action::Status { watch: true } => repeat::every_second(&mut out, |out| {
+                status::run(&mut self.client, self.format, out)
+            }),
             Action::Config { action } => settings::run(&action, client, format, &mut out),
             Action::Trace { action } => trace::run(&action, client, format, &mut out),
             Action::TransferLeader { id } => transfer::run(id, client, format, &mut out),
@@ -139,14 +139,6 @@ impl Session {
     pub(crate) fn kv(&self) -> Result<Kv, Failure> {
         let endpoints = self.client.endpoints().all();
         Ok(Kv::with_options(endpoints, *self.client.options())?)
-    }
-
-    /// Prints the status of all nodes. Fails if the cluster can neither read nor write.
-    fn status(&mut self, out: &mut impl Write) -> Result<(), Failure> {
-        let cluster = self.client.cluster_status()?;
-        let has_quorum = status::can_serve(&mut self.client, &cluster);
-        written(status::print(out, self.format, &cluster, has_quorum))?;
-        if has_quorum { Ok(()) } else { Err(Failure::NoQuorum) }
     }
 
     fn compact(&mut self, args: CompactArgs, out: &mut impl Write) -> Result<(), Failure> {

@@ -1,36 +1,47 @@
 //! Prints the status of all nodes: a table for people, an object for programs.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use comfy_table::Table;
 use kv_client::kv_proto::{Difference, DiskState, NodeStatus, Range, Role, Sending};
 use kv_client::{Client, ClusterStatus, NodeRow};
 use serde::Serialize;
 
-use crate::output;
-use crate::output::Format;
+use crate::failure::Failure;
+use crate::health::{Finding, Survey};
+use crate::output::{self, Format, written};
 use crate::words;
 
 /// Table cell of an unreachable node.
 const NOTHING: &str = "-";
 
-/// Prints the cluster's status. `has_quorum` tells whether the cluster can read and write.
-pub(crate) fn print(
-    out: &mut impl Write,
+/// Runs `status`. Fails if the cluster cannot serve, rejects writes, or has split. Lesser problems
+/// are only warnings, because scripts wait for this command during restarts and upgrades.
+pub(crate) fn run(
+    client: &mut Client,
     format: Format,
-    cluster: &ClusterStatus,
-    has_quorum: bool,
-) -> io::Result<()> {
-    match format {
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let cluster = client.cluster_status()?;
+    let has_quorum = can_serve(client, &cluster);
+    let survey = Survey::take(client, &cluster);
+    let findings = survey.findings(&cluster);
+    written(match format {
         Format::Text | Format::Table => {
-            let text = format!(
-                "{}\n{}",
-                table(cluster, output::terminal_columns()),
-                summary(cluster, has_quorum)
-            );
+            let table = table(&cluster, output::terminal_columns());
+            let warnings = findings.iter().map(|finding| {
+                format!("WARNING: {}: {}; {}", finding.place(), finding.problem, finding.remedy)
+            });
+            let lines = [table.to_string(), summary(&cluster, has_quorum)].into_iter();
+            let text = lines.chain(warnings).collect::<Vec<_>>().join("\n");
             output::line(out, words::visible(text.as_bytes()).as_bytes())
         }
-        Format::Json => output::json(out, &JsonStatus::from(cluster)),
+        Format::Json => output::json(out, &JsonStatus::new(&cluster, &survey, &findings)),
+    })?;
+    match findings.iter().find(|finding| finding.is_critical) {
+        _ if !has_quorum => Err(Failure::NoQuorum),
+        Some(worst) => Err(Failure::Unhealthy(format!("{}: {}", worst.place(), worst.problem))),
+        None => Ok(()),
     }
 }
 
@@ -172,10 +183,17 @@ pub(crate) fn leader(cluster: &ClusterStatus) -> Option<(u64, u64)> {
 }
 
 #[derive(Serialize)]
-struct JsonStatus {
+struct JsonStatus<'a> {
     /// Hexadecimal, as the servers' flags and logs have it.
     cluster_id: String,
     nodes: Vec<JsonNode>,
+    /// Hexadecimal too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeline: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level: Option<u32>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    findings: &'a [Finding],
 }
 
 /// The numbers of an unreachable node are null.
@@ -207,10 +225,16 @@ struct JsonNode {
     reason: Option<String>,
 }
 
-impl From<&ClusterStatus> for JsonStatus {
-    fn from(cluster: &ClusterStatus) -> Self {
-        let nodes = cluster.nodes.iter().map(JsonNode::from).collect();
-        Self { cluster_id: format!("{:016x}", cluster.cluster_id), nodes }
+impl<'a> JsonStatus<'a> {
+    fn new(cluster: &ClusterStatus, survey: &Survey, findings: &'a [Finding]) -> Self {
+        let health = survey.reference();
+        Self {
+            cluster_id: format!("{:016x}", cluster.cluster_id),
+            nodes: cluster.nodes.iter().map(JsonNode::from).collect(),
+            timeline: health.and_then(|it| it.timeline).map(|id| format!("{id:016x}")),
+            feature_level: health.map(|it| it.feature_level),
+            findings,
+        }
     }
 }
 

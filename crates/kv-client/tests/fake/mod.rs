@@ -311,6 +311,12 @@ impl Shared {
                 let reply = AnyReply::Time(self.time.get().copied());
                 return AnyResponse::done(id, self.header(), reply).write(out).is_ok();
             }
+            AnyCall::Admin(kv_proto::AdminCall::Health) => {
+                let mut health = kv_proto::admin::Health::default();
+                health.has_complete_state = true;
+                let reply = AnyReply::Admin(kv_proto::AdminReply::Health(health).into());
+                return AnyResponse::done(id, self.header(), reply).write(out).is_ok();
+            }
             AnyCall::Watch(watch) => match self.feed.get() {
                 None => return self.watch(id, &watch, out),
                 Some(feed) => {

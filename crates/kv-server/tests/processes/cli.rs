@@ -13,7 +13,7 @@ use crate::faults::{Fault, FaultyCluster, NODES, Uplink, sized};
 use crate::node::{Cluster, TIMEOUT, run, send_signal, server, wait_for};
 
 /// Returns the `kv-cli` beside the server. Cargo builds it only for tests of the whole workspace.
-fn kv_cli() -> Option<PathBuf> {
+pub(crate) fn kv_cli() -> Option<PathBuf> {
     let path = Path::new(server().get_program()).with_file_name("kv-cli");
     if !path.exists() {
         eprintln!("skipped: there is no {}; test with --workspace", path.display());
@@ -21,7 +21,7 @@ fn kv_cli() -> Option<PathBuf> {
     path.exists().then_some(path)
 }
 
-fn command(program: &Path, endpoints: &[String]) -> Command {
+pub(crate) fn command(program: &Path, endpoints: &[String]) -> Command {
     let mut command = Command::new(program);
     command.args(["--endpoints", &endpoints.join(","), "--timeout", "20s"]).stdin(Stdio::null());
     command

@@ -2,10 +2,12 @@
 
 use kv_gateway::etcd::client::Client;
 use kv_gateway::etcd::messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
-use kv_proto::FEATURE_LEVEL;
 use kv_proto::admin::{Alarm, Health};
+use kv_proto::{FEATURE_LEVEL, Import, Revision};
 
-use crate::node::{Cluster, wait_for};
+use crate::cli::{command, kv_cli};
+use crate::http::get;
+use crate::node::{Cluster, run, wait_for};
 
 fn health(cluster: &Cluster, id: usize) -> Health {
     cluster.client().health(&cluster.client_address(id)).unwrap().reply.unwrap()
@@ -36,4 +38,29 @@ fn a_node_reports_feature_levels_and_alarms() {
     });
     raise_alarm(&cluster, 1);
     assert_eq!(health(&cluster, 1).alarms, [Alarm::NoSpace]);
+}
+
+#[test]
+fn status_and_doctor_fail_if_writes_are_rejected_or_may_reach_another_cluster() {
+    let Some(program) = kv_cli() else { return };
+    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
+    cluster.wait_for_features();
+    let own = [cluster.client_address(1)];
+    let expect = |endpoints: &[String], problem: &str| {
+        for name in ["status", "doctor"] {
+            let (code, out, _) = run(command(&program, endpoints).arg(name));
+            assert!(code == Some(3) && out.contains(problem), "{name}: {code:?}\n{out}");
+        }
+    };
+    assert_eq!(run(command(&program, &own).arg("status")).0, Some(0));
+    expect(&[cluster.client_address(1), other.client_address(1)], "different clusters");
+
+    let mut import = Import::default();
+    import.revision = Revision::new(5);
+    cluster.client().import(&import).unwrap();
+    expect(&own, "an import is not finished");
+    assert_eq!(get(&own[0], "/readyz").0, 200, "the import must still reach the node");
+
+    raise_alarm(&cluster, 1);
+    expect(&own, "the alarm NOSPACE");
 }

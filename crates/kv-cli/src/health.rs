@@ -1,0 +1,340 @@
+//! [`Survey`]: the problems that both `status` and `doctor` report, beyond the status of each node.
+//!
+//! The status of a cluster has one row for each id, so it hides a second cluster with the same ids.
+//! The survey asks every endpoint by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::Duration;
+
+use kv_client::kv_proto::admin::Health;
+use kv_client::kv_proto::{DiskState, NodeStatus, Role};
+use kv_client::{Client, ClusterStatus, Options};
+use serde::Serialize;
+
+/// How long to wait for each response of a node.
+const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// A problem and its remedy.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Finding {
+    /// The node that has it. `None` for the whole cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) node: Option<u64>,
+    pub(crate) problem: String,
+    pub(crate) remedy: String,
+    /// Writes are rejected, or may go to the wrong cluster.
+    #[serde(skip)]
+    pub(crate) is_critical: bool,
+}
+
+impl Finding {
+    pub(crate) fn new(
+        node: Option<u64>,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self { node, problem: problem.into(), remedy: remedy.into(), is_critical: false }
+    }
+
+    fn critical(node: Option<u64>, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { is_critical: true, ..Self::new(node, problem, remedy) }
+    }
+
+    /// Returns "cluster", or the name of the node.
+    pub(crate) fn place(&self) -> String {
+        self.node.map_or_else(|| "cluster".into(), |id| format!("node {id}"))
+    }
+}
+
+/// The responses of one endpoint.
+#[derive(Clone, Debug)]
+struct Endpoint {
+    address: String,
+    cluster_id: u64,
+    status: NodeStatus,
+    /// `None` for a node of an earlier release.
+    health: Option<Health>,
+}
+
+impl Endpoint {
+    fn ask(address: &str) -> Option<Self> {
+        let client = Client::new([address], Options { timeout: NODE_TIMEOUT }).ok()?;
+        let (status, health) = (client.status(address).ok()?, client.health(address).ok()?.reply);
+        let (cluster_id, status) = (status.header.cluster_id, status.reply.node);
+        Some(Self { address: address.to_owned(), cluster_id, status, health })
+    }
+
+    fn id(&self) -> u64 {
+        self.status.member.id
+    }
+
+    fn name(&self) -> String {
+        format!("node {} at {}", self.id(), self.address)
+    }
+
+    /// Returns the health, if what it says about the cluster is reliable.
+    fn complete(&self) -> Option<&Health> {
+        self.health.as_ref().filter(|health| health.has_complete_state)
+    }
+}
+
+/// The responses of all endpoints.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// The id of the cluster that the status shows.
+    cluster_id: u64,
+    endpoints: Vec<Endpoint>,
+}
+
+impl Survey {
+    /// Asks the endpoints of `client`, except those of members that are down.
+    pub(crate) fn take(client: &Client, cluster: &ClusterStatus) -> Self {
+        let down = cluster.nodes.iter().filter(|row| row.status.is_err());
+        let down: Vec<_> = down.filter_map(|row| row.member.client_address.as_ref()).collect();
+        let addresses = client.endpoints().all().iter().filter(|it| !down.contains(it));
+        let ask = || {
+            let endpoints = thread::scope(|scope| {
+                let askers = addresses.clone().map(|it| scope.spawn(move || Endpoint::ask(it)));
+                let askers: Vec<_> = askers.collect();
+                askers.into_iter().filter_map(|asker| asker.join().ok()?).collect()
+            });
+            Self { cluster_id: cluster.cluster_id, endpoints }
+        };
+        let survey = ask();
+        // During a leader change, both nodes may have responded as leaders.
+        if survey.two_leaders().is_some() { ask() } else { survey }
+    }
+
+    /// Returns the health of the best informed node: the leader, if it reports one.
+    pub(crate) fn reference(&self) -> Option<&Health> {
+        let complete = self.own().filter(|it| it.complete().is_some());
+        complete.max_by_key(|it| (it.status.role == Role::Leader, it.status.term))?.complete()
+    }
+
+    /// Returns the endpoints with the cluster id of the status.
+    fn own(&self) -> impl Iterator<Item = &Endpoint> {
+        self.endpoints.iter().filter(|it| it.cluster_id == self.cluster_id)
+    }
+
+    /// Returns the problems, the worst first.
+    pub(crate) fn findings(&self, cluster: &ClusterStatus) -> Vec<Finding> {
+        let of_cluster =
+            [self.two_clusters(), self.two_leaders(), self.import(), full_disks(cluster)];
+        let mut findings: Vec<_> = of_cluster.into_iter().flatten().collect();
+        // Two addresses may lead to one node.
+        let nodes: BTreeMap<_, _> =
+            self.own().filter_map(|it| Some((it.id(), it.health.as_ref()?))).collect();
+        for (id, health) in nodes {
+            findings.extend(health.alarms.iter().map(|alarm| {
+                let problem = format!(
+                    "it rejects writes through etcd's API, because a client raised the alarm {}",
+                    alarm.name()
+                );
+                Finding::critical(Some(id), problem, "run 'etcdctl alarm disarm' at this node")
+            }));
+            if !health.has_complete_state {
+                findings.push(Finding::new(
+                    Some(id),
+                    "it has no complete state yet, so it serves no stale reads or watches",
+                    "wait until it has caught up, and see that it reaches the leader",
+                ));
+            }
+        }
+        findings.extend(self.held_back_level());
+        findings
+    }
+
+    fn two_clusters(&self) -> Option<Finding> {
+        let mut clusters = BTreeMap::<_, Vec<String>>::new();
+        for endpoint in &self.endpoints {
+            let timeline = endpoint.health.as_ref().and_then(|health| health.timeline);
+            clusters.entry((endpoint.cluster_id, timeline)).or_default().push(endpoint.name());
+        }
+        // A node without a timeline may only be behind.
+        let named: BTreeSet<_> = clusters.keys().filter_map(|(id, it)| it.map(|_| *id)).collect();
+        clusters.retain(|(id, timeline), _| timeline.is_some() || !named.contains(id));
+        let described = clusters.iter().map(|((id, timeline), nodes)| {
+            let timeline = timeline.map(|it| format!(", timeline {it:016x}")).unwrap_or_default();
+            format!("{} (cluster {id:016x}{timeline})", nodes.join(", "))
+        });
+        let described = described.collect::<Vec<_>>().join(" and ");
+        (clusters.len() > 1).then(|| {
+            Finding::critical(
+                None,
+                format!("the endpoints belong to different clusters: {described}"),
+                "correct the endpoints, or stop the nodes that do not belong here and keep their \
+                 data directories: a client may write to either cluster",
+            )
+        })
+    }
+
+    fn two_leaders(&self) -> Option<Finding> {
+        // A follower may name a leader that is not among the endpoints. In another term, that is
+        // only out of date.
+        let leading = self.own().filter(|it| it.status.role == Role::Leader);
+        let mut leaders: BTreeSet<_> = leading.map(|it| (it.id(), it.status.term)).collect();
+        let terms: BTreeSet<_> = leaders.iter().map(|(_, term)| *term).collect();
+        let named = self.own().filter_map(|it| Some((it.status.leader?, it.status.term)));
+        leaders.extend(named.filter(|(_, term)| terms.contains(term)));
+        let described = leaders.iter().map(|(id, term)| format!("node {id} in term {term}"));
+        let described = described.collect::<Vec<_>>().join(" and ");
+        (leaders.len() > 1).then(|| {
+            Finding::critical(
+                None,
+                format!("there is more than one leader: {described}"),
+                "if this persists, the cluster has split: stop the nodes that were started on an \
+                 empty or old data directory, and keep their directories",
+            )
+        })
+    }
+
+    fn import(&self) -> Option<Finding> {
+        self.reference()?.is_importing.then(|| {
+            Finding::critical(
+                None,
+                "an import is not finished, so writes are rejected",
+                "wait for it; if it was interrupted, run the same 'kv-cli import' again",
+            )
+        })
+    }
+
+    fn held_back_level(&self) -> Option<Finding> {
+        let reference = self.reference()?;
+        let level = reference.feature_level;
+        let supported = || self.own().filter_map(|it| Some((it.id(), it.health.as_ref()?)));
+        let mut members = reference.member_levels.clone();
+        members.extend(supported().map(|(id, health)| (id, Some(health.supported_level))));
+        let highest = members.values().flatten().copied().max().filter(|it| *it > level)?;
+        let holders = members.iter().filter_map(|(id, supported)| match supported {
+            None => Some(format!("node {id} has not connected")),
+            Some(supported) if *supported <= level => {
+                Some(format!("node {id} runs an earlier release"))
+            }
+            Some(_) => None,
+        });
+        let holders = holders.collect::<Vec<_>>().join(", ");
+        // Without one, the leader is about to raise the level.
+        (!holders.is_empty()).then(|| {
+            Finding::new(
+                None,
+                format!(
+                    "its feature level is held back at {level} of {highest}, so newer features \
+                     are rejected: {holders}"
+                ),
+                "upgrade, start or remove these nodes",
+            )
+        })
+    }
+}
+
+/// Finds out whether full disks stop the writes of the whole cluster.
+fn full_disks(cluster: &ClusterStatus) -> Option<Finding> {
+    let up = || cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
+    let full: Vec<_> = up().filter(|node| node.disk == DiskState::Full).collect();
+    let lacks_majority = !full.is_empty() && up().count() - full.len() <= cluster.nodes.len() / 2;
+    (lacks_majority || full.iter().any(|node| node.role == Role::Leader)).then(|| {
+        Finding::critical(
+            None,
+            "writes fail, because the leader or a majority has no disk space",
+            "free disk space: writes resume by themselves",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_client::NodeRow;
+    use kv_client::kv_proto::Member;
+
+    use super::*;
+
+    /// Returns three healthy nodes, of which the first leads.
+    fn healthy() -> Vec<Endpoint> {
+        let endpoint = |id: u64| {
+            let status = NodeStatus {
+                member: Member { id, raft_address: String::new(), client_address: None },
+                role: if id == 1 { Role::Leader } else { Role::Follower },
+                term: 2,
+                leader: Some(1),
+                commit_index: 9,
+                applied_index: 9,
+                last_index: 9,
+                state_digest: 0,
+                version: String::new(),
+                disk: DiskState::Fine,
+                sending: Vec::new(),
+            };
+            let mut health = Health::default();
+            (health.timeline, health.feature_level, health.supported_level) = (Some(10), 4, 4);
+            health.member_levels = (1..=3).filter(|it| *it != id).map(|it| (it, Some(4))).collect();
+            health.has_complete_state = true;
+            Endpoint { address: format!("host:{id}"), cluster_id: 7, status, health: Some(health) }
+        };
+        (1..=3).map(endpoint).collect()
+    }
+
+    fn health(endpoint: &mut Endpoint) -> &mut Health {
+        endpoint.health.as_mut().expect("it runs this release")
+    }
+
+    /// Returns the problems after a change, with "!" before those that are critical.
+    fn problems(change: impl FnOnce(&mut Vec<Endpoint>)) -> String {
+        let mut endpoints = healthy();
+        change(&mut endpoints);
+        let row = |Endpoint { status, .. }: &Endpoint| NodeRow {
+            member: status.member.clone(),
+            status: Ok(status.clone()),
+            difference: None,
+        };
+        let cluster = ClusterStatus { cluster_id: 7, nodes: endpoints.iter().map(row).collect() };
+        let findings = Survey { cluster_id: 7, endpoints }.findings(&cluster).into_iter();
+        findings.map(|it| if it.is_critical { "!" } else { "" }.to_owned() + &it.problem).collect()
+    }
+
+    #[test]
+    fn nodes_that_are_only_behind_or_listed_twice_are_no_problem() {
+        assert_eq!(problems(|all| all.push(all[0].clone())), "");
+        assert_eq!(problems(|all| health(&mut all[2]).timeline = None), "");
+        assert_eq!(problems(|all| (all[2].status.term, all[2].status.leader) = (1, Some(2))), "");
+        assert_eq!(problems(|all| all[2].status.disk = DiskState::Full), "");
+    }
+
+    #[test]
+    fn a_split_is_found_by_ids_timelines_or_leaders() {
+        let different = "!the endpoints belong to different clusters";
+        assert!(problems(|all| all[2].cluster_id = 8).starts_with(different));
+        let found = problems(|all| health(&mut all[2]).timeline = Some(11));
+        assert!(found.starts_with(different), "{found}");
+        assert!(found.ends_with("host:3 (cluster 0000000000000007, timeline 000000000000000b)"));
+        let two = "!there is more than one leader: node 1 in term 2 and node 3 in term";
+        let leads = |all: &mut Vec<Endpoint>| {
+            let status = &mut all[2].status;
+            (status.role, status.leader, status.term) = (Role::Leader, Some(3), 1);
+        };
+        assert_eq!(problems(leads), format!("{two} 1"));
+        assert_eq!(problems(|all| all[1].status.leader = Some(3)), format!("{two} 2"));
+    }
+
+    #[test]
+    fn the_members_that_hold_the_feature_level_back_are_named() {
+        let found = problems(|all| {
+            all.truncate(2);
+            all[1].health = None;
+            health(&mut all[0]).feature_level = 3;
+            health(&mut all[0]).member_levels = [(2, Some(3)), (3, None)].into();
+        });
+        assert!(found.starts_with("its feature level is held back at 3 of 4"), "{found}");
+        assert!(found.ends_with("node 2 runs an earlier release, node 3 has not connected"));
+    }
+
+    #[test]
+    fn states_that_reject_writes_are_critical() {
+        assert!(problems(|all| health(&mut all[0]).is_importing = true).starts_with("!an import"));
+        assert!(problems(|all| all[0].status.disk = DiskState::Full).starts_with("!writes fail"));
+        let followers = |all: &mut Vec<Endpoint>| {
+            all[1..].iter_mut().for_each(|it| it.status.disk = DiskState::Full);
+        };
+        assert!(problems(followers).starts_with("!writes fail"));
+    }
+}
