@@ -20,6 +20,7 @@ use raft_node::replica::{LogRetention, Stage, StageEvent};
 use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem, SyncTimes};
 
 use crate::backups::{Backups, Work};
+use crate::change_log::ChangeLog;
 use crate::clients::{Replies, Reply, reply_bytes};
 use crate::cluster_settings::SettingsInForce;
 use crate::completeness::Completeness;
@@ -75,6 +76,7 @@ pub struct KvBackend {
     sync_times: Arc<SyncTimes>,
     alarms: RaisedAlarms,
     completeness: Completeness,
+    change_log: ChangeLog,
 }
 
 impl KvBackend {
@@ -123,6 +125,7 @@ impl KvBackend {
             sync_times: Arc::default(),
             alarms: RaisedAlarms::default(),
             completeness: Completeness::Complete,
+            change_log: ChangeLog::default(),
         };
         backend.listen_to_store();
         backend.publish_timeline();
@@ -156,6 +159,16 @@ impl KvBackend {
         self.completeness.finish();
         self.report_completeness();
         self.watches.iter().for_each(WatchThread::open);
+        self.log_changes();
+    }
+
+    /// Logs changes of the members and settings, except those that a node replays from the past.
+    fn log_changes(&mut self) {
+        if self.completeness.is_complete()
+            && let Ok(membership) = self.membership()
+        {
+            self.change_log.note(&membership, self.state_machine.store().settings());
+        }
     }
 
     fn report_completeness(&self) {
@@ -269,6 +282,7 @@ impl KvBackend {
         }
         self.known_changes = store.member_changes();
         self.follow_settings();
+        self.log_changes();
         let store = self.state_machine.store();
         let records = Arc::clone(store.member_records());
         // An error means that the loop has stopped; then the event is not needed.

@@ -24,7 +24,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kv_proto::{BackupPiece, Consistency, Error, Header, Reply as ProtoReply};
 use kv_store::snapshot::{Snapshot, Snapshots};
 use kv_store::{RevisionTime, StoreError};
-use log::{error, info};
+use log::{debug, error};
 use raft_node::Clock;
 
 use crate::clients::{Replies, Reply};
@@ -179,7 +179,7 @@ impl Worker {
         if let Some(time) = time {
             snapshot.set_time(time);
         }
-        info!("a client backs up the state at index {}", snapshot.position().index);
+        debug!("a client backs up the state at index {}", snapshot.position().index);
         self.open.insert(connection, Open { snapshot, asked_at: Instant::now() });
         Ok(())
     }

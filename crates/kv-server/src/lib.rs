@@ -43,6 +43,7 @@
 
 mod apply;
 mod backups;
+mod change_log;
 mod clients;
 mod cluster_settings;
 mod completeness;

@@ -46,7 +46,15 @@ pub fn start(format: LogFormat, is_verbose: bool, target: Target) {
 /// Sets how much is logged from now on. Has no effect if `RUST_LOG` is set.
 pub fn set_verbose(is_verbose: bool) {
     if std::env::var_os("RUST_LOG").is_none() {
-        log::set_max_level(if is_verbose { LevelFilter::Debug } else { LevelFilter::Warn });
+        log::set_max_level(if is_verbose { LevelFilter::Debug } else { LevelFilter::Info });
+    }
+}
+
+/// Logs only warnings and errors from now on, for commands whose output is for a person. Has no
+/// effect if `RUST_LOG` is set.
+pub fn set_quiet() {
+    if std::env::var_os("RUST_LOG").is_none() {
+        log::set_max_level(LevelFilter::Warn);
     }
 }
 

@@ -46,6 +46,9 @@ fn main() -> ExitCode {
     }
     if let Some(command) = options.command {
         logging::start(format, is_verbose, Target::Stderr);
+        if !is_verbose {
+            logging::set_quiet();
+        }
         warn_of(&configuration);
         return offline(command);
     }

@@ -177,9 +177,11 @@ impl KnownPeers {
                         .record(peer, Some(shown))
                         .map_err(|error| cannot_record(peer, &error))?;
                     directories.recorded.insert(peer, before);
-                    let what =
-                        if before.is_some() { "rejoins" } else { "is met for the first time" };
-                    log::info!("{peer} {what}, with the data directory {shown}");
+                    let (level, what) = match before {
+                        Some(_) => (log::Level::Info, "rejoins"),
+                        None => (log::Level::Debug, "is met for the first time"),
+                    };
+                    log::log!(level, "{peer} {what}, with the data directory {shown}");
                 }
             }
         }

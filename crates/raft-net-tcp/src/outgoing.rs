@@ -249,7 +249,7 @@ fn report(shared: &Shared, link: &Link, address: &str, end: &AttemptEnd) {
         // This node ended it, or is about to call elsewhere.
         _ if link.address() != address => {}
         AttemptEnd::NotReached(error) if shared.may_log(Some(peer), Problem::Dial) => {
-            log::info!("cannot connect to {peer} at {address}: {error}; still trying");
+            log::debug!("cannot connect to {peer} at {address}: {error}; still trying");
         }
         AttemptEnd::Refused(refusal) => report_refusal(shared, link, address, refusal),
         AttemptEnd::NotWanted(why) if shared.may_log(Some(peer), Problem::NotWanted(why.code)) => {

@@ -228,7 +228,9 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 Effect::FollowPeers(peers) => self.runtime.follow_peers(peers),
                 Effect::Fail(waiter, error) => failures.push((waiter, error)),
                 Effect::RoleChanged(change) => {
-                    info!("{} {}", self.own, log_messages::role(&change, self.own));
+                    // One line for each leader change: an election has many steps, and may fail.
+                    let level = if change.leader.is_some() { Level::Info } else { Level::Debug };
+                    log!(level, "{} {}", self.own, log_messages::role(&change, self.own));
                 }
                 Effect::Trace(event) => {
                     trace(self.own, &event, &mut self.warnings, &self.problems);

@@ -29,6 +29,7 @@ mod keepalive;
 mod leases;
 mod limits;
 mod linearizability;
+mod logging;
 mod members;
 mod names;
 mod node;

@@ -95,8 +95,7 @@ fn a_node_that_stops_reports_it_and_how_to_end_it_at_once() {
     assert_eq!(terminate(&mut child, "-INT").code(), Some(0));
     let mut said = String::new();
     stderr.read_to_string(&mut said).unwrap();
-    let one_line = said.lines().collect::<Vec<_>>();
-    assert_eq!(one_line.len(), 1, "{said}");
+    assert_eq!(said.lines().filter(|line| !line.contains("INFO")).count(), 1, "{said}");
     assert!(said.contains("Ctrl-C") && said.contains("a second one ends it at once"), "{said}");
 }
 

@@ -1,0 +1,51 @@
+//! [`ChangeLog`]: logs changes of the members and the settings, one line each.
+
+use std::time::Duration;
+
+use flags::{Size, duration_text};
+use kv_proto::admin::Membership;
+use kv_proto::settings::Unit;
+use kv_proto::{ClusterSettings, Setting};
+use log::info;
+
+/// The members and settings that the log has seen last.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeLog(Option<(String, ClusterSettings)>);
+
+impl ChangeLog {
+    /// Logs what differs from the previous call. The first call logs nothing.
+    pub(crate) fn note(&mut self, membership: &Membership, settings: ClusterSettings) {
+        let members = members(membership);
+        if let Some((known_members, known_settings)) = &self.0 {
+            if *known_members != members {
+                info!("the members have changed: {members}");
+            }
+            for &setting in Setting::ALL {
+                match settings.get(setting) {
+                    value if value == known_settings.get(setting) => {}
+                    Some(value) => info!("the setting {setting} is now {}", show(setting, value)),
+                    None => info!("the setting {setting} has its default again"),
+                }
+            }
+        }
+        self.0 = Some((members, settings));
+    }
+}
+
+fn members(membership: &Membership) -> String {
+    let list = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    let voters = list(&membership.voters);
+    match &*membership.learners {
+        [] => format!("voters {voters}"),
+        learners => format!("voters {voters}; learners {}", list(learners)),
+    }
+}
+
+fn show(setting: Setting, value: u64) -> String {
+    match setting.unit() {
+        _ if value == u64::MAX => "unlimited".to_owned(),
+        Unit::Millis => duration_text(Duration::from_millis(value)),
+        Unit::Bytes => Size(value).to_string(),
+        _ => value.to_string(),
+    }
+}
