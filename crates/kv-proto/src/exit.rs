@@ -34,7 +34,7 @@ impl ExitCode {
         match error {
             _ if error.outcome() == Outcome::Unknown => Self::Unknown,
             Error::KeyNotFound | Error::LeaseNotFound { .. } => Self::NotFound,
-            _ if error.is_temporary() => Self::Unavailable,
+            _ if error.is_temporary() || error.is_level_missing() => Self::Unavailable,
             _ => Self::Usage,
         }
     }

@@ -25,6 +25,7 @@
 //!   takes in the state of other nodes.
 //! * `maintenance` runs periodic tasks: it compares the states of the nodes, and removes old
 //!   revisions. `peers` follows the members, also when this node was down meanwhile.
+//!   `own_address` keeps the cluster's record of this node's addresses true.
 //! * `node_calls` sends requests to other members. `known_timeline` has what clients learn.
 //! * [`offline`] has the subcommands for stopped nodes. `timeline` chooses the revision at which a
 //!   restored or recovered cluster continues.
@@ -57,6 +58,7 @@ mod maintenance;
 mod metrics;
 mod node_calls;
 pub mod offline;
+mod own_address;
 mod peers;
 mod readers;
 mod replica;
@@ -73,4 +75,4 @@ mod watches;
 pub use config::{Command, LogCommand, NodeOptions, Options, Origins, Settings, SnapshotCommand};
 pub use server::{Server, Stopper};
 pub use signals::SignalThread;
-pub use startup::join;
+pub use startup::arrive;

@@ -59,7 +59,16 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(report_panic));
     logging::start(format, is_verbose, Target::Pipe(console::log_target()));
     warn_of(&configuration);
-    let node = match kv_server::join(options.node) {
+    // First, because a node may wait for the others for a long time.
+    let signals = match SignalThread::start(configuration.clone()) {
+        Ok(signals) => signals,
+        Err(error) => {
+            print_error(&error);
+            console::finish();
+            return ExitCode::FAILURE;
+        }
+    };
+    let node = match kv_server::arrive(options.node) {
         Ok(node) => node,
         Err(error) => {
             print_error(&error);
@@ -68,7 +77,7 @@ fn main() -> ExitCode {
         }
     };
     let code = match Settings::try_from(node) {
-        Ok(settings) => match serve(&settings, configuration) {
+        Ok(settings) => match serve(&settings, signals) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 print_error(&error);
@@ -153,8 +162,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
 }
 
 /// Serves until a signal asks to stop.
-fn serve(settings: &Settings, configuration: Configuration) -> Outcome {
-    let signals = SignalThread::start(configuration)?;
+fn serve(settings: &Settings, signals: SignalThread) -> Outcome {
     let server = Server::start(settings)?;
     signals.control(&server);
     print_addresses(&server, settings.node_id);

@@ -26,8 +26,8 @@ use crate::peers::Peers;
 use crate::replica::{Event, Notice, Replica, RequestId};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
-    Recovery, StartError, descriptors, directory, listen_to_peers, network_config, recover, rejoin,
-    store_options,
+    Recovery, StartError, descriptors, directory, discovery, listen_to_peers, network_config,
+    recover, rejoin, restart_if_superseded, store_options,
 };
 use crate::state_machine::version;
 use crate::timeline::Recorder;
@@ -85,7 +85,8 @@ impl Server {
         let raft_listener = listen_to_peers(settings.raft_bind)?;
         let client_binds = [&settings.client_bind].into_iter().chain(&settings.more_client_binds);
         let listeners = client_binds.copied().map(listen).collect::<Result<_, _>>()?;
-        let Recovery { cluster_id, log, store, mut replica, clock, moved } = recover(settings)?;
+        let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
+            recover(settings)?;
         let data = describe(&settings.data_dir, &replica);
         let timing = LoopTiming {
             idle_wait: settings.timing.event_loop_delay,
@@ -136,8 +137,13 @@ impl Server {
         };
         let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.flags);
         let peers = Peers::new(settings.node_id, settings.members.clone(), events.clone());
-        let news =
-            NodeNews { moved, changed_flags, settings: in_force.clone(), peers: peers.clone() };
+        let news = NodeNews {
+            own_address: Some(own_address),
+            changed_flags,
+            settings: in_force.clone(),
+            peers: peers.clone(),
+        };
+        let discovery = discovery(settings, &store);
         let parts = Parts {
             replica,
             clock,
@@ -153,17 +159,23 @@ impl Server {
             fail: Box::new(fail),
             problems: problem_handler(settings),
         };
-        let engine = Engine::start(parts, senders, inbox, |snapshots, sync_times| {
-            let outbound = OutboundSnapshots::new(snapshots);
-            let backend =
-                KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
-            Ok(backend
-                .with_watches(watch_thread)
-                .with_sync_times(sync_times)
-                .with_alarms(http.alarms())
-                .with_completeness(completeness)
-                .following(in_force, peers))
-        })?;
+        let engine = Engine::start_discovering(
+            parts,
+            discovery,
+            senders,
+            inbox,
+            |snapshots, sync_times| {
+                let outbound = OutboundSnapshots::new(snapshots);
+                let backend =
+                    KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
+                Ok(backend
+                    .with_watches(watch_thread)
+                    .with_sync_times(sync_times)
+                    .with_alarms(http.alarms())
+                    .with_completeness(completeness)
+                    .following(in_force, peers))
+            },
+        )?;
         let calls = connect_nodes(identity, &engine, &clients, &http);
         let observer = Observer {
             calls: calls.clone(),
@@ -296,9 +308,13 @@ fn listen(address: SocketAddr) -> Result<TcpListener, StartError> {
 fn problem_handler(settings: &Settings) -> ProblemHandler {
     let own = NodeId::new(settings.node_id);
     let (members, dir) = (settings.members.clone(), settings.data_dir.clone());
+    let restarts_itself = settings.restarts_itself;
     ProblemHandler::new(move |problem| {
         let explained = log_messages::problem(problem, own, &members, &dir);
         if problem.is_fatal() {
+            if restarts_itself {
+                restart_if_superseded(&dir, own);
+            }
             console::halt(&explained);
         }
         warn!("{explained}");
@@ -328,7 +344,6 @@ fn start_maintenance(
 ) -> io::Result<MaintenanceThread> {
     let maintenance = Maintenance {
         node_id: settings.node_id,
-        cluster_id: calls.cluster_id,
         calls,
         client_delay: settings.timing.client_delay,
         data_dir: settings.data_dir.clone(),

@@ -45,22 +45,40 @@ impl<N: Node> Etcd<N> {
     /// Announces a member. It takes its place when it starts with `--join`.
     pub(super) async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse> {
         let raft_address = address(&request.peer_urls)?;
-        let members = self.confirmed_members().await?;
-        if is_taken(&raft_address, members.iter()) {
-            return Err(URL_EXISTS);
-        }
-        // The ids of removed members are not used again.
-        let records = self.node.report().await?.members;
-        let used = members.iter().map(|member| member.id).chain(records.0.keys().copied());
-        let id = used.max().unwrap_or_default().saturating_add(1);
         let role = if request.is_learner { NewMember::Learner } else { NewMember::Voter };
-        let client_address = String::new();
-        self.change_members(MemberCommand::Add { id, raft_address, client_address, role }).await?;
+        let mut id = self.free_id(&raft_address).await?;
+        loop {
+            let (address, client_address) = (raft_address.clone(), String::new());
+            let add = MemberCommand::Add { id, raft_address: address, client_address, role };
+            match self.change_members(add).await {
+                Ok(()) => break,
+                // Concurrent additions choose the same id, and one of them gets it.
+                Err(error @ Error::InvalidOptions { .. }) => {
+                    let next = self.free_id(&raft_address).await?;
+                    if std::mem::replace(&mut id, next) == next {
+                        return Err(error.into());
+                    }
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
         self.wait_until(|report| follows_as_learner(report, id) || is_connected(report, id))
             .await?;
         let (header, members) = self.members().await?;
         let member = members.iter().find(|member| member.id == id).cloned();
         Ok(MemberAddResponse { header: Some(header), member, members })
+    }
+
+    /// Returns the id for a new member at this address.
+    async fn free_id(&self, raft_address: &str) -> Result<u64> {
+        let members = self.confirmed_members().await?;
+        if is_taken(raft_address, members.iter()) {
+            return Err(URL_EXISTS);
+        }
+        // The ids of removed members are not used again.
+        let records = self.node.report().await?.members;
+        let used = members.iter().map(|member| member.id).chain(records.0.keys().copied());
+        Ok(used.max().unwrap_or_default().saturating_add(1))
     }
 
     pub(super) async fn member_remove(

@@ -6,6 +6,7 @@
 
 mod command_line;
 mod members;
+mod node_id;
 mod options;
 mod origins;
 mod settings;
@@ -15,7 +16,6 @@ pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, RestoreOptions};
 pub use members::Members;
 pub(crate) use members::cluster_id_of;
-pub(crate) use options::MemberOptions;
 pub use options::NodeOptions;
 pub use origins::Origins;
 pub use settings::Settings;

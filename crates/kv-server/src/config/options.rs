@@ -9,6 +9,7 @@ use kv_proto::{ClusterSettings, Setting};
 use raft_node::replica::LogRetention;
 
 use super::members::Members;
+use super::node_id::NodeIdFlag;
 use super::origins::Origins;
 use super::timing::{Span, TimingMode};
 use crate::logging::LogFormat;
@@ -20,8 +21,8 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub member: MemberOptions,
 
-    /// The id of a restored or recovered cluster, as 'kv-server restore' printed it. Only needed
-    /// with a new data directory; others store it [default: a hash of --cluster]
+    /// The id of the cluster. Only needed with an empty data directory, if the other members run
+    /// an earlier release and were restored or have moved [default: a hash of --cluster]
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]
     pub cluster_id: Option<u64>,
 
@@ -46,17 +47,17 @@ pub struct NodeOptions {
     #[arg(value_parser = whole(1..=u16::MAX))]
     pub client_port_offset: u16,
 
-    /// Start a member that has lost its data directory. It gets its data from the other members,
-    /// which must all be running, and does not vote until it has everything. With --join, it
-    /// gets its id from them too
+    /// Never start as a new node: this member has lost its data directory. Without the flag, a node
+    /// finds that out from the other members. They must all be running for it to rejoin
     #[arg(long)]
     pub rejoin: bool,
 
-    /// Become a member of the running cluster to which the node at this Raft address belongs. This
-    /// node gets its id and its data from there. With a data directory that has joined, the flag
-    /// only says so
-    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["cluster", "cluster_id"])]
-    pub join: Option<Address>,
+    /// Become a member of the cluster that the nodes at these Raft addresses belong to, and wait
+    /// until one of them responds. This node gets its id and its data from there. Keep the flag
+    /// for later starts
+    #[arg(long, value_name = "HOST:PORT,...", conflicts_with_all = ["cluster", "cluster_id"])]
+    #[arg(value_delimiter = ',')]
+    pub join: Vec<Address>,
 
     /// With --join: follow the cluster, and never vote
     #[arg(long, requires = "join")]
@@ -86,6 +87,18 @@ pub struct NodeOptions {
     /// How the log is written
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
     pub log_format: LogFormat,
+
+    /// The list of `--cluster`, after the members of the data directory have taken its place.
+    #[arg(skip)]
+    pub(crate) listed: Option<Members>,
+
+    /// A running member has named the members, so `--cluster` is up to date.
+    #[arg(skip)]
+    pub(crate) knows_members: bool,
+
+    /// The process is this node alone, so it may replace itself with a new run.
+    #[arg(skip)]
+    pub(crate) restarts_itself: bool,
 }
 
 impl NodeOptions {
@@ -107,10 +120,10 @@ impl NodeOptions {
 /// The identity of the node and its cluster.
 #[derive(Clone, Debug, Args)]
 pub struct MemberOptions {
-    /// The id of this node in --cluster
-    #[arg(long, value_name = "ID", default_value_t = 1)]
-    #[arg(value_parser = whole(1..=u64::MAX))]
-    pub node_id: u64,
+    /// The id of this node in --cluster. A host name such as kv-0 stands for its number plus one,
+    /// and the word 'hostname' for the name of this machine. With --join, only a name counts
+    #[arg(long, value_name = "ID", default_value = "1")]
+    pub node_id: NodeIdFlag,
 
     /// The address at which to listen for other nodes [default: this node's address in --cluster,
     /// or 127.0.0.1:8080]

@@ -23,6 +23,14 @@ pub struct Settings {
     pub node_id: u64,
     /// All members of the cluster.
     pub members: Members,
+    /// The members that `--cluster` lists, if the data directory has been asked for `members`.
+    pub(crate) listed: Option<Members>,
+    /// The addresses of `--join`.
+    pub(crate) contacts: Vec<Address>,
+    /// A running member has named `members`.
+    pub(crate) knows_members: bool,
+    /// The process may replace itself with a new run.
+    pub(crate) restarts_itself: bool,
     /// The address at which to listen for other nodes.
     pub raft_bind: SocketAddr,
     /// The address at which to listen for clients.
@@ -65,6 +73,11 @@ impl Settings {
     pub(crate) fn bootstrap_members(&self) -> ClusterConfig {
         let is_founder = !self.data_dir.join(JOINED_FILE).exists();
         if is_founder { self.members.to_config() } else { ClusterConfig::default() }
+    }
+
+    /// Returns the address at which the other nodes reach this one. Its host may be unspecified.
+    pub(crate) fn own_address(&self) -> Address {
+        self.members.address(self.node_id).cloned().unwrap_or_else(|| self.raft_bind.into())
     }
 
     /// Returns the path of the state file.
@@ -144,6 +157,10 @@ impl TryFrom<NodeOptions> for Settings {
             client_address,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             members,
+            listed: options.listed,
+            contacts: options.join,
+            knows_members: options.knows_members,
+            restarts_itself: options.restarts_itself,
             data_dir,
             keep_revisions: options.history.keep_revisions,
             flags,
@@ -178,6 +195,7 @@ impl TryFrom<MemberOptions> for MemberSettings {
 
     fn try_from(options: MemberOptions) -> Result<Self, SettingsError> {
         let MemberOptions { node_id, bind, advertise, cluster, data_dir } = options;
+        let node_id = node_id.id;
         let bind = match (bind, &cluster) {
             (Some(bind), _) => bind,
             (None, Some(members)) => own_address(members, node_id)?.clone(),

@@ -23,9 +23,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Answer, ConnectionError};
+use kv_proto::admin::Membership;
 use kv_proto::{
-    AnyCall, AnyReply, Call, ClusterCommand, ClusterSettings, Command, Compact, Difference,
-    DigestsReply, Error, Member, MemberCommand, Reply, Revision, Role,
+    AdminCall, AdminReply, AnyCall, AnyReply, Call, ClusterCommand, ClusterSettings, Command,
+    Compact, Difference, DigestsReply, Error, Member, Reply, Revision, Role, StatusReply,
 };
 use log::{debug, error, info, warn};
 use raft_core::NodeId;
@@ -37,7 +38,8 @@ use revision_ages::RevisionAges;
 
 use crate::cluster_settings::{ChangedFlags, SettingsInForce};
 use crate::node_calls::NodeCalls;
-use crate::peers::{self, Peers};
+use crate::own_address::OwnAddress;
+use crate::peers::Peers;
 use crate::{console, log_messages};
 
 /// The time between two rounds.
@@ -61,8 +63,6 @@ const COMPACTIONS_PER_ROUND: usize = 4;
 pub(crate) struct Maintenance {
     /// The id of this node.
     pub(crate) node_id: u64,
-    /// The id of its cluster.
-    pub(crate) cluster_id: u64,
     /// The way to this node and the others.
     pub(crate) calls: NodeCalls,
     /// The artificial delay of answers to clients.
@@ -76,8 +76,8 @@ pub(crate) struct Maintenance {
 /// What the cluster must learn of this node after its start, and the settings that it follows.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeNews {
-    /// Records the new addresses of this node, if it has moved.
-    pub(crate) moved: Option<MemberCommand>,
+    /// The addresses of this node, until the cluster is known to have them.
+    pub(crate) own_address: Option<OwnAddress>,
     /// The flags whose new values the cluster must take over.
     pub(crate) changed_flags: Option<ChangedFlags>,
     /// The settings in force.
@@ -125,9 +125,9 @@ impl Maintenance {
     ) {
         let mut ages = RevisionAges::new(self.news.settings.keep_time());
         let mut known: Option<Difference> = None;
-        // The others cannot reach a node that has moved before this is recorded.
-        let interval = |is_moved| if is_moved { MOVED_INTERVAL } else { INTERVAL };
-        while stop.recv_timeout(interval(self.news.moved.is_some()))
+        // Member lists are wrong until a move is recorded, and earlier releases cannot connect.
+        let interval = |is_unsure| if is_unsure { MOVED_INTERVAL } else { INTERVAL };
+        while stop.recv_timeout(interval(self.news.own_address.is_some()))
             == Err(RecvTimeoutError::Timeout)
         {
             if let Some(flags) = flags.try_iter().last() {
@@ -143,11 +143,8 @@ impl Maintenance {
             if status.reply.node.leader.is_none() {
                 self.look_for_members(&status.reply.members, timeout);
             }
-            if let Some(moved) = self.news.moved.clone() {
-                match self.record_move(moved, &status.reply.members) {
-                    Ok(()) => self.news.moved = None,
-                    Err(why) => debug!("the new address of this node is not recorded yet: {why}"),
-                }
+            if let Err(why) = self.record_address(&status.reply) {
+                debug!("the address of this node is not recorded yet: {why}");
             }
             self.propose_flags();
             ages.keep(self.news.settings.keep_time());
@@ -176,8 +173,7 @@ impl Maintenance {
     fn look_for_members(&self, known: &[Member], timeout: Duration) {
         let own = self.node_id;
         for member in known.iter().filter(|member| member.id != own) {
-            let Some(address) = &member.client_address else { continue };
-            let Some(membership) = peers::ask(address, self.cluster_id, timeout) else { continue };
+            let Some(membership) = self.membership(member, timeout) else { continue };
             // The other node has applied this, so it is final. Until the vote is taken away, the
             // cluster may still need it.
             if membership.records.is_removed(own) && !membership.voters.contains(&own) {
@@ -200,10 +196,34 @@ impl Maintenance {
         }
     }
 
-    /// Records where this node is now. It asks the others: they cannot reach this node yet, so it
-    /// may not know who leads.
-    fn record_move(&self, moved: MemberCommand, members: &[Member]) -> Result<(), ConnectionError> {
-        self.propose(ClusterCommand::Members(moved), members, MOVE_TIMEOUT)
+    fn membership(&self, of: &Member, timeout: Duration) -> Option<Membership> {
+        let answer = self.calls.call_member(of, AnyCall::Admin(AdminCall::Membership), timeout);
+        let AnyReply::Admin(reply) = answer.ok()?.reply else { return None };
+        let AdminReply::Membership(membership) = *reply else { return None };
+        Some(membership)
+    }
+
+    /// Records where this node is, unless the cluster knows it there.
+    fn record_address(&mut self, status: &StatusReply) -> Result<(), ConnectionError> {
+        let StatusReply { node, members } = status;
+        // A node that is alone has nobody to tell yet.
+        let Some(own) = self.news.own_address.as_ref().filter(|_| members.len() > 1) else {
+            return Ok(());
+        };
+        // The state of this node may be far behind. Without a leader it is all there is: members
+        // of an earlier release do not reach this node before its address is recorded.
+        let leader = members.iter().find(|member| Some(member.id) == node.leader);
+        let Some(known) = self.membership(leader.unwrap_or(&node.member), self.timeout()) else {
+            return Ok(());
+        };
+        match own.correction(members, &known.records) {
+            Some(moved) => self.propose(ClusterCommand::Members(moved), members, MOVE_TIMEOUT)?,
+            // A leader that has just started may not have applied its log yet.
+            None if leader.is_none() || known.index < node.commit_index => return Ok(()),
+            None => {}
+        }
+        self.news.own_address = None;
+        Ok(())
     }
 
     /// Sends a command to the leader. If this node knows none, it tries `members`.

@@ -7,6 +7,7 @@
 //!    refuses that earlier.
 //! 2. A member that replaces another one takes over its vote in one step, so there is never one
 //!    voter less, nor one more.
+//!    If another node has taken that place first, the replacement was given up, and is removed.
 //! 3. A leader that is to be removed transfers its leadership first.
 //!
 //! A change that was begun is finished, whichever node leads.
@@ -14,7 +15,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_proto::{ClusterCommand, Error, MemberCommand, MemberRecords, NewMember, Wanted};
+use kv_proto::{
+    ClusterCommand, Error, MemberCommand, MemberRecord, MemberRecords, NewMember, Wanted,
+};
 use raft_core::{ClusterConfig, ConfigChange, NodeId, Term, Time};
 use raft_node::RequestError;
 use raft_node::replica::{NodeStatus, check_majority_without, replacement};
@@ -65,7 +68,8 @@ impl MemberChanges {
         }
         self.next_step_at = now + PAUSE;
         let steps = records.0.iter().filter_map(|(id, record)| {
-            Some((*id, step(own, NodeId::new(*id), record.wanted, members)?))
+            let step = step(own, NodeId::new(*id), record.wanted, members)?;
+            (!is_given_up(*id, records, members)).then_some((*id, step))
         });
         let (id, change) = steps.min_by_key(|(id, _)| (*id <= self.last_member, *id))?;
         self.last_member = id;
@@ -113,10 +117,27 @@ fn step(own: NodeId, id: NodeId, wanted: Wanted, members: &ClusterConfig) -> Opt
     }
 }
 
-/// Returns the command that records that a member was replaced, as soon as it was.
+/// Returns true if node `id` was to replace a voter, and another node has filled that place: its
+/// own replacement, or any later voter after the old one was removed.
+fn is_given_up(id: u64, records: &MemberRecords, members: &ClusterConfig) -> bool {
+    let is_voter = |id: u64| members.is_voter(NodeId::new(id));
+    let wanted = records.0.get(&id).map(|record| record.wanted);
+    let Some(role @ Wanted::Member(NewMember::ReplacementOf(old))) = wanted else { return false };
+    let has_filled = |(other, record): (&u64, &MemberRecord)| {
+        let is_later_voter = *other > id && record.wanted == Wanted::Member(NewMember::Voter);
+        is_voter(*other) && (record.wanted == role || is_later_voter)
+    };
+    !is_voter(id) && !is_voter(old) && records.0.iter().any(has_filled)
+}
+
+/// Returns the command that records that a member was replaced, or that its replacement was given
+/// up, as soon as it was.
 pub(super) fn replaced(records: &MemberRecords, members: &ClusterConfig) -> Option<ClusterCommand> {
     records.0.iter().find_map(|(id, record)| {
         let Wanted::Member(NewMember::ReplacementOf(old)) = record.wanted else { return None };
+        if is_given_up(*id, records, members) {
+            return Some(ClusterCommand::Members(MemberCommand::Remove { id: *id }));
+        }
         let is_done = members.voters.contains(&NodeId::new(*id))
             && members.outgoing.is_none()
             && !members.voters.contains(&NodeId::new(old))

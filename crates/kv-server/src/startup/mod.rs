@@ -1,10 +1,13 @@
 //! The start of a node: from its data directory to its earlier state.
 //!
-//! Reading order: `recovery` opens the log and the store, and creates the replica. `rejoin` creates
-//! the data directory of a member that has lost it, and `join` that of a new one. `peers` has the
-//! network settings, and `start_error` the reasons why a node does not start. `descriptors` limits
-//! the number of clients.
+//! Reading order: `arrival` completes the flags from the data directory, or from the cluster, which
+//! `contact` asks. `join` makes a node a new member, and `rejoin` creates the data directory of a
+//! member that has lost it. `recovery` opens the log and the store, and creates the replica.
+//! `peers` has the network settings, and `start_error` the reasons why a node does not start.
+//! `descriptors` limits the number of clients.
 
+mod arrival;
+mod contact;
 pub(crate) mod descriptors;
 mod join;
 mod peers;
@@ -12,8 +15,9 @@ mod recovery;
 pub(crate) mod rejoin;
 mod start_error;
 
-pub use join::join;
-pub(crate) use peers::{directory, listen_to_peers, network_config};
+pub use arrival::arrive;
+pub(crate) use arrival::restart_if_superseded;
+pub(crate) use peers::{directory, discovery, listen_to_peers, network_config};
 pub use recovery::boot;
 pub(crate) use recovery::{Recovery, recover, store_options};
 pub(crate) use start_error::StartError;

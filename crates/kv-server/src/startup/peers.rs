@@ -2,12 +2,14 @@
 
 use std::net::{SocketAddr, TcpListener};
 
+use kv_store::{Store, Timeline};
 use raft_core::NodeId;
-use raft_net_tcp::{Directory, DirectoryId};
+use raft_net_tcp::{Directory, DirectoryId, Discovery};
 use raft_storage::{FileDisk, Log};
 
 use super::start_error::StartError;
 use crate::config::Settings;
+use crate::snapshots::position;
 
 /// Opens the port for the other nodes.
 pub(crate) fn listen_to_peers(address: SocketAddr) -> Result<TcpListener, StartError> {
@@ -34,7 +36,7 @@ pub(crate) fn network_config(
     let mut config = raft_net_tcp::Config::new(own, cluster_id, settings.raft_bind, peers);
     config.client_address = settings.client_address.to_string();
     config.directory = directory;
-    config.timing = raft_net_tcp::Timing::for_heartbeat(settings.timing.heartbeat_interval);
+    config.timing = raft_node::network_timing(settings.timing.heartbeat_interval);
     config.network_delay = settings.timing.network_delay;
     config.snapshots.max_bytes_per_second = settings.snapshot_rate;
     config
@@ -60,4 +62,19 @@ mod tests {
         let largest = core.max_append_bytes.max(core.max_proposal_bytes);
         assert!(2 * largest <= network.max_frame_bytes);
     }
+}
+
+/// Returns what the flags and the state say about where the members are.
+pub(crate) fn discovery(settings: &Settings, store: &Store) -> Discovery {
+    let listed = settings.listed.as_ref().unwrap_or(&settings.members).iter();
+    let others = listed.filter(|(id, _)| *id != settings.node_id);
+    let mut discovery = Discovery::default();
+    discovery.address = settings.own_address().to_string();
+    discovery.hints = others.map(|(id, address)| (NodeId::new(id), address.to_string())).collect();
+    discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
+    discovery.applied = position(store.position());
+    // An upgraded cluster looks like a restored one, and has as much right to stay.
+    discovery.is_restored =
+        matches!(store.cluster().timeline, Timeline::Awaited | Timeline::Named(_));
+    discovery
 }

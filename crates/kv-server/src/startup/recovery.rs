@@ -4,7 +4,6 @@
 use std::io;
 use std::sync::Arc;
 
-use kv_proto::MemberCommand;
 use kv_store::snapshot::remove_partial;
 use kv_store::{Retention, Store, StoreError};
 use log::{error, info};
@@ -16,6 +15,7 @@ use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Repaired};
 use super::start_error::StartError;
 use crate::config::{Members, Settings};
 use crate::offline;
+use crate::own_address::OwnAddress;
 use crate::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
 use crate::snapshots::{position, read_members};
 use crate::timeline::begin_timeline;
@@ -27,8 +27,8 @@ pub(crate) struct Recovery {
     pub(crate) store: Store,
     pub(crate) replica: Replica,
     pub(crate) clock: Clock,
-    /// The command that records where this node is, if the cluster does not know it there.
-    pub(crate) moved: Option<MemberCommand>,
+    /// Where this node is, for the cluster's records.
+    pub(crate) own_address: OwnAddress,
 }
 
 /// Returns the options for the store in the state file.
@@ -89,33 +89,19 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
         replica = replica.electing_at_start(settings.timing.heartbeat_interval);
     }
     let cluster_id = options.cluster_id;
-    let moved = moved(settings, &disk, &store)?;
-    Ok(Recovery { cluster_id, log, store, replica, clock: Clock::start(), moved })
+    let own_address = own_address(settings, &disk)?;
+    Ok(Recovery { cluster_id, log, store, replica, clock: Clock::start(), own_address })
 }
 
-/// Returns the command that records the addresses of this node, if it is not where the others know
-/// it: where it was when it became a member, or where it went later.
-fn moved(
-    settings: &Settings,
-    disk: &FileDisk,
-    store: &Store,
-) -> Result<Option<MemberCommand>, StartError> {
-    let (id, members) = (settings.node_id, &settings.members);
-    let has_others = members.iter().count() > 1 || !store.member_records().0.is_empty();
-    let Some(own) = members.address(id).filter(|_| has_others) else {
-        return Ok(None);
-    };
-    let raft_address = own.to_string();
-    let is_known = match store.member_records().0.get(&id) {
-        Some(record) if !record.raft_address.is_empty() => record.raft_address == raft_address,
-        _ => {
-            let founded_as = raft_storage::identity(disk)?.map(|identity| identity.description);
-            let founded_as = founded_as.and_then(|text| text.parse::<Members>().ok());
-            founded_as.is_none_or(|members| members.address(id) == Some(own))
-        }
-    };
-    let client_address = settings.client_address.to_string();
-    Ok((!is_known).then_some(MemberCommand::Move { id, raft_address, client_address }))
+/// Returns the addresses of this node, and whether the others know them without a record.
+fn own_address(settings: &Settings, disk: &FileDisk) -> Result<OwnAddress, StartError> {
+    let (id, raft) = (settings.node_id, settings.own_address());
+    let founded_as = raft_storage::identity(disk)?.map(|identity| identity.description);
+    let founded_as = founded_as.and_then(|text| text.parse::<Members>().ok());
+    // A node that rejoins has lost the address that it had.
+    let is_original =
+        !settings.rejoins && founded_as.is_none_or(|members| members.address(id) == Some(&raft));
+    Ok(OwnAddress { id, raft, client: settings.client_address.clone(), is_original })
 }
 
 /// Returns the options for the log, with the identity of its node and cluster.

@@ -1,12 +1,12 @@
-//! `--rejoin`: a member that lost its data directory returns. [`raft_node::Rejoin`] says why that
+//! A member that lost its data directory returns. [`raft_node::Rejoin`] says why that
 //! is safe.
 
-use std::io;
+use std::time::Duration;
 
 use kv_proto::FEATURE_LEVEL;
 use raft_core::NodeId;
 use raft_net_tcp::RefusalCode;
-use raft_node::Rejoin;
+use raft_node::{Arrival, Rejoin};
 
 use super::peers::network_config;
 use super::recovery::log_options;
@@ -17,7 +17,19 @@ use crate::peers;
 /// How many of the longest election timeouts the other members have to answer.
 const ANSWER_TIMEOUTS: u32 = 20;
 
-/// Creates the data directory of a member that lost it, if `--rejoin` is given or was interrupted.
+/// Returns how long the other members have to respond.
+pub(super) fn answer_timeout(settings: &Settings) -> Duration {
+    ANSWER_TIMEOUTS * settings.timing.election_timeout_max
+}
+
+/// Returns what a node with an empty data directory knows of its cluster.
+pub(super) fn arrival(settings: &Settings) -> Arrival {
+    let network = network_config(settings, settings.members.cluster_id(), None);
+    let peers = network.peers.into_iter().collect();
+    Arrival::new(network.node_id, network.cluster_id, peers, settings.timing.heartbeat_interval)
+}
+
+/// Creates the data directory of a member that lost it, if it rejoins or was interrupted doing so.
 ///
 /// # Errors
 ///
@@ -30,21 +42,25 @@ pub(crate) fn prepare(settings: &Settings) -> Result<(), StartError> {
     let Some(rejoin) = begun else { return Ok(()) };
     let options = log_options(settings, rejoin.disk())?;
     let network = network_config(settings, options.cluster_id, None);
-    let timeout = ANSWER_TIMEOUTS * settings.timing.election_timeout_max;
+    let timeout = answer_timeout(settings);
     // The flags name the members of long ago. One that has joined since may have the highest term,
-    // and one that was removed never answers.
+    // and one that was removed never answers. Earlier releases name them at their client ports.
     let mut known_index = 0;
     let later_peers = |address: &str| {
+        if settings.knows_members {
+            return None;
+        }
         let membership =
             peers::ask(address, options.cluster_id, timeout).filter(|it| it.index > known_index)?;
         known_index = membership.index;
         Some(peers::addresses(settings.node_id, &settings.members, &membership))
     };
+    let rejoin = rejoin.reached_at(settings.own_address().to_string());
     rejoin.finish(&options, network, FEATURE_LEVEL, timeout, later_peers).map_err(explain)
 }
 
 /// Adds the flags and addresses that an operator needs.
-fn explain(settings: &Settings, error: raft_node::RejoinError) -> StartError {
+pub(super) fn explain(settings: &Settings, error: raft_node::RejoinError) -> StartError {
     let name = |id: NodeId| match settings.members.address(id.get()) {
         Some(address) => format!("{id} at {address}"),
         None => id.to_string(),
@@ -63,6 +79,6 @@ fn explain(settings: &Settings, error: raft_node::RejoinError) -> StartError {
         raft_node::RejoinError::Log(error) => error.into(),
         raft_node::RejoinError::Network(error) => error.into(),
         raft_node::RejoinError::Io(error) => error.into(),
-        other => StartError::Io(io::Error::other(other)),
+        other => RejoinError::Other(other).into(),
     }
 }

@@ -254,6 +254,8 @@ pub enum RejoinError {
         /// The reason is another cluster id.
         is_misnamed: bool,
     },
+    /// Another reason, which needs no flags to explain it.
+    Other(raft_node::RejoinError),
 }
 
 impl fmt::Display for RejoinError {
@@ -265,6 +267,7 @@ impl fmt::Display for RejoinError {
                  the data directory away",
                 file.display()
             ),
+            Self::Other(why) => write!(f, "this node cannot rejoin: {why}"),
             Self::Alone => write!(
                 f,
                 "--rejoin gets the data from other members, but this cluster has none: restore a \

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_core::{Input, Outcome, ReadMode, Time};
 
-use super::{Application, FIRST_READ, Deadline, Effect, Replica};
+use super::{Application, Deadline, Effect, FIRST_READ, Replica};
 
 /// The pause after a rejected read, unless a new leader is known earlier.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

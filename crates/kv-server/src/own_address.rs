@@ -1,0 +1,64 @@
+//! [`OwnAddress`]: keeps the cluster's record of this node's addresses true.
+//!
+//! Connections do not depend on the record, because nodes announce their addresses. Member lists,
+//! redirects and new members do.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+
+use addresses::Address;
+use kv_proto::{Member, MemberCommand, MemberRecords};
+
+/// The addresses of this node, as its flags give them.
+#[derive(Clone, Debug)]
+pub(crate) struct OwnAddress {
+    pub(crate) id: u64,
+    pub(crate) raft: Address,
+    pub(crate) client: Address,
+    /// The node is where it was when it became a member, so the others know it without a record.
+    pub(crate) is_original: bool,
+}
+
+impl OwnAddress {
+    /// Returns the command that records the addresses, unless the cluster knows them.
+    pub(crate) fn correction(
+        &self,
+        members: &[Member],
+        records: &MemberRecords,
+    ) -> Option<MemberCommand> {
+        let reachable = |address: &Address| {
+            if !is_anywhere(address) {
+                return Some(address.to_string());
+            }
+            let others = members.iter().filter(|member| member.id != self.id);
+            let ip = local_ip(others.map(|member| member.raft_address.clone()))?;
+            Some(SocketAddr::new(ip, address.port()).to_string())
+        };
+        let (raft_address, client_address) = (reachable(&self.raft)?, reachable(&self.client)?);
+        let is_known = match records.0.get(&self.id).filter(|it| !it.raft_address.is_empty()) {
+            Some(record) => {
+                record.raft_address == raft_address
+                    && (record.client_address.is_empty() || record.client_address == client_address)
+            }
+            None => self.is_original && !is_anywhere(&self.raft),
+        };
+        (!is_known).then_some(MemberCommand::Move { id: self.id, raft_address, client_address })
+    }
+}
+
+/// Returns true for an address such as `0.0.0.0:8080`, which other machines cannot connect to.
+pub(crate) fn is_anywhere(address: &Address) -> bool {
+    address.to_socket_addr().is_some_and(|address| address.ip().is_unspecified())
+}
+
+/// Returns the local IP address that reaches one of `others`. They reach this node there.
+pub(crate) fn local_ip(others: impl IntoIterator<Item = String>) -> Option<IpAddr> {
+    let route = |other: SocketAddr| {
+        let anywhere = if other.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        // Connecting a UDP socket chooses the route, and sends nothing.
+        let socket = UdpSocket::bind(anywhere).ok()?;
+        socket.connect(other).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    };
+    let resolved = others.into_iter().filter_map(|other| other.to_socket_addrs().ok()).flatten();
+    resolved.filter(|other| !other.ip().is_unspecified()).find_map(route)
+}

@@ -1,0 +1,150 @@
+//! [`View`]: a cluster as a node sees it that is no member yet, or has lost its data directory.
+//!
+//! Such a node talks to the Raft ports of the members. It uses a client port only if the member
+//! runs an earlier release, or if the operator has given a client address.
+
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use addresses::Address;
+use kv_client::{Connection, ConnectionError, Deadline};
+use kv_proto::{
+    AdminCall, AdminReply, AnyCall, AnyReply, Call, ClusterCommand, Member, MemberCommand,
+    MemberRecord, Reply, StatusReply, Wanted,
+};
+use raft_net_tcp::{RequestsError, Roster};
+
+use crate::own_address::is_anywhere;
+
+/// How long a member may take to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a member may take to respond.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The first protocol version in which a node names the records of its members.
+const MEMBERSHIP_SINCE_VERSION: u16 = 5;
+
+/// The members of a cluster, as one of them knows them, and the connection to that one.
+pub(super) struct View {
+    pub(super) cluster_id: u64,
+    pub(super) members: Vec<Member>,
+    pub(super) records: BTreeMap<u64, MemberRecord>,
+    /// The member that has responded, and its leader.
+    node: Member,
+    leader: Option<u64>,
+    connection: Connection,
+}
+
+impl View {
+    /// Returns the view of the leader of `contact`, or that of `contact` if it reaches no leader.
+    /// `offset` is the distance of a client port from its Raft port.
+    pub(super) fn of(contact: &Address, offset: u16) -> Result<Self, ConnectionError> {
+        let (view, roster) = Self::of_contact(contact, offset)?;
+        let leader = view.members.iter().find(|it| Some(it.id) == view.leader);
+        let Some(leader) = leader.filter(|leader| leader.id != view.node.id) else {
+            return Ok(view);
+        };
+        // The contact knows best where it reaches its leader.
+        let mut peers = roster.iter().flat_map(|roster| &roster.peers);
+        let reached = peers.find(|it| it.id.get() == leader.id).and_then(|it| it.addresses.first());
+        let address = reached.unwrap_or(&leader.raft_address);
+        let of_leader =
+            match raft_net_tcp::connect_to_join(address, view.cluster_id, CONNECT_TIMEOUT) {
+                Err(RequestsError::Unsupported) => {
+                    Self::at_client_port(leader.client_address.as_deref().unwrap_or_default())
+                }
+                connected => Self::at_raft_port(connected, address),
+            };
+        let is_leader = |it: &Self| (it.cluster_id, it.node.id) == (view.cluster_id, leader.id);
+        Ok(of_leader.ok().filter(is_leader).unwrap_or(view))
+    }
+
+    fn of_contact(
+        contact: &Address,
+        offset: u16,
+    ) -> Result<(Self, Option<Roster>), ConnectionError> {
+        let address = contact.to_string();
+        let view = match raft_net_tcp::inquire(&address, CONNECT_TIMEOUT) {
+            Ok(roster) => {
+                let connected =
+                    raft_net_tcp::connect_to_join(&address, roster.cluster_id, CONNECT_TIMEOUT);
+                return Ok((Self::at_raft_port(connected, &address)?, Some(roster)));
+            }
+            Err(RequestsError::Unsupported) => {
+                let beside = contact.with_offset(offset).map(|it| it.to_string());
+                Self::at_client_port(&beside.unwrap_or_default())?
+            }
+            Err(_) => Self::at_client_port(&address)?,
+        };
+        Ok((view, None))
+    }
+
+    fn at_raft_port(
+        connected: Result<TcpStream, RequestsError>,
+        address: &str,
+    ) -> Result<Self, ConnectionError> {
+        let stream = connected.map_err(|why| ConnectionError::Unreachable(why.to_string()))?;
+        Self::ask(Connection::over(stream, &Deadline::after(TIMEOUT))?, address)
+    }
+
+    fn at_client_port(address: &str) -> Result<Self, ConnectionError> {
+        Self::ask(Connection::open(address, &Deadline::after(CONNECT_TIMEOUT))?, address)
+    }
+
+    /// Asks the node that was reached at `address`.
+    fn ask(mut connection: Connection, address: &str) -> Result<Self, ConnectionError> {
+        let deadline = Deadline::after(TIMEOUT);
+        let unexpected = || ConnectionError::Foreign("a response of another kind".to_owned());
+        // The records come first: the status then has every member that they have.
+        let mut records = BTreeMap::new();
+        if connection.welcome().version >= MEMBERSHIP_SINCE_VERSION {
+            let reply = connection.call(AnyCall::Admin(AdminCall::Membership), &deadline)?.reply;
+            let AnyReply::Admin(reply) = reply else { return Err(unexpected()) };
+            let AdminReply::Membership(membership) = *reply else { return Err(unexpected()) };
+            records = membership.records.0;
+        }
+        let reply = connection.call(AnyCall::Call(Call::Status), &deadline)?.reply;
+        let AnyReply::Reply(Reply::Status(StatusReply { node, mut members })) = reply else {
+            return Err(unexpected());
+        };
+        // A node that listens everywhere learns its own address only from its first peer.
+        for member in members.iter_mut().filter(|member| member.id == node.member.id) {
+            if let (Ok(own), Ok(reached)) =
+                (member.raft_address.parse(), address.parse::<Address>())
+                && is_anywhere(&own)
+            {
+                member.raft_address = reached.with_port(own.port()).to_string();
+            }
+        }
+        let cluster_id = connection.welcome().cluster_id;
+        Ok(Self {
+            cluster_id,
+            members,
+            records,
+            node: node.member,
+            leader: node.leader,
+            connection,
+        })
+    }
+
+    /// Returns true if the log names the members. As long as the founders are all of them, it does
+    /// not.
+    pub(super) fn has_changed(&self) -> bool {
+        self.records.values().any(|record| record.wanted != Wanted::Unchanged)
+    }
+
+    /// Returns true if a member has this id, or had it.
+    pub(super) fn is_used(&self, id: u64) -> bool {
+        self.records.contains_key(&id) || self.members.iter().any(|member| member.id == id)
+    }
+
+    /// Sends a change of the members. Only a leader accepts it.
+    pub(super) fn change(&mut self, command: MemberCommand) -> Result<(), ConnectionError> {
+        let mut bytes = Vec::new();
+        ClusterCommand::Members(command).encode(&mut bytes).map_err(ConnectionError::Refused)?;
+        let call = AnyCall::Call(Call::Write(&bytes));
+        self.connection.call(call, &Deadline::after(TIMEOUT)).map(drop)
+    }
+}
