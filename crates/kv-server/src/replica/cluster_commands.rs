@@ -98,6 +98,11 @@ impl ClusterCommands {
         (self.proposed_at, self.rising_to) = (None, None);
     }
 
+    /// Returns true while a restored cluster still shows the revision of its backup.
+    pub(crate) fn awaits_timeline(&self) -> bool {
+        self.begin.is_some()
+    }
+
     /// Returns true if this node, as the leader, is raising the level or about to do so.
     pub(crate) fn is_rising(&self, members: &ClusterConfig) -> bool {
         self.rising_to.is_some() || self.common_level(members) > self.feature_level

@@ -271,6 +271,12 @@ impl Application for KvApplication {
                 *call = Call::Read(query.clone());
                 Ok(())
             }
+            // A client that read the old revision would watch from one that is compacted next.
+            Call::Read(_)
+                if self.commands.as_ref().is_some_and(ClusterCommands::awaits_timeline) =>
+            {
+                Err(Error::NoLeader)
+            }
             // Only the leader has counted the time since the last tick.
             Call::Read(Query::Lease(LeaseQuery::TimeToLive { .. }, _)) => {
                 let raft = status().raft;

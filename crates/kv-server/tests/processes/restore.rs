@@ -117,6 +117,8 @@ fn a_restored_cluster_has_the_same_pairs_and_revisions() {
     let mut new = Cluster::unstarted(1);
     assert_eq!(restore(&new, 1, &file).0, Some(0));
     new.start_all();
+    // A write follows the entry that begins the timeline, and this one changes nothing.
+    new.client().delete(b"missing").unwrap();
     let restored = new.client().range(&Range::prefix(b"")).unwrap();
     assert_eq!(restored.reply, saved);
     // The old cluster may have continued after the backup, so its later revisions must not be
