@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use log::warn;
 use pacing::LogThrottle;
 use raft_core::NodeId;
-use raft_net_tcp::{RequestsError, Roster, Timing};
+use raft_net_tcp::{Refusal, RefusalCode, RequestsError, Roster, Timing};
 
 use crate::rejoin::RejoinError;
 
@@ -56,6 +56,8 @@ pub struct Arrival {
     pub contacts: BTreeSet<String>,
     /// The node that has named `peers`, if one has.
     pub source: Option<Roster>,
+    /// A peer that has responded last time for another cluster, and the id of that.
+    foreign: Option<(NodeId, u64)>,
     timing: Timing,
 }
 
@@ -67,9 +69,9 @@ impl Arrival {
         peers: BTreeMap<NodeId, String>,
         heartbeat_interval: Duration,
     ) -> Self {
-        let (adopts_at, contacts, source) = Default::default();
+        let (adopts_at, contacts, source, foreign) = Default::default();
         let timing = network_timing(heartbeat_interval);
-        Self { id, cluster_id, adopts_at, peers, contacts, source, timing }
+        Self { id, cluster_id, adopts_at, peers, contacts, source, foreign, timing }
     }
 
     /// Returns true if a running cluster has had this node as a member, so that it must
@@ -139,10 +141,16 @@ impl Arrival {
                 }
                 _ if self.peers.is_empty() => RejoinError::Alone,
                 _ if silent.is_empty() => return Ok(()),
-                _ => RejoinError::Unanswered { silent, timeout: waited },
+                _ => match self.foreign {
+                    Some((peer, theirs)) if self.source.is_none() => {
+                        self.other_cluster(peer, theirs)
+                    }
+                    _ => RejoinError::Unanswered { silent, timeout: waited },
+                },
             };
             let is_late = begun.elapsed() >= PATIENCE;
-            if timeout.is_some_and(|timeout| begun.elapsed() >= timeout)
+            let is_misnamed = matches!(obstacle, RejoinError::Refused { .. });
+            if timeout.is_some_and(|timeout| is_misnamed || begun.elapsed() >= timeout)
                 || is_late && matches!(obstacle, RejoinError::NoMember { .. })
             {
                 return Err(obstacle);
@@ -161,6 +169,7 @@ impl Arrival {
         let named = named.filter(|peer| peer.id != self.id).flat_map(|peer| &peer.addresses);
         let addresses = self.peers.values().chain(&self.contacts).chain(named).cloned().collect();
         let (mut rosters, mut earlier_releases) = (BTreeMap::new(), BTreeSet::new());
+        self.foreign = None;
         for (address, response) in inquire(addresses, timeout) {
             match response {
                 Ok(roster) if self.recognises(&roster) => {
@@ -172,6 +181,9 @@ impl Arrival {
                 Err(RequestsError::Unsupported) => {
                     let there = self.peers.iter().filter(|(_, at)| **at == address);
                     earlier_releases.extend(there.map(|(id, _)| *id));
+                }
+                Ok(roster) if self.source.is_none() && self.peers.contains_key(&roster.node_id) => {
+                    self.foreign = Some((roster.node_id, roster.cluster_id));
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -191,6 +203,13 @@ impl Arrival {
             }
         }
         (rosters, earlier_releases)
+    }
+
+    fn other_cluster(&self, peer: NodeId, theirs: u64) -> RejoinError {
+        let Self { id, cluster_id, .. } = self;
+        let sentence =
+            format!("{id} is of cluster {cluster_id:#x} and {peer} of cluster {theirs:#x}");
+        RejoinError::Refused { peer, refusal: Refusal { code: RefusalCode::Cluster, sentence } }
     }
 
     /// Returns whether this roster is of the node's cluster.

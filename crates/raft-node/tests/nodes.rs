@@ -325,3 +325,119 @@ fn a_change_that_would_stop_the_cluster_is_refused() {
     assert!(unknown.to_string().contains("n7"), "{unknown}");
     cluster.write("on");
 }
+
+impl Cluster {
+    /// Returns a cluster that has grown from one node to three.
+    fn grown() -> Self {
+        let mut cluster = Self::start(1);
+        for id in [2, 3] {
+            cluster.add_voter(id);
+        }
+        cluster
+    }
+
+    fn add_voter(&mut self, id: u64) {
+        let address = self.start_new(id);
+        self.change(|leader| leader.add_learner(NodeId::new(id), address.clone()));
+        self.change(|leader| leader.promote(NodeId::new(id)));
+    }
+
+    /// Waits until a write has reached every node that runs.
+    fn write_everywhere(&self) {
+        let mut length = 0;
+        wait_until("a write succeeds", || {
+            self.leader().propose(b"x".to_vec()).map(|answer| length = answer).is_ok()
+        });
+        for node in self.nodes.values() {
+            wait_until("it follows", || node.read_local(|text| text.0.len()).unwrap() >= length);
+        }
+    }
+}
+
+#[test]
+fn a_node_that_was_down_while_all_others_were_replaced_returns() {
+    let mut cluster = Cluster::start(3);
+    cluster.write_everywhere();
+    let founders = cluster.members.clone();
+    cluster.stop(1);
+    for (old, new) in [(2, 4), (3, 5)] {
+        let address = cluster.start_new(new);
+        cluster.change(|leader| leader.add_learner(NodeId::new(new), address.clone()));
+        cluster.change(|leader| leader.replace(NodeId::new(old), NodeId::new(new)));
+        cluster.stop(old);
+    }
+    cluster.members = founders;
+    cluster.start_node(1, |_| {});
+    cluster.write_everywhere();
+    cluster.stop(4);
+    cluster.write_everywhere();
+}
+
+#[test]
+fn a_grown_cluster_moves_twice_if_each_node_knows_the_first_one() {
+    let mut cluster = Cluster::grown();
+    for _ in 0..2 {
+        cluster.write_everywhere();
+        cluster.nodes.clear();
+        cluster.listeners =
+            (1..=3).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
+        for (id, listener) in &cluster.listeners {
+            cluster.members.insert(*id, listener.local_addr().unwrap().to_string());
+        }
+        for id in 1..=3 {
+            cluster
+                .start_node(id, |it| it.members.retain(|other, _| [1, id].contains(&other.get())));
+        }
+    }
+    cluster.write_everywhere();
+}
+
+#[test]
+fn the_id_of_a_voter_is_not_given_to_another_node() {
+    let cluster = Cluster::start(3);
+    let three = NodeId::new(3);
+    wait_until("the leader rejects it", || {
+        let outcome = cluster.leader().add_learner(three, "127.0.0.1:1");
+        assert_ne!(outcome, Ok(()));
+        outcome == Err(RequestError::IdInUse(three))
+    });
+    assert_eq!(cluster.leader().status().unwrap().members[&three].address, cluster.members[&3]);
+    cluster.write_everywhere();
+}
+
+#[test]
+fn a_new_node_gets_the_state_with_which_the_cluster_began() {
+    let mut cluster = Cluster::start(0);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    cluster.members.insert(1, listener.local_addr().unwrap().to_string());
+    // With the default retention, the log alone would do for the new node.
+    let mut first = Settings::new("test", 1, cluster.members.clone(), cluster.dir.path().join("1"));
+    first.listener = Some(listener);
+    cluster.nodes.insert(1, Node::start(first, Text(b"seed ".to_vec())).unwrap());
+    cluster.write("more");
+    cluster.add_voter(2);
+    assert_eq!(cluster.nodes[&2].read(|text| text.0.clone()).unwrap(), b"seed more");
+}
+
+#[test]
+fn emptied_nodes_rejoin_with_their_usual_settings() {
+    let mut cluster = Cluster::grown();
+    for id in [3, 1] {
+        cluster.write_everywhere();
+        cluster.stop(id);
+        std::fs::remove_dir_all(cluster.dir.path().join(id.to_string())).unwrap();
+        cluster.start_node(id, |settings| {
+            settings.members.retain(|other, _| other.get() <= id);
+            settings.joins = id > 1;
+            // It listens longer for the others, which call as often as before.
+            settings.heartbeat_interval = Duration::from_millis(250);
+            settings.election_timeout = (Duration::from_secs(1), Duration::from_secs(2));
+        });
+        cluster.write_everywhere();
+        let recovers = || cluster.nodes[&id].status().unwrap().node.raft.recovering;
+        wait_until("it votes again", || !recovers());
+        cluster.stop(id);
+        cluster.start_node(id, |_| {});
+    }
+    assert_eq!(cluster.nodes[&1].status().unwrap().members.len(), 3);
+}
