@@ -43,12 +43,13 @@ fn writes_that_an_emptied_node_had_acknowledged_are_not_lost() {
     cluster.restart(3);
     cluster.spawn(2);
     let mut client = cluster.client_with_timeout(Duration::from_secs(1));
-    wait_for("the emptied node to stop", || {
+    wait_for("the emptied node to wait", || {
         let found = is_there(&mut client, 0);
         assert_ne!(found, Some(false), "an acknowledged write is gone");
-        (!cluster.is_running(2)).then_some(())
+        cluster.said(2).contains("waits to rejoin").then_some(())
     });
     cluster.restart(1);
+    wait_until_equal(&cluster, 3);
     assert_there(&cluster, 0..WRITES);
 }
 
@@ -65,23 +66,12 @@ fn stopped(cluster: &mut Cluster, id: usize) -> String {
 }
 
 #[test]
-fn an_emptied_node_stops_with_a_reason_and_returns_with_the_flag_repeatedly() {
+fn an_emptied_node_returns_repeatedly() {
     let mut cluster = three_of_which_one_is_emptied();
     cluster.restart(3);
+    cluster.restart(1);
     for round in 0..2 {
-        cluster.spawn(2);
-        let said = stopped(&mut cluster, 2);
-        assert!(said.starts_with("kv-server: n"), "{said}");
-        let dir = cluster.data(2).display().to_string();
-        for part in ["refuses this node", "may have acknowledged there", &dir, "--rejoin"] {
-            assert!(said.contains(part), "{said}");
-        }
-        if round == 0 {
-            cluster.restart(1);
-        }
-        // The refused start has created a directory, which must be removed.
-        fs::remove_dir_all(cluster.data(2)).unwrap();
-        cluster.restart_with(2, &["--rejoin"]);
+        cluster.restart(2);
         wait_until_equal(&cluster, 3);
         assert_there(&cluster, 0..WRITES);
         // The node votes again: there is a majority with it and without another node.
@@ -93,17 +83,12 @@ fn an_emptied_node_stops_with_a_reason_and_returns_with_the_flag_repeatedly() {
         cluster.restart(3);
         wait_until_equal(&cluster, 3);
         cluster.kill(2);
-        // Only the log is lost: the rest of the directory does not change the result.
+        // The second time only the log is lost: the rest of the directory does not matter.
         let peers = fs::read(cluster.data(2).join("peers")).unwrap();
         fs::remove_dir_all(cluster.data(2)).unwrap();
-        if round == 1 {
-            fs::create_dir(cluster.data(2)).unwrap();
-            fs::write(cluster.data(2).join("peers"), peers).unwrap();
-        }
+        fs::create_dir(cluster.data(2)).unwrap();
+        fs::write(cluster.data(2).join("peers"), peers).unwrap();
     }
-    let (code, said) = refused(cluster.command(2).stderr(Stdio::piped()));
-    assert_eq!(code, Some(1));
-    assert!(said.contains("belongs to another log") && said.contains("--rejoin"), "{said}");
 }
 
 #[test]
@@ -142,14 +127,14 @@ fn a_lost_directory_that_reappears_after_its_replacement_is_refused() {
 
 /// All nodes start at once, as after a power failure, and one has a new disk.
 #[test]
-fn an_emptied_node_that_starts_together_with_the_others_stops_and_they_continue() {
+fn an_emptied_node_that_starts_together_with_the_others_rejoins() {
     let mut cluster = three_of_which_one_is_emptied();
     for id in 1..=3 {
         cluster.spawn(id);
     }
-    stopped(&mut cluster, 2);
+    wait_for("its vote", || cluster.said(2).contains("votes again").then_some(()));
     assert_there(&cluster, 0..WRITES);
-    assert!(cluster.is_running(1) && cluster.is_running(3));
+    assert!((1..=3).all(|id| cluster.is_running(id)));
 }
 
 /// The emptied node is the only one that runs. Nothing shows that its directory is wrong, but
@@ -161,7 +146,10 @@ fn a_single_emptied_node_serves_no_requests_until_it_is_detected() {
     let mut client = cluster.client_with_timeout(Duration::from_secs(1));
     assert_eq!(is_there(&mut client, 0), None);
     cluster.restart(1);
-    stopped(&mut cluster, 2);
+    wait_for("it to wait", || cluster.said(2).contains("waits to rejoin").then_some(()));
+    cluster.restart(3);
+    wait_until_equal(&cluster, 3);
+    assert_there(&cluster, 0..WRITES);
 }
 
 /// The first start may have a wrong cluster id, and the next one the correct id.

@@ -45,12 +45,10 @@ fn a_wiped_node_does_not_start_before_all_other_nodes_have_answered() {
     assert_eq!(code, Some(1), "{said}");
     let silent = format!("n{away} at {}", cluster.raft_address(away));
     assert!(said.contains(&silent) && said.contains("start the others first"), "{said}");
-    // Without the flag at the next start, it still rejoins.
-    let (code, said) = refused(&mut cluster.command(wiped));
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains(&silent), "{said}");
+    // Without the flag, it waits for that node.
+    cluster.spawn(wiped);
+    wait_for("it to wait", || cluster.said(wiped).contains("waits to rejoin").then_some(()));
     cluster.restart(away);
-    cluster.restart(wiped);
     wait_until_equal(&cluster, 3);
     assert_there(&cluster, 0..50);
 }
