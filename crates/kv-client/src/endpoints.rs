@@ -14,7 +14,7 @@ const MAX_ENDPOINTS: usize = 64;
 /// late to learn of those that have joined since.
 pub(crate) const MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a client lets followers forward its requests before it tries the leader's address again.
+/// How long a client lets followers forward its requests before it tries the leader again.
 const DEAD_END_LIFETIME: Duration = Duration::from_mins(1);
 
 /// A redirect that has not led to the leader.

@@ -274,10 +274,12 @@ impl Watcher {
         let mut connection = opened.map_err(|error| match error {
             OpenError::Connection(error) => error,
             // It may be catching up.
-            OpenError::Mismatch(why @ Mismatch::NoTimeline) => ConnectionError::Lost(why.to_string()),
+            OpenError::Mismatch(why @ Mismatch::NoTimeline) => {
+                ConnectionError::Lost(why.to_string())
+            }
             OpenError::Mismatch(_) => {
-                let reason = "the node belongs to another cluster, perhaps a restored one: read the \
-                              keys again with a new client";
+                let reason = "the node belongs to another cluster, perhaps a restored one: read \
+                              the keys again with a new client";
                 ConnectionError::Refused(kv_proto::Error::InvalidOptions { reason: reason.into() })
             }
         })?;

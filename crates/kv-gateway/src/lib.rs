@@ -14,7 +14,7 @@
 //!
 //! The crate knows the node as a [`Node`], which answers questions later and from any thread.
 //! `calls` hands it the requests of etcd's clients in batches, and sends on to the leader
-//! (`leader`) what only that can do. Other threads of the node use the same way through a [`Relay`].
+//! (`leader`) what only that can do. The node's other threads do so through a [`Relay`].
 //!
 //! Limits: `kv-server` counts these connections with those of its other clients. A client has a
 //! limited time to send the head of a request ([`Settings::head_timeout`]), of 64 KiB at most. The

@@ -20,12 +20,21 @@ pub(crate) type Addresses = io::Result<Vec<SocketAddr>>;
 /// Resolves `address` (`host:port`) to at most [`MAX_ADDRESSES`] socket addresses. If
 /// `socket_shutdown` is triggered, the look-up is abandoned.
 pub(crate) fn look_up(address: &str, socket_shutdown: &SocketShutdown) -> Addresses {
+    look_up_within(address, Duration::MAX, socket_shutdown)
+}
+
+/// Does the same as [`look_up`], and gives up after `timeout`.
+pub(crate) fn look_up_within(
+    address: &str,
+    timeout: Duration,
+    socket_shutdown: &SocketShutdown,
+) -> Addresses {
     let (answer, answered) = mpsc::channel();
     if !socket_shutdown.watch(BlockingCall::LookUp(answer.clone())) {
         return Err(stopped());
     }
     addresses::look_up(address, answer)?;
-    let mut found = answered.recv().unwrap_or_else(|_| Err(stopped()))?;
+    let mut found = answered.recv_timeout(timeout).map_err(|_| io::ErrorKind::TimedOut)??;
     found.truncate(MAX_ADDRESSES);
     Ok(found)
 }

@@ -289,7 +289,6 @@ impl Discoverer {
         last != Position::ORIGIN
             && !is_ahead(last, roster.applied)
             && is_of_timeline(shared, roster.timeline)
-            && roster.reaches_majority()
             && roster.peer(shared.me.node_id).is_none()
     }
 

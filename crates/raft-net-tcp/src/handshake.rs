@@ -6,9 +6,9 @@
 //! version, so that nodes without a common version can at least report that.
 //!
 //! From version 2 on, both add a [`Claim`] about their data directory, and from version 3 on, a
-//! [`Profile`], which later releases can extend without a new version: with [`Details`]. The answer has the version
-//! of the hello. If the called node knows only an earlier version, the caller tries again with that
-//! one.
+//! [`Profile`], which can be extended without a new version, as [`Details`] are. The answer has the
+//! version of the hello. If the called node knows only an earlier version, the caller tries again
+//! with that one.
 
 use std::fmt;
 use std::io;

@@ -121,7 +121,7 @@ impl Shared {
         let is_unwanted = self.links.get(peer).is_some_and(|link| unwanted(&link));
         if is_unwanted {
             self.unlink(peer);
-            log::info!("{peer} is not a peer any more");
+            log::debug!("{peer} is not a peer any more");
         }
         is_unwanted
     }

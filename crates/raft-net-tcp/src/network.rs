@@ -124,7 +124,8 @@ impl Network {
     ///   snapshots with this one while it [knows more](crate::is_ahead).
     /// - The node responds to [inquiries](crate::inquire) and takes [`Requests`].
     ///
-    /// The owner must report its [`progress`](Self::progress). `on_finding` is called from the network's threads.
+    /// The owner must report its [`progress`](Self::progress). `on_finding` is called from the
+    /// network's threads.
     ///
     /// # Errors
     ///

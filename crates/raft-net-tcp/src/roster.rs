@@ -157,7 +157,7 @@ pub(crate) fn exchange(
     socket_shutdown: &SocketShutdown,
 ) -> Result<(Arc<TcpStream>, Vec<u8>), HandshakeError> {
     let mut outcome = Err(HandshakeError::Closed);
-    for address in dial::look_up(address, socket_shutdown)? {
+    for address in dial::look_up_within(address, timeout, socket_shutdown)? {
         outcome = dial::connect(address, timeout, socket_shutdown).map_err(Into::into).and_then(
             |stream| {
                 (&*stream).write_all(hello)?;

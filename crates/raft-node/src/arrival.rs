@@ -27,6 +27,9 @@ const REDIALS_BEFORE_FOUNDING: u32 = 3;
 /// The pause between two rounds of inquiries.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
+/// The minimum time for an inquiry that must succeed in the end. A name server may be slow.
+const MIN_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long a node waits for the other members before it says so, and between two such lines.
 const PATIENCE: Duration = Duration::from_secs(2);
 const REMINDER_PAUSE: Duration = Duration::from_secs(30);
@@ -122,7 +125,8 @@ impl Arrival {
     pub fn await_members(&mut self, timeout: Option<Duration>) -> Result<(), RejoinError> {
         let (begun, mut reminders) = (Instant::now(), LogThrottle::new(REMINDER_PAUSE));
         loop {
-            let (rosters, earlier_releases) = self.round(self.timing.handshake_timeout);
+            let (rosters, earlier_releases) =
+                self.round(self.timing.handshake_timeout.max(MIN_TIMEOUT));
             let is_silent =
                 |id: &NodeId| !rosters.contains_key(id) && !earlier_releases.contains(id);
             let silent: Vec<NodeId> = self.peers.keys().copied().filter(is_silent).collect();

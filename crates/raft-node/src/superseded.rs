@@ -1,4 +1,4 @@
-//! [`Superseded`]: a data directory that was created for a member of a cluster which existed before.
+//! [`Superseded`]: a data directory that was created in place of a lost one.
 //!
 //! A member that starts on an empty directory while the others are down cannot know that it has
 //! lost its data. It starts as a founder, and may even found a second cluster. When it meets the

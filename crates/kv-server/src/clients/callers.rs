@@ -32,7 +32,7 @@ impl Caller {
                 return Ok(());
             }
             (Self::Joining, _) => {
-                "a node that is no member may only request the status, the members, and its addition"
+                "a joining node may only request the status, the members, and its addition"
             }
         };
         Err(Error::InvalidOptions { reason: reason.to_owned() })

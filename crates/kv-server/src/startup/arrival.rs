@@ -14,10 +14,12 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use addresses::Address;
 use kv_proto::{ClusterCommand, LogCommand};
-use log::warn;
+use log::{debug, warn};
 use raft_core::NodeId;
 use raft_net_tcp::PEERS_FILE;
 use raft_node::{Arrival, Rejoin, Superseded};
@@ -28,6 +30,9 @@ use super::{join, rejoin};
 use crate::config::{JOINED_FILE, Members, NodeOptions, STATE_FILE, Settings};
 use crate::console;
 use crate::own_address::{is_anywhere, local_ip};
+
+/// The pause before a member is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns the flags of a node that is a member, with its id and the other members. It may wait for
 /// other nodes without a time limit, and logs why.
@@ -83,13 +88,23 @@ pub(super) fn returning(
     let settings = Settings::try_from(options.clone()).map_err(|error| error.to_string())?;
     // An operator who has typed --rejoin is waiting for the outcome.
     let timeout = options.rejoin.then(|| rejoin::answer_timeout(&settings));
-    arrival.await_members(timeout).map_err(|why| rejoin::explain(&settings, why).to_string())?;
+    let await_members = |arrival: &mut Arrival| {
+        arrival.await_members(timeout).map_err(|why| rejoin::explain(&settings, why).to_string())
+    };
+    await_members(&mut arrival)?;
     options.rejoin = true;
     // Members of an earlier release are asked for the others later, at their client ports.
     let Some(source) = &arrival.source else { return Ok(options) };
     let contact = source.address.parse::<Address>().map_err(|error| error.to_string())?;
-    let view = View::of(&contact, options.client_port_offset)
-        .map_err(|why| format!("{contact} does not name the members: {why}; start again"))?;
+    let view = loop {
+        match View::of(&contact, options.client_port_offset) {
+            Ok(view) => break view,
+            Err(why) => debug!("{contact} does not name the members: {why}"),
+        }
+        // It has only just started, or has stopped meanwhile. In either case it must be back.
+        thread::sleep(RETRY_PAUSE);
+        await_members(&mut arrival)?;
+    };
     if view.has_changed() {
         join::mark(&settings.data_dir, settings.node_id)?;
     }
@@ -173,10 +188,10 @@ fn second_cluster(dir: &Path, superseded: &Superseded) -> String {
     let first = superseded.contact.as_ref().map(|at| format!(" (it has a member at {at})"));
     format!(
         "{dir} belongs to a second cluster: this node founded it after it had lost its data \
-         directory, and the first cluster still exists{}. The second one has writes or members that \
-         the first one lacks, so nothing was discarded. To rejoin the first cluster, move {dir} \
-         away and start this node again. To keep the second one instead, stop the first one for \
-         good and remove {}",
+         directory, and the first cluster still exists{}. The second one has writes or members \
+         that the first one lacks, so nothing was discarded. To rejoin the first cluster, move \
+         {dir} away and start this node again. To keep the second one instead, stop the first one \
+         for good and remove {}",
         first.unwrap_or_default(),
         superseded.marker.display(),
         dir = dir.display(),

@@ -120,10 +120,8 @@ fn nodes_join_at_once_and_after_a_removal_and_return_without_their_data() {
     assert_follows(&cluster, 4);
 
     let id = cluster.client().status(&cluster.client_address(3)).unwrap().header.node_id;
-    for flags in [&["--rejoin"][..], &["--replace", &id.to_string()]] {
+    for flags in [&[][..], &["--rejoin"], &["--replace", &id.to_string()]] {
         wipe(&mut cluster, 3);
-        let (_, said) = refused(&mut joiner(&cluster, 3, &[]));
-        assert!(said.contains("add --rejoin"), "{said}");
         cluster.restart_as(3, joiner(&cluster, 3, flags));
         // Only a node that has everything back can lead.
         wait_for("it to lead", || cluster.client().transfer_leadership(Some(id)).ok());
@@ -149,6 +147,10 @@ fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
         cluster.restart_as(at, machine(&cluster, at));
     }
     assert_follows(&cluster, 1);
+    wait_for("the new address to be recorded", || {
+        let records = client_of(&cluster, 1).membership().ok()?.reply.records.0;
+        (records.get(&1)?.raft_address == cluster.raft_address(1)).then_some(())
+    });
 
     cluster.kill_all();
     let (_, out, err) = run(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data(1)));

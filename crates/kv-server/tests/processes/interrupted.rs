@@ -87,10 +87,7 @@ fn pass_frame(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<Vec<u8>> {
 
 #[test]
 fn an_interrupted_snapshot_continues_where_it_stopped() {
-    // The third node has another address for itself in its list than the others, so it needs their
-    // cluster id.
-    let flags = [&SHORT_LOG[..], &["--cluster-id", "1234"]].concat();
-    let mut cluster = Cluster::unstarted(3).with_flags(&flags);
+    let mut cluster = Cluster::unstarted(3).with_flags(&SHORT_LOG);
     let own_port = free_ports(1)[0];
     let relay = Relay::start(&cluster.raft_address(3), format!("127.0.0.1:{own_port}"));
     cluster.restart(1);
@@ -99,8 +96,8 @@ fn an_interrupted_snapshot_continues_where_it_stopped() {
     let leader = cluster.leader();
     wait_for("the log to be cut", || is_log_cut(&cluster, leader).then_some(()));
 
-    cluster.set_raft_port(3, own_port);
-    cluster.restart(3);
+    let (own, relayed) = (format!("127.0.0.1:{own_port}"), cluster.raft_address(3));
+    cluster.restart_with(3, &["--bind", &own, "--advertise", &relayed]);
     wait_for("the snapshot", || (installs(&cluster, 3) > 0).then_some(()));
     wait_until_equal(&cluster, 3);
     let arrived = wait_for("the end of the connection that brought the rest", || {

@@ -34,7 +34,7 @@ fn a_wiped_node_is_rebuilt_while_writes_go_on_and_votes_again() {
 
 #[test]
 fn a_wiped_node_does_not_start_before_all_other_nodes_have_answered() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, &["--verbose"]);
     put_many(&cluster, 0, 50);
     let wiped = cluster.leader();
     let away = wiped % 3 + 1;

@@ -368,7 +368,7 @@ fn a_log_is_verified_in_one_sentence_or_its_damage_is_named() {
     let verify = || run(server().args(["log", "verify"]).arg(&dir));
     let (code, out, err) = verify();
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.contains("is whole") && out.contains("53 entries"), "{out}");
+    assert!(out.contains("is whole") && out.contains("54 entries"), "{out}");
     assert_eq!(out.lines().count(), 1, "{out}");
     let segment = dir.join("00000001.log");
     let mut bytes = fs::read(&segment).unwrap();

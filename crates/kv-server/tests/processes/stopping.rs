@@ -76,13 +76,11 @@ fn ask_much(client: usize, address: &str, under_way: &Barrier) -> u64 {
 /// A node that waits for others before it serves, for minutes perhaps, must react to signals.
 #[test]
 fn a_node_that_does_not_serve_yet_stops_at_once() {
-    let cluster = Cluster::unstarted(3);
+    let mut cluster = Cluster::unstarted(3).with_flags(&["--rejoin", "--timing-mode", "demo"]);
     // It waits for the others longer than this test does.
-    let mut waits = cluster.command(1);
-    let mut child = waits.args(["--rejoin", "--timing-mode", "demo"]).spawn().unwrap();
-    let marker = cluster.data(1).join("rejoining");
-    wait_for("the node to ask the others", || marker.exists().then_some(()));
-    assert_eq!(terminate(&mut child, "-TERM").code(), Some(0));
+    cluster.spawn(1);
+    wait_for("the node to wait", || cluster.said(1).contains("waits to rejoin").then_some(()));
+    cluster.stop(1);
 }
 
 #[test]
