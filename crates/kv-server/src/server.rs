@@ -101,11 +101,7 @@ impl Server {
             limits,
             server: env!("CARGO_PKG_VERSION").to_owned(),
         };
-        let identity = Header {
-            cluster_id: welcome.cluster_id,
-            node_id: welcome.node_id,
-            ..Header::default()
-        };
+        let identity = Header { cluster_id, node_id: settings.node_id, ..Header::default() };
         let network = network_config(settings, cluster_id, Some(directory(settings, &log)));
         let events = senders.inside.clone();
         let to_loop = events.clone();
@@ -129,12 +125,7 @@ impl Server {
             let reply = |(request_id, error)| Reply { request_id, result: Err(error) };
             failures.send(failed.into_iter().map(reply).collect());
         };
-        let file = StateFile {
-            path: settings.state_file(),
-            options: store_options(settings),
-            bootstrap_members: settings.bootstrap_members(),
-            started_with: settings.members.clone(),
-        };
+        let file = state_file(settings);
         let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.flags);
         let peers = Peers::new(settings.node_id, settings.members.clone(), events.clone());
         let news = NodeNews {
@@ -159,23 +150,18 @@ impl Server {
             fail: Box::new(fail),
             problems: problem_handler(settings),
         };
-        let engine = Engine::start_discovering(
-            parts,
-            discovery,
-            senders,
-            inbox,
-            |snapshots, sync_times| {
-                let outbound = OutboundSnapshots::new(snapshots);
-                let backend =
-                    KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
-                Ok(backend
-                    .with_watches(watch_thread)
-                    .with_sync_times(sync_times)
-                    .with_alarms(http.alarms())
-                    .with_completeness(completeness)
-                    .following(in_force, peers))
-            },
-        )?;
+        let backend = |snapshots, sync_times| {
+            let outbound = OutboundSnapshots::new(snapshots);
+            let backend =
+                KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
+            Ok(backend
+                .with_watches(watch_thread)
+                .with_sync_times(sync_times)
+                .with_alarms(http.alarms())
+                .with_completeness(completeness)
+                .following(in_force, peers))
+        };
+        let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
         let calls = connect_nodes(identity, &engine, &clients, &http);
         let observer = Observer {
             calls: calls.clone(),
@@ -267,6 +253,15 @@ impl Server {
     }
 }
 
+fn state_file(settings: &Settings) -> StateFile {
+    StateFile {
+        path: settings.state_file(),
+        options: store_options(settings),
+        bootstrap_members: settings.bootstrap_members(),
+        started_with: settings.members.clone(),
+    }
+}
+
 /// Limits the number of clients to the file descriptors that the log and the other nodes leave.
 fn bounds(settings: &SettingsInForce, timing: &Timing) -> Bounds {
     let usual = Bounds::default();
@@ -308,7 +303,7 @@ fn listen(address: SocketAddr) -> Result<TcpListener, StartError> {
 fn problem_handler(settings: &Settings) -> ProblemHandler {
     let own = NodeId::new(settings.node_id);
     let (members, dir) = (settings.members.clone(), settings.data_dir.clone());
-    let restarts_itself = settings.restarts_itself;
+    let restarts_itself = settings.arrived.restarts_itself;
     ProblemHandler::new(move |problem| {
         let explained = log_messages::problem(problem, own, &members, &dir);
         if problem.is_fatal() {

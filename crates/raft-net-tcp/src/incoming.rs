@@ -199,7 +199,7 @@ fn accept_caller(
     let met = match &shared.discoverer {
         // Only the peer's id is left to check if this passes.
         Some(discoverer) if shared.me.check_caller(hello, Some(())).is_ok() => {
-            discoverer.meet(shared, &hello, remote.ip())
+            discoverer.meet(shared, hello, remote.ip())
         }
         _ => Ok(()),
     };

@@ -143,9 +143,10 @@ fn a_node_of_another_timeline_is_refused_and_not_saved() {
     let (answer, mut caller) = call(&one, 0xB1, (1, Some(THEIRS), 0x70, 3));
     let (code, sentence) = refusal_in(&answer);
     assert_eq!(code, 2);
-    let expected = "n2 belongs to another restore of the same backup (timeline 0000000000000072) \
-                    than the node that it met (0000000000000071): stop the nodes of the restore \
-                    that is not wanted, or correct the addresses";
+    let expected = "n2 belongs to another founding of the cluster, or to another restore of the \
+                    same backup (timeline 0000000000000072), than the node that it met \
+                    (0000000000000071): stop the nodes of the one that is not wanted, or correct \
+                    the addresses";
     assert_eq!(sentence, expected);
     caller.wait_closed();
     assert_eq!(noted(folder.path()), None);

@@ -31,7 +31,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node waits for the other members before it says so, and between two such lines.
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUIET_TIME: Duration = Duration::from_secs(2);
 const REMINDER_PAUSE: Duration = Duration::from_secs(30);
 
 /// Returns the timing of the network for nodes with this heartbeat interval. A peer that is down is
@@ -93,8 +93,8 @@ impl Arrival {
         let timeout = 2 * self.timing.backoff_max;
         if is_alone && self.contacts.is_empty() {
             // The founder of a cluster that has grown is still alone in its settings.
-            let patience = REDIALS_BEFORE_FOUNDING * self.timing.backoff_max;
-            match raft_net_tcp::await_caller(&listen()?, self.id, patience)? {
+            let listening = REDIALS_BEFORE_FOUNDING * self.timing.backoff_max;
+            match raft_net_tcp::await_caller(&listen()?, self.id, listening)? {
                 None => return Ok(false),
                 // An earlier release does not say more. With a known cluster id, it may as well be
                 // a new node that waits to be added.
@@ -152,7 +152,7 @@ impl Arrival {
                     _ => RejoinError::Unanswered { silent, timeout: waited },
                 },
             };
-            let is_late = begun.elapsed() >= PATIENCE;
+            let is_late = begun.elapsed() >= QUIET_TIME;
             let is_misnamed = matches!(obstacle, RejoinError::Refused { .. });
             if timeout.is_some_and(|timeout| is_misnamed || begun.elapsed() >= timeout)
                 || is_late && matches!(obstacle, RejoinError::NoMember { .. })

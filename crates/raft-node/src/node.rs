@@ -1,6 +1,5 @@
 //! [`Node`]: a member of a cluster that replicates a [`StateMachine`].
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -67,7 +66,7 @@ impl<S: StateMachine> Node<S> {
         let listen = listener.local_addr()?;
         let file = StateFile::new(&settings.dir);
         let log_options = Options::new(settings.id, settings.cluster_id(), &*settings.cluster);
-        if let Some((rejoin, peers)) = arrive(&settings, &file, &listener)? {
+        if let Some((rejoin, Arrival { peers, .. })) = arrive(&settings, &file, &listener)? {
             // The network that asks the others listens as well, and shuts its socket.
             drop(listener);
             let (network, timeout) = (settings.network(listen, peers), answer_timeout(&settings));
@@ -419,12 +418,12 @@ fn received<T>(outcome: &Receiver<Result<T, RequestError>>) -> Result<T, Request
     outcome.recv().unwrap_or(Err(RequestError::LeadershipLost))
 }
 
-/// Begins to rejoin if the node has lost its data directory. Returns the other members then.
+/// Begins to rejoin if the node has lost its data directory. The arrival has the other members.
 fn arrive(
     settings: &Settings,
     file: &StateFile,
     listener: &TcpListener,
-) -> Result<Option<(Rejoin, BTreeMap<NodeId, String>)>, StartError> {
+) -> Result<Option<(Rejoin, Arrival)>, StartError> {
     let (id, dir) = (settings.id, &settings.dir);
     let mut arrival =
         Arrival::new(id, settings.cluster_id(), settings.peers(), settings.heartbeat_interval);
@@ -451,7 +450,7 @@ fn arrive(
         arrival.await_members(Some(answer_timeout(settings)))?;
     }
     let begun = Rejoin::begin(dir, file.path(), true, !arrival.peers.is_empty())?;
-    Ok(begun.map(|rejoin| (rejoin.reached_at(settings.own_address()), arrival.peers)))
+    Ok(begun.map(|rejoin| (rejoin.reached_at(settings.own_address()), arrival)))
 }
 
 fn answer_timeout(settings: &Settings) -> Duration {

@@ -439,5 +439,5 @@ fn emptied_nodes_rejoin_with_their_usual_settings() {
         cluster.stop(id);
         cluster.start_node(id, |_| {});
     }
-    assert_eq!(cluster.nodes[&1].status().unwrap().members.len(), 3);
+    wait_until("it knows all", || cluster.nodes[&1].status().unwrap().members.len() == 3);
 }

@@ -88,16 +88,19 @@ pub struct NodeOptions {
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
     pub log_format: LogFormat,
 
+    /// What the node has found out since it read its flags.
+    #[arg(skip)]
+    pub(crate) arrived: Arrived,
+}
+
+/// What a node has found out about its place in the cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Arrived {
     /// The list of `--cluster`, after the members of the data directory have taken its place.
-    #[arg(skip)]
     pub(crate) listed: Option<Members>,
-
-    /// A running member has named the members, so `--cluster` is up to date.
-    #[arg(skip)]
+    /// A running member has named the members, so the list is up to date.
     pub(crate) knows_members: bool,
-
     /// The process is this node alone, so it may replace itself with a new run.
-    #[arg(skip)]
     pub(crate) restarts_itself: bool,
 }
 

@@ -13,7 +13,7 @@ use raft_core::ClusterConfig;
 use raft_node::replica::LogRetention;
 
 use super::members::Members;
-use super::options::{MemberOptions, NodeOptions, TimingOptions};
+use super::options::{Arrived, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
 
 /// The settings of a node. Their values do not contradict each other.
@@ -23,14 +23,10 @@ pub struct Settings {
     pub node_id: u64,
     /// All members of the cluster.
     pub members: Members,
-    /// The members that `--cluster` lists, if the data directory has been asked for `members`.
-    pub(crate) listed: Option<Members>,
     /// The addresses of `--join`.
     pub(crate) contacts: Vec<Address>,
-    /// A running member has named `members`.
-    pub(crate) knows_members: bool,
-    /// The process may replace itself with a new run.
-    pub(crate) restarts_itself: bool,
+    /// What the node has found out about its place in the cluster.
+    pub(crate) arrived: Arrived,
     /// The address at which to listen for other nodes.
     pub raft_bind: SocketAddr,
     /// The address at which to listen for clients.
@@ -157,10 +153,8 @@ impl TryFrom<NodeOptions> for Settings {
             client_address,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             members,
-            listed: options.listed,
             contacts: options.join,
-            knows_members: options.knows_members,
-            restarts_itself: options.restarts_itself,
+            arrived: options.arrived,
             data_dir,
             keep_revisions: options.history.keep_revisions,
             flags,

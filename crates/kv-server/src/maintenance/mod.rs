@@ -186,7 +186,7 @@ impl Maintenance {
     /// Proposes the values of changed flags to the cluster, until it has them.
     fn propose_flags(&mut self) {
         let Some(changed) = &self.news.changed_flags else { return };
-        match self.propose(ClusterCommand::Settings(changed.change.clone()), &[], self.timeout()) {
+        match self.propose(&ClusterCommand::Settings(changed.change.clone()), &[], self.timeout()) {
             Ok(()) => {
                 info!("the cluster follows the changed flags of this node: {}", changed.names);
                 changed.record();
@@ -217,7 +217,7 @@ impl Maintenance {
             return Ok(());
         };
         match own.correction(members, &known.records) {
-            Some(moved) => self.propose(ClusterCommand::Members(moved), members, MOVE_TIMEOUT)?,
+            Some(moved) => self.propose(&ClusterCommand::Members(moved), members, MOVE_TIMEOUT)?,
             // A leader that has just started may not have applied its log yet.
             None if leader.is_none() || known.index < node.commit_index => return Ok(()),
             None => {}
@@ -229,7 +229,7 @@ impl Maintenance {
     /// Sends a command to the leader. If this node knows none, it tries `members`.
     fn propose(
         &self,
-        command: ClusterCommand,
+        command: &ClusterCommand,
         members: &[Member],
         timeout: Duration,
     ) -> Result<(), ConnectionError> {

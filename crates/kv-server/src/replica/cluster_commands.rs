@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_takes_the_lowest_level_of_the_founders_that_have_met() {
+    fn a_new_cluster_takes_the_lowest_level_of_the_nodes_that_have_met() {
         let members = ClusterConfig::of_voters([1, 2, 3].map(node));
         let found_with = |level| {
             let mut commands = commands(ClusterState::default());

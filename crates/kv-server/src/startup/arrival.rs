@@ -41,7 +41,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 ///
 /// If the cluster rejects the node, or its data directory must not be used.
 pub fn arrive(mut options: NodeOptions) -> Result<NodeOptions, ArrivalError> {
-    options.restarts_itself = true;
+    options.arrived.restarts_itself = true;
     let dir = options.member.data_dir.clone();
     let superseded = Superseded::find(&dir)?;
     if let Some(superseded) = &superseded
@@ -111,7 +111,7 @@ pub(super) fn returning(
     let own = settings.members.address(settings.node_id).map(Address::to_string);
     let members = arrival.peers.iter().map(|(id, address)| (id.get(), address.clone()));
     options.member.cluster = Some(list(members.chain(own.map(|own| (settings.node_id, own))))?);
-    (options.cluster_id, options.knows_members) = (Some(arrival.cluster_id), true);
+    (options.cluster_id, options.arrived.knows_members) = (Some(arrival.cluster_id), true);
     Ok(options)
 }
 
@@ -147,7 +147,7 @@ fn resume(mut options: NodeOptions, identity: &LogIdentity) -> Result<NodeOption
     }
     options.member.cluster = Some(list(members.iter().map(|(id, at)| (*id, at.to_string())))?);
     (options.member.node_id, options.cluster_id) = (id.into(), Some(identity.cluster_id));
-    options.listed = given;
+    options.arrived.listed = given;
     Ok(options)
 }
 

@@ -35,7 +35,7 @@ const DEFAULT_PORT: u16 = 8080;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a node waits before it logs why, and between two such lines.
-const PATIENCE: Duration = Duration::from_secs(1);
+const QUIET_TIME: Duration = Duration::from_secs(1);
 const REMINDER_PAUSE: Duration = Duration::from_secs(30);
 
 /// Ids are never used again. A host whose id was removed takes the one that is this much higher, so
@@ -58,7 +58,7 @@ impl<E: Into<ArrivalError>> From<E> for Failure {
 /// Joins the cluster of `--join`, and returns the flags of a node that is a member. Waits until one
 /// of the addresses responds and the cluster has a leader.
 pub(super) fn join(options: &NodeOptions) -> Result<NodeOptions, ArrivalError> {
-    let mut remind_at = Instant::now() + PATIENCE;
+    let mut remind_at = Instant::now() + QUIET_TIME;
     loop {
         let mut obstacles = Vec::new();
         for contact in &options.join {

@@ -42,6 +42,21 @@ pub(crate) fn network_config(
     config
 }
 
+/// Returns what the flags and the state say about where the members are.
+pub(crate) fn discovery(settings: &Settings, store: &Store) -> Discovery {
+    let listed = settings.arrived.listed.as_ref().unwrap_or(&settings.members).iter();
+    let others = listed.filter(|(id, _)| *id != settings.node_id);
+    let mut discovery = Discovery::default();
+    discovery.address = settings.own_address().to_string();
+    discovery.hints = others.map(|(id, address)| (NodeId::new(id), address.to_string())).collect();
+    discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
+    discovery.applied = position(store.position());
+    // An upgraded cluster looks like a restored one, and has as much right to stay.
+    discovery.is_restored =
+        matches!(store.cluster().timeline, Timeline::Awaited | Timeline::Named(_));
+    discovery
+}
+
 #[cfg(test)]
 mod tests {
     use kv_proto::Limits;
@@ -62,19 +77,4 @@ mod tests {
         let largest = core.max_append_bytes.max(core.max_proposal_bytes);
         assert!(2 * largest <= network.max_frame_bytes);
     }
-}
-
-/// Returns what the flags and the state say about where the members are.
-pub(crate) fn discovery(settings: &Settings, store: &Store) -> Discovery {
-    let listed = settings.listed.as_ref().unwrap_or(&settings.members).iter();
-    let others = listed.filter(|(id, _)| *id != settings.node_id);
-    let mut discovery = Discovery::default();
-    discovery.address = settings.own_address().to_string();
-    discovery.hints = others.map(|(id, address)| (NodeId::new(id), address.to_string())).collect();
-    discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
-    discovery.applied = position(store.position());
-    // An upgraded cluster looks like a restored one, and has as much right to stay.
-    discovery.is_restored =
-        matches!(store.cluster().timeline, Timeline::Awaited | Timeline::Named(_));
-    discovery
 }

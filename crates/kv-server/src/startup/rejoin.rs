@@ -47,7 +47,7 @@ pub(crate) fn prepare(settings: &Settings) -> Result<(), StartError> {
     // and one that was removed never answers. Earlier releases name them at their client ports.
     let mut known_index = 0;
     let later_peers = |address: &str| {
-        if settings.knows_members {
+        if settings.arrived.knows_members {
             return None;
         }
         let membership =
