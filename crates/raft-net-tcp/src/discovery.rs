@@ -56,6 +56,9 @@ pub struct Discovery {
     /// The cluster was restored from a backup. The operator wanted it to replace any earlier one,
     /// so it never [gives way](Finding::EarlierFounding).
     pub is_restored: bool,
+    /// No other node was ever added to this one's cluster. A caller of an earlier release then
+    /// shows an earlier founding, although it cannot tell what it knows.
+    pub was_always_alone: bool,
 }
 
 /// Something that a node has learned about itself from the others. It should stop.
@@ -174,8 +177,9 @@ impl Discoverer {
         let peer = NodeId::new(hello.from);
         let address = hello.details.as_ref().map(|it| reachable(&it.address, remote));
         // A node that rejoins knows that it had another directory.
-        let gives_way = !lock(&self.state).is_restored && !shared.me.claim.rejoins;
-        if gives_way && shared.known_peers.is_of_earlier_founding(hello) {
+        let Discovery { is_restored, was_always_alone, .. } = *lock(&self.state);
+        let gives_way = !is_restored && !shared.me.claim.rejoins;
+        if gives_way && shared.known_peers.is_of_earlier_founding(hello, was_always_alone) {
             let address = address.unwrap_or_default();
             (self.on_finding)(Finding::EarlierFounding { peer, address });
             let sentence = format!(

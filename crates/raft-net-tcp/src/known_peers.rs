@@ -115,7 +115,7 @@ impl KnownPeers {
 
     /// Returns whether a caller with this cluster's id shows that the cluster existed before this
     /// node's data directory, with this node as a member. No clock is needed for that.
-    pub(crate) fn is_of_earlier_founding(&self, hello: &Hello) -> bool {
+    pub(crate) fn is_of_earlier_founding(&self, hello: &Hello, was_always_alone: bool) -> bool {
         let state = lock(&self.0);
         let Some(PeerDirectories { peers, .. }) = &state.directories else { return false };
         let timeline = hello.profile.and_then(|profile| profile.timeline);
@@ -135,7 +135,10 @@ impl KnownPeers {
                 caller.is_none() || details.reaches_majority
             }
             Some(_) => is_hermit && timeline.is_some(),
-            None => is_hermit && feature_level(hello.profile) < state.required_level,
+            // Unless it was added, and is refused for its release: then it was never met either.
+            None => {
+                is_hermit && was_always_alone && feature_level(hello.profile) < state.required_level
+            }
         }
     }
 

@@ -98,6 +98,9 @@ impl Shared {
         if self.is_stopped() {
             return Ok(());
         }
+        if let Some(discoverer) = &self.discoverer {
+            lock(&discoverer.state).was_always_alone = false;
+        }
         let mut routes = Routes::new(address);
         for hint in self.discoverer.iter().flat_map(|discoverer| discoverer.hints(peer)) {
             routes.suggest(&hint, false);

@@ -5,6 +5,7 @@ mod common;
 mod compression;
 mod delivery;
 mod directories;
+mod discovery;
 mod distance;
 mod format;
 mod fuzz;

@@ -51,6 +51,7 @@ pub(crate) fn discovery(settings: &Settings, store: &Store) -> Discovery {
     discovery.hints = others.map(|(id, address)| (NodeId::new(id), address.to_string())).collect();
     discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
     discovery.applied = position(store.position());
+    discovery.was_always_alone = store.member_records().0.is_empty();
     // An upgraded cluster looks like a restored one, and has as much right to stay.
     discovery.is_restored =
         matches!(store.cluster().timeline, Timeline::Awaited | Timeline::Named(_));
