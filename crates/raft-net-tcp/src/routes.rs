@@ -16,7 +16,8 @@ const MAX_SUGGESTED: usize = 4;
 pub struct Routes {
     /// Empty if the owner knows no address.
     configured: String,
-    /// The latest suggestion comes first.
+    /// The latest suggestion comes first. One that equals the configured address is kept too,
+    /// because an outdated record may replace that, and nobody may suggest it again.
     suggested: Vec<String>,
     /// The address of the connection, or of the next attempt to open one.
     current: String,
@@ -47,7 +48,6 @@ impl Routes {
             return false;
         }
         address.clone_into(&mut self.configured);
-        self.suggested.retain(|it| it != address);
         if is_connected {
             // A node that replays its log passes through addresses that are long outdated.
             self.suggest(&self.current.clone(), true);
@@ -60,11 +60,14 @@ impl Routes {
     /// Adds an address that a flag or another node names. Unless the peer `is_connected`, a new
     /// address is tried next. Returns whether it is new.
     pub fn suggest(&mut self, address: &str, is_connected: bool) -> bool {
-        if address.is_empty() || self.candidates().any(|it| it == address) {
+        if address.is_empty() || self.suggested.iter().any(|it| it == address) {
             return false;
         }
         self.suggested.insert(0, address.to_owned());
         self.suggested.truncate(MAX_SUGGESTED);
+        if address == self.configured {
+            return false;
+        }
         if !is_connected {
             address.clone_into(&mut self.current);
         }
@@ -82,7 +85,8 @@ impl Routes {
     }
 
     fn candidates(&self) -> impl Iterator<Item = &String> {
-        self.suggested.iter().chain([&self.configured]).filter(|it| !it.is_empty())
+        let others = self.suggested.iter().filter(|it| **it != self.configured);
+        others.chain([&self.configured]).filter(|it| !it.is_empty())
     }
 }
 
@@ -112,6 +116,18 @@ mod tests {
         let mut routes = Routes::new("flag");
         assert!(routes.configure("outdated", true));
         assert_eq!(attempts(&mut routes, 3), ["flag", "outdated", "flag"]);
+    }
+
+    #[test]
+    fn a_suggested_address_outlasts_its_time_as_the_configured_one() {
+        for first in ["flag", "stored"] {
+            let mut routes = Routes::new(first);
+            routes.suggest("flag", false);
+            routes.configure("flag", false);
+            assert_eq!(routes.all(), ["flag"]);
+            routes.configure("outdated", false);
+            assert_eq!(attempts(&mut routes, 3), ["outdated", "flag", "outdated"]);
+        }
     }
 
     #[test]
