@@ -13,6 +13,7 @@ use raft_node::{RequestError, StateMachine};
 
 use crate::cluster::{Cluster, Happening};
 use crate::ledger::envelope;
+use crate::operator::OPERATOR;
 use crate::parts::violation::{Checked, check};
 
 /// The mean time between an answer and the next request.
@@ -60,7 +61,7 @@ where
         let call = if is_write {
             let command = (self.command)(&mut self.commands);
             self.note(|| format!("#{number} \"{}\" to node {}", command.escape_ascii(), at + 1));
-            Call::Write(envelope(number, &command).into())
+            Call::Write(envelope(number, &command))
         } else {
             self.note(|| format!("#{number} a read to node {}", at + 1));
             Call::Read(())
@@ -82,6 +83,9 @@ where
 
     /// A request was carried out, at this place in the log.
     pub(crate) fn answered(&mut self, number: usize, at: Index) -> Checked {
+        if number == OPERATOR {
+            return Ok(());
+        }
         let asked = &self.asked[number];
         let is_in_order = if asked.is_write { at > asked.after } else { at >= asked.after };
         check(is_in_order, "the history of the clients is linearizable", || {
@@ -97,6 +101,10 @@ where
 
     /// A request has failed.
     pub(crate) fn failed(&mut self, number: usize, why: &RequestError) -> Checked {
+        if number == OPERATOR {
+            self.note(|| format!("the operator's request fails: {why}"));
+            return Ok(());
+        }
         if self.asked[number].is_write && !why.may_be_applied() {
             self.ledger.refuse(number)?;
         }

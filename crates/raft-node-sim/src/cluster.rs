@@ -4,15 +4,17 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use raft_core::{ClusterConfig, Entries, Index, Message, NodeId, RoleKind, Time};
+use raft_core::{ClusterConfig, Entries, Index, Message, NodeId, Payload, RoleKind, Time};
 use raft_node::StateMachine;
 use raft_node::replica::{ApplyWork, Effect, Event};
+use raft_node::simulation::NodeCommand;
 use raft_storage::thread::{LogEvent, LogRequest};
 
 use crate::clients::Asked;
 use crate::faults::{self, Fault, FaultEnd};
 use crate::ledger::{Ledger, command};
-use crate::node::{End, Loop, Node};
+use crate::node::{Duty, End, Loop, NeedsSnapshots, Node};
+use crate::operator::Operator;
 use crate::parts::network::Network;
 use crate::parts::rng::Rng;
 use crate::parts::schedule::Schedule;
@@ -61,6 +63,15 @@ pub(crate) enum Happening {
         transfer: Transfer,
         sent: Time,
     },
+    /// A process looks for the peers to which it is not connected.
+    Discover {
+        at: usize,
+        start: u64,
+    },
+    /// The operator takes the next step.
+    Operate,
+    /// The operator starts a node that was stopped.
+    Resume(usize),
     /// A client asks.
     Ask(usize),
     /// The client of this request waits no longer.
@@ -70,12 +81,15 @@ pub(crate) enum Happening {
 }
 
 pub(crate) struct Cluster<'a, S: StateMachine> {
-    seed: u64,
+    pub(crate) seed: u64,
     pub(crate) now: Time,
     schedule: Schedule<Happening>,
     pub(crate) nodes: Vec<Node<S>>,
     pub(crate) network: Network,
     pub(crate) faults: Vec<Fault>,
+    pub(crate) operator: Operator,
+    /// The commands that the founders have applied before the log begins.
+    prehistory: Vec<Vec<u8>>,
     pub(crate) ledger: Ledger<S>,
     pub(crate) asked: Vec<Asked>,
     /// The last place in the log from which a request was answered.
@@ -105,20 +119,26 @@ where
     ) -> Self {
         let mut rng = Rng::new(seed, "cluster");
         let (traits, is_ordered) = faults::draw_network(&mut rng);
+        let founders = ClusterConfig::of_voters((1..=rng.pick(&[1, 3, 3, 3, 5])).map(NodeId::new));
+        let (is_operated, mut commands) = (rng.coin(), Rng::new(seed, "commands"));
+        let length = if is_operated { 5 } else { 0 };
+        let prehistory: Vec<_> = (0..length).map(|_| command(&mut commands)).collect();
         Self {
             seed,
             now: Time::ZERO,
             schedule: Schedule::default(),
-            nodes: (1..=rng.pick(&[1, 3, 3, 3, 5])).map(|id| Node::new(seed, id)).collect(),
+            nodes: founders.members().map(|id| Node::new(seed, id, founders.clone())).collect(),
             network: Network::new(seed, traits, is_ordered, Duration::from_secs(1)),
             faults: Fault::draw(&mut rng),
-            ledger: Ledger::new(empty()),
+            operator: Operator::new(is_operated),
+            ledger: Ledger::new(after(empty(), &prehistory), founders),
+            prehistory,
             asked: Vec::new(),
             answered_up_to: Index::ZERO,
             served: vec![false; rng.pick(&[2, 5])],
             calm_since: None,
             rng,
-            commands: Rng::new(seed, "commands"),
+            commands,
             reached: Tally::default(),
             trace: Trace::new(is_traced),
             empty,
@@ -133,7 +153,8 @@ where
     /// Runs the cluster with faults, and then without, until every client was served and all nodes
     /// have the same state.
     pub(crate) fn run(&mut self) -> Checked {
-        (0..self.nodes.len()).try_for_each(|at| self.start(at))?;
+        self.restart_with_current_settings(0..self.nodes.len())?;
+        self.expect_operator();
         (0..self.served.len()).for_each(|client| self.think(client));
         self.expect_fault();
         let calm_from = self.now + Duration::from_secs(self.rng.pick(&[2, 5, 10]));
@@ -157,7 +178,7 @@ where
         match happening {
             Happening::Message { message, sent } => {
                 let link = (seat(message.from), seat(message.to));
-                let delivers = self.network.delivers(link, sent);
+                let delivers = self.admits(link) && self.network.delivers(link, sent);
                 if delivers { self.turn(link.1, vec![Event::Message(message)]) } else { Ok(()) }
             }
             Happening::Wake { at, start, due } => {
@@ -170,8 +191,14 @@ where
             Happening::Told { at, start, event } if self.nodes[at].runs(start) => {
                 self.turn(at, vec![event])
             }
+            Happening::Discover { at, start } if self.nodes[at].runs(start) => self.discover(at),
             // The process has ended.
-            Happening::Log { .. } | Happening::Apply { .. } | Happening::Told { .. } => Ok(()),
+            Happening::Log { .. }
+            | Happening::Apply { .. }
+            | Happening::Told { .. }
+            | Happening::Discover { .. } => Ok(()),
+            Happening::Operate => self.operate(),
+            Happening::Resume(at) => self.resume(at),
             Happening::Snapshot { transfer, sent } => self.snapshot_arrives(transfer, sent),
             Happening::Ask(client) => self.ask(client),
             Happening::GiveUp(number) => {
@@ -204,8 +231,10 @@ where
 
     fn is_over(&self) -> bool {
         let last = self.ledger.last();
+        let mut members = self.nodes.iter().filter(|node| node.duty != Duty::Removed);
         self.served.iter().all(|is_served| *is_served)
-            && self.nodes.iter().all(|node| node.applied() == Some(last))
+            && self.operator.is_idle()
+            && members.all(|node| node.applied() == Some(last))
     }
 
     fn calm_down(&mut self) -> Checked {
@@ -214,7 +243,7 @@ where
         self.network.calm_down();
         self.network.lose_nothing();
         self.nodes.iter_mut().for_each(|node| node.is_slow = false);
-        (0..self.nodes.len()).try_for_each(|at| self.start(at))
+        (0..self.nodes.len()).try_for_each(|at| self.resume(at))
     }
 
     /// Returns the node that leads the latest term.
@@ -226,28 +255,38 @@ where
         (0..self.nodes.len()).filter(|at| term(at).is_some()).max_by_key(term)
     }
 
-    /// Starts the process of a node that is down.
+    /// Starts the process of a node that is down, unless the operator has stopped it.
     pub(crate) fn start(&mut self, at: usize) -> Checked {
-        if self.nodes[at].process.is_some() {
+        let node = &mut self.nodes[at];
+        if node.process.is_some() || node.duty != Duty::Runs {
             return Ok(());
         }
-        let members = ClusterConfig::of_voters(self.nodes.iter().map(|node| node.id));
-        self.nodes[at].start(self.seed, members, self.now, self.empty)?;
-        self.note(|| format!("node {} starts", at + 1));
+        let prehistory = if node.founders.voters.is_empty() { &[][..] } else { &self.prehistory };
+        node.start(self.seed, self.now, || after((self.empty)(), prehistory))?;
+        let address = node.address.clone();
+        self.note(|| format!("node {} starts at {address}", at + 1));
         let Some(process) = &self.nodes[at].process else { return Ok(()) };
         if let Some(saved) = &self.nodes[at].saved {
             self.ledger.check_state(at, saved.at.at.index, &process.state)?;
             self.reached.reach("restarts from a saved state");
         }
-        for other in (0..self.nodes.len()).filter(|other| *other != at) {
-            for (node, peer) in [(at, other), (other, at)] {
-                if self.nodes[peer].process.is_some() {
-                    let peer = self.nodes[peer].id;
-                    self.turn(node, vec![Event::Connected { peer, client_address: None }])?;
-                }
-            }
+        self.turn(at, self.report_peers(at))?;
+        self.discover(at)?;
+        (0..self.nodes.len()).filter(|other| *other != at).try_for_each(|other| self.dial(other))
+    }
+
+    /// Returns what the apply thread of a node tells its loop when the members have changed.
+    fn report_peers(&self, at: usize) -> Vec<Event<Loop>> {
+        let Node { id, started_with, saved, process: Some(process), .. } = &self.nodes[at] else {
+            return Vec::new();
+        };
+        let mut events = Vec::new();
+        if let Some(saved) = saved.as_ref().filter(|_| process.records.has_members()) {
+            events.extend([Event::Notice(NeedsSnapshots), Event::Stored(saved.at.at.index)]);
         }
-        self.turn(at, Vec::new())
+        let peers = process.records.peers(*id, &process.at.cluster, started_with);
+        events.push(Event::PeersChanged(peers));
+        events
     }
 
     /// Ends the process of a node.
@@ -292,6 +331,9 @@ where
         match effect {
             Effect::Send(message) => {
                 let link = (seat(message.from), seat(message.to));
+                if !self.is_connected(link) {
+                    return Ok(());
+                }
                 let sent = self.now;
                 for arrives in self.network.send(link, sent, &mut ()).into_iter().flatten() {
                     let message = message.clone();
@@ -310,6 +352,7 @@ where
                     self.later(takes, Happening::Apply { at, start });
                 }
             }
+            Effect::FollowPeers(peers) => self.follow_peers(at, &peers),
             Effect::Fail(number, why) => self.failed(number, &why)?,
             Effect::DiscardSnapshot => {
                 let process = self.nodes[at].process.as_mut();
@@ -373,6 +416,9 @@ where
             match work {
                 ApplyWork::Entries { entries, waiters } => {
                     self.apply_entries(at, &entries, waiters)?;
+                    if self.apply_member_changes(at, &entries)? {
+                        events.extend(self.report_peers(at));
+                    }
                     if self.rng.chance(SAVES_PER_MILLE) {
                         self.save(at)?;
                     }
@@ -386,7 +432,11 @@ where
                 },
                 ApplyWork::ReadLog(read) => self.ask_log(at, LogRequest::Read(read)),
                 ApplyWork::SendSnapshot(request) => self.send_snapshot(at, &request)?,
-                ApplyWork::InstallSnapshot(snapshot) => events.push(self.install(at, &snapshot)?),
+                ApplyWork::InstallSnapshot(snapshot) => {
+                    let installed = self.install(at, &snapshot)?;
+                    events.extend(self.report_peers(at));
+                    events.push(installed);
+                }
                 // They arrive, or not: a node that leads no more ignores what becomes of them.
                 ApplyWork::CancelSnapshots => {}
             }
@@ -425,6 +475,45 @@ where
         }
         waiters.into_iter().try_for_each(|(index, number)| self.answered(number, index))
     }
+
+    /// Applies the records and configurations among `entries`. Returns whether there are any.
+    fn apply_member_changes(&mut self, at: usize, entries: &Entries) -> Result<bool, Violation> {
+        let Some(process) = &mut self.nodes[at].process else { return Ok(false) };
+        let (mut is_changed, mut recorded) = (false, Vec::new());
+        for entry in entries.iter() {
+            if let Payload::Config(cluster) = &entry.payload {
+                process.records.follow(cluster);
+                process.at.cluster = cluster.clone();
+                is_changed = true;
+            } else if let Payload::Command(command) = &entry.payload
+                && let Ok(NodeCommand::Record { id, member, is_new }) = NodeCommand::decode(command)
+            {
+                recorded.push((id, member.address.clone()));
+                process.records.record(id, member, is_new);
+                is_changed = true;
+            }
+        }
+        // The log can only be cut for a new member when a state is saved.
+        if process.records.has_members() && self.nodes[at].saved.is_none() {
+            self.save(at)?;
+        }
+        for (id, address) in recorded {
+            let node = &self.nodes[seat(id)];
+            let is_own = node.address == address || node.former_addresses.contains(&address);
+            check(is_own, "a member is recorded at its own address", || {
+                format!("{id} is at {}, and is recorded at {address}", node.address)
+            })?;
+        }
+        Ok(is_changed)
+    }
+}
+
+/// Returns `state` after these commands.
+fn after<S: StateMachine>(mut state: S, commands: &[Vec<u8>]) -> S {
+    for command in commands {
+        state.apply(command);
+    }
+    state
 }
 
 /// Returns the place of a node in the list.

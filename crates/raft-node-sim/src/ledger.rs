@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hasher};
 
-use raft_core::{Entry, Index, Payload};
+use raft_core::{ClusterConfig, Command, Entry, Index, Payload};
 use raft_node::StateMachine;
+use raft_node::simulation::NodeCommand;
 
 use crate::node::save;
 use crate::parts::violation::{Checked, check};
@@ -16,6 +17,8 @@ const NUMBER_BYTES: usize = 8;
 
 pub(crate) struct Ledger<S: StateMachine> {
     copy: S,
+    /// The members after the last entry.
+    pub(crate) cluster: ClusterConfig,
     entries: Vec<Entry>,
     /// A digest of the saved state after each entry.
     digests: Vec<u64>,
@@ -28,13 +31,14 @@ pub(crate) struct Ledger<S: StateMachine> {
 }
 
 /// Returns a command as it is in the log.
-pub(crate) fn envelope(number: usize, command: &[u8]) -> Vec<u8> {
-    [&(number as u64).to_le_bytes(), command].concat()
+pub(crate) fn envelope(number: usize, command: &[u8]) -> Command {
+    NodeCommand::for_state(&[&(number as u64).to_le_bytes(), command].concat())
 }
 
 /// Returns the request and the command of an entry, if it is one.
 pub(crate) fn command(entry: &Entry) -> Option<(usize, &[u8])> {
     let Payload::Command(command) = &entry.payload else { return None };
+    let Ok(NodeCommand::ForState(command)) = NodeCommand::decode(command) else { return None };
     let (number, command) = command.split_first_chunk::<NUMBER_BYTES>()?;
     Some((usize::try_from(u64::from_le_bytes(*number)).ok()?, command))
 }
@@ -49,9 +53,10 @@ impl<S: StateMachine> Ledger<S>
 where
     S::Answer: Debug + PartialEq,
 {
-    pub(crate) fn new(empty: S) -> Self {
+    pub(crate) fn new(state: S, cluster: ClusterConfig) -> Self {
         Self {
-            copy: empty,
+            copy: state,
+            cluster,
             entries: Vec::new(),
             digests: Vec::new(),
             answers: Vec::new(),
@@ -82,6 +87,9 @@ where
             check(is_new, "a command is applied once", || format!("#{number} is not"))?;
             self.check_refused(number)?;
             answer = Some(self.copy.apply(command));
+        }
+        if let Payload::Config(cluster) = &entry.payload {
+            self.cluster.clone_from(cluster);
         }
         self.digests.push(digest(&save(&self.copy)?));
         self.answers.push(answer);

@@ -43,6 +43,11 @@
 //! fails; disks are slow. States are saved and logs cut all the time, so that nodes restart from a
 //! saved state, or get one from another node.
 //!
+//! In half of the seeds, an operator also adds, promotes, replaces and removes members, even while
+//! another one is down, and restarts one node or all of them at new addresses. The founders of such
+//! a cluster begin with a few commands that are not in the log, and new members with an empty
+//! state.
+//!
 //! # What is checked
 //!
 //! 1. Nodes that have applied the same commands have equal states, by the bytes of
@@ -55,7 +60,9 @@
 //! 4. Every acknowledged command was applied once, in an order that the clients cannot contradict,
 //!    and every read sees all of them that were acknowledged before it: the history is
 //!    linearizable.
-//! 5. When all faults are over, the cluster goes on, and all nodes come to the same state.
+//! 5. When all faults are over, the cluster goes on, the operator's last change completes, and all
+//!    members come to the same state.
+//! 6. A member is only recorded at an address that it has had.
 //!
 //! `save` is called after every command, so small states are tested fastest.
 //!
@@ -64,9 +71,11 @@
 
 mod clients;
 mod cluster;
+mod connections;
 mod faults;
 mod ledger;
 mod node;
+mod operator;
 pub mod parts;
 mod snapshots;
 

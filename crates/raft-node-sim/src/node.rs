@@ -1,14 +1,16 @@
 //! [`Node`]: a simulated disk, the saved state, and the process on it while there is one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{ClusterConfig, Config, Index, Limits, NodeId, Position, Raft, Snapshot, Time};
 use raft_node::replica::{ApplyWork, LogRetention, Replica};
-use raft_node::{Application, RequestError, StateMachine};
+use raft_node::simulation::Records;
+use raft_node::{Application, Member, RequestError, StateMachine};
 use raft_storage::{Log, LogQueue, LogWork, Options};
 
+use crate::connections::Link;
 use crate::parts::disk::SimDisk;
 use crate::parts::rng::Rng;
 use crate::parts::violation::Violation;
@@ -16,17 +18,31 @@ use crate::snapshots::Transfer;
 
 /// The part of the program in the loop: it refuses nothing. Clients are known by the numbers of
 /// their requests.
+#[derive(Debug, Default)]
+pub(crate) struct Loop {
+    needs_snapshots: bool,
+}
+
+/// The cluster has a new member, which does not know the state with which the founders began.
 #[derive(Debug)]
-pub(crate) struct Loop;
+pub(crate) struct NeedsSnapshots;
 
 impl Application for Loop {
     type Waiter = usize;
     type Query = ();
     type Error = RequestError;
-    type Notice = ();
+    type Notice = NeedsSnapshots;
 
     fn explain(&self, why: RequestError) -> RequestError {
         why
+    }
+
+    fn notice(&mut self, NeedsSnapshots: NeedsSnapshots) {
+        self.needs_snapshots = true;
+    }
+
+    fn needs_snapshots(&self) -> bool {
+        self.needs_snapshots
     }
 }
 
@@ -43,11 +59,28 @@ pub(crate) enum End {
 #[derive(Clone, Debug)]
 pub(crate) struct Saved {
     pub(crate) at: Snapshot,
+    pub(crate) records: Records,
     pub(crate) bytes: Arc<[u8]>,
+}
+
+/// Whether the operator wants a node to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Duty {
+    Runs,
+    /// It stays down while the members change.
+    Stopped,
+    Removed,
 }
 
 pub(crate) struct Node<S> {
     pub(crate) id: NodeId,
+    /// The members with which it began: none if it joined later.
+    pub(crate) founders: ClusterConfig,
+    pub(crate) address: String,
+    pub(crate) former_addresses: Vec<String>,
+    /// The members in its settings.
+    pub(crate) started_with: BTreeMap<NodeId, Member>,
+    pub(crate) duty: Duty,
     pub(crate) disk: SimDisk,
     pub(crate) saved: Option<Saved>,
     pub(crate) process: Option<Process<S>>,
@@ -66,6 +99,8 @@ pub(crate) struct Process<S> {
     pub(crate) state: S,
     /// The last applied position, and the members there.
     pub(crate) at: Snapshot,
+    pub(crate) records: Records,
+    pub(crate) links: BTreeMap<NodeId, Link>,
     pub(crate) works: VecDeque<ApplyWork<Loop>>,
     pub(crate) is_applying: bool,
     /// A snapshot that waits to be installed.
@@ -74,19 +109,34 @@ pub(crate) struct Process<S> {
 }
 
 impl<S: StateMachine> Node<S> {
-    pub(crate) fn new(seed: u64, id: u64) -> Self {
-        let disk = SimDisk::new(seed ^ (id << 32));
-        let id = NodeId::new(id);
-        Self { id, disk, saved: None, process: None, starts: 0, is_slow: false }
+    pub(crate) fn new(seed: u64, id: NodeId, founders: ClusterConfig) -> Self {
+        Self {
+            id,
+            founders,
+            address: format!("{id}-0"),
+            former_addresses: Vec::new(),
+            started_with: BTreeMap::new(),
+            duty: Duty::Runs,
+            disk: SimDisk::new(seed ^ (id.get() << 32)),
+            saved: None,
+            process: None,
+            starts: 0,
+            is_slow: false,
+        }
+    }
+
+    /// Gives the node an address that no node has had.
+    pub(crate) fn relocate(&mut self) {
+        let next = format!("{}-{}", self.id, self.former_addresses.len() + 1);
+        self.former_addresses.push(std::mem::replace(&mut self.address, next));
     }
 
     /// Starts a process with what the disk holds.
     pub(crate) fn start(
         &mut self,
         seed: u64,
-        members: ClusterConfig,
         now: Time,
-        empty: impl Fn() -> S,
+        first_state: impl Fn() -> S,
     ) -> Result<(), Violation> {
         let broken = |detail: String| Violation { rule: "a node starts with what it has", detail };
         self.disk.restart();
@@ -98,9 +148,12 @@ impl<S: StateMachine> Node<S> {
         };
         let opened = Log::open(self.disk.clone(), &options);
         let (log, recovered) = opened.map_err(|error| broken(error.to_string()))?;
-        let (state, at) = match &self.saved {
-            Some(saved) => (restore(&saved.bytes)?, saved.at.clone()),
-            None => (empty(), Snapshot { at: Position::ORIGIN, cluster: Arc::new(members) }),
+        let (state, at, records) = match &self.saved {
+            Some(saved) => (restore(&saved.bytes)?, saved.at.clone(), saved.records.clone()),
+            None => {
+                let cluster = Arc::new(self.founders.clone());
+                (first_state(), Snapshot { at: Position::ORIGIN, cluster }, Records::default())
+            }
         };
         let boot = raft_node::boot(&recovered, (*at.cluster).clone(), at.at);
         // All nodes of a cluster have the same sizes, small enough that each bound is met.
@@ -112,20 +165,24 @@ impl<S: StateMachine> Node<S> {
             max_cached_bytes: sizes.pick(&[0, 4 << 10]),
             ..Limits::default()
         };
-        let keep =
-            LogRetention { entries: sizes.pick(&[0, 10, 100]), bytes: sizes.pick(&[0, 4000]) };
+        // With the longest retention, a new member could get the log from its beginning.
+        let entries = sizes.pick(&[0, 10, 100, 10_000]);
+        let keep = LogRetention { entries, bytes: sizes.pick(&[0, 4000]) };
         let (heartbeat, longest) = (config.heartbeat_interval, config.election_timeout_max);
         let raft = Raft::restore(config, boot, now).map_err(|error| broken(error.to_string()))?;
         self.starts += 1;
         self.process = Some(Process {
             start: self.starts,
-            replica: Replica::new(raft, Loop, longest, keep).electing_at_start(heartbeat),
+            replica: Replica::new(raft, Loop::default(), longest, keep)
+                .electing_at_start(heartbeat),
             wakes_at: None,
             log: LogWork::new(log),
             requests: LogQueue::default(),
             is_logging: false,
             state,
             at,
+            records,
+            links: BTreeMap::new(),
             works: VecDeque::new(),
             is_applying: false,
             arrived: None,

@@ -44,7 +44,8 @@ where
         if self.rng.coin() {
             process.state = restored;
         }
-        node.saved = Some(Saved { at: process.at.clone(), bytes: bytes.into() });
+        let records = process.records.clone();
+        node.saved = Some(Saved { at: process.at.clone(), records, bytes: bytes.into() });
         self.reached.reach("states saved");
         Ok(())
     }
@@ -69,7 +70,8 @@ where
     /// A snapshot arrives, if its way is open and no other one waits there.
     pub(crate) fn snapshot_arrives(&mut self, transfer: Transfer, sent: Time) -> Checked {
         let to = seat(transfer.message.to);
-        let delivers = self.network.delivers((seat(transfer.from), to), sent);
+        let link = (seat(transfer.from), to);
+        let delivers = self.is_connected(link) && self.network.delivers(link, sent);
         match &mut self.nodes[to].process {
             Some(process) if delivers && process.arrived.is_none() => {
                 let message = transfer.message.clone();
@@ -102,7 +104,10 @@ where
         let Some(transfer) = arrived else { return Ok(Event::SnapshotInstalled(None)) };
         process.state = restore(&transfer.saved.bytes)?;
         process.at = snapshot.clone();
-        node.saved = Some(transfer.saved.clone());
+        process.records.clone_from(&transfer.saved.records);
+        if node.saved.replace(transfer.saved.clone()).is_none() && node.founders.voters.is_empty() {
+            self.reached.reach("new members started from a snapshot");
+        }
         self.ledger.check_state(at, snapshot.at.index, &process.state)?;
         self.end_transfer(&transfer, Some(snapshot.at));
         self.reached.reach("snapshots installed");

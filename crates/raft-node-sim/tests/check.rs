@@ -9,14 +9,28 @@ use raft_node::StateMachine;
 use raft_node_sim::{Rng, check};
 
 /// What has to be reached by a few seeds: otherwise a simulation proves nothing.
-const WANTED: [&str; 7] = [
+const WANTED: [&str; 21] = [
+    "addresses recorded",
+    "changes while a member is down",
     "commands acknowledged",
+    "ids of voters rejected",
+    "learners added",
+    "learners promoted",
     "links cut",
+    "members removed",
+    "members replaced",
+    "moves of a grown cluster",
+    "moves of all nodes",
+    "moves of one node",
+    "new members started from a snapshot",
     "processes ended",
     "reads answered",
     "restarts from a saved state",
+    "second moves of all nodes",
     "snapshots installed",
     "states saved",
+    "transfers to a new member",
+    "unknown callers admitted",
 ];
 
 /// A command puts its second byte under its first one.
@@ -61,7 +75,7 @@ impl StateMachine for Map {
 
 #[test]
 fn a_sound_state_machine_passes_and_everything_is_reached() {
-    let reached = check(0..40, Map::default, command);
+    let reached = check(0..100, Map::default, command);
     println!("{reached}");
     let missing: Vec<_> = WANTED.iter().filter(|what| reached.count(what) == 0).collect();
     assert!(missing.is_empty(), "never reached: {missing:?}");

@@ -62,3 +62,11 @@ pub use startup::{OpenLogError, OpenedLog, boot, open_log, seed};
 pub use state_machine::StateMachine;
 pub use superseded::Superseded;
 pub use sync_times::SyncTimes;
+
+/// The decisions about members and addresses, for `raft-node-sim`. Not a stable interface.
+#[doc(hidden)]
+pub mod simulation {
+    pub use raft_net_tcp::{Routes, is_ahead};
+
+    pub use crate::member::{NodeCommand, Records, check_learner};
+}

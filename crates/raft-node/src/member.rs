@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use raft_core::{ClusterConfig, Command, NodeId};
 use wire::codec::{self, CodecError};
 
+use crate::replica::RequestError;
+
 /// A member of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -54,14 +56,34 @@ const RECORD: u8 = 1;
 /// joins. Earlier releases keep such a record without acting on it, so it needs no feature level.
 pub(crate) const TIMELINE: NodeId = NodeId::new(u64::MAX);
 
+/// Checks that `member` may be added as the learner `id` to `cluster`, which has these `members`.
+///
+/// # Errors
+///
+/// If a voter at another address has this id: the record would replace that voter's address.
+pub fn check_learner(
+    id: NodeId,
+    member: &Member,
+    cluster: &ClusterConfig,
+    members: &BTreeMap<NodeId, Member>,
+) -> Result<(), RequestError> {
+    let is_elsewhere = members.get(&id).is_none_or(|it| it.address != member.address);
+    if id == TIMELINE || cluster.is_voter(id) && is_elsewhere {
+        return Err(RequestError::IdInUse(id));
+    }
+    Ok(())
+}
+
 /// A command in the log of a [`Node`](crate::Node).
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NodeCommand<'a> {
+pub enum NodeCommand<'a> {
     /// For the state machine.
     ForState(&'a [u8]),
     /// Record a member.
     Record {
+        /// Its id.
         id: NodeId,
+        /// Its address and context.
         member: Member,
         /// It is about to join.
         is_new: bool,
@@ -70,7 +92,7 @@ pub(crate) enum NodeCommand<'a> {
 
 impl NodeCommand<'_> {
     /// Encodes a command for the state machine.
-    pub(crate) fn for_state(command: &[u8]) -> Command {
+    pub fn for_state(command: &[u8]) -> Command {
         [&[FOR_STATE], command].concat().into()
     }
 
@@ -80,7 +102,12 @@ impl NodeCommand<'_> {
         Self::Record { id: TIMELINE, member, is_new: true }
     }
 
-    pub(crate) fn encode(&self) -> Result<Command, CodecError> {
+    /// Encodes the command for the log.
+    ///
+    /// # Errors
+    ///
+    /// If a record is too large.
+    pub fn encode(&self) -> Result<Command, CodecError> {
         match self {
             Self::ForState(command) => Ok(Self::for_state(command)),
             Self::Record { id, member: Member { address, context }, is_new } => {
@@ -93,7 +120,12 @@ impl NodeCommand<'_> {
 }
 
 impl<'a> NodeCommand<'a> {
-    pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, String> {
+    /// Decodes a command from the log.
+    ///
+    /// # Errors
+    ///
+    /// If the bytes are not a command that this release knows.
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, String> {
         match bytes {
             [FOR_STATE, bytes @ ..] => Ok(Self::ForState(bytes)),
             [RECORD, bytes @ ..] => {
@@ -109,7 +141,7 @@ impl<'a> NodeCommand<'a> {
 
 /// The members that were recorded since the cluster began.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Records(BTreeMap<NodeId, Record>);
+pub struct Records(BTreeMap<NodeId, Record>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Record {
@@ -124,7 +156,7 @@ pub(crate) type Row = (u64, String, Vec<u8>, bool);
 
 impl Records {
     /// Records a member, or changes its record.
-    pub(crate) fn record(&mut self, id: NodeId, member: Member, is_new: bool) {
+    pub fn record(&mut self, id: NodeId, member: Member, is_new: bool) {
         self.0.insert(id, Record { member, has_joined: !is_new });
     }
 
@@ -135,12 +167,12 @@ impl Records {
     }
 
     /// Returns true if a member was added or moved.
-    pub(crate) fn has_members(&self) -> bool {
+    pub fn has_members(&self) -> bool {
         self.0.keys().any(|id| *id != TIMELINE)
     }
 
     /// Follows the next configuration of the cluster.
-    pub(crate) fn follow(&mut self, cluster: &ClusterConfig) {
+    pub fn follow(&mut self, cluster: &ClusterConfig) {
         self.0.retain(|id, record| {
             let is_member = cluster.is_member(*id);
             let has_left = record.has_joined && !is_member;
@@ -151,7 +183,7 @@ impl Records {
 
     /// Returns the members of `cluster`. Those without a record are as this node was started with
     /// them.
-    pub(crate) fn members(
+    pub fn members(
         &self,
         cluster: &ClusterConfig,
         started_with: &BTreeMap<NodeId, Member>,
@@ -166,7 +198,7 @@ impl Records {
     /// Returns the addresses to which node `own` connects: those of the members, and of the nodes
     /// that are about to join. A new node knows no members yet: it connects to those with which it
     /// was started. An unknown address is empty: that member announces it, or another one knows it.
-    pub(crate) fn peers(
+    pub fn peers(
         &self,
         own: NodeId,
         cluster: &ClusterConfig,

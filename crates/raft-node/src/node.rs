@@ -18,7 +18,7 @@ use crate::clock::Clock;
 use crate::engine::{Engine, Parts};
 use crate::event_loop::{LoopTiming, queues};
 use crate::in_memory::{InLoop, InMemory, Outcome, Query, Status, Waiter};
-use crate::member::{Member, NodeCommand, TIMELINE};
+use crate::member::{Member, NodeCommand, TIMELINE, check_learner};
 use crate::peers::PeerSettings;
 use crate::rejoin::Rejoin;
 use crate::replica::{Call, ClusterVersion, Event, MemberChange, Replica, Request, RequestError};
@@ -275,10 +275,7 @@ impl<S: StateMachine> Node<S> {
         self.read(|_| ())?;
         let (member, status) = (member.into(), self.status()?);
         let cluster = &status.node.raft.cluster;
-        let is_elsewhere = status.members.get(&id).is_none_or(|it| it.address != member.address);
-        if id == TIMELINE || cluster.is_voter(id) && is_elsewhere {
-            return Err(RequestError::IdInUse(id));
-        }
+        check_learner(id, &member, cluster, &status.members)?;
         // The others must be able to reach the node when the log says that it is a member.
         self.record(id, &member, !cluster.is_member(id))?;
         self.change(&Call::ChangeMembers(MemberChange::AddLearner(id)))

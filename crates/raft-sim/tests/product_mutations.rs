@@ -4,10 +4,14 @@
 //! Only a copy of the sources makes mistakes in the product. `cargo xtask ci mutations` runs this
 //! there; `cargo xtask sim --mutations` takes as long as it needs to find all of them.
 
+use std::io::{self, Read, Write};
+use std::panic::catch_unwind;
 use std::thread;
 use std::time::Duration;
 
 use mutations::etcd::{BUGS, Finder};
+use mutations::{Level, PATCHES, Patch};
+use raft_node::StateMachine;
 use raft_sim::campaign::Campaign;
 use raft_sim::driver_mutations::Mistake;
 use raft_sim::scenario::Overrides;
@@ -95,6 +99,46 @@ fn mistakes_of_servers_are_noticed() {
         "unheard-reads-skipped",
     ] {
         assert!(find_in_servers(name, 100).is_some(), "{name} was not found");
+    }
+}
+
+/// Counts commands, so that one that is missing always shows.
+struct Count(u64);
+
+impl StateMachine for Count {
+    type Answer = ();
+
+    fn apply(&mut self, _: &[u8]) {
+        self.0 += 1;
+    }
+
+    fn save(&self, file: &mut impl Write) -> io::Result<()> {
+        file.write_all(&self.0.to_le_bytes())
+    }
+
+    fn restore(file: &mut impl Read) -> io::Result<Self> {
+        let mut bytes = [0; 8];
+        file.read_exact(&mut bytes)?;
+        Ok(Self(u64::from_le_bytes(bytes)))
+    }
+}
+
+#[test]
+fn mistakes_with_members_and_addresses_are_noticed() {
+    let patches = PATCHES.iter().filter(|patch| patch.found_by == Level::Nodes);
+    for mutation in patches.flat_map(Patch::mutations) {
+        let name = mutation.name;
+        let rule = match name {
+            "joiner-replays-log" => "the same commands lead to the same state",
+            "voter-id-reused" => "a member is recorded at its own address",
+            _ => "a cluster goes on when all faults are over",
+        };
+        mutations::select(Some(name));
+        // Without a mistake, the tests of `raft-node-sim` pass these seeds.
+        let run = catch_unwind(|| raft_node_sim::check(0..100, || Count(0), |_| Vec::new()));
+        let Err(panic) = run else { panic!("{name} was not found") };
+        let message = panic.downcast::<String>().expect("it has a message");
+        assert!(message.contains(rule), "{name}: {message}");
     }
 }
 

@@ -37,8 +37,8 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 18] = {
-    use Level::{Clusters, Model, Servers, Test};
+pub const PATCHES: [Patch; 19] = {
+    use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
             Patch {
@@ -63,6 +63,7 @@ pub const PATCHES: [Patch; 18] = {
         patch!("log", Clusters),
         patch!("records", Test),
         patch!("full-disks", Servers),
+        patch!("nodes", Nodes),
         patch!("server", Servers),
         patch!("store", Servers),
         patch!("state-file", Test),
@@ -88,6 +89,8 @@ pub enum Level {
     Clusters,
     /// The simulation of servers in `raft-sim`.
     Servers,
+    /// The simulation of any state machine, `raft-node-sim`.
+    Nodes,
     /// The model checker, `raft-model`.
     Model,
     /// A test that the patch itself brings along, or that [`etcd::BUGS`] names.

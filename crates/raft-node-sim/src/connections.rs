@@ -1,0 +1,212 @@
+//! Which node reaches which: the discovery of `raft-net-tcp`, with events in place of its sockets
+//! and threads. [`Routes`] and [`is_ahead`] decide, as they do there.
+//!
+//! A connection leads in one direction. Not simulated: timelines and lost data directories.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::time::Duration;
+
+use raft_core::{NodeId, Position, Time};
+use raft_node::StateMachine;
+use raft_node::replica::Event;
+use raft_node::simulation::{Routes, is_ahead};
+
+use crate::cluster::{Cluster, Happening, seat};
+use crate::node::Node;
+use crate::parts::violation::Checked;
+
+/// The mean time between two attempts to reach a peer.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a guest is kept when it is no longer needed.
+const GUEST_GRACE: Duration = Duration::from_secs(2);
+
+/// What a process knows of a peer or a guest.
+pub(crate) struct Link {
+    routes: Routes,
+    /// The process that has accepted the last connection.
+    accepted_by: Option<u64>,
+    guest: Option<Guest>,
+}
+
+/// A node that is admitted without being a peer.
+struct Guest {
+    /// How far its log went when it was admitted.
+    last: Position,
+    /// When it was last connected, and ahead of this node.
+    needed_at: Time,
+}
+
+impl<S> Node<S> {
+    fn link(&self, to: usize) -> Option<&Link> {
+        self.process.as_ref()?.links.get(&id_of(to))
+    }
+
+    fn link_mut(&mut self, to: usize) -> Option<&mut Link> {
+        self.process.as_mut()?.links.get_mut(&id_of(to))
+    }
+
+    /// Returns the places of its peers and guests.
+    fn linked(&self) -> Vec<usize> {
+        self.process.iter().flat_map(|process| process.links.keys().copied().map(seat)).collect()
+    }
+
+    fn add_link(&mut self, peer: NodeId, address: &str, guest: Option<Guest>) {
+        let Some(process) = &mut self.process else { return };
+        let mut routes = Routes::new(address);
+        if let Some(hint) = self.started_with.get(&peer) {
+            routes.suggest(&hint.address, false);
+        }
+        process.links.insert(peer, Link { routes, accepted_by: None, guest });
+    }
+
+    fn applied_position(&self) -> Position {
+        self.process.as_ref().map_or(Position::ORIGIN, |process| process.at.at)
+    }
+}
+
+impl<S: StateMachine> Cluster<'_, S>
+where
+    S::Answer: Debug + PartialEq,
+{
+    /// Returns whether the receiver takes messages from the sender.
+    pub(crate) fn admits(&self, (from, to): (usize, usize)) -> bool {
+        self.nodes[to].link(from).is_some()
+    }
+
+    /// Returns whether the sender has a connection to the receiver.
+    pub(crate) fn is_connected(&self, (from, to): (usize, usize)) -> bool {
+        let receiver = &self.nodes[to];
+        let is_open = |link: &Link| {
+            link.routes.current() == receiver.address
+                && link.accepted_by.is_some_and(|start| receiver.runs(start))
+        };
+        self.nodes[from].link(to).is_some_and(is_open) && self.admits((from, to))
+    }
+
+    /// From now on, a node connects to these peers, and to its guests.
+    pub(crate) fn follow_peers(&mut self, at: usize, peers: &BTreeMap<NodeId, String>) {
+        for (peer, address) in peers {
+            let is_connected = self.is_connected((at, seat(*peer)));
+            if let Some(link) = self.nodes[at].link_mut(seat(*peer)) {
+                link.guest = None;
+                link.routes.configure(address, is_connected);
+            } else {
+                self.nodes[at].add_link(*peer, address, None);
+            }
+        }
+        if let Some(process) = &mut self.nodes[at].process {
+            process.links.retain(|id, link| link.guest.is_some() || peers.contains_key(id));
+        }
+    }
+
+    /// One round in which a node looks for its peers. Schedules the next one.
+    pub(crate) fn discover(&mut self, at: usize) -> Checked {
+        let (pause, start) = (self.rng.around(RETRY_PAUSE), self.nodes[at].starts);
+        self.later(pause, Happening::Discover { at, start });
+        self.drop_guests(at);
+        self.dial(at)?;
+        if self.nodes[at].linked().into_iter().any(|to| !self.is_connected((at, to))) {
+            self.inquire(at);
+        }
+        Ok(())
+    }
+
+    /// A node tries one address of each peer to which it is not connected.
+    pub(crate) fn dial(&mut self, at: usize) -> Checked {
+        for to in self.nodes[at].linked() {
+            if self.is_connected((at, to)) {
+                continue;
+            }
+            let Some(link) = self.nodes[at].link(to) else { continue };
+            let address = link.routes.current().to_owned();
+            let is_accepted = self.responds(at, to, &address) && self.accept(to, at);
+            let start = self.nodes[to].starts;
+            let Some(link) = self.nodes[at].link_mut(to) else { continue };
+            link.accepted_by = is_accepted.then_some(start);
+            if is_accepted {
+                self.turn(at, vec![Event::Connected { peer: id_of(to), client_address: None }])?;
+            } else {
+                link.routes.fail(&address);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a call to `address` reaches the node `to`.
+    fn responds(&self, from: usize, to: usize, address: &str) -> bool {
+        let node = &self.nodes[to];
+        node.process.is_some()
+            && node.address == address
+            && self.network.delivers((from, to), self.now)
+    }
+
+    /// The handshake: a caller announces its address and its last entry.
+    fn accept(&mut self, at: usize, caller: usize) -> bool {
+        let Some(process) = &self.nodes[caller].process else { return false };
+        let last = process.replica.raft().status().last.max(process.at.at);
+        self.consider_guest(at, caller, last);
+        self.suggest(at, caller);
+        self.admits((caller, at))
+    }
+
+    fn consider_guest(&mut self, at: usize, other: usize, last: Position) {
+        if !self.admits((other, at)) && is_ahead(last, self.nodes[at].applied_position()) {
+            let address = self.nodes[other].address.clone();
+            let guest = Guest { last, needed_at: self.now };
+            self.nodes[at].add_link(id_of(other), &address, Some(guest));
+            self.reached.reach("unknown callers admitted");
+            self.note(|| format!("node {} admits node {} as a guest", at + 1, other + 1));
+        }
+    }
+
+    /// A node hears where another one is.
+    fn suggest(&mut self, at: usize, other: usize) {
+        let is_connected = self.is_connected((at, other));
+        let address = self.nodes[other].address.clone();
+        if let Some(link) = self.nodes[at].link_mut(other) {
+            link.routes.suggest(&address, is_connected);
+        }
+    }
+
+    /// A node asks its peers, and the other nodes in its settings, to whom they are connected.
+    fn inquire(&mut self, at: usize) {
+        for asked in (0..self.nodes.len()).filter(|asked| *asked != at) {
+            let node = &self.nodes[at];
+            let hint = node.started_with.get(&id_of(asked)).map(|it| it.address.as_str());
+            let address = node.link(asked).map(|link| link.routes.current()).or(hint);
+            if !address.is_some_and(|address| self.responds(at, asked, address)) {
+                continue;
+            }
+            if self.admits((at, asked)) {
+                self.consider_guest(at, asked, self.nodes[asked].applied_position());
+            }
+            for named in self.nodes[asked].linked() {
+                if self.is_connected((asked, named)) && !self.is_connected((at, named)) {
+                    self.suggest(at, named);
+                }
+            }
+        }
+    }
+
+    fn drop_guests(&mut self, at: usize) {
+        let applied = self.nodes[at].applied_position();
+        for to in self.nodes[at].linked() {
+            let is_connected = self.is_connected((at, to));
+            let Some(process) = &mut self.nodes[at].process else { return };
+            let link = process.links.get_mut(&id_of(to));
+            let Some(guest) = link.and_then(|link| link.guest.as_mut()) else { continue };
+            if is_connected && is_ahead(guest.last, applied) {
+                guest.needed_at = self.now;
+            } else if self.now.since(guest.needed_at) >= GUEST_GRACE {
+                process.links.remove(&id_of(to));
+            }
+        }
+    }
+}
+
+/// Returns the id of the node at this place in the list.
+pub(crate) fn id_of(at: usize) -> NodeId {
+    NodeId::new(at as u64 + 1)
+}
