@@ -148,12 +148,11 @@ impl<S: StateMachine> Node<S> {
         };
         let opened = Log::open(self.disk.clone(), &options);
         let (log, recovered) = opened.map_err(|error| broken(error.to_string()))?;
-        let (state, at, records) = match &self.saved {
-            Some(saved) => (restore(&saved.bytes)?, saved.at.clone(), saved.records.clone()),
-            None => {
-                let cluster = Arc::new(self.founders.clone());
-                (first_state(), Snapshot { at: Position::ORIGIN, cluster }, Records::default())
-            }
+        let (state, at, records) = if let Some(saved) = &self.saved {
+            (restore(&saved.bytes)?, saved.at.clone(), saved.records.clone())
+        } else {
+            let cluster = Arc::new(self.founders.clone());
+            (first_state(), Snapshot { at: Position::ORIGIN, cluster }, Records::default())
         };
         let boot = raft_node::boot(&recovered, (*at.cluster).clone(), at.at);
         // All nodes of a cluster have the same sizes, small enough that each bound is met.
