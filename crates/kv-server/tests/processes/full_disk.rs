@@ -146,6 +146,9 @@ fn a_cluster_with_full_disks_refuses_writes_serves_reads_and_recovers_by_itself(
         assert!(cluster.is_running(id), "node {id} has ended");
     }
     assert_all_there(&cluster, 50);
+    // A load balancer must keep sending the requests that free space.
+    let is_ready = |id| crate::http::get(&cluster.client_address(id), "/readyz").0 == 200;
+    wait_for("readiness", || (1..=3).all(is_ready).then_some(()));
 
     // Nodes with full disks elect a leader that serves reads, and a killed one can start again.
     let leader = cluster.leader();
