@@ -1,8 +1,8 @@
 //! [`Peers`]: tells the event loop to which nodes it must connect.
 //!
-//! A node learns of new members from its log. But it accepts entries only from nodes that it knows,
-//! so it could never follow a leader that has joined or moved while it was down. A node without a
-//! leader therefore [asks](ask) the others for the members, and the latest knowledge counts.
+//! A node learns of new members from its log, and its network finds those that have joined or moved
+//! while it was down. Members of an earlier release do not announce themselves, so a node without a
+//! leader also asks the others for the members, and the latest knowledge counts.
 //!
 //! This only decides about connections. Votes and majorities follow the log alone.
 
@@ -61,7 +61,7 @@ pub(crate) fn addresses(
     replica::peers(own, started_with, records, &members)
 }
 
-/// Asks the node at this client address for the members of the cluster.
+/// Asks the node of an earlier release at this client address for the members of the cluster.
 pub(crate) fn ask(address: &str, cluster_id: u64, timeout: Duration) -> Option<Membership> {
     let answer = Client::new([address], Options { timeout }).and_then(|mut it| it.membership());
     let answer =
