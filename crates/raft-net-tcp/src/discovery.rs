@@ -59,6 +59,8 @@ pub struct Discovery {
     /// No other node was ever added to this one's cluster. A caller of an earlier release then
     /// shows an earlier founding, although it cannot tell what it knows.
     pub was_always_alone: bool,
+    /// The data directory was created when the node rejoined, so all members of that time know it.
+    pub has_rejoined: bool,
 }
 
 /// Something that a node has learned about itself from the others. It should stop.
@@ -177,8 +179,12 @@ impl Discoverer {
         let peer = NodeId::new(hello.from);
         let address = hello.details.as_ref().map(|it| reachable(&it.address, remote));
         // A node that rejoins knows that it had another directory.
-        let Discovery { is_restored, was_always_alone, .. } = *lock(&self.state);
-        let gives_way = !is_restored && !shared.me.claim.rejoins;
+        let Discovery { is_restored, was_always_alone, has_rejoined, .. } = *lock(&self.state);
+        // So does one that has rejoined. Until its log brings the timeline, it would take a removed
+        // node, which still knows the lost directory, for a member of another founding.
+        let is_returning = shared.me.claim.rejoins
+            || has_rejoined && shared.known_peers.profile().timeline.is_none();
+        let gives_way = !is_restored && !is_returning;
         if gives_way && shared.known_peers.is_of_earlier_founding(hello, was_always_alone) {
             let address = address.unwrap_or_default();
             (self.on_finding)(Finding::EarlierFounding { peer, address });

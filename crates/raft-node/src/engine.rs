@@ -22,6 +22,7 @@ use crate::event_loop::{EventLoop, EventSenders, Inbox};
 use crate::histogram::Histogram;
 use crate::peers::{self, PeerSettings};
 use crate::problem::{Problem, ProblemHandler};
+use crate::rejoin::FIRST_BOOTS;
 use crate::replica::{Application, ApplyWork, ClusterVersion, Event, Replica, Request};
 use crate::runtime::Runtime;
 use crate::snapshots::SnapshotReceiver;
@@ -213,6 +214,7 @@ impl<B: Backend> Engine<B> {
         let known = peers.network.peers.iter().map(|(id, _)| *id).collect();
         let known = Arc::new(Mutex::new(known));
         discovery.last = status.last;
+        discovery.has_rejoined = status.boots >= FIRST_BOOTS;
         let network = peers::start(
             peers,
             discovery,

@@ -176,6 +176,10 @@ impl AdmissionMonitor {
             // The directory is new, and replaces a lost one. Nothing is voted or acknowledged yet.
             self.give_way(peer, "");
         }
+        // Only members count: a removed node has not heard of a directory that rejoined later.
+        if !lock(&self.peers).contains(&peer) {
+            return;
+        }
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let (admission, warnings) = &mut *state;
         match admission.refused(peer, members, now) {

@@ -55,7 +55,7 @@ const MOST_QUESTIONS: u32 = 240;
 /// The start counter of the new directory is at least this large, and random. No earlier counter of
 /// this node gets that far, so a late answer to the lost directory never matches a request of the
 /// new one.
-const FIRST_BOOTS: u64 = 1 << 19;
+pub(crate) const FIRST_BOOTS: u64 = 1 << 19;
 
 /// A member that returns without its data directory.
 #[derive(Debug)]

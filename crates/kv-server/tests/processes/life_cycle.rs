@@ -72,6 +72,26 @@ fn each_node_of_a_grown_cluster_rejoins_on_an_empty_directory() {
     machines.wait_for_voters(&[1, 2, 3]);
 }
 
+#[test]
+fn a_removed_node_that_knows_the_lost_directory_does_not_stop_a_rejoined_one() {
+    let mut machines = grown_to_three();
+    machines.kill(1);
+    machines.join(&[2], &["--replace", "1"]);
+    machines.wait_for_voters(&[2, 3, 4]);
+    machines.set_flags(3, &["--join", &machines.contacts(&[2])]);
+    machines.unlist(1);
+    // The removed node must call before the other has caught up, which takes a few attempts.
+    for _ in 0..4 {
+        machines.empty(3);
+        machines.start(3);
+        machines.start(1);
+        assert_is_back(&mut machines, 3, 3);
+        let output = machines.output(3);
+        assert!(!output.contains("starting again"), "{output}");
+        machines.kill(1);
+    }
+}
+
 /// Empties the founder of a grown cluster, and starts it while the others are down. Returns the
 /// timeline of the first cluster.
 fn found_second_cluster(machines: &mut Machines) -> u64 {
