@@ -21,8 +21,9 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub member: MemberOptions,
 
-    /// The id of the cluster. Only needed with an empty data directory, if the other members run
-    /// an earlier release and were restored or have moved [default: a hash of --cluster]
+    /// The id of the cluster, as 'kv-cli -o json status' shows it. Only needed with an empty data
+    /// directory, if this node has also moved or the others run an earlier release [default: a
+    /// hash of --cluster]
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]
     pub cluster_id: Option<u64>,
 
