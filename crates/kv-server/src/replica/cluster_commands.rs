@@ -103,6 +103,11 @@ impl ClusterCommands {
         self.begin.is_some()
     }
 
+    /// Returns true if a member is known to run a release below this level.
+    pub(crate) fn is_held_below(&self, level: u32, members: &ClusterConfig) -> bool {
+        members.members().any(|id| self.levels.get(&id).is_some_and(|known| *known < level))
+    }
+
     /// Returns true if this node, as the leader, is raising the level or about to do so.
     pub(crate) fn is_rising(&self, members: &ClusterConfig) -> bool {
         self.rising_to.is_some() || self.common_level(members) > self.feature_level

@@ -151,11 +151,16 @@ impl KvApplication {
 }
 
 impl KvApplication {
-    /// Rejects a request for the moment, unless this node knows that the feature level stays as it
-    /// is. Only a leader knows that, and only after it has applied what earlier leaders proposed.
+    /// Rejects a request for the moment, unless this node knows that the feature level stays below
+    /// `needed`. If no member runs an earlier release, only a leader knows that, and only after it
+    /// has applied what earlier leaders proposed.
     #[cold]
-    fn await_level(&self, status: &NodeStatus) -> Result<(), Error> {
+    fn await_level(&self, needed: u32, status: &NodeStatus) -> Result<(), Error> {
         let raft = &status.raft;
+        // That member may be the leader, which could not even read the request.
+        if self.commands.as_ref().is_some_and(|it| it.is_held_below(needed, &raft.cluster)) {
+            return Ok(());
+        }
         if raft.role != RoleKind::Leader {
             let why = Rejection::NotLeader { leader: raft.leader };
             return Err(self.explain(RequestError::Rejected(why)));
@@ -186,7 +191,7 @@ impl KvApplication {
             _ => Later::Transaction,
         };
         if self.feature_level < LogCommand::feature_level(command) {
-            self.await_level(&status())?;
+            self.await_level(LogCommand::feature_level(command), &status())?;
             return Err(Error::level_missing(match later {
                 Later::Members(_) => "the members cannot change",
                 Later::Lease(..) => "leases are not possible",
@@ -264,7 +269,7 @@ impl Application for KvApplication {
             Call::Local(Query::Time) if self.feature_level < IDENTITY_LEVEL => {
                 let status = status();
                 let is_led = status.raft.leader.is_some_and(|leader| leader != self.own);
-                if is_led { Ok(()) } else { self.await_level(&status) }
+                if is_led { Ok(()) } else { self.await_level(IDENTITY_LEVEL, &status) }
             }
             // As a linearizable read, it waits until the node has caught up, or goes to the leader.
             Call::Local(query) if !self.has_complete_state && query.reads_keys() => {
