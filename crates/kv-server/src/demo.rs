@@ -19,7 +19,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::config::{DemoOptions, Options, Settings};
-use crate::console;
+use crate::output::console;
 use crate::server::Server;
 
 const NODES: usize = 3;

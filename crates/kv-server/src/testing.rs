@@ -1,8 +1,7 @@
 //! The parts of a node, for simulations and the tests of this crate. They may change at any time.
 
-pub use crate::apply::KvBackend;
 pub use crate::clients::{Bounds, Clients, Elsewhere, FREE_HELD_BYTES, Reply, parse};
-pub use crate::cluster_settings::SettingsInForce;
+pub use crate::cluster::settings::SettingsInForce;
 pub use crate::config::{Members, Timing, TimingMode};
 pub use crate::replica::{
     ApplyWork, Call, ClusterCommands, Deadline, Effect, Event, KvApplication, MemberAddresses,
@@ -13,7 +12,8 @@ pub use crate::snapshots::{
     write_members,
 };
 pub use crate::startup::boot;
-pub use crate::state_machine::{PendingRead, Read, StateMachine, version};
+pub use crate::state::apply::KvBackend;
+pub use crate::state::state_machine::{PendingRead, Read, StateMachine, version};
 pub use crate::watches::{
     Answer, ClientId, Outlet, SteppedWatches, Unfetched, WatchCall, WatchThread, Watches,
 };

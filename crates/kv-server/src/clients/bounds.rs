@@ -10,7 +10,7 @@ use kv_proto::{
 };
 
 use super::Reply;
-use crate::cluster_settings::SettingsInForce;
+use crate::cluster::settings::SettingsInForce;
 
 /// The limits for one client, and for all clients together.
 #[derive(Clone, Debug)]

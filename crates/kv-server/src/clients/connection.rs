@@ -25,7 +25,7 @@ use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
 use super::parse::{Exception, Forwarded, Refusal, parse_from};
 use super::watch_answers::{self, WatchAnswers};
-use crate::known_timeline::KnownTimeline;
+use crate::cluster::known_timeline::KnownTimeline;
 use crate::replica::Request;
 use crate::watches::{Answer, WatchCall};
 

@@ -12,7 +12,7 @@ use mio::Waker;
 
 use super::bounds::reply_bytes;
 use super::counters::ClientCounters;
-use crate::known_timeline::KnownTimeline;
+use crate::cluster::known_timeline::KnownTimeline;
 use crate::replica::{Request, RequestId};
 use crate::watches::Answer;
 

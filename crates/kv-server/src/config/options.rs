@@ -12,7 +12,7 @@ use super::members::Members;
 use super::node_id::NodeIdFlag;
 use super::origins::Origins;
 use super::timing::{Span, TimingMode};
-use crate::logging::LogFormat;
+use crate::output::logging::LogFormat;
 
 /// The flags of a node that serves.
 #[derive(Clone, Debug, Args)]

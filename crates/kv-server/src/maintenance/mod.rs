@@ -36,11 +36,12 @@ pub(crate) use digest_history::DigestHistory;
 use compare::{Comparison, compare};
 use revision_ages::RevisionAges;
 
-use crate::cluster_settings::{ChangedFlags, SettingsInForce};
-use crate::node_calls::NodeCalls;
-use crate::own_address::OwnAddress;
-use crate::peers::Peers;
-use crate::{console, log_messages};
+use crate::cluster::node_calls::NodeCalls;
+use crate::cluster::own_address::OwnAddress;
+use crate::cluster::peers::Peers;
+use crate::cluster::settings::{ChangedFlags, SettingsInForce};
+use crate::log_messages;
+use crate::output::console;
 
 /// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -27,9 +27,9 @@ use raft_storage::{FileDisk, LogIdentity, META_FILE};
 
 use super::contact::View;
 use super::{join, rejoin};
+use crate::cluster::own_address::{is_anywhere, local_ip};
 use crate::config::{JOINED_FILE, Members, NodeOptions, STATE_FILE, Settings};
-use crate::console;
-use crate::own_address::{is_anywhere, local_ip};
+use crate::output::console;
 
 /// The pause before a member is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

@@ -25,8 +25,8 @@ use log::{info, warn};
 use super::arrival::{ArrivalError, list, returning};
 use super::contact::View;
 use super::rejoin;
+use crate::cluster::own_address::{is_anywhere, local_ip};
 use crate::config::{JOINED_FILE, NodeOptions, Settings};
-use crate::own_address::{is_anywhere, local_ip};
 
 /// The Raft port of a node without `--bind`.
 const DEFAULT_PORT: u16 = 8080;

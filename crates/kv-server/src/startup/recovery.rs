@@ -13,9 +13,9 @@ use raft_node::{Clock, OpenLogError, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Repaired};
 
 use super::start_error::StartError;
+use crate::cluster::own_address::OwnAddress;
 use crate::config::{Members, Settings};
 use crate::offline;
-use crate::own_address::OwnAddress;
 use crate::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
 use crate::snapshots::{position, read_members};
 use crate::timeline::begin_timeline;

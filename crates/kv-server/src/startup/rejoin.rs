@@ -11,8 +11,8 @@ use raft_node::{Arrival, Rejoin};
 use super::peers::network_config;
 use super::recovery::log_options;
 use super::start_error::{RejoinError, StartError};
+use crate::cluster::peers;
 use crate::config::Settings;
-use crate::peers;
 
 /// How many of the longest election timeouts the other members have to answer.
 const ANSWER_TIMEOUTS: u32 = 20;

@@ -9,7 +9,7 @@ use kv_store::{Feed, FeedPosition};
 use super::handle::Message;
 use super::hub::STEP_BYTES;
 use super::scan::{Batch, ScanId};
-use crate::console::halt;
+use crate::output::console::halt;
 
 /// Work for the thread.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use super::history::{HistoryReader, Job};
 use super::key_index::{Keys, WatchId, keys};
 use super::scan::{Batch, Found, Scan, ScanId, before, event_bytes};
 use super::window::{Unfetched, Window};
-use crate::console::halt;
+use crate::output::console::halt;
 
 /// The changes that a scan reads at a time. Then the others have their turn.
 pub(super) const STEP_BYTES: usize = 256 << 10;

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use log::Level;
 
-use crate::logging;
+use crate::output::logging;
 
 /// The most text in the queue of one stream, in bytes.
 const MAX_QUEUE_BYTES: usize = 1 << 20;

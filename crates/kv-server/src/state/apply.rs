@@ -19,19 +19,19 @@ use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
 use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem, SyncTimes};
 
-use crate::backups::{Backups, Work};
-use crate::change_log::ChangeLog;
 use crate::clients::{Replies, Reply, reply_bytes};
-use crate::cluster_settings::SettingsInForce;
-use crate::completeness::Completeness;
-use crate::peers::Peers;
-use crate::readers::{QueuedRead, READS_TOGETHER, Readers};
+use crate::cluster::peers::Peers;
+use crate::cluster::settings::SettingsInForce;
 use crate::replica::{
     Deadline, Event, KvApplication, Notice, PendingQuery, Query, RequestId, read_error,
 };
 use crate::snapshots::{OutboundSnapshots, Pieces, Received, StateFile, offer, read_members};
-use crate::state_machine::{Read, StateMachine, version};
-use crate::watched_file::WatchedFile;
+use crate::state::backups::{Backups, Work};
+use crate::state::change_log::ChangeLog;
+use crate::state::completeness::Completeness;
+use crate::state::readers::{QueuedRead, READS_TOGETHER, Readers};
+use crate::state::state_machine::{Read, StateMachine, version};
+use crate::state::watched_file::WatchedFile;
 use crate::watches::WatchThread;
 
 /// The most answers that are collected before they are sent.

@@ -1,4 +1,6 @@
-//! Starts every part of a node, and stops them in order.
+//! Starts every part of a node, and shuts them down gracefully.
+
+mod signals;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -12,24 +14,25 @@ use log::warn;
 use raft_core::NodeId;
 use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
 
-use crate::apply::KvBackend;
+pub use self::signals::SignalThread;
 use crate::clients::{Bounds, Clients, Drainer, Elsewhere, Reply};
-use crate::cluster_settings::{ChangedFlags, SettingsInForce};
-use crate::completeness::Completeness;
+use crate::cluster::node_calls::NodeCalls;
+use crate::cluster::peers::Peers;
+use crate::cluster::settings::{ChangedFlags, SettingsInForce};
 use crate::config::{Settings, Timing};
-use crate::console;
+use crate::gateway::{self, Observer};
 use crate::log_messages;
 use crate::maintenance::{LaterFlags, Maintenance, MaintenanceThread, NodeNews};
-use crate::metrics::{self, Observer};
-use crate::node_calls::NodeCalls;
-use crate::peers::Peers;
+use crate::output::console;
 use crate::replica::{Event, Notice, Replica, RequestId};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
     Recovery, StartError, descriptors, directory, discovery, listen_to_peers, network_config,
     recover, rejoin, restart_if_superseded, store_options,
 };
-use crate::state_machine::version;
+use crate::state::apply::KvBackend;
+use crate::state::completeness::Completeness;
+use crate::state::state_machine::version;
 use crate::timeline::Recorder;
 use crate::watches::{WatchThread, Watches};
 
@@ -169,7 +172,7 @@ impl Server {
             node_id: settings.node_id,
             data_dir: settings.data_dir.clone(),
             state_file: settings.state_file(),
-            timeout: metrics::answer_timeout(&settings.timing),
+            timeout: gateway::answer_timeout(&settings.timing),
             events: engine.events().clone(),
             meters: engine.meters().clone(),
             clients: Arc::clone(clients.counters()),

@@ -15,7 +15,7 @@ use kv_proto::{
 use raft_core::NodeId;
 use raft_net_tcp::{Requests, RequestsError};
 
-use crate::known_timeline::KnownTimeline;
+use crate::cluster::known_timeline::KnownTimeline;
 
 /// The ways from this node to the members.
 #[derive(Clone, Debug)]

@@ -20,8 +20,8 @@ use raft_net_tcp::PeerStats;
 use raft_node::{Histogram, Meters};
 
 use crate::clients::{Bounds, ClientCounters, HELLO_TIMEOUT, Reply, check};
+use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
-use crate::node_calls::NodeCalls;
 use crate::replica::{Call, Event, Query, Request, RequestId};
 use crate::watches::{self, ClientId, Watches};
 

@@ -19,9 +19,9 @@ use signal_hook::iterator::{Handle, Signals};
 
 use crate::clients::FIRST_BYTES_TIMEOUT;
 use crate::config::Options;
-use crate::console::{self, print_error, print_note};
-use crate::logging;
 use crate::maintenance::LaterFlags;
+use crate::output::console::{self, print_error, print_note};
+use crate::output::logging;
 use crate::server::{Server, Stopper};
 
 /// The longest time that a node takes to stop after its drain. Without it, a disk that hangs would

@@ -19,9 +19,9 @@ use handoff::{Receiver, Sender, unbounded};
 use log::error;
 
 use crate::clients::{Replies, ReservedBytes};
-use crate::console::halt;
+use crate::output::console::halt;
 use crate::replica::{Deadline, read_error};
-use crate::state_machine::PendingRead;
+use crate::state::state_machine::PendingRead;
 use raft_node::Clock;
 
 /// The number of threads. One is enough while the system's page cache has the values; with more,

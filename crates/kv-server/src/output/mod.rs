@@ -1,0 +1,4 @@
+//! Standard output, standard error and the log.
+
+pub mod console;
+pub mod logging;

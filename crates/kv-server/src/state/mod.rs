@@ -1,0 +1,12 @@
+//! The store of a node, and the threads that apply entries to it and read from it.
+//!
+//! `apply` runs on the apply thread and owns the `state_machine`, which the simulator drives too.
+//! `readers` read values from disk, and `backups` streams the state to clients.
+
+pub(crate) mod apply;
+mod backups;
+mod change_log;
+pub(crate) mod completeness;
+mod readers;
+pub(crate) mod state_machine;
+mod watched_file;
