@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use kv_client::kv_proto::ExitCode;
 
-use crate::words;
+use crate::escape;
 
 /// Reason why a command failed.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl Failure {
 
 /// Writes to standard error. If that fails, the exit code still tells the result.
 fn say(sentence: &str) {
-    let _ = writeln!(io::stderr(), "{}", words::visible(sentence.as_bytes()));
+    let _ = writeln!(io::stderr(), "{}", escape::visible(sentence.as_bytes()));
 }
 
 impl From<kv_client::Error> for Failure {

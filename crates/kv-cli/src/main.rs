@@ -1,74 +1,42 @@
-//! `kv-cli`: command line client and interactive prompt of the key-value store.
+//! `kv-cli`: Quorate's command-line client and interactive prompt.
 //!
-//! With a command, the program runs it and exits. Without one, it reads commands from the [prompt]
-//! on a terminal, or from standard input line by line ([batch]). All commands run in
-//! [`session::Session::run`].
+//! Given a command, it runs the command and exits. Otherwise it opens a prompt on a terminal, or
+//! reads a script from standard input. Reading order:
 //!
-//! Reading order: [`args`] and [`endpoints`] are the flags, and [`configuration`] finds their
-//! values. [`command`] is the table of commands, from which all help and the completion are
-//! generated. [`selection`] contains the flags that several commands share, and [`hints`] improves
-//! the messages about wrong ones. [`lines`] reads a script and [`words`] splits a line. [`session`]
-//! runs the commands: [`read`], [`change`], [`txn`], [`mod@diff`] and [`export`] work with keys,
-//! [`members`] and [`status`] with nodes, [`save`] writes backups, and [`mod@bench`] is a load
-//! generator. [`output`] and [`pairs`] print results.
+//! 1. [`args`] defines the commands and options. Help, man pages and completions derive from it.
+//! 2. [`input`] splits scripts into lines and words, and [`shell`] dispatches each command.
+//! 3. [`keys`], [`coordination`], [`cluster`], [`transfer`] and [`mod@bench`] implement them.
+//! 4. [`output`] prints results, and [`failure`] maps errors to messages and exit codes.
 //!
-//! What this program does not do: it contains no server, and it does not repeat a write whose
-//! outcome is unknown.
+//! It contains no server, and leaves retries to `kv-client`.
 
 mod args;
-mod batch;
 mod bench;
-mod change;
-mod command;
-mod configuration;
-mod diff;
-mod doctor;
-mod endpoints;
-mod events;
-mod export;
+mod cluster;
+mod coordination;
+mod escape;
 mod failure;
-mod health;
-mod hints;
-mod history;
 mod input;
 mod interrupt;
-mod lease;
-mod lines;
-mod lock;
-mod members;
-mod metrics;
+mod keys;
 mod output;
-mod pairs;
-mod program;
-mod progress;
-mod prompt;
-mod read;
-mod repeat;
-mod save;
-mod selection;
-mod session;
-mod settings;
-mod status;
-mod takeover;
-mod trace;
+mod shell;
 mod transfer;
-mod txn;
-mod watch;
-mod words;
 
 use std::io::{self, IsTerminal};
 use std::process;
 
-use crate::args::Args;
+use crate::args::{Args, config};
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::session::Session;
+use crate::shell::session::Session;
+use crate::shell::{prompt, script};
 
 fn main() -> process::ExitCode {
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("warn"))
         .format_timestamp(None)
         .init();
-    let code = configuration::load().and_then(run).unwrap_or_else(|failure| failure.report());
+    let code = config::load().and_then(run).unwrap_or_else(|failure| failure.report());
     if let Some(signal) = interrupt::take() {
         interrupt::end_by(signal);
     }
@@ -77,12 +45,12 @@ fn main() -> process::ExitCode {
 
 fn run(args: Args) -> Result<u8, Failure> {
     if args.configuration.check_config {
-        return configuration::check(&args);
+        return config::check(&args);
     }
     let mut session = Session::new(&args)?;
     match args.action {
         Some(action) => session.run(action, Input::Free),
         None if io::stdin().is_terminal() => prompt::run(&mut session),
-        None => Ok(batch::run(&mut session, io::stdin().lock())),
+        None => Ok(script::run(&mut session, io::stdin().lock())),
     }
 }

@@ -18,7 +18,7 @@ use kv_client::{Connection, ConnectionError};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 
-use crate::bench::args::Workload;
+use crate::args::bench::Workload;
 use crate::bench::keys::Chooser;
 use crate::bench::link::{Answer, Link, Operation};
 use crate::bench::pace::{NextRequest, Schedule};

@@ -7,7 +7,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::Zipf;
 
-use crate::bench::args::{BenchArgs, Distribution};
+use crate::args::bench::{BenchArgs, Distribution};
 use crate::failure::Failure;
 
 /// Prefix of every key.

@@ -3,9 +3,9 @@
 use kv_client::kv_proto::ExitCode;
 use kv_client::{ClusterStatus, NodeRow};
 
-use crate::bench::args::{BenchArgs, Target, Workload};
+use crate::args::bench::{BenchArgs, Target, Workload};
+use crate::cluster::status;
 use crate::failure::Failure;
-use crate::status;
 
 /// The nodes that get requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

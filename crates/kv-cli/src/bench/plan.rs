@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use kv_client::kv_proto::{ExitCode, Limits};
 use kv_client::{ClusterStatus, Connection, ConnectionError, Deadline};
 
-use crate::bench::args::{BenchArgs, DEFAULT_TOTAL, Distribution, Workload};
+use crate::args::bench::{BenchArgs, DEFAULT_TOTAL, Distribution, Workload};
 use crate::bench::keys::Keys;
 use crate::bench::nodes::{self, Asked};
 use crate::bench::pace::{RunLength, Schedule};

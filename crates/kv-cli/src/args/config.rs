@@ -1,0 +1,47 @@
+//! Finds the options on the command line, in the variables `KV_...` and in a file.
+
+use std::env;
+use std::io;
+use std::io::Write;
+use std::process;
+
+use clap::CommandFactory;
+use flags::{Configuration, ConfigurationError};
+
+use crate::args::Args;
+use crate::args::commands;
+use crate::args::hints;
+use crate::failure::Failure;
+use crate::output;
+
+/// The variable that stands for `--config`. `KV_CONFIG` is the file of a server.
+const FILE_VARIABLE: &str = "KV_CLI_CONFIG";
+
+/// Finds the options. With `--print-config` or `--generate`, prints what they ask for and exits.
+pub(crate) fn load() -> Result<Args, Failure> {
+    let found = Configuration::load(Args::command(), FILE_VARIABLE, env::args_os(), env::vars_os());
+    let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
+    let (args, found) = found.map_err(|error| match error {
+        ConfigurationError::Flags(error) => hints::refuse(error, &commands::names()),
+        ConfigurationError::Elsewhere(why) => Failure::Usage(why),
+    })?;
+    for warning in &found.warnings {
+        log::warn!("{warning}");
+    }
+    if args.configuration.print_config {
+        write!(io::stdout(), "{found}").map_err(Failure::Output)?;
+        process::exit(0);
+    }
+    if let Some(kind) = args.configuration.generate {
+        found.generate(kind, &mut io::stdout()).map_err(Failure::Output)?;
+        process::exit(0);
+    }
+    Ok(args)
+}
+
+/// Checks what the options mean together. Each value has been checked already.
+pub(crate) fn check(args: &Args) -> Result<u8, Failure> {
+    args.endpoints()?;
+    output::line(&mut io::stdout(), b"the configuration is valid").map_err(Failure::Output)?;
+    Ok(0)
+}

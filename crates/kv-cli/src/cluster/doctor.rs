@@ -1,0 +1,327 @@
+//! `doctor`: looks at the cluster, and names what to mend.
+//!
+//! Every node is asked for its status, for the limits that it announces, for its settings and its
+//! metrics. [`examine`] compares the answers. A check has one sentence with the value that is
+//! wrong, and one with the remedy.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::{Duration, SystemTime};
+
+use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, Setting};
+use kv_client::{Client, ClusterStatus, Connection, Deadline, Options};
+use serde::Serialize;
+
+use crate::cluster::health::{Finding, Survey};
+use crate::cluster::metrics::{self, Metrics, Offset};
+use crate::cluster::settings;
+use crate::cluster::status;
+use crate::escape;
+use crate::failure::Failure;
+use crate::output::{self, Format, size, written};
+
+/// How long to wait for the limits and the metrics of one node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
+
+/// A disk on which one sync in a hundred takes longer is too slow.
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+
+/// A node that is this many entries behind does not keep up.
+const MAX_LAG_ENTRIES: u64 = 10_000;
+
+/// A cluster with more changes of its leader each day is not stable.
+const LEADER_CHANGES_PER_DAY: f64 = 10.0;
+
+/// A limit is reported when this part of it is used.
+const NEARLY_REACHED: f64 = 0.9;
+
+/// What a node tells besides its status.
+#[derive(Debug, Default)]
+struct Details {
+    id: u64,
+    limits: Option<Limits>,
+    metrics: Option<Metrics>,
+    /// How its clock differed from that of this machine when the metrics arrived.
+    clock: Option<Offset>,
+    /// The settings in force. Only a node with a leader tells them.
+    settings: Option<ClusterSettings>,
+}
+
+/// Runs `doctor`. Fails if there is something to mend.
+pub(crate) fn run(
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let cluster = client.cluster_status()?;
+    let can_serve = status::can_serve(client, &cluster);
+    let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
+    let addresses = up.filter_map(|row| Some((row.member.id, row.member.client_address.as_ref()?)));
+    let details: Vec<_> = addresses.map(|(id, address)| ask(id, address, can_serve)).collect();
+    let mut findings = examine(&cluster, can_serve, &details);
+    // Only a missing quorum is worse.
+    let at = usize::from(!can_serve);
+    findings.splice(at..at, Survey::take(client, &cluster).findings(&cluster));
+    print(&cluster, &findings, format, out)?;
+    match findings.len() {
+        0 => Ok(()),
+        _ if !can_serve => Err(Failure::NoQuorum),
+        1 => Err(Failure::Unhealthy("there is something to mend".into())),
+        count => Err(Failure::Unhealthy(format!("there are {count} things to mend"))),
+    }
+}
+
+/// Asks one node. What it does not answer is not checked: its status says whether it is up.
+fn ask(id: u64, address: &str, can_serve: bool) -> Details {
+    let deadline = Deadline::after(NODE_TIMEOUT);
+    let connection = Connection::open(address, &deadline).ok();
+    let limits = connection.map(|connection| connection.welcome().limits);
+    let metrics = metrics::fetch(address, &deadline).ok();
+    let clock = metrics.as_ref().and_then(|metrics| metrics.clock_offset(SystemTime::now()));
+    let settings = can_serve.then(|| settings_of(id, address)).flatten();
+    Details { id, limits, metrics, clock, settings }
+}
+
+fn settings_of(id: u64, address: &str) -> Option<ClusterSettings> {
+    let answer = Client::new([address], Options { timeout: NODE_TIMEOUT }).ok()?.settings().ok()?;
+    let [_, in_force] = answer.reply;
+    // The client may have gone on to another node.
+    (answer.header.node_id == id).then_some(in_force)
+}
+
+fn print(
+    cluster: &ClusterStatus,
+    findings: &[Finding],
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    if format == Format::Json {
+        let nodes = cluster.nodes.len();
+        return written(output::json(out, &Report { nodes, findings }));
+    }
+    let mut rows = findings.iter().map(|finding| {
+        [&finding.place(), &finding.problem, &finding.remedy]
+            .map(|text| escape::visible(text.as_bytes()))
+    });
+    written(match format {
+        _ if findings.is_empty() => writeln!(out, "all {} nodes are well", cluster.nodes.len()),
+        Format::Table => output::rows(out, format, ["place", "problem", "remedy"], rows),
+        _ => rows.try_for_each(|[place, problem, remedy]| {
+            writeln!(out, "{place}: {problem}\n  {remedy}")
+        }),
+    })
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    nodes: usize,
+    findings: &'a [Finding],
+}
+
+/// Finds everything that is wrong, the worst first.
+fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if !can_serve {
+        findings.push(Finding::new(
+            None,
+            "it can neither read nor write, because no leader has a majority",
+            "start the nodes that are down, or see that the others reach each other",
+        ));
+    }
+    examine_nodes(cluster, &mut findings);
+    examine_members(cluster, &mut findings);
+    for details in details {
+        if let Some(metrics) = &details.metrics {
+            examine_metrics(details, metrics, &mut findings);
+            examine_limits(details, metrics, &mut findings);
+        }
+    }
+    examine_settings(details, &mut findings);
+    let limits: BTreeSet<_> =
+        details.iter().filter_map(|it| it.limits).map(|it| format!("{it:?}")).collect();
+    if limits.len() > 1 {
+        findings.push(Finding::new(
+            None,
+            "its nodes have different limits for requests",
+            "start all of them with the same program and the same flags",
+        ));
+    }
+    findings
+}
+
+/// Looks at the status of each node.
+fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
+    let up = || cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
+    let committed = up().map(|node| node.commit_index).max().unwrap_or_default();
+    for row in &cluster.nodes {
+        let id = Some(row.member.id);
+        let node = match &row.status {
+            Ok(node) => node,
+            Err(reason) => {
+                let remedy = format!(
+                    "see that kv-server runs at {}, and that this machine reaches it",
+                    row.member.client_address.as_deref().unwrap_or(&row.member.raft_address)
+                );
+                findings.push(Finding::new(id, format!("it is down: {reason}"), remedy));
+                continue;
+            }
+        };
+        match node.disk {
+            DiskState::Fine => {}
+            DiskState::Slow => findings.push(Finding::new(
+                id,
+                "a write to its disk has waited for longer than an election takes",
+                "give it a disk of its own, or one with a faster fdatasync",
+            )),
+            DiskState::Full => findings.push(Finding::new(
+                id,
+                "its disk is full, so it takes no writes",
+                "make room on the disk: it goes on by itself",
+            )),
+        }
+        if let Some(difference) = &row.difference {
+            let others: Vec<_> = difference.others.iter().map(u64::to_string).collect();
+            findings.push(Finding::new(
+                id,
+                format!("its state differs from that of node {}", others.join(", ")),
+                "'kv-cli status' says what to do",
+            ));
+        }
+        let lag = committed.saturating_sub(node.applied_index);
+        if lag > MAX_LAG_ENTRIES && node.sending.is_empty() {
+            findings.push(Finding::new(
+                id,
+                format!("it is {lag} entries behind"),
+                "compare its disk and processor with those of the others",
+            ));
+        }
+    }
+    let versions: BTreeSet<_> = up().map(|node| node.version.as_str()).collect();
+    if versions.len() > 1 {
+        let versions: Vec<_> = versions.into_iter().collect();
+        findings.push(Finding::new(
+            None,
+            format!("its nodes run different versions: {}", versions.join(", ")),
+            "finish the upgrade: new features wait for the last node",
+        ));
+    }
+}
+
+/// Looks at the number of members.
+fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
+    let (problem, remedy) = match cluster.nodes.len() {
+        1 => ("it has one node, so a lost disk loses all data", "add two more: kv-cli member add"),
+        2 => (
+            "it has two nodes, and stops when either is down",
+            "add a third one: kv-cli member add",
+        ),
+        _ => return,
+    };
+    findings.push(Finding::new(None, problem, remedy));
+}
+
+/// Looks for settings that differ, because the cluster has set none and the flags are not alike.
+fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
+    for &setting in Setting::ALL {
+        let all = details.iter().filter_map(|it| it.settings.as_ref());
+        let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
+        if values.len() > 1 {
+            let values: Vec<_> = values.iter().map(|it| settings::show(setting, *it)).collect();
+            findings.push(Finding::new(
+                None,
+                format!("its nodes differ in --{setting}: {}", values.join(", ")),
+                format!("set one value for all: kv-cli config set {setting} VALUE"),
+            ));
+        }
+    }
+}
+
+/// Looks for limits that a node has nearly reached.
+#[expect(clippy::cast_precision_loss, reason = "a rough comparison")]
+fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    let Some(settings) = &details.settings else { return };
+    for (setting, what) in [(Setting::MaxLeases, "leases"), (Setting::MaxWatches, "watches")] {
+        let limit = settings.limit(setting);
+        let used = metrics.number(&format!("kv_{what}")).unwrap_or_default();
+        if used > NEARLY_REACHED * limit as f64 {
+            findings.push(Finding::new(
+                Some(details.id),
+                format!("it has {used} of at most {limit} {what}"),
+                format!("look for a client that leaks them, or: kv-cli config set {setting} VALUE"),
+            ));
+        }
+    }
+}
+
+/// Looks at the numbers of a node.
+fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    let id = Some(details.id);
+    if let Some(offset) = details.clock
+        && offset.difference > CLOCK_TOLERANCE
+    {
+        let seconds = offset.difference.as_secs();
+        let direction = if offset.is_ahead { "ahead of" } else { "behind" };
+        findings.push(Finding::new(
+            id,
+            format!("its clock is {seconds}s {direction} the one of this machine"),
+            "let NTP set the clocks of all machines",
+        ));
+    }
+    if let Some(sync) = metrics.quantile("kv_log_sync_seconds", 0.99)
+        && sync > SLOW_SYNC.as_secs_f64()
+    {
+        findings.push(Finding::new(
+            id,
+            format!("one of a hundred syncs of its disk takes up to {:.0} ms", sync * 1e3),
+            "give the data directory a faster disk: every write waits for it",
+        ));
+    }
+    let free = metrics.number("kv_disk_free_bytes");
+    let used = metrics.number("kv_store_size_bytes");
+    if let (Some(free), Some(used)) = (free, used)
+        && free < used
+    {
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a size")]
+        let free = size(free as u64);
+        findings.push(Finding::new(
+            id,
+            format!("its disk has {free} left, less than the store has now"),
+            "make room, or move the data directory to a larger disk",
+        ));
+    }
+    let (changes, days) =
+        (metrics.number("kv_raft_leader_changes_total"), metrics.days_since_start());
+    if let (Some(changes), Some(days)) = (changes, days)
+        && changes > LEADER_CHANGES_PER_DAY * days.max(1.0)
+    {
+        findings.push(Finding::new(
+            id,
+            format!("it has seen {changes} changes of the leader in {days:.1} days"),
+            "see 'Timing' in docs/operations.md: the network or a disk is too slow for the flags",
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_that_differ_and_a_wrong_clock_are_found() {
+        let node = |id, keep_millis, seconds| Details {
+            id,
+            settings: Some([(Setting::KeepTime, keep_millis)].into_iter().collect()),
+            clock: Some(Offset { difference: Duration::from_secs(seconds), is_ahead: false }),
+            metrics: Some(Metrics::default()),
+            limits: None,
+        };
+        let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
+        let found = examine(&cluster, true, &[node(1, 90_000, 1), node(2, 300_000, 9)]);
+        let problems: Vec<_> = found.iter().map(|it| (it.node, it.problem.as_str())).collect();
+        let clock = (Some(2), "its clock is 9s behind the one of this machine");
+        assert_eq!(problems, [clock, (None, "its nodes differ in --keep-time: 90s, 5m")]);
+    }
+}

@@ -1,0 +1,107 @@
+//! `member`: shows the members of the cluster, and changes them.
+
+use std::io::Write;
+
+use addresses::Address;
+use kv_client::Client;
+use kv_client::kv_proto::{Member, MemberCommand};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::args::commands::MemberAction;
+use crate::escape;
+use crate::failure::Failure;
+use crate::output::{self, Format, written};
+
+/// `kv-server --join` looks for the client port this far above a Raft port.
+const USUAL_PORT_OFFSET: u16 = 1000;
+
+/// Runs a subcommand.
+pub(crate) fn run(
+    action: &MemberAction,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let (id, command, done) = match *action {
+        MemberAction::List => return list(client, format, out),
+        MemberAction::Add { learner } => {
+            let role = if learner { " --learner" } else { "" };
+            return advise(client, None, role, format, out);
+        }
+        MemberAction::Replace { old } => {
+            return advise(client, Some(old), &format!(" --replace {old}"), format, out);
+        }
+        MemberAction::Promote { id } => {
+            (id, MemberCommand::Promote { id }, "votes as soon as it has caught up")
+        }
+        MemberAction::Remove { id } => (id, MemberCommand::Remove { id }, "is removed"),
+    };
+    client.change_members(command).map_err(Failure::Write)?;
+    written(match format {
+        Format::Text | Format::Table => writeln!(out, "node {id} {done}"),
+        Format::Json => output::json(out, &json!({ "id": id })),
+    })
+}
+
+#[derive(Serialize)]
+struct Row {
+    id: u64,
+    raft_address: String,
+    client_address: Option<String>,
+    role: &'static str,
+}
+
+/// Prints the members as the first reachable node knows them. Needs no majority.
+fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+    let voters = match client.membership() {
+        Ok(answer) => Some(answer.reply.voters),
+        // In a release that does not know the question, all members vote.
+        Err(kv_client::Error::Server(_)) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let members = client.status(client.endpoints().current())?.reply.members;
+    let rows = members.into_iter().map(|Member { id, raft_address, client_address }| {
+        let is_voter = voters.as_ref().is_none_or(|voters| voters.contains(&id));
+        Row { id, raft_address, client_address, role: if is_voter { "voter" } else { "learner" } }
+    });
+    if format == Format::Json {
+        return written(output::json(out, &rows.collect::<Vec<_>>()));
+    }
+    let cells = rows.map(|row| {
+        let clients = escape::cell(row.client_address.as_deref().unwrap_or("-").as_bytes());
+        [row.id.to_string(), escape::cell(row.raft_address.as_bytes()), clients, row.role.into()]
+    });
+    written(output::rows(out, format, ["node", "raft", "clients", "role"], cells))
+}
+
+/// Prints the command for a new machine, which may replace node `old`.
+fn advise(
+    client: &mut Client,
+    old: Option<u64>,
+    flags: &str,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let nodes = client.cluster_status()?.nodes;
+    if let Some(old) = old.filter(|old| nodes.iter().all(|row| row.member.id != *old)) {
+        return Err(Failure::Usage(format!("node {old} is no member")));
+    }
+    // The new node must ask one that runs, and should ask one that stays.
+    let best = nodes.iter().min_by_key(|row| (row.status.is_err(), Some(row.member.id) == old));
+    let contact =
+        escape::for_shell(best.map_or("HOST:PORT", |row| contact(&row.member)).as_bytes());
+    let command = format!("kv-server --join {contact}{flags} --data-dir DIR --bind HOST:PORT");
+    written(match format {
+        Format::Text | Format::Table => writeln!(out, "{command}"),
+        Format::Json => output::json(out, &json!({ "command": command })),
+    })
+}
+
+/// Returns the address with which `--join` finds a member.
+fn contact(member: &Member) -> &str {
+    let raft = member.raft_address.parse::<Address>().ok();
+    let usual = raft.and_then(|raft| raft.with_offset(USUAL_PORT_OFFSET)).map(|it| it.to_string());
+    let unusual = member.client_address.as_ref().filter(|it| Some(*it) != usual.as_ref());
+    unusual.unwrap_or(&member.raft_address)
+}

@@ -1,0 +1,11 @@
+//! Commands that inspect and administer the cluster.
+
+pub(crate) mod doctor;
+mod health;
+pub(crate) mod leader;
+pub(crate) mod members;
+mod metrics;
+pub(crate) mod refresh;
+pub(crate) mod settings;
+pub(crate) mod status;
+pub(crate) mod trace;

@@ -1,0 +1,307 @@
+//! Prints the status of all nodes: a table for people, an object for programs.
+
+use std::io::Write;
+
+use comfy_table::Table;
+use kv_client::kv_proto::{Difference, DiskState, NodeStatus, Range, Role, Sending};
+use kv_client::{Client, ClusterStatus, NodeRow};
+use serde::Serialize;
+
+use crate::cluster::health::{Finding, Survey};
+use crate::escape;
+use crate::failure::Failure;
+use crate::output::{self, Format, written};
+
+/// Table cell of an unreachable node.
+const NOTHING: &str = "-";
+
+/// Runs `status`. Fails if the cluster cannot serve, rejects writes, or has split. Lesser problems
+/// are only warnings, because scripts wait for this command during restarts and upgrades.
+pub(crate) fn run(
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let cluster = client.cluster_status()?;
+    let has_quorum = can_serve(client, &cluster);
+    let survey = Survey::take(client, &cluster);
+    let findings = survey.findings(&cluster);
+    written(match format {
+        Format::Text | Format::Table => {
+            let table = table(&cluster, output::terminal_columns());
+            let warnings = findings.iter().map(|finding| {
+                format!("WARNING: {}: {}; {}", finding.place(), finding.problem, finding.remedy)
+            });
+            let lines = [table.to_string(), summary(&cluster, has_quorum)].into_iter();
+            let text = lines.chain(warnings).collect::<Vec<_>>().join("\n");
+            output::line(out, escape::visible(text.as_bytes()).as_bytes())
+        }
+        Format::Json => output::json(out, &JsonStatus::new(&cluster, &survey, &findings)),
+    })?;
+    match findings.iter().find(|finding| finding.is_critical) {
+        _ if !has_quorum => Err(Failure::NoQuorum),
+        Some(worst) => Err(Failure::Unhealthy(format!("{}: {}", worst.place(), worst.problem))),
+        None => Ok(()),
+    }
+}
+
+/// Returns a table with one row per node. On a narrow terminal, it leaves out the borders and
+/// padding.
+fn table(cluster: &ClusterStatus, terminal_columns: Option<usize>) -> Table {
+    let mut table = output::table([
+        "node", "role", "term", "leader", "commit", "applied", "last", "raft", "clients",
+    ]);
+    for row in &cluster.nodes {
+        table.add_row(cells(row));
+    }
+    output::fit(&mut table, terminal_columns);
+    table
+}
+
+fn cells(row: &NodeRow) -> [String; 9] {
+    let status = row.status.as_ref().ok();
+    let number = |of: fn(&NodeStatus) -> u64| {
+        status.map_or_else(|| NOTHING.to_owned(), |status| of(status).to_string())
+    };
+    let leader = status.and_then(|status| status.leader);
+    [
+        row.member.id.to_string(),
+        role(row).into(),
+        number(|status| status.term),
+        leader.map_or_else(|| NOTHING.into(), |leader| leader.to_string()),
+        number(|status| status.commit_index),
+        number(|status| status.applied_index),
+        number(|status| status.last_index),
+        row.member.raft_address.clone(),
+        row.member.client_address.clone().unwrap_or_else(|| NOTHING.into()),
+    ]
+}
+
+fn role(row: &NodeRow) -> &'static str {
+    row.status.as_ref().map_or("down", |status| status.role.name())
+}
+
+/// Returns the summary below the table.
+fn summary(cluster: &ClusterStatus, has_quorum: bool) -> String {
+    let (up, all) = (up(cluster), cluster.nodes.len());
+    let leads = match leader(cluster) {
+        Some((id, term)) if has_quorum => format!("node {id} leads in term {term}"),
+        _ if !has_majority(cluster) => format!(
+            "no majority, which is {}: nothing is read or written until more are up",
+            majority(cluster)
+        ),
+        _ => "no leader: reads and writes wait for an election".into(),
+    };
+    let mut lines = vec![format!("{up} of {all} nodes up; {leads}")];
+    for row in &cluster.nodes {
+        if let Err(reason) = &row.status {
+            lines.push(format!("node {} is down: {reason}", row.member.id));
+        }
+        if let Some(trouble) = row.status.as_ref().ok().and_then(|node| trouble(node.disk)) {
+            lines.push(format!("WARNING: the disk of node {} {trouble}", row.member.id));
+        }
+        for sending in row.status.iter().flat_map(|node| &node.sending) {
+            lines.push(on_its_way(row.member.id, sending));
+        }
+        if let Some(difference) = &row.difference {
+            lines.push(warning(row.member.id, difference));
+        }
+    }
+    lines.join("\n")
+}
+
+/// Returns the number of nodes that answered.
+fn up(cluster: &ClusterStatus) -> usize {
+    cluster.nodes.iter().filter(|row| row.status.is_ok()).count()
+}
+
+fn majority(cluster: &ClusterStatus) -> usize {
+    cluster.nodes.len() / 2 + 1
+}
+
+/// Returns whether enough nodes answered to elect a leader.
+fn has_majority(cluster: &ClusterStatus) -> bool {
+    up(cluster) >= majority(cluster)
+}
+
+/// Describes a disk problem.
+fn trouble(disk: DiskState) -> Option<&'static str> {
+    match disk {
+        DiskState::Fine => None,
+        DiskState::Slow => Some("is slow: a write has waited for longer than an election takes"),
+        DiskState::Full => Some(
+            "is full: the node takes no writes until there is room, and leads only if no other can",
+        ),
+    }
+}
+
+/// Describes a snapshot transfer, which tells an operator when the receiving node will be up to
+/// date.
+fn on_its_way(from: u64, sending: &Sending) -> String {
+    let Sending { to, bytes, done, total, .. } = *sending;
+    let percent = u128::from(done.min(total)) * 100 / u128::from(total.max(1));
+    let sent = output::size(bytes);
+    format!(
+        "node {from} sends node {to} a snapshot, which lacks what was cut off the log: {sent} \
+             so far, {percent}%"
+    )
+}
+
+/// Describes a node whose state differs from that of others.
+fn warning(id: u64, difference: &Difference) -> String {
+    let others: Vec<String> = difference.others.iter().map(u64::to_string).collect();
+    let index = difference.index;
+    let verdict = if difference.is_outvoted {
+        "a majority agrees on another, so this node does not serve: stop it, move its data \
+         directory away, and start it with --rejoin"
+    } else {
+        "nobody can tell which is right: save a snapshot of each, and compare them"
+    };
+    let plural = if others.len() == 1 { "node" } else { "nodes" };
+    format!(
+        "WARNING: the state of node {id} differs from that of {plural} {} at index {index}; \
+         {verdict}",
+        others.join(", ")
+    )
+}
+
+/// Returns whether the cluster can read and write.
+pub(crate) fn can_serve(client: &mut Client, cluster: &ClusterStatus) -> bool {
+    // The status alone is not enough: a leader that has just lost its followers still reports that
+    // it leads, and unreachable nodes may be down only from this machine's view. A read settles it.
+    leader(cluster).is_some() && (has_majority(cluster) || client.range(&Range::key(b"\0")).is_ok())
+}
+
+/// Returns the id and the term of the leader. If several nodes report that they lead, the latest
+/// term counts.
+pub(crate) fn leader(cluster: &ClusterStatus) -> Option<(u64, u64)> {
+    let leaders = cluster.nodes.iter().filter_map(|row| {
+        let status = row.status.as_ref().ok()?;
+        (status.role == Role::Leader).then_some((row.member.id, status.term))
+    });
+    leaders.max_by_key(|(_, term)| *term)
+}
+
+#[derive(Serialize)]
+struct JsonStatus<'a> {
+    /// Hexadecimal, as the servers' flags and logs have it.
+    cluster_id: String,
+    nodes: Vec<JsonNode>,
+    /// Hexadecimal too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeline: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level: Option<u32>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    findings: &'a [Finding],
+}
+
+/// The numbers of an unreachable node are null.
+#[derive(Serialize)]
+struct JsonNode {
+    id: u64,
+    address: String,
+    client_address: Option<String>,
+    role: &'static str,
+    term: Option<u64>,
+    leader: Option<u64>,
+    commit_index: Option<u64>,
+    applied_index: Option<u64>,
+    last_index: Option<u64>,
+    version: Option<String>,
+    disk: Option<&'static str>,
+    /// Hexadecimal, because many JSON parsers keep only 53 bits of a number.
+    state_digest: Option<String>,
+    /// Snapshots for nodes that lack log entries which this node no longer has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sending: Vec<Sending>,
+    /// The nodes with a different state, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    differs_from: Option<Vec<u64>>,
+    /// Whether a majority has a different state, so that this node serves no requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_outvoted: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+impl<'a> JsonStatus<'a> {
+    fn new(cluster: &ClusterStatus, survey: &Survey, findings: &'a [Finding]) -> Self {
+        let health = survey.reference();
+        Self {
+            cluster_id: format!("{:016x}", cluster.cluster_id),
+            nodes: cluster.nodes.iter().map(JsonNode::from).collect(),
+            timeline: health.and_then(|it| it.timeline).map(|id| format!("{id:016x}")),
+            feature_level: health.map(|it| it.feature_level),
+            findings,
+        }
+    }
+}
+
+impl From<&NodeRow> for JsonNode {
+    fn from(row: &NodeRow) -> Self {
+        let status = row.status.as_ref().ok();
+        Self {
+            id: row.member.id,
+            address: row.member.raft_address.clone(),
+            client_address: row.member.client_address.clone(),
+            role: role(row),
+            term: status.map(|status| status.term),
+            leader: status.and_then(|status| status.leader),
+            commit_index: status.map(|status| status.commit_index),
+            applied_index: status.map(|status| status.applied_index),
+            last_index: status.map(|status| status.last_index),
+            version: status.map(|status| status.version.clone()),
+            disk: status.map(|status| status.disk.name()),
+            state_digest: status.map(|status| format!("{:016x}", status.state_digest)),
+            sending: status.map(|status| status.sending.clone()).unwrap_or_default(),
+            differs_from: row.difference.as_ref().map(|difference| difference.others.clone()),
+            is_outvoted: row.difference.as_ref().map(|difference| difference.is_outvoted),
+            reason: row.status.as_ref().err().cloned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_client::kv_proto::Member;
+
+    use super::*;
+
+    fn three_nodes() -> ClusterStatus {
+        let node = |id: u16| {
+            let raft_address = format!("127.0.0.1:{}", 8079 + id);
+            let client_address = Some(format!("127.0.0.1:{}", 9079 + id));
+            let member = Member { id: id.into(), raft_address, client_address };
+            let status = NodeStatus {
+                member: member.clone(),
+                role: Role::Candidate,
+                term: 12,
+                leader: Some(2),
+                commit_index: 1_000_000,
+                applied_index: 1_000_000,
+                last_index: 1_000_000,
+                state_digest: 0,
+                version: "0.1.0".to_owned(),
+                disk: DiskState::Fine,
+                sending: Vec::new(),
+            };
+            NodeRow { member, status: Ok(status), difference: None }
+        };
+        ClusterStatus { cluster_id: 1, nodes: [1, 2, 3].map(node).to_vec() }
+    }
+
+    /// On a terminal with the usual 80 columns, each row of the table once wrapped into two lines.
+    #[test]
+    fn the_table_fits_a_narrow_terminal() {
+        let status = three_nodes();
+        let columns = |terminal| {
+            let table = table(&status, terminal);
+            table.lines().map(|line| line.chars().count()).max().expect("it has lines")
+        };
+        assert_eq!(columns(None), columns(Some(120)));
+        assert!(columns(None) > 80 && columns(Some(80)) <= 80);
+        let narrow = table(&status, Some(80)).to_string();
+        assert!(narrow.contains("candidate 12   2      1000000"), "{narrow}");
+    }
+}

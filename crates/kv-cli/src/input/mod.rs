@@ -1,0 +1,42 @@
+//! Reads what the user supplies: standard input, the [`lines`] of a file, the [`words`] of a line.
+
+pub(crate) mod lines;
+pub(crate) mod words;
+
+use std::io::{self, Read};
+
+use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
+
+use crate::failure::Failure;
+
+/// Whether standard input is available for a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Input {
+    /// A command can read from it.
+    Free,
+    /// It already contains the commands.
+    Taken,
+}
+
+impl Input {
+    /// Fails if the commands come from standard input. The error names the thing that cannot, and a
+    /// command that works.
+    pub(crate) fn expect_free(self, what: &str, example: &str) -> Result<(), Failure> {
+        match self {
+            Self::Free => Ok(()),
+            Self::Taken => Err(Failure::Usage(format!(
+                "{what} is read from standard input, where the commands come from already: use it \
+                 in a command of its own, as in: {example}"
+            ))),
+        }
+    }
+
+    /// Reads all of standard input, up to a size that no server accepts.
+    pub(crate) fn read_value(self) -> Result<Vec<u8>, Failure> {
+        self.expect_free("the value -", "kv-cli put KEY - < FILE")?;
+        let mut value = Vec::new();
+        let most = MAX_FRAME_BYTES as u64 + 1;
+        io::stdin().lock().take(most).read_to_end(&mut value).map_err(Failure::Input)?;
+        Ok(value)
+    }
+}

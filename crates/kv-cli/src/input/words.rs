@@ -1,0 +1,218 @@
+//! Splits a line into words. An unquoted word is taken exactly as typed.
+
+/// Advice for a word that [`split`] would split or change.
+const ADVICE: &str = "put the whole value in single quotes, as in '{\"name\": \"two words\"}'";
+
+/// Splits `line` at blanks.
+///
+/// Quotes count only at the beginning of a word. Text in `'...'` is taken literally. Text in
+/// `"..."` can contain the escapes `\"`, `\\`, `\n`, `\t`, and `\x` with two hexadecimal digits for
+/// any byte. Elsewhere, a backslash escapes a space or a quote and is an ordinary character before
+/// anything else. So `{"a":1}`, `C:\temp` and `it's` need no quotes.
+pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    let mut words = Vec::new();
+    let mut rest = line.trim_ascii_start();
+    while let [first, after @ ..] = rest {
+        let mut word = Vec::new();
+        rest = match first {
+            b'\'' => after_quote(single_quoted(after, &mut word)?)?,
+            b'"' => after_quote(double_quoted(after, &mut word)?)?,
+            _ => unquoted(rest, &mut word)?,
+        };
+        words.push(word);
+        let next = rest.trim_ascii_start();
+        if !next.is_empty() {
+            expect_one_line(&rest[..=rest.len() - next.len()])?;
+        }
+        rest = next;
+    }
+    Ok(words)
+}
+
+/// Fails if text follows a carriage return. Otherwise a script with the line ends of old Macs would
+/// be one long line, or one long comment.
+pub(crate) fn expect_one_line(text: &[u8]) -> Result<(), String> {
+    if text.trim_ascii_end().contains(&b'\r') {
+        return Err("text follows a carriage return: end lines with a newline".into());
+    }
+    Ok(())
+}
+
+/// Appends an unquoted word to `word` and returns the rest of the line.
+fn unquoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], String> {
+    let (mut has_quote, mut has_escape) = (false, false);
+    loop {
+        let (byte, after) = match rest {
+            [b'\\', byte @ (b' ' | b'\'' | b'"'), after @ ..] => {
+                has_escape = true;
+                (*byte, after)
+            }
+            [byte, after @ ..] if !byte.is_ascii_whitespace() => {
+                has_quote |= *byte == b'"';
+                (*byte, after)
+            }
+            _ => break,
+        };
+        word.push(byte);
+        rest = after;
+    }
+    // An example is {"a":"b\"c"}, which would be invalid JSON without its backslash.
+    if has_quote && has_escape {
+        return Err(format!("a backslash between quotes would get lost: {ADVICE}"));
+    }
+    Ok(rest)
+}
+
+/// Checks that a blank or the end of the line follows a closing quote. Anything else means that the
+/// quotes belong to the value, as in `"a","b"`.
+fn after_quote(rest: &[u8]) -> Result<&[u8], String> {
+    match rest {
+        [byte, ..] if !byte.is_ascii_whitespace() => {
+            Err(format!("text follows the closing quote: {ADVICE}"))
+        }
+        rest => Ok(rest),
+    }
+}
+
+/// Appends the text before the closing quote to `word` and returns the rest of the line.
+fn single_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], String> {
+    loop {
+        let end = rest.iter().position(|byte| *byte == b'\'').ok_or_else(|| unclosed('\''))?;
+        word.extend_from_slice(&rest[..end]);
+        rest = &rest[end + 1..];
+        // Programs that quote for a shell write a single quote as 'it'\''s' or 'it'"'"'s'.
+        let quote = [&br"\''"[..], br#""'"'"#].iter().find_map(|quote| rest.strip_prefix(*quote));
+        match quote {
+            Some(after) => rest = after,
+            None => return Ok(rest),
+        }
+        word.push(b'\'');
+    }
+}
+
+/// As [`single_quoted`], with escapes.
+fn double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], String> {
+    loop {
+        let (byte, after) = match rest {
+            [] => return Err(unclosed('"')),
+            [b'"', after @ ..] => return Ok(after),
+            [b'\\', b'n', after @ ..] => (b'\n', after),
+            [b'\\', b't', after @ ..] => (b'\t', after),
+            [b'\\', b'x', high, low, after @ ..] => (hex(*high, *low)?, after),
+            [b'\\', byte @ (b'"' | b'\\'), after @ ..] => (*byte, after),
+            [b'\\', ..] => {
+                return Err(
+                    "in double quotes a backslash makes \\\" \\\\ \\n \\t or \\x00: write \\\\ \
+                            for a backslash, or use single quotes"
+                        .into(),
+                );
+            }
+            [byte, after @ ..] => (*byte, after),
+        };
+        word.push(byte);
+        rest = after;
+    }
+}
+
+fn hex(high: u8, low: u8) -> Result<u8, String> {
+    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+    match (digit(high), digit(low)) {
+        (Some(high), Some(low)) => Ok(high << 4 | low),
+        _ => Err("\\x needs two hexadecimal digits, as in \\x0a".into()),
+    }
+}
+
+fn unclosed(quote: char) -> String {
+    format!(
+        "the quote {quote} is not closed: write another one at the end of the word, or \\{quote} \
+         for a quote that belongs to the value"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::escape::shown;
+
+    #[track_caller]
+    fn expect(line: &str, words: &[&[u8]]) {
+        let found = split(line.as_bytes()).expect("the line is good");
+        assert_eq!(found, words);
+    }
+
+    #[test]
+    fn blanks_separate_words() {
+        expect("  put  a\tb \n", &[b"put", b"a", b"b"]);
+        expect("", &[]);
+        expect(" \t ", &[]);
+    }
+
+    /// `put j {"a":1}` once stored `{a:1}`, and `C:\temp\new` lost its backslashes.
+    #[test]
+    fn a_word_without_quotes_is_taken_as_it_was_typed() {
+        for typed in [
+            r#"{"a":1}"#,
+            r"C:\temp\new",
+            r"\\server\share\",
+            "it's",
+            r#"{"path":"C:\\x","re":"\d+"}"#,
+            "a#b",
+            "$HOME",
+            "*",
+            "“curly”",
+        ] {
+            expect(&format!("put k {typed}\r\n"), &[b"put", b"k", typed.as_bytes()]);
+        }
+    }
+
+    #[test]
+    fn quotes_keep_words_together_and_make_empty_ones() {
+        expect("put 'two words' \"and two\"", &[b"put", b"two words", b"and two"]);
+        expect("put k ''", &[b"put", b"k", b""]);
+        expect("'\\n \"'", &[b"\\n \""]);
+        expect(r#"'{"a": "it'\''s"}' 'it'"'"'s'"#, &[br#"{"a": "it's"}"#, b"it's"]);
+    }
+
+    #[test]
+    fn every_byte_can_be_written() {
+        expect(r#""\x00\xFf\n\t\"\\""#, &[b"\x00\xff\n\t\"\\"]);
+        expect(r#"a\ b\\c\' \"quoted\" \'tis"#, &[br"a b\\c'", b"\"quoted\"", b"'tis"]);
+    }
+
+    /// A key with a newline in it was once two lines of a list.
+    #[test]
+    fn what_is_no_plain_text_is_shown_as_it_can_be_typed() {
+        for plain in ["colour", "two words", "it's", "a\\b", "grün", ""] {
+            assert_eq!(*shown(plain.as_bytes()), *plain.as_bytes());
+        }
+        let odd: [(&[u8], &str); 5] = [
+            (b"new\nline\t", r#""new\nline\t""#),
+            (b"\x1b[2J\0", r#""\x1b[2J\x00""#),
+            (b"a\xff\"b\\", r#""a\xff\"b\\""#),
+            (b"\"a\"", r#""\"a\"""#),
+            ("\u{85}ü".as_bytes(), r#""\xc2\x85ü""#),
+        ];
+        for (word, line) in odd {
+            assert_eq!(String::from_utf8_lossy(&shown(word)), line);
+            expect(line, &[word]);
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_taken_apart_is_an_error() {
+        for bad in
+            ["get a\rget b", "'a", "\"a", "\"\\", "\"\\q\"", "\"\\xg0\"", "\"\\x0", "\"\\x0\""]
+        {
+            assert!(split(bad.as_bytes()).is_err(), "{bad}");
+        }
+    }
+
+    /// A word that would not be stored as it was typed is refused, and the way to write it named.
+    #[test]
+    fn quotes_that_could_belong_to_the_value_are_an_error() {
+        for bad in [r#""a","b""#, r#"{"a": "b"}"#, "'it's'", r#"{"a":"b\"c"}"#, r#""6"x"#] {
+            let error = split(bad.as_bytes()).expect_err(bad);
+            assert!(error.contains("in single quotes, as in '"), "{bad}: {error}");
+        }
+    }
+}

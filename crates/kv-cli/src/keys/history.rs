@@ -1,0 +1,98 @@
+//! `history` and `undo`: what the store remembers of a key.
+
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+
+use kv_client::Kv;
+use kv_client::kv_proto::{
+    Compare, Delete, Event, EventKind, KeyValue, Put, Range, Revision, Transaction, Watch,
+};
+
+use crate::args::commands::UndoArgs;
+use crate::failure::Failure;
+use crate::interrupt;
+use crate::keys::write::found;
+use crate::output::events;
+use crate::output::{self, Format, written};
+
+/// Runs `history`.
+pub(crate) fn history(
+    key: &[u8],
+    kv: &Kv,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let changes = changes(key, kv)?;
+    written(events::print(out, format, &changes))?;
+    if changes.is_empty() { Err(Failure::NotFound) } else { Ok(()) }
+}
+
+/// Returns every change of a key that the store remembers. The value at the oldest revision counts
+/// as one.
+fn changes(key: &[u8], kv: &Kv) -> Result<Vec<Event>, Failure> {
+    let oldest = kv.oldest_revision()?;
+    let mut at_oldest = Range::key(key);
+    at_oldest.options.revision = Some(oldest);
+    let first = kv.range(&at_oldest)?.reply.kvs.into_iter();
+    let mut changes: Vec<_> = first.map(|pair| Event::new(EventKind::Put, pair, None)).collect();
+    for event in kv.changes(Watch::key(key).from_revision(oldest.next()))? {
+        if interrupt::is_pending() {
+            return Err(Failure::Interrupted);
+        }
+        changes.push(event?);
+    }
+    Ok(changes)
+}
+
+/// Runs `undo`.
+pub(crate) fn undo(
+    args: &UndoArgs,
+    kv: &Kv,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let key = args.key.as_bytes();
+    let now = kv.get(key)?;
+    let unchanged = now.as_ref().map_or(Revision::ZERO, |pair| pair.mod_revision);
+    let changed = match (args.revision, &now) {
+        (Some(revision), _) => Revision::new(revision),
+        (None, Some(pair)) => pair.mod_revision,
+        // Only the history has the revision of a deletion.
+        (None, None) => match changes(key, kv)?.last() {
+            Some(deleted) => deleted.kv.mod_revision,
+            None => return Err(Failure::NotFound),
+        },
+    };
+    let mut before = Range::key(key);
+    before.options.revision = Some(Revision::new(changed.get() - 1));
+    let before = kv.range(&before)?.reply.kvs.into_iter().next();
+    let operation = match &before {
+        Some(pair) => Put::new(key, &pair.value).into(),
+        None => Delete::key(key).into(),
+    };
+    let guard = Compare::unchanged_since(key, unchanged);
+    let undo = Transaction::new([guard], [operation]).or_else([Range::key(key).into()]);
+    let answer = kv.transaction(&undo).map_err(Failure::Write)?;
+    if !answer.reply.succeeded {
+        return Err(Failure::Comparison(found(key, kv.get(key)?.as_ref())));
+    }
+    // Describes what was done as a change.
+    let (kind, value) = match &before {
+        Some(pair) => (EventKind::Put, pair.value.clone()),
+        None => (EventKind::Delete, [].into()),
+    };
+    let revision = answer.header.revision;
+    let pair = KeyValue {
+        key: key.into(),
+        value,
+        create_revision: now.as_ref().map_or(revision, |now| now.create_revision),
+        mod_revision: revision,
+        version: now.as_ref().map_or(0, |now| now.version) + 1,
+        lease: None,
+    };
+    let event = Event::new(kind, pair, now.filter(|_| format == Format::Json));
+    written(match format {
+        Format::Json => output::json(out, &events::JsonEvent::from(&event)),
+        Format::Text | Format::Table => events::text(out, &event),
+    })
+}

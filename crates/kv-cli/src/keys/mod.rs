@@ -1,0 +1,8 @@
+//! Commands that read, write and watch keys.
+
+pub(crate) mod diff;
+pub(crate) mod history;
+pub(crate) mod read;
+pub(crate) mod txn;
+pub(crate) mod watch;
+pub(crate) mod write;

@@ -1,0 +1,154 @@
+//! `get` and `list`: print keys and values.
+
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+
+use kv_client::kv_proto::{Direction, KeyValue, Range, Revision, SortBy};
+use kv_client::{Answer, Client};
+
+use crate::args::commands::{GetArgs, ListArgs};
+use crate::args::selection::View;
+use crate::failure::Failure;
+use crate::interrupt;
+use crate::output::pairs::{PairPrinter, Shown};
+use crate::output::{self, Format, written};
+
+/// Runs `get`.
+pub(crate) fn get(
+    args: &GetArgs,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let shown = shown(args, format)?;
+    let GetArgs { selection, view, .. } = args;
+    let range = selection.range(args.key.as_bytes())?;
+    match read(client, range, *view, format, shown, out)? {
+        0 if !view.count_only => Err(Failure::NotFound),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the parts of the pairs that `get` prints.
+pub(crate) fn shown(args: &GetArgs, format: Format) -> Result<Shown, Failure> {
+    let GetArgs { selection, view, raw, .. } = args;
+    Ok(match format {
+        Format::Json | Format::Table if *raw => {
+            return Err(Failure::Usage(
+                "--raw prints a value and nothing else: leave out --output json".into(),
+            ));
+        }
+        _ if *raw => Shown::Raw,
+        _ if view.keys_only => Shown::Key,
+        Format::Text if !view.values && !selection.is_of_many() => Shown::Value,
+        _ => Shown::Pair,
+    })
+}
+
+/// Runs `list`.
+pub(crate) fn list(
+    args: &ListArgs,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let ListArgs { key, selection, view } = args;
+    let range = if selection.is_of_many() {
+        selection.range(key.as_bytes())?
+    } else {
+        Range::prefix(key.as_bytes())
+    };
+    // For compatibility: JSON output has always contained the values.
+    let has_values = view.values || (format != Format::Text && !view.keys_only);
+    let shown = if has_values { Shown::Pair } else { Shown::Key };
+    read(client, range, *view, format, shown, out).map(|_| ())
+}
+
+/// Prints the pairs of a range and returns their number. It reads page by page, so that a long list
+/// needs little memory.
+fn read(
+    client: &mut Client,
+    mut range: Range,
+    view: View,
+    format: Format,
+    shown: Shown,
+    out: &mut impl Write,
+) -> Result<u64, Failure> {
+    view.apply(&mut range);
+    range.options.keys_only = shown == Shown::Key;
+    if view.count_only {
+        let Answer { header, reply } = client.range(&range)?;
+        written(match format {
+            Format::Json => output::count(out, header.revision, reply.count),
+            _ => writeln!(out, "{}", reply.count),
+        })?;
+        return Ok(reply.count);
+    }
+    let limit = view.limit.unwrap_or(u64::MAX);
+    let mut printer = PairPrinter::new(format, shown);
+    let mut total = 0;
+    if !range.options.is_by_key_ascending() {
+        let (revision, count, pairs) = sorted(client, &range, limit)?;
+        written(printer.add(out, revision, count, &pairs).and_then(|()| printer.end(out)))?;
+        return Ok(pairs.len() as u64);
+    }
+    // The limit of the request applies to each page, so the total is limited here.
+    for page in client.pages(range) {
+        if interrupt::is_pending() {
+            return Err(Failure::Interrupted);
+        }
+        let Answer { header, reply } = page?;
+        let left = usize::try_from(limit - total).unwrap_or(usize::MAX);
+        let pairs = &reply.kvs[..reply.kvs.len().min(left)];
+        written(printer.add(out, header.revision, reply.count, pairs))?;
+        total += pairs.len() as u64;
+        if total == limit {
+            break;
+        }
+    }
+    written(printer.end(out))?;
+    Ok(total)
+}
+
+/// Reads a range in another order than that of the keys. The server sorts it, unless it does not
+/// fit one answer.
+fn sorted(
+    client: &mut Client,
+    range: &Range,
+    limit: u64,
+) -> Result<(Revision, u64, Vec<KeyValue>), Failure> {
+    let Answer { header, reply } = client.range(range)?;
+    let is_whole = !reply.more || reply.kvs.len() as u64 >= limit;
+    if is_whole {
+        return Ok((header.revision, reply.count, reply.kvs));
+    }
+    let mut all = range.clone();
+    let (sort_by, is_descending) =
+        (all.options.sort_by, all.options.direction == Direction::Descending);
+    all.options.sort_by = SortBy::default();
+    all.options.direction = Direction::default();
+    all.options.limit = None;
+    all.options.revision.get_or_insert(header.revision);
+    // Without the values they could not be sorted by value.
+    all.options.keys_only &= sort_by != SortBy::Value;
+    let mut pairs = Vec::new();
+    for page in client.pages(all) {
+        if interrupt::is_pending() {
+            return Err(Failure::Interrupted);
+        }
+        pairs.extend(page?.reply.kvs);
+    }
+    // Equal pairs stay in the order of their keys.
+    pairs.sort_by(|a, b| {
+        let order = match sort_by {
+            SortBy::Key => a.key.cmp(&b.key),
+            SortBy::Version => a.version.cmp(&b.version),
+            SortBy::CreateRevision => a.create_revision.cmp(&b.create_revision),
+            SortBy::ModRevision => a.mod_revision.cmp(&b.mod_revision),
+            SortBy::Value => a.value.cmp(&b.value),
+        };
+        if is_descending { order.reverse() } else { order }
+    });
+    pairs.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+    Ok((header.revision, reply.count, pairs))
+}

@@ -1,0 +1,422 @@
+//! `txn`: comparisons, and the changes that depend on them.
+//!
+//! A transaction is a list of statements: `if CONDITION`, `then OPERATION` and `else OPERATION`.
+//! `and` repeats the last of these words. Conditions and operations are parsed like commands, so
+//! they have the same flags and messages.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, BufReader, Cursor, Read, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+
+use clap::{Parser, Subcommand};
+use flags::whole;
+use kv_client::Client;
+use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
+use kv_client::kv_proto::{
+    Compare, LeaseId, Operation, OperationReply, Operator, Range, Revision, Target, Transaction,
+    TransactionReply,
+};
+use log::warn;
+use serde::Serialize;
+
+use crate::args::commands::{DeleteChange, GetArgs, PutChange, TxnArgs};
+use crate::args::hints;
+use crate::args::selection::{Selection, lease_id};
+use crate::failure::Failure;
+use crate::input::Input;
+use crate::input::lines::{BYTE_ORDER_MARK, Lines};
+use crate::input::words;
+use crate::keys::read;
+use crate::keys::write::Changed;
+use crate::output::pairs::{JsonPair, PairPrinter};
+use crate::output::{self, Format, written};
+
+/// Runs `txn`.
+pub(crate) fn run(
+    args: TxnArgs,
+    client: &mut Client,
+    format: Format,
+    input: Input,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let script = Script::of(args, input)?;
+    let answer = client.transaction(&script.transaction()?).map_err(Failure::Write)?;
+    let reply = answer.reply;
+    let steps = if reply.succeeded { &script.then } else { &script.otherwise };
+    match format {
+        Format::Json => {
+            let replies = steps.iter().zip(&reply.replies).map(|(step, reply)| step.json(reply));
+            let json = JsonReply {
+                revision: answer.header.revision.get(),
+                succeeded: reply.succeeded,
+                replies: replies.collect(),
+            };
+            written(output::json(out, &json))?;
+        }
+        Format::Text | Format::Table => print(out, format, steps, answer.header.revision, &reply)?,
+    }
+    if reply.succeeded {
+        Ok(())
+    } else if script.otherwise.is_empty() {
+        Err(Failure::Comparison("a comparison does not hold".into()))
+    } else {
+        Err(Failure::Otherwise)
+    }
+}
+
+fn print(
+    out: &mut impl Write,
+    format: Format,
+    steps: &[Step],
+    revision: Revision,
+    reply: &TransactionReply,
+) -> Result<(), Failure> {
+    for (step, reply) in steps.iter().zip(&reply.replies) {
+        match (&step.args, reply) {
+            (StepArgs::Get(args), OperationReply::Range(reply)) if args.view.count_only => {
+                written(writeln!(out, "{}", reply.count))?;
+            }
+            (StepArgs::Get(args), OperationReply::Range(reply)) => {
+                let mut printer = PairPrinter::new(format, read::shown(args, format)?);
+                written(printer.add(out, revision, reply.count, &reply.kvs))?;
+                written(printer.end(out))?;
+                let (kvs, count) = (reply.kvs.len(), reply.count);
+                if reply.more && args.view.limit.is_none() {
+                    warn!("only {kvs} of {count} keys fit the answer: read the others with get");
+                }
+            }
+            (StepArgs::Put(args), OperationReply::Put(reply)) => written(args.print(out, reply))?,
+            (StepArgs::Delete(args), OperationReply::Delete(reply)) => {
+                written(args.print(out, reply))?;
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct JsonReply {
+    revision: u64,
+    succeeded: bool,
+    replies: Vec<JsonStep>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum JsonStep {
+    Changed(Changed),
+    Range { count: u64, kvs: Vec<JsonPair> },
+}
+
+/// A parsed transaction.
+#[derive(Debug, Default)]
+struct Script {
+    conditions: Vec<Condition>,
+    then: Vec<Step>,
+    otherwise: Vec<Step>,
+}
+
+/// An operation with the keys that it selects.
+#[derive(Debug)]
+struct Step {
+    args: StepArgs,
+    range: Range,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Keyword {
+    If,
+    Then,
+    Else,
+}
+
+impl Keyword {
+    /// Returns the keyword that `word` is after a statement with the keyword `last`.
+    fn of(word: &[u8], last: Option<Self>) -> Option<Self> {
+        match word {
+            b"if" => Some(Self::If),
+            b"then" => Some(Self::Then),
+            b"else" => Some(Self::Else),
+            b"and" => last,
+            _ => None,
+        }
+    }
+
+    /// Returns whether `text` begins with a keyword that is followed by another word.
+    fn begins(text: &[u8]) -> bool {
+        let text = text.trim_ascii();
+        let end = text.iter().position(u8::is_ascii_whitespace);
+        end.is_some_and(|end| Self::of(&text[..end], None).is_some())
+    }
+}
+
+impl Script {
+    /// Reads the transaction from where the arguments say.
+    fn of(args: TxnArgs, mut input: Input) -> Result<Self, Failure> {
+        let mut script = Self::default();
+        let mut last = None;
+        let source: Box<dyn Read> = match &*args.words {
+            [] => standard_input(&mut input)?,
+            [file] if file == "-" => standard_input(&mut input)?,
+            // All statements as one word, in quotes.
+            [text] if Keyword::begins(text.as_bytes()) => {
+                Box::new(Cursor::new(text.as_bytes().to_vec()))
+            }
+            [file] => Box::new(File::open(file).map_err(|error| {
+                Failure::Usage(format!("{} cannot be read: {error}", file.display()))
+            })?),
+            _ => {
+                let words: Vec<_> = args.words.into_iter().map(OsString::into_vec).collect();
+                script.add(&words, &mut last, input)?;
+                return Ok(script);
+            }
+        };
+        for (number, line) in (1..).zip(Lines::new(BufReader::new(source.take(MAX_BYTES)))) {
+            let line = line?;
+            let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&line).trim_ascii();
+            if line.is_empty() || line.starts_with(b"#") {
+                continue;
+            }
+            let added = words::split(line).map_err(Failure::Usage);
+            added.and_then(|words| script.add(&words, &mut last, input)).map_err(|failure| {
+                Failure::Usage(format!("line {number} of the transaction: {failure}"))
+            })?;
+        }
+        Ok(script)
+    }
+
+    /// Adds the statements of a line.
+    fn add(
+        &mut self,
+        words: &[Vec<u8>],
+        last: &mut Option<Keyword>,
+        input: Input,
+    ) -> Result<(), Failure> {
+        // A line with one statement may contain any word, also one that could begin another.
+        if let Some(keyword) = Keyword::of(&words[0], *last)
+            && self.add_statement(keyword, &words[1..], input).is_ok()
+        {
+            *last = Some(keyword);
+            return Ok(());
+        }
+        let mut rest = words;
+        while let [first, after @ ..] = rest {
+            let Some(keyword) = Keyword::of(first, *last) else {
+                return Err(Failure::Usage(format!(
+                    "{:?} begins no statement: write if, then or else before it",
+                    String::from_utf8_lossy(first)
+                )));
+            };
+            *last = Some(keyword);
+            let end = after.iter().position(|word| Keyword::of(word, *last).is_some());
+            let (statement, next) = after.split_at(end.unwrap_or(after.len()));
+            self.add_statement(keyword, statement, input)?;
+            rest = next;
+        }
+        Ok(())
+    }
+
+    fn add_statement(
+        &mut self,
+        keyword: Keyword,
+        words: &[Vec<u8>],
+        input: Input,
+    ) -> Result<(), Failure> {
+        let words = words.iter().map(|word| OsString::from_vec(word.clone()));
+        let wrong = |error: clap::Error| Failure::Usage(hints::sentence(&error));
+        if keyword == Keyword::If {
+            let ConditionLine { property } = Parser::try_parse_from(words).map_err(wrong)?;
+            self.conditions.push(Condition::new(property)?);
+            return Ok(());
+        }
+        let StepLine { mut args } = Parser::try_parse_from(words).map_err(wrong)?;
+        if let StepArgs::Put(args) = &mut args
+            && args.value == "-"
+        {
+            args.value = OsString::from_vec(input.read_value()?);
+        }
+        let range = match &args {
+            StepArgs::Get(args) => {
+                let mut range = args.selection.range(args.key.as_bytes())?;
+                args.view.apply(&mut range);
+                range.options.keys_only = args.view.keys_only;
+                range
+            }
+            StepArgs::Put(args) => Range::key(args.key.as_bytes()),
+            StepArgs::Delete(args) => args.range()?,
+        };
+        let branch = match keyword {
+            Keyword::Else => &mut self.otherwise,
+            Keyword::If | Keyword::Then => &mut self.then,
+        };
+        branch.push(Step { args, range });
+        Ok(())
+    }
+
+    fn transaction(&self) -> Result<Transaction<'_>, Failure> {
+        if self.then.is_empty() && self.otherwise.is_empty() {
+            return Err(Failure::Usage("the transaction does nothing: add a then".into()));
+        }
+        let compare: Vec<_> = self.conditions.iter().map(Condition::compare).collect();
+        Ok(Transaction::new(compare, operations(&self.then)).or_else(operations(&self.otherwise)))
+    }
+}
+
+fn operations(steps: &[Step]) -> Vec<Operation<'_>> {
+    steps.iter().map(Step::operation).collect()
+}
+
+/// Returns standard input, and marks it as taken: no value can come from there as well.
+fn standard_input(input: &mut Input) -> Result<Box<dyn Read>, Failure> {
+    input.expect_free("the transaction", "kv-cli txn < FILE")?;
+    *input = Input::Taken;
+    Ok(Box::new(io::stdin()))
+}
+
+/// More cannot be a valid request, even if every byte were escaped.
+const MAX_BYTES: u64 = 4 * MAX_FRAME_BYTES as u64;
+
+#[derive(Debug, Parser)]
+#[command(name = "", no_binary_name = true, disable_help_subcommand = true)]
+struct StepLine {
+    #[command(subcommand)]
+    args: StepArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum StepArgs {
+    Get(GetArgs),
+    Put(PutChange),
+    #[command(aliases = ["del", "rm"])]
+    Delete(DeleteChange),
+}
+
+impl Step {
+    fn operation(&self) -> Operation<'_> {
+        match &self.args {
+            StepArgs::Get(_) => self.range.clone().into(),
+            StepArgs::Put(args) => args.with_value(args.value.as_bytes()).into(),
+            StepArgs::Delete(args) => args.of(&self.range).into(),
+        }
+    }
+
+    fn json(&self, reply: &OperationReply) -> JsonStep {
+        match (&self.args, reply) {
+            (StepArgs::Get(args), OperationReply::Range(reply)) => {
+                let has_value = !args.view.keys_only;
+                let kvs = reply.kvs.iter().map(|pair| JsonPair::new(pair, has_value)).collect();
+                JsonStep::Range { count: reply.count, kvs }
+            }
+            (StepArgs::Delete(args), OperationReply::Delete(reply)) => {
+                JsonStep::Changed(Changed::in_transaction(args.prev, reply.deleted, &reply.prev))
+            }
+            (StepArgs::Put(args), OperationReply::Put(reply)) => {
+                JsonStep::Changed(Changed::in_transaction(args.prev, 0, &reply.prev))
+            }
+            _ => JsonStep::Range { count: 0, kvs: Vec::new() },
+        }
+    }
+}
+
+#[derive(Debug, Parser)]
+#[command(name = "if", no_binary_name = true, disable_help_subcommand = true)]
+struct ConditionLine {
+    #[command(subcommand)]
+    property: Property,
+}
+
+/// The property of a key that a condition compares.
+#[derive(Debug, Subcommand)]
+enum Property {
+    Missing(KeyArgs),
+    Exists(KeyArgs),
+    Value {
+        #[command(flatten)]
+        keys: KeyArgs,
+        #[arg(value_parser = operator)]
+        operator: Operator,
+        #[arg(allow_negative_numbers = true)]
+        value: OsString,
+    },
+    Revision(NumberArgs),
+    Created(NumberArgs),
+    Version(NumberArgs),
+    Lease {
+        #[command(flatten)]
+        keys: KeyArgs,
+        #[arg(value_parser = operator)]
+        operator: Operator,
+        #[arg(value_parser = lease_id)]
+        id: LeaseId,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct KeyArgs {
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+#[derive(Debug, clap::Args)]
+struct NumberArgs {
+    #[command(flatten)]
+    keys: KeyArgs,
+    #[arg(value_parser = operator)]
+    operator: Operator,
+    #[arg(value_parser = whole(0..=u64::MAX))]
+    number: u64,
+}
+
+fn operator(text: &str) -> Result<Operator, String> {
+    match text {
+        "=" | "==" => Ok(Operator::Equal),
+        "!=" => Ok(Operator::NotEqual),
+        "<" => Ok(Operator::Less),
+        ">" => Ok(Operator::Greater),
+        _ => Err("write =, !=, < or > between blanks".into()),
+    }
+}
+
+/// A comparison that owns its keys.
+#[derive(Debug)]
+struct Condition {
+    range: Range,
+    property: Property,
+}
+
+impl Condition {
+    fn new(property: Property) -> Result<Self, Failure> {
+        let (Property::Missing(keys)
+        | Property::Exists(keys)
+        | Property::Value { keys, .. }
+        | Property::Lease { keys, .. }
+        | Property::Revision(NumberArgs { keys, .. })
+        | Property::Created(NumberArgs { keys, .. })
+        | Property::Version(NumberArgs { keys, .. })) = &property;
+        let range = keys.selection.range(keys.key.as_bytes())?;
+        Ok(Self { range, property })
+    }
+
+    fn compare(&self) -> Compare<'_> {
+        let (operator, target) = match &self.property {
+            Property::Missing(_) => (Operator::Equal, Target::CreateRevision(Revision::ZERO)),
+            Property::Exists(_) => (Operator::Greater, Target::CreateRevision(Revision::ZERO)),
+            Property::Value { operator, value, .. } => (*operator, Target::Value(value.as_bytes())),
+            Property::Lease { operator, id, .. } => (*operator, Target::Lease(*id)),
+            Property::Revision(NumberArgs { operator, number, .. }) => {
+                (*operator, Target::ModRevision(Revision::new(*number)))
+            }
+            Property::Created(NumberArgs { operator, number, .. }) => {
+                (*operator, Target::CreateRevision(Revision::new(*number)))
+            }
+            Property::Version(NumberArgs { operator, number, .. }) => {
+                (*operator, Target::Version(*number))
+            }
+        };
+        Compare::new(&self.range.key, operator, target).up_to(&self.range.range_end)
+    }
+}

@@ -1,0 +1,195 @@
+//! `put` and `delete`, and the guards that refuse them.
+
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::ffi::OsStrExt;
+
+use kv_client::kv_proto::{
+    Compare, Delete, DeleteReply, Header, KeyValue, LeaseChange, OperationReply, Operator, Put,
+    PutReply, Range, Revision, Target, Transaction,
+};
+use kv_client::{Answer, Client};
+use serde::Serialize;
+
+use crate::args::commands::{DeleteArgs, DeleteChange, PutArgs, PutChange};
+use crate::escape;
+use crate::failure::Failure;
+use crate::output::pairs::{JsonPair, Shown};
+use crate::output::{self, Format, written};
+
+/// Runs `put`. The value is given apart, because it may come from standard input.
+pub(crate) fn put(
+    args: &PutArgs,
+    value: &[u8],
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let key = args.put.key.as_bytes();
+    let put = args.put.with_value(value);
+    let old = args.if_value.as_ref().map(|old| old.as_bytes());
+    let guard = match (args.if_absent, args.if_revision, old) {
+        (true, ..) => Some(Compare::missing(key)),
+        (_, Some(revision), _) => Some(Compare::unchanged_since(key, Revision::new(revision))),
+        (_, _, Some(old)) => Some(Compare::new(key, Operator::Equal, Target::Value(old))),
+        _ => None,
+    };
+    let Answer { header, reply } = match guard {
+        None => client.put_with(put).map_err(Failure::Write)?,
+        Some(guard) => {
+            let transaction = Transaction::new([guard], [put.into()]);
+            guarded(client, transaction, key, |reply| match reply {
+                OperationReply::Put(reply) => Some(reply),
+                _ => None,
+            })?
+        }
+    };
+    written(match format {
+        Format::Json => output::json(out, &Changed::by_put(&header, args.put.prev, &reply)),
+        Format::Text | Format::Table => args.put.print(out, &reply),
+    })
+}
+
+/// Runs `delete`.
+pub(crate) fn delete(
+    args: &DeleteArgs,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let range = args.delete.range()?;
+    let delete = args.delete.of(&range);
+    let Answer { header, reply } = match args.if_revision {
+        None => client.delete_with(delete).map_err(Failure::Write)?,
+        Some(revision) => {
+            let compare = unchanged(&range, Revision::new(revision));
+            let transaction = Transaction::new(compare, [delete.into()]);
+            guarded(client, transaction, &range.key, |reply| match reply {
+                OperationReply::Delete(reply) => Some(reply),
+                _ => None,
+            })?
+        }
+    };
+    written(match format {
+        Format::Json => output::json(out, &Changed::by_delete(&header, args.delete.prev, &reply)),
+        Format::Text | Format::Table => args.delete.print(out, &reply),
+    })
+}
+
+/// Returns the comparisons that hold if nothing in the range has changed after this revision.
+fn unchanged(range: &Range, revision: Revision) -> Vec<Compare<'_>> {
+    let Range { key, range_end, .. } = range;
+    if !range_end.is_empty() {
+        return vec![Compare::untouched_since(key, revision).up_to(range_end)];
+    }
+    // One key needs no history, so its revision may be compacted long ago.
+    let exists = Compare::new(key, Operator::Greater, Target::CreateRevision(Revision::ZERO));
+    vec![exists, Compare::new(key, Operator::Less, Target::ModRevision(revision.next()))]
+}
+
+/// Carries out a change if its guard holds. Otherwise fails with what is at `key` instead.
+fn guarded<T>(
+    client: &mut Client,
+    transaction: Transaction<'_>,
+    key: &[u8],
+    expected: fn(OperationReply) -> Option<T>,
+) -> Result<Answer<T>, Failure> {
+    let transaction = transaction.or_else([Range::key(key).into()]);
+    let Answer { header, reply } = client.transaction(&transaction).map_err(Failure::Write)?;
+    match reply.replies.into_iter().next() {
+        Some(OperationReply::Range(range)) if !reply.succeeded => {
+            Err(Failure::Comparison(found(key, range.kvs.first())))
+        }
+        Some(done) => match expected(done) {
+            Some(reply) => Ok(Answer { header, reply }),
+            None => Err(Failure::Comparison("the server sent an unexpected answer".into())),
+        },
+        None => Err(Failure::Comparison("the server sent no answer".into())),
+    }
+}
+
+/// Describes what a guard has found.
+pub(crate) fn found(key: &[u8], pair: Option<&KeyValue>) -> String {
+    let key = String::from_utf8_lossy(&escape::shown(key)).into_owned();
+    match pair {
+        Some(pair) => format!("{key} was last changed at revision {}", pair.mod_revision),
+        None => format!("{key} does not exist, or other keys have changed"),
+    }
+}
+
+impl PutChange {
+    /// Returns the put with this value.
+    pub(crate) fn with_value<'a>(&'a self, value: &'a [u8]) -> Put<'a> {
+        let lease = self.lease.map_or(LeaseChange::Detach, LeaseChange::Attach);
+        Put { lease, prev: self.prev, ..Put::new(self.key.as_bytes(), value) }
+    }
+
+    /// Prints the result as text.
+    pub(crate) fn print(&self, out: &mut impl Write, reply: &PutReply) -> io::Result<()> {
+        match &reply.prev {
+            Some(prev) => Shown::Value.print(out, prev, io::stdout().is_terminal()),
+            None if self.prev => Ok(()),
+            None => output::line(out, b"ok"),
+        }
+    }
+}
+
+impl DeleteChange {
+    /// Returns the keys to delete.
+    pub(crate) fn range(&self) -> Result<Range, Failure> {
+        let key = self.key.as_ref().map_or(&[][..], |key| key.as_bytes());
+        match (self.all, key) {
+            (true, _) => Ok(Range::prefix(b"")),
+            // The usual cause is an unset shell variable.
+            (false, []) if self.selection.is_of_many() => Err(Failure::Usage(
+                "KEY is empty, so this could delete every key: name a key, or give --all alone"
+                    .into(),
+            )),
+            (false, key) => self.selection.range(key),
+        }
+    }
+
+    /// Returns the delete of this range.
+    pub(crate) fn of<'a>(&self, range: &'a Range) -> Delete<'a> {
+        Delete { key: &range.key, range_end: &range.range_end, prev: self.prev }
+    }
+
+    /// Prints the result as text.
+    pub(crate) fn print(&self, out: &mut impl Write, reply: &DeleteReply) -> io::Result<()> {
+        if self.prev {
+            return reply.prev.iter().try_for_each(|pair| Shown::Pair.print(out, pair, false));
+        }
+        output::line(out, reply.deleted.to_string().as_bytes())
+    }
+}
+
+/// The result of a put or a delete as a JSON object.
+#[derive(Serialize)]
+pub(crate) struct Changed {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    deleted: u64,
+    /// The pairs before the change, if they were requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prev: Option<Vec<JsonPair>>,
+}
+
+impl Changed {
+    fn by_put(header: &Header, prev: bool, reply: &PutReply) -> Self {
+        Self { revision: Some(header.revision.get()), ..Self::in_transaction(prev, 0, &reply.prev) }
+    }
+
+    fn by_delete(header: &Header, prev: bool, reply: &DeleteReply) -> Self {
+        let revision = Some(header.revision.get());
+        Self { revision, ..Self::in_transaction(prev, reply.deleted, &reply.prev) }
+    }
+
+    /// Describes an operation of a transaction, whose revision stands elsewhere.
+    pub(crate) fn in_transaction<'a>(
+        prev: bool,
+        deleted: u64,
+        pairs: impl IntoIterator<Item = &'a KeyValue>,
+    ) -> Self {
+        let pairs = || pairs.into_iter().map(|pair| JsonPair::new(pair, true)).collect();
+        Self { revision: None, deleted, prev: prev.then(pairs) }
+    }
+}

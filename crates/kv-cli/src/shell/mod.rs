@@ -1,0 +1,6 @@
+//! Runs commands: one from the command line, those of a [`script`], or those typed at the
+//! [`prompt`]. All of them go through [`session`].
+
+pub(crate) mod prompt;
+pub(crate) mod script;
+pub(crate) mod session;

@@ -1,0 +1,247 @@
+//! The interactive prompt.
+
+use std::env;
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kv_client::kv_proto::{Consistency, Range, prefix_end};
+use kv_client::{Kv, Options};
+use log::warn;
+use rustix::termios::{QueueSelector, tcflush};
+use rustyline::completion::Completer;
+use rustyline::error::ReadlineError;
+use rustyline::history::DefaultHistory;
+use rustyline::{Context, Editor, Helper, Highlighter, Hinter, Validator};
+
+use crate::args::commands;
+use crate::failure::Failure;
+use crate::input::words;
+use crate::interrupt;
+use crate::shell::script::{self, Next};
+use crate::shell::session::Session;
+
+const PROMPT: &str = "kv> ";
+
+/// Commands whose first argument is a key or the beginning of one.
+const COMMANDS_WITH_KEY: [&str; 13] = [
+    "get", "put", "delete", "del", "rm", "list", "ls", "keys", "history", "undo", "watch", "diff",
+    "export",
+];
+
+/// The most keys that are offered to complete a word.
+const MAX_CANDIDATES: usize = 50;
+
+/// A person does not wait longer for a completion.
+const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Reads and runs commands until the user leaves.
+pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
+    let mut editor = editor(session)?;
+    let mut history = history_path();
+    if let Some(path) = &history {
+        // The file does not exist the first time.
+        let _ = editor.load_history(path);
+    }
+    println!("Type help for the commands, quit to leave.");
+    loop {
+        match editor.readline(PROMPT) {
+            Ok(line) => {
+                // Saved before the command runs, so that closing the terminal meanwhile loses
+                // nothing.
+                remember(&mut editor, &line, &mut history);
+                if carry_out(session, &line) == Next::Quit {
+                    break;
+                }
+            }
+            // Ctrl-C discards the line. Ctrl-D leaves the prompt.
+            Err(ReadlineError::Interrupted) => {}
+            Err(ReadlineError::Eof) => break,
+            Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                drop_typed();
+                not_text().report();
+            }
+            Err(error) => {
+                warn!("the terminal cannot be read any more: {error}");
+                break;
+            }
+        }
+    }
+    Ok(0)
+}
+
+/// Runs a typed line, or several pasted ones. Ctrl-C ends the current command if possible, and
+/// skips the remaining lines.
+fn carry_out(session: &mut Session, lines: &str) -> Next {
+    let _deferral = interrupt::defer();
+    for line in lines.lines() {
+        if script::line(session, line) == Next::Quit {
+            return Next::Quit;
+        }
+        session.end_line();
+        match interrupt::take() {
+            Some(signal) if interrupt::is_final(signal) => return Next::Quit,
+            Some(_) => break,
+            None => {}
+        }
+    }
+    Next::Go(0)
+}
+
+fn not_text() -> Failure {
+    Failure::Usage(
+        "what was typed is not UTF-8, and the line is dropped: set the terminal to UTF-8, or write \
+         such a byte as in \"\\xff\""
+            .to_owned(),
+    )
+}
+
+/// Discards unread input. After a byte that is not UTF-8, the rest of the line or of the pasted
+/// text is still unread, and must not run as a command of its own.
+fn drop_typed() {
+    // If the terminal does not support this, reading continues, and the user sees the result.
+    let _ = tcflush(io::stdin(), QueueSelector::IFlush);
+}
+
+type PromptEditor = Editor<Completion, DefaultHistory>;
+
+fn editor(session: &Session) -> Result<PromptEditor, Failure> {
+    let config = rustyline::Config::builder().auto_add_history(false).build();
+    let unusable =
+        |error: ReadlineError| Failure::Usage(format!("the terminal cannot be used: {error}"));
+    let mut editor = PromptEditor::with_config(config).map_err(unusable)?;
+    let keys = session.kv()?.and_options(Options { timeout: COMPLETION_TIMEOUT });
+    editor.set_helper(Some(Completion { names: commands::names(), keys }));
+    Ok(editor)
+}
+
+/// Adds a line to the history and to its file. Warns only once if the file cannot be written.
+fn remember(editor: &mut PromptEditor, line: &str, history: &mut Option<PathBuf>) {
+    let added = editor.add_history_entry(line);
+    let Some(path) = history else { return };
+    let made = path.parent().map_or(Ok(()), fs::create_dir_all).map_err(ReadlineError::from);
+    if let Err(error) = added.and(made).and_then(|()| editor.append_history(path)) {
+        warn!("the history cannot be kept in {}: {error}", path.display());
+        *history = None;
+    }
+}
+
+/// Returns the path of the history: in `$XDG_STATE_HOME`, or in `~/.local/state`.
+fn history_path() -> Option<PathBuf> {
+    let state = match env::var_os("XDG_STATE_HOME") {
+        Some(state) if !state.is_empty() => PathBuf::from(state),
+        _ => env::home_dir()?.join(".local/state"),
+    };
+    Some(state.join("kv-cli/history"))
+}
+
+/// Completes the first word of a line, and keys.
+#[derive(Helper, Highlighter, Hinter, Validator)]
+struct Completion {
+    names: Vec<String>,
+    keys: Kv,
+}
+
+impl Completer for Completion {
+    type Candidate = String;
+
+    fn complete(
+        &self,
+        line: &str,
+        position: usize,
+        _: &Context<'_>,
+    ) -> rustyline::Result<(usize, Vec<String>)> {
+        let typed = &line[..position];
+        Ok(match begun_key(typed) {
+            Some(begin) => (typed.len() - begin.len(), keys(&self.keys, begin)),
+            None => candidates(&self.names, typed),
+        })
+    }
+}
+
+/// Returns the start of the last word in `typed`, and its completions. Only the first word and the
+/// word after `help` have any.
+fn candidates(names: &[String], typed: &str) -> (usize, Vec<String>) {
+    // Words are separated by ASCII blanks, which are one byte long.
+    let start = typed.rfind(|c: char| c.is_ascii_whitespace()).map_or(0, |blank| blank + 1);
+    if !matches!(typed[..start].trim(), "" | "help") {
+        return (start, Vec::new());
+    }
+    let fitting = names.iter().filter(|name| name.starts_with(&typed[start..]));
+    (start, fitting.map(|name| format!("{name} ")).collect())
+}
+
+/// Returns the beginning of a key at the end of `typed`, if the command takes one there.
+fn begun_key(typed: &str) -> Option<&str> {
+    let (command, begin) =
+        typed.trim_ascii_start().split_once(|c: char| c.is_ascii_whitespace())?;
+    let begin = begin.trim_ascii_start();
+    let is_one_word = !begin.contains(|c: char| c.is_ascii_whitespace());
+    (is_one_word && COMMANDS_WITH_KEY.contains(&command)).then_some(begin)
+}
+
+/// Returns the keys that begin with `begin`. Keys with a slash after it are one candidate, up to
+/// the slash. If no node answers in time, there are none.
+fn keys(kv: &Kv, begin: &str) -> Vec<String> {
+    let mut range = Range::prefix(begin.as_bytes());
+    range.options.keys_only = true;
+    range.options.limit = Some(1);
+    // A key that is missing or too many does no harm.
+    range.options.consistency = Consistency::Stale;
+    let mut candidates = Vec::new();
+    while candidates.len() < MAX_CANDIDATES
+        && let Ok(answer) = kv.range(&range)
+        && let Some(pair) = answer.reply.kvs.first()
+    {
+        let slash = pair.key.iter().skip(begin.len()).position(|byte| *byte == b'/');
+        let (candidate, next, end) = match slash {
+            Some(slash) => {
+                let directory = &pair.key[..=begin.len() + slash];
+                (directory, prefix_end(directory), "")
+            }
+            None => (&*pair.key, [&pair.key, &b"\0"[..]].concat(), " "),
+        };
+        // Others would need quotes.
+        if words::split(candidate).is_ok_and(|words| words == [candidate])
+            && let Ok(text) = str::from_utf8(candidate)
+        {
+            candidates.push(format!("{text}{end}"));
+        }
+        range.key = next;
+    }
+    candidates
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_word_is_completed_and_keys_are_not() {
+        let names = commands::names();
+        assert_eq!(candidates(&names, "ge"), (0, vec!["get ".to_owned()]));
+        assert_eq!(candidates(&names, "  st"), (2, vec!["status ".to_owned()]));
+        assert_eq!(candidates(&names, "help pu"), (5, vec!["put ".to_owned()]));
+        assert_eq!(candidates(&names, "get ge").1, Vec::<String>::new());
+        assert_eq!(candidates(&names, "").1.len(), names.len());
+    }
+
+    #[test]
+    fn only_the_key_of_a_command_is_one() {
+        assert_eq!(begun_key("get app/"), Some("app/"));
+        assert_eq!(begun_key(" put  "), Some(""));
+        for other in ["get", "put k v", "status a", "lock a"] {
+            assert_eq!(begun_key(other), None, "{other}");
+        }
+    }
+
+    /// The prompt once panicked when it completed a word after a no-break space, which has more
+    /// than one byte. Such a blank does not separate words.
+    #[test]
+    fn a_blank_of_another_script_is_part_of_a_word() {
+        let names = commands::names();
+        assert_eq!(candidates(&names, "get\u{a0}"), (0, Vec::new()));
+        assert_eq!(candidates(&names, "put \u{3000}pu"), (4, Vec::new()));
+    }
+}

@@ -1,0 +1,154 @@
+//! Runs commands over one client connection.
+
+use std::io::{self, Write};
+use std::mem;
+use std::os::unix::ffi::OsStrExt;
+
+use kv_client::kv_proto::{Compact, Consistency, Revision};
+use kv_client::{BackupOptions, Client, Kv, Options};
+
+use crate::args::Args;
+use crate::args::commands::{Action, CompactArgs, Overrides, SnapshotAction};
+use crate::bench;
+use crate::cluster::{doctor, leader, members, refresh, settings, status, trace};
+use crate::coordination::{child, lease, lock};
+use crate::failure::Failure;
+use crate::input::Input;
+use crate::keys::{diff, history, read, txn, watch, write};
+use crate::output::{self, Format, written};
+use crate::transfer::{export, snapshot};
+
+/// The client and the output format of a series of commands.
+pub(crate) struct Session {
+    client: Client,
+    format: Format,
+    /// The last output has no newline at its end.
+    is_in_line: bool,
+}
+
+impl Session {
+    /// Opens no connection yet.
+    pub(crate) fn new(args: &Args) -> Result<Self, Failure> {
+        let options = Options { timeout: args.timeout };
+        let client = Client::new(args.endpoints()?, options)?;
+        Ok(Self { client, format: args.output, is_in_line: false })
+    }
+
+    /// Starts a new line on the terminal if the last output did not end with one, because the
+    /// prompt would overwrite it.
+    pub(crate) fn end_line(&mut self) {
+        if mem::take(&mut self.is_in_line) {
+            println!();
+        }
+    }
+
+    /// As [`run`](Self::run), with the flags that a line overrides.
+    pub(crate) fn run_with(
+        &mut self,
+        overrides: Overrides,
+        action: Action,
+        input: Input,
+    ) -> Result<u8, Failure> {
+        let format = overrides.output.unwrap_or(self.format);
+        let usual_format = mem::replace(&mut self.format, format);
+        let usual_client = match overrides.timeout {
+            None => None,
+            Some(timeout) => {
+                let client = Client::new(self.client.endpoints().all(), Options { timeout })?;
+                Some(mem::replace(&mut self.client, client))
+            }
+        };
+        let code = self.run(action, input);
+        self.format = usual_format;
+        if let Some(client) = usual_client {
+            self.client = client;
+        }
+        code
+    }
+
+    /// Runs a command and prints its result.
+    pub(crate) fn run(&mut self, action: Action, input: Input) -> Result<u8, Failure> {
+        let mut out = io::BufWriter::new(io::stdout().lock());
+        let (client, format) = (&mut self.client, self.format);
+        let code = match action {
+            Action::Get(args) => {
+                self.is_in_line = args.raw;
+                read::get(&args, client, format, &mut out)
+            }
+            Action::Put(args) if args.put.value == "-" => {
+                write::put(&args, &input.read_value()?, client, format, &mut out)
+            }
+            Action::Put(args) => {
+                write::put(&args, args.put.value.as_bytes(), client, format, &mut out)
+            }
+            Action::Delete(args) => write::delete(&args, client, format, &mut out),
+            Action::List(args) => read::list(&args, client, format, &mut out),
+            Action::Txn(args) => txn::run(args, client, format, input, &mut out),
+            Action::History { key } => {
+                history::history(key.as_bytes(), &self.kv()?, format, &mut out)
+            }
+            Action::Undo(args) => history::undo(&args, &self.kv()?, format, &mut out),
+            Action::Diff(args) => diff::diff(&args, &self.kv()?, format, &mut out),
+            Action::Export(args) => export::export(&args, &self.kv()?, &mut out),
+            Action::Import(args) => export::import(&args, client, format, input, &mut out),
+            Action::Watch(args) => watch::run(&args, &self.kv()?, format, &mut out),
+            Action::Lease { action } => lease::run(&action, client, format, &mut out),
+            Action::Lock(args) => lock::lock(&args, &self.kv()?, format, &mut out),
+            Action::Elect(args) => lock::elect(&args, &self.kv()?, format, &mut out),
+            Action::RunWithParent { parent, command } => {
+                Err(child::run_with_parent(parent, &command))
+            }
+            Action::Doctor => doctor::run(client, format, &mut out),
+            Action::Status { watch: false } => status::run(&mut self.client, self.format, &mut out),
+            Action::Status { watch: true } => refresh::every_second(&mut out, |out| {
+                status::run(&mut self.client, self.format, out)
+            }),
+            Action::Config { action } => settings::run(&action, client, format, &mut out),
+            Action::Trace { action } => trace::run(&action, client, format, &mut out),
+            Action::TransferLeader { id } => leader::run(id, client, format, &mut out),
+            Action::Member { action } => members::run(&action, client, format, &mut out),
+            Action::Compact(args) => self.compact(args, &mut out),
+            Action::Snapshot { action: SnapshotAction::Save { file, force, stale } } => {
+                let consistency = if stale { Consistency::Stale } else { Consistency::default() };
+                let args =
+                    snapshot::SaveArgs { file, force, backup: BackupOptions { consistency } };
+                snapshot::run(client, &args, format, &mut out)
+            }
+            Action::Bench(args) => bench::run(&args, client, format, &mut out),
+            Action::Quit => Ok(()),
+        };
+        // Printed before any message on standard error.
+        written(out.flush())?;
+        code.map(|()| 0)
+    }
+
+    /// Returns a client for commands that need threads in the background.
+    pub(crate) fn kv(&self) -> Result<Kv, Failure> {
+        let endpoints = self.client.endpoints().all();
+        Ok(Kv::with_options(endpoints, *self.client.options())?)
+    }
+
+    fn compact(&mut self, args: CompactArgs, out: &mut impl Write) -> Result<(), Failure> {
+        let compact = match (args.revision, args.keep) {
+            (Some(revision), _) => Compact::Revision(Revision::new(revision)),
+            (None, Some(keep)) => Compact::Keep(keep),
+            (None, None) => return Err(Failure::Usage("give --revision or --keep".into())),
+        };
+        let mut answer = self.client.compact(compact).map_err(Failure::Write)?;
+        let compacted = answer.reply.compacted;
+        // Each command discards a limited number of versions, so that other clients never wait for
+        // long.
+        let mut before = u64::MAX;
+        while (1..before).contains(&answer.reply.overdue) {
+            before = answer.reply.overdue;
+            // Not reported as a failed write: the first command has already succeeded.
+            answer = self.client.compact(Compact::Keep(u64::MAX))?;
+        }
+        written(match self.format {
+            Format::Text | Format::Table => {
+                writeln!(out, "the oldest revision that can be read is {compacted}")
+            }
+            Format::Json => output::compacted(out, answer.header.revision, compacted),
+        })
+    }
+}

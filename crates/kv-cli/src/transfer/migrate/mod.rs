@@ -1,0 +1,398 @@
+//! `import --from-etcd` and `import --from-snapshot`: takes over the content of an etcd with its
+//! revisions, versions and leases.
+//!
+//! 1. A *round* imports everything that has changed since the last revision that the store has.
+//! 2. Rounds repeat until the operator has switched the clients over. The store refuses their
+//!    writes until then.
+//! 3. After a last round, both contents are compared, and the import ends.
+//!
+//! A round compares contents and needs no watch. So an import that was interrupted continues where
+//! it stopped, and a compaction of etcd does no harm. For each round, the changed pairs are held in
+//! memory.
+
+mod etcd;
+mod source;
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal, Write};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kv_client::Client;
+use kv_client::kv_proto::{
+    Import, ImportedChange, ImportedPut, LeaseCommand, LeaseId, Range, Revision, lease,
+};
+use serde::Serialize;
+
+use self::etcd::Etcd;
+use self::source::{Pair, Selection, Snapshot, Source};
+use crate::args::commands::TakeoverArgs;
+use crate::escape;
+use crate::failure::Failure;
+use crate::output::progress::Progress;
+use crate::output::{self, Format, written};
+
+/// The most changes in one import.
+const MOST_CHANGES: usize = 1000;
+
+/// The most bytes of keys and values in one import, unless a single pair is larger.
+const MOST_BYTES: usize = 512 << 10;
+
+/// The shortest pause between two rounds. Each round reads all keys of the other store, so a pause
+/// is also ten times as long as the last round took.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Number of attempts for one round. An attempt fails if etcd compacts the revision that it reads.
+const ATTEMPTS: usize = 5;
+
+/// The number of differences that are printed.
+const SHOWN_DIFFERENCES: usize = 10;
+
+#[derive(Serialize)]
+struct TakenOver {
+    revision: u64,
+    keys: usize,
+}
+
+/// Runs `import --from-etcd` or `import --from-snapshot`.
+pub(crate) fn run(
+    args: &TakeoverArgs,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let mut source: Box<dyn Source> = match (&args.from_etcd, &args.from_snapshot) {
+        (Some(address), _) => Box::new(Etcd::new(address)?),
+        (None, Some(path)) => Box::new(Snapshot::read(path)?),
+        (None, None) => return Err(Failure::Usage("name a file or an etcd".into())),
+    };
+    let mut takeover = Takeover::begin(client)?;
+    takeover.round(&mut *source)?;
+    if args.from_etcd.is_some() && !args.now {
+        takeover.follow(&mut *source)?;
+    }
+    takeover.compare(&mut *source)?;
+    takeover.end(&mut *source)?;
+    let revision = takeover.revision;
+    let behind = source.revision()?;
+    if behind > revision {
+        return Err(Failure::Source(format!(
+            "the store has everything up to revision {revision} and serves its clients now, but \
+             somebody still writes to etcd, which is at revision {behind}: these changes are lost"
+        )));
+    }
+    let keys = takeover.keys.len();
+    written(match format {
+        Format::Json => output::json(out, &TakenOver { revision, keys }),
+        Format::Text | Format::Table => writeln!(
+            out,
+            "{keys} keys taken over at revision {revision}; both stores have the same content"
+        ),
+    })
+}
+
+/// An import under way.
+struct Takeover<'a> {
+    client: &'a mut Client,
+    /// The revision of the store.
+    revision: u64,
+    /// The keys of the store.
+    keys: BTreeSet<Vec<u8>>,
+    /// The keys that changed at that revision, because an import can end in the middle of one.
+    last_keys: BTreeSet<Vec<u8>>,
+    /// The leases of the store that come from the other one.
+    leases: BTreeSet<u64>,
+    /// The place of the next change within the revision.
+    sub: u32,
+}
+
+impl<'a> Takeover<'a> {
+    /// Learns what the store has already, which is nothing unless an import was interrupted.
+    fn begin(client: &'a mut Client) -> Result<Self, Failure> {
+        let (mut keys, mut last_keys, mut revision) = (BTreeSet::new(), BTreeSet::new(), 0);
+        let mut range = Range::prefix(b"");
+        range.options.keys_only = true;
+        for page in client.pages(range) {
+            let page = page?;
+            revision = page.header.revision.get();
+            for pair in page.reply.kvs {
+                if pair.mod_revision.get() == revision {
+                    last_keys.insert(pair.key.to_vec());
+                }
+                keys.insert(pair.key.to_vec());
+            }
+        }
+        // Behind all changes of an earlier process.
+        let sub = if last_keys.is_empty() { 0 } else { 1 << 20 };
+        Ok(Self { client, revision, keys, last_keys, leases: BTreeSet::new(), sub })
+    }
+
+    /// Repeats rounds until the operator switches the clients over.
+    fn follow(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
+        let is_shown = io::stderr().is_terminal();
+        let (switch, switched) = mpsc::channel();
+        thread::Builder::new()
+            .name("switch".into())
+            .spawn(move || {
+                // The end of standard input counts as well.
+                let _ = io::stdin().read_line(&mut String::new());
+                let _ = switch.send(());
+            })
+            .map_err(Failure::Input)?;
+        eprintln!(
+            "The store follows etcd. Stop the programs that write to etcd, press Enter, and start \
+             them with the new address."
+        );
+        loop {
+            let started = Instant::now();
+            self.round(source)?;
+            if is_shown {
+                eprint!("\rat revision {} with {} keys ", self.revision, self.keys.len());
+            }
+            let pause = PAUSE.max(started.elapsed() * 10);
+            match switched.recv_timeout(pause) {
+                Err(RecvTimeoutError::Timeout) => {}
+                Ok(()) | Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        if is_shown {
+            eprintln!();
+        }
+        self.round(source)
+    }
+
+    /// Imports everything up to the current revision of the other store.
+    fn round(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
+        for _ in 0..ATTEMPTS {
+            let revision = source.revision()?;
+            if revision < self.revision {
+                return Err(Failure::Source(format!(
+                    "the store is at revision {}, and the other one at {revision}: it has other \
+                     content, so import into a new cluster",
+                    self.revision
+                )));
+            }
+            self.renew_leases(source)?;
+            if revision == self.revision && self.last_keys.is_empty() {
+                return Ok(());
+            }
+            if self.take(revision, source)?.is_some() {
+                return Ok(());
+            }
+        }
+        Err(Failure::Source(
+            "etcd compacts faster than its keys can be read: compact it less often, or import a \
+             snapshot"
+                .into(),
+        ))
+    }
+
+    /// Creates the leases that are new, and renews the others: their clients still renew them in
+    /// the other store.
+    fn renew_leases(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
+        for source::Lease { id, ttl_seconds } in source.leases()? {
+            if self.leases.insert(id) {
+                let id = Some(LeaseId::new(id));
+                let grant = LeaseCommand::Grant { id, ttl_millis: ttl_seconds * 1000 };
+                // An earlier process may have created it already.
+                self.client.change_leases(&grant).map_err(Failure::Write)?;
+            }
+        }
+        let ids: Vec<LeaseId> = self.leases.iter().copied().map(LeaseId::new).collect();
+        for ids in ids.chunks(lease::MAX_RENEWALS) {
+            let renew = LeaseCommand::Renew { ids: ids.to_vec() };
+            self.client.change_leases(&renew).map_err(Failure::Write)?;
+        }
+        Ok(())
+    }
+
+    /// Imports the changes up to `revision`. `None` if that can no longer be read.
+    fn take(&mut self, revision: u64, source: &mut dyn Source) -> Result<Option<()>, Failure> {
+        let mut pairs = Vec::new();
+        let newer = Selection { at: revision, since: self.revision, keys_only: false };
+        let is_read = source.pairs(newer, &mut |pair| {
+            // Without such keys, nothing of the last revision is missing.
+            let is_missing = !self.last_keys.is_empty() && !self.last_keys.contains(&pair.key);
+            if pair.modified > self.revision || is_missing {
+                pairs.push(pair);
+            }
+            Ok(())
+        })?;
+        let mut deleted = self.keys.clone();
+        let is_listed = if deleted.is_empty() {
+            Some(())
+        } else {
+            let all = Selection { at: revision, since: 0, keys_only: true };
+            source.pairs(all, &mut |pair| {
+                deleted.remove(&pair.key);
+                Ok(())
+            })?
+        };
+        let (Some(()), Some(())) = (is_read, is_listed) else { return Ok(None) };
+        if pairs.iter().any(|pair| pair.lease != 0 && !self.leases.contains(&pair.lease)) {
+            // The lease has ended since this revision, and its keys with it.
+            return Ok(None);
+        }
+        // The order of changes within a revision is not known; that of their keys is as good.
+        pairs.sort_by(|one, other| (one.modified, &one.key).cmp(&(other.modified, &other.key)));
+        // Nor is it known when a key was deleted. It was not changed at this revision otherwise.
+        let deletions = deleted.iter().map(|key| (revision, key.as_slice(), None));
+        let changes = pairs.iter().map(|pair| (pair.modified, pair.key.as_slice(), Some(pair)));
+        self.import(revision, changes.chain(deletions))?;
+        for key in &deleted {
+            self.keys.remove(key);
+        }
+        self.keys.extend(pairs.into_iter().map(|pair| pair.key));
+        Ok(Some(()))
+    }
+
+    fn import<'b>(
+        &mut self,
+        revision: u64,
+        changes: impl Iterator<Item = (u64, &'b [u8], Option<&'b Pair>)>,
+    ) -> Result<(), Failure> {
+        let mut progress = Progress::new(io::stderr().is_terminal());
+        let total = changes.size_hint().1.unwrap_or_default() as u64;
+        let (mut batch, mut batch_bytes, mut done, mut done_bytes) = (Vec::new(), 0, 0, 0);
+        for (modified, key, pair) in changes {
+            let bytes = key.len() + pair.map_or(0, |pair| pair.value.len());
+            if batch.len() == MOST_CHANGES || !batch.is_empty() && batch_bytes + bytes > MOST_BYTES
+            {
+                self.send(&mut batch, None)?;
+                batch_bytes = 0;
+                progress.show(done_bytes, done, total);
+            }
+            if modified > self.revision {
+                (self.revision, self.sub) = (modified, 0);
+            }
+            let put = pair.map(|pair| {
+                ImportedPut::new(
+                    Revision::new(pair.created),
+                    pair.version,
+                    Some(pair.lease).filter(|lease| *lease != 0).map(LeaseId::new),
+                    &pair.value,
+                )
+            });
+            batch.push(ImportedChange::new(Revision::new(modified), self.sub, key, put));
+            self.sub += 1;
+            batch_bytes += bytes;
+            done += 1;
+            done_bytes += bytes as u64;
+        }
+        self.send(&mut batch, Some(revision))?;
+        // Everything of this revision is there.
+        self.last_keys.clear();
+        Ok(())
+    }
+
+    /// Imports a batch. The store is at `revision` afterwards, or at that of the last change.
+    fn send(
+        &mut self,
+        batch: &mut Vec<ImportedChange<'_>>,
+        revision: Option<u64>,
+    ) -> Result<(), Failure> {
+        let revision = revision.unwrap_or(self.revision);
+        let import = Import::new(&**batch, Revision::new(revision));
+        self.client.import(&import).map_err(Failure::Write)?;
+        self.revision = revision;
+        batch.clear();
+        Ok(())
+    }
+
+    /// Fails unless both stores have the same content.
+    fn compare(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
+        let selected = Selection { at: self.revision, since: 0, keys_only: false };
+        let mut differences = Vec::new();
+        let mut ours = Pairs::new(self.client);
+        let is_read = source.pairs(selected, &mut |theirs| {
+            while let Some(pair) = ours.next_up_to(&theirs.key)? {
+                if pair.key != theirs.key {
+                    differences.push((pair.key, "only the new store has it"));
+                } else if pair == theirs {
+                    return Ok(());
+                } else {
+                    differences.push((pair.key, "its value or its metadata differs"));
+                    return Ok(());
+                }
+            }
+            differences.push((theirs.key, "the new store lacks it"));
+            Ok(())
+        })?;
+        if is_read.is_none() {
+            // Too much time has passed since the last round: another one shows what is missing.
+            return self.round(source).and_then(|()| self.compare(source));
+        }
+        while let Some(pair) = ours.next()? {
+            differences.push((pair.key, "only the new store has it"));
+        }
+        if differences.is_empty() {
+            return Ok(());
+        }
+        let shown = differences.iter().take(SHOWN_DIFFERENCES);
+        let shown = shown.map(|(key, what)| format!("\n  {}: {what}", escape::for_shell(key)));
+        Err(Failure::Source(format!(
+            "{} keys differ, so the import has not ended; run the command again, or begin with an \
+             empty cluster:{}",
+            differences.len(),
+            shown.collect::<String>()
+        )))
+    }
+
+    /// Ends the import: from now on, the store accepts the writes of all clients.
+    fn end(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
+        // The comparison may have taken longer than a lease lives.
+        self.renew_leases(source)?;
+        let living: BTreeSet<u64> = source.leases()?.iter().map(|lease| lease.id).collect();
+        let import = Import::new([], Revision::new(self.revision)).last();
+        self.client.import(&import).map_err(Failure::Write)?;
+        for id in self.leases.difference(&living) {
+            // It has ended in the other store. If this fails, it ends here by itself.
+            let _ = self.client.change_leases(&LeaseCommand::Revoke { id: LeaseId::new(*id) });
+        }
+        Ok(())
+    }
+}
+
+/// The pairs of the new store, in the order of their keys.
+struct Pairs<'a> {
+    pages: kv_client::Pages<'a>,
+    page: std::vec::IntoIter<kv_client::kv_proto::KeyValue>,
+    next: Option<Pair>,
+}
+
+impl<'a> Pairs<'a> {
+    fn new(client: &'a mut Client) -> Self {
+        Self { pages: client.list(b""), page: Vec::new().into_iter(), next: None }
+    }
+
+    fn next(&mut self) -> Result<Option<Pair>, Failure> {
+        if let Some(pair) = self.next.take() {
+            return Ok(Some(pair));
+        }
+        loop {
+            if let Some(pair) = self.page.next() {
+                return Ok(Some(Pair {
+                    key: pair.key.to_vec(),
+                    value: pair.value.to_vec(),
+                    created: pair.create_revision.get(),
+                    modified: pair.mod_revision.get(),
+                    version: pair.version,
+                    lease: pair.lease.map_or(0, LeaseId::get),
+                }));
+            }
+            let Some(page) = self.pages.next() else { return Ok(None) };
+            self.page = page?.reply.kvs.into_iter();
+        }
+    }
+
+    /// Returns the next pair, unless its key is behind `key`.
+    fn next_up_to(&mut self, key: &[u8]) -> Result<Option<Pair>, Failure> {
+        let pair = self.next()?;
+        if pair.as_ref().is_some_and(|pair| *pair.key > *key) {
+            self.next = pair;
+            return Ok(None);
+        }
+        Ok(pair)
+    }
+}

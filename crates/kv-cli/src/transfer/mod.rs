@@ -1,0 +1,5 @@
+//! Moves data into and out of the store: exports, backups, and the migration from etcd.
+
+pub(crate) mod export;
+mod migrate;
+pub(crate) mod snapshot;

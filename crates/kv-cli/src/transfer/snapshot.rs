@@ -1,0 +1,261 @@
+//! `snapshot save`: a backup of the whole store, in one file.
+//!
+//! Rules:
+//! 1. FILE is always complete, verified and on disk. Until then the data is in `FILE.partial`,
+//!    which is deleted on any failure. An existing `FILE.partial` belongs to another save that is
+//!    running or was killed: it is left alone, and this save warns and uses the next free name.
+//! 2. An existing FILE is replaced only with `--force`, in one atomic step.
+//! 3. Only the owner can read the file.
+//! 4. Progress is shown only on a terminal.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+use kv_client::{BackupOptions, Client};
+use kv_store::snapshot::{SnapshotError, Summary, Verifier};
+use serde::Serialize;
+
+use crate::failure::Failure;
+use crate::output::progress::Progress;
+use crate::output::{self, Format, size};
+
+/// Options of a save.
+#[derive(Debug)]
+pub(crate) struct SaveArgs {
+    pub(crate) file: PathBuf,
+    /// Whether to replace an existing file.
+    pub(crate) force: bool,
+    pub(crate) backup: BackupOptions,
+}
+
+/// Result of a save.
+struct Saved {
+    summary: Summary,
+    size_bytes: u64,
+    address: String,
+}
+
+/// Saves a backup and prints its summary.
+pub(crate) fn run(
+    client: &Client,
+    args: &SaveArgs,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let file = &args.file;
+    if file.is_dir() {
+        let file = file.display();
+        return Err(Failure::Usage(format!("{file} is a directory: name a file in it")));
+    }
+    if !args.force && file.symlink_metadata().is_ok() {
+        return Err(Failure::Usage(format!(
+            "{} already exists: choose another name, or replace it with --force",
+            file.display()
+        )));
+    }
+    let mut partial = Partial::create(file)?;
+    let is_shown = format != Format::Json && io::stderr().is_terminal();
+    let saved = fetch(client, args, &mut partial, Progress::new(is_shown))?;
+    partial.put_in_place(file)?;
+    let written = match format {
+        Format::Text | Format::Table => print(out, file, &saved),
+        Format::Json => output::json(out, &JsonSaved::new(file, &saved)),
+    };
+    written.map_err(Failure::Output)
+}
+
+fn fetch(
+    client: &Client,
+    args: &SaveArgs,
+    partial: &mut Partial,
+    mut progress: Progress,
+) -> Result<Saved, Failure> {
+    let backup = client.backup(args.backup)?;
+    let address = backup.address().to_owned();
+    let mut verifier = Verifier::default();
+    let mut size_bytes = 0;
+    for piece in backup {
+        let piece = piece?;
+        verifier.take(&piece.bytes).map_err(|error| invalid_snapshot(&address, &error))?;
+        partial.append(&piece.bytes)?;
+        size_bytes += piece.bytes.len() as u64;
+        progress.show(size_bytes, piece.done, piece.total);
+    }
+    let summary = verifier.finish().map_err(|error| invalid_snapshot(&address, &error))?;
+    Ok(Saved { summary, size_bytes, address })
+}
+
+fn invalid_snapshot(address: &str, error: &SnapshotError) -> Failure {
+    Failure::Save(format!("{address} sent an invalid snapshot, and nothing was saved: {error}"))
+}
+
+/// Maximum number of partial files next to one target.
+const MAX_PARTIALS: u32 = 9;
+
+/// The file is synced in steps of this size. One sync at the end would block the disk for long, and
+/// with it a node that uses the same disk.
+const SYNC_BYTES: usize = 1 << 20;
+
+/// Returns `FILE.partial`, then `FILE.partial-2` and so on.
+fn partial_name(target: &Path, number: u32) -> PathBuf {
+    let mut path = target.as_os_str().to_owned();
+    path.push(".partial");
+    if number > 1 {
+        path.push(format!("-{number}"));
+    }
+    PathBuf::from(path)
+}
+
+/// Errors are ignored: the save succeeds without this warning.
+fn warn_about_other_save(first: &Path, own: &Path) {
+    let _ = writeln!(
+        io::stderr(),
+        "kv-cli: {} exists and belongs to another save that is running or was killed: this save \
+         writes {} instead. Remove the other file if its save is not running",
+        first.display(),
+        own.display()
+    );
+}
+
+/// A partial file, deleted on drop unless it was renamed to its target.
+struct Partial {
+    path: PathBuf,
+    file: File,
+    unsynced_bytes: usize,
+    is_done: bool,
+}
+
+impl Partial {
+    fn create(target: &Path) -> Result<Self, Failure> {
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true);
+        // The backup contains all data, so it is as private as a node's data directory.
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let first = partial_name(target, 1);
+        for number in 1..=MAX_PARTIALS {
+            let path = partial_name(target, number);
+            match options.open(&path) {
+                Ok(file) => {
+                    if number > 1 {
+                        warn_about_other_save(&first, &path);
+                    }
+                    return Ok(Self { path, file, unsynced_bytes: 0, is_done: false });
+                }
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                Err(error) => {
+                    let path = path.display();
+                    let what = format!("{path} cannot be created: {error}; choose another place");
+                    return Err(Failure::Usage(what));
+                }
+            }
+        }
+        Err(Failure::Usage(format!(
+            "{} and {} more like it exist and belong to saves that are running or were killed: \
+             remove those whose saves are not running",
+            first.display(),
+            MAX_PARTIALS - 1
+        )))
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.file.write_all(bytes).map_err(|error| self.failed("write", &error))?;
+        self.unsynced_bytes += bytes.len();
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.unsynced_bytes = 0;
+            self.file.sync_data().map_err(|error| self.failed("sync", &error))?;
+        }
+        Ok(())
+    }
+
+    fn put_in_place(mut self, target: &Path) -> Result<(), Failure> {
+        self.file.sync_all().map_err(|error| self.failed("sync", &error))?;
+        fs::rename(&self.path, target).map_err(|error| self.failed("rename", &error))?;
+        self.is_done = true;
+        durable_fs::sync_name(target).map_err(|error| {
+            Failure::Save(format!(
+                "{} is complete, but could disappear after a power failure, because its directory \
+                 cannot be synced: {error}; check the disk",
+                target.display()
+            ))
+        })
+    }
+
+    fn failed(&self, what: &str, error: &io::Error) -> Failure {
+        let path = self.path.display();
+        Failure::Save(format!("cannot {what} {path}: {error}; check that the disk has free space"))
+    }
+}
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        if !self.is_done {
+            // If this fails as well, the name still marks the file as partial.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Formats a size in bytes, and large ones also in a suitable unit.
+fn exact_size(bytes: u64) -> String {
+    if bytes < 1 << 10 { size(bytes) } else { format!("{}, {bytes} bytes", size(bytes)) }
+}
+
+fn print(out: &mut impl Write, file: &Path, saved: &Saved) -> io::Result<()> {
+    let Saved { summary, size_bytes, address } = saved;
+    writeln!(
+        out,
+        "saved {} ({}) from {address}\n\
+         revision {}, index {} of term {}, {} records, digest {:016x}",
+        file.display(),
+        exact_size(*size_bytes),
+        summary.revision,
+        summary.position.index,
+        summary.position.term,
+        summary.records,
+        summary.state_digest,
+    )
+}
+
+#[derive(Serialize)]
+struct JsonSaved<'a> {
+    file: String,
+    bytes: u64,
+    server: &'a str,
+    revision: u64,
+    index: u64,
+    term: u64,
+    records: u64,
+    /// Hexadecimal, because many JSON parsers keep only 53 bits of a number.
+    digest: String,
+}
+
+impl<'a> JsonSaved<'a> {
+    fn new(file: &Path, saved: &'a Saved) -> Self {
+        let Saved { summary, size_bytes, address } = saved;
+        Self {
+            file: file.display().to_string(),
+            bytes: *size_bytes,
+            server: address,
+            revision: summary.revision,
+            index: summary.position.index,
+            term: summary.position.term,
+            records: summary.records,
+            digest: format!("{:016x}", summary.state_digest),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_told_in_the_unit_that_suits() {
+        let told = [0, 1023, 1024, 1536, 12 << 20, (3 << 30) + (1 << 29)].map(size);
+        assert_eq!(told, ["0 bytes", "1023 bytes", "1.0 KiB", "1.5 KiB", "12.0 MiB", "3.5 GiB"]);
+        assert_eq!(size(u64::MAX), "17179869183.9 GiB");
+        assert_eq!([1023, 1536].map(exact_size), ["1023 bytes", "1.5 KiB, 1536 bytes"]);
+    }
+}
