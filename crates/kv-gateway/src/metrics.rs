@@ -1,8 +1,8 @@
 //! `/metrics`: a [`Report`] in the text format of Prometheus.
 //!
 //! Each number has a name of this project (`kv_...`). Where etcd has the same number, it follows
-//! under etcd's name, so that dashboards and alerts for etcd work. `docs/operations.md` lists the
-//! most useful ones.
+//! under etcd's name, so that dashboards and alerts for etcd work. The most useful ones are
+//! listed in `docs/operations/monitoring.md`.
 
 use std::fmt;
 use std::iter::once;
