@@ -10,20 +10,20 @@ use std::time::Duration;
 pub fn duration(text: &str) -> Result<Duration, String> {
     let number = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     if number.is_empty() || !number.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err("write a whole number and a unit, such as 50ms or 5s".to_owned());
+        return Err("expected a whole number and a unit, such as 50ms or 5s".to_owned());
     }
     let millis_per_unit = match &text[number.len()..] {
         "" | "ms" => 1,
         "s" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
-        unit => return Err(format!("there is no unit {unit:?}: use ms, s, m or h")),
+        unit => return Err(format!("unknown unit {unit:?}: use ms, s, m or h")),
     };
     let number = number.parse::<u64>().ok();
     let millis = number.and_then(|number| number.checked_mul(millis_per_unit));
-    millis.map(Duration::from_millis).ok_or_else(|| {
-        format!("it is longer than can be counted: give at most {}h", u64::MAX / 3_600_000)
-    })
+    millis
+        .map(Duration::from_millis)
+        .ok_or_else(|| format!("too long: the maximum is {}h", u64::MAX / 3_600_000))
 }
 
 /// Writes a duration in the largest unit that has no fraction. [`duration`] reads it.
@@ -66,7 +66,7 @@ mod tests {
         assert!(duration("5d").expect_err("no unit").contains("\"d\": use ms"));
         for long in ["99999999999999999999s", "18446744073709551615s", "18446744073709551616"] {
             let said = duration(long).expect_err(long);
-            assert!(said.contains("give at most 5124095576030h"), "{long}: {said}");
+            assert!(said.contains("the maximum is 5124095576030h"), "{long}: {said}");
         }
         assert!(duration("5124095576030h").is_ok());
     }

@@ -7,7 +7,7 @@
 //! the flag and the value:
 //!
 //! ```text
-//! invalid value '9MB' for '--value-size <SIZE>': write a number of bytes, or 64KiB, 32MiB, 1GiB
+//! invalid value '9MB' for '--value-size <SIZE>': expected a number of bytes, or a size such as ...
 //! ```
 //!
 //! [`Generated`] are completions for shells and manual pages. [`unhelpful`] finds the flags of a

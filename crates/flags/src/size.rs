@@ -16,7 +16,9 @@ impl FromStr for Size {
         let unit = UNITS.iter().find_map(|(name, bits)| Some((text.strip_suffix(name)?, *bits)));
         let (number, bits) = unit.unwrap_or((text, 0));
         let bytes = number.parse::<u64>().ok().and_then(|number| number.checked_mul(1 << bits));
-        bytes.map(Self).ok_or_else(|| "write a number of bytes, or 64KiB, 32MiB, 1GiB".to_owned())
+        bytes.map(Self).ok_or_else(|| {
+            "expected a number of bytes, or a size such as 64KiB, 32MiB or 1GiB".to_owned()
+        })
     }
 }
 
@@ -42,7 +44,10 @@ mod tests {
         }
         for wrong in ["", "KiB", "1.5MiB", "3 KiB", "9MB", "-1", "99999999999GiB"] {
             let said = wrong.parse::<Size>().expect_err(wrong);
-            assert_eq!(said, "write a number of bytes, or 64KiB, 32MiB, 1GiB", "{wrong}");
+            assert_eq!(
+                said, "expected a number of bytes, or a size such as 64KiB, 32MiB or 1GiB",
+                "{wrong}"
+            );
         }
     }
 }

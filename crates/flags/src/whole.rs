@@ -13,7 +13,7 @@ where
     move |text| {
         let number = text.parse().ok().filter(|number| range.contains(number));
         number.ok_or_else(|| {
-            format!("write a whole number from {} to {}", range.start(), range.end())
+            format!("expected a whole number from {} to {}", range.start(), range.end())
         })
     }
 }
@@ -35,7 +35,7 @@ mod tests {
         let read = whole(1_u16..=9);
         for wrong in ["", "0", "10", "-1", "1.5", "1k", "9MiB", "65536", "99999999999999999999"] {
             let said = read(wrong);
-            assert_eq!(said, Err("write a whole number from 1 to 9".to_owned()), "{wrong}");
+            assert_eq!(said, Err("expected a whole number from 1 to 9".to_owned()), "{wrong}");
         }
     }
 }

@@ -115,24 +115,24 @@ impl fmt::Display for Failure {
             | Self::Save(sentence)
             | Self::Source(sentence)
             | Self::Unhealthy(sentence) => f.write_str(sentence),
-            Self::Program(code) => write!(f, "the program ended with exit code {code}"),
+            Self::Program(code) => write!(f, "the command exited with code {code}"),
             Self::Lost => f.write_str(
-                "the lock was lost, because its lease could not be renewed in time: another one \
+                "the lock was lost because its lease could not be renewed in time: another process \
                  may hold it now",
             ),
-            Self::Otherwise => f.write_str("a comparison does not hold"),
+            Self::Otherwise => f.write_str("a comparison failed"),
             Self::Partial(failure, rest) => write!(f, "{failure}; {rest}"),
             Self::Comparison(found) => write!(f, "nothing was changed: {found}"),
             Self::Write(error) if error.exit_code() == ExitCode::Unavailable => {
                 write!(f, "nothing was changed: {error}")
             }
             Self::Client(error) | Self::Write(error) => error.fmt(f),
-            Self::NoQuorum => f.write_str(
-                "the cluster cannot serve reads or writes at the moment: no leader has a majority",
-            ),
-            Self::Interrupted => f.write_str("stopped by a signal"),
-            Self::Input(error) => write!(f, "standard input cannot be read: {error}"),
-            Self::Output(error) => write!(f, "standard output cannot be written: {error}"),
+            Self::NoQuorum => {
+                f.write_str("the cluster cannot serve reads or writes: no leader has a quorum")
+            }
+            Self::Interrupted => f.write_str("interrupted by a signal"),
+            Self::Input(error) => write!(f, "cannot read standard input: {error}"),
+            Self::Output(error) => write!(f, "cannot write to standard output: {error}"),
         }
     }
 }

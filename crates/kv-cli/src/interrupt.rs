@@ -23,7 +23,9 @@ pub(crate) fn defer() -> Deferral {
     static REGISTERED: Once = Once::new();
     REGISTERED.call_once(|| {
         if let Err(error) = [SIGINT, SIGTERM].into_iter().try_for_each(register) {
-            warn!("Ctrl-C ends the program at once, because signals cannot be caught: {error}");
+            warn!(
+                "cannot install signal handlers, so Ctrl-C will exit without cleaning up: {error}"
+            );
         }
     });
     PENDING.store(0, Ordering::SeqCst);

@@ -55,7 +55,7 @@ fn a_bench_leaves_the_store_as_it_was() {
     // The key size leaves no room for a random name, so the keys could be the user's.
     let run = at(&server, &[&SMALL_BENCH[..], &["--key-size=8"]].concat());
     assert_eq!((run.code, run.out.as_str()), (2, ""));
-    assert!(run.err.contains("larger --key-size"), "{}", run.err);
+    assert!(run.err.contains("raise --key-size"), "{}", run.err);
     let run = at(&server, &[&SMALL_BENCH[..], &["--keep-keys", "--workload=get"]].concat());
     assert_eq!(run.code, 0, "{run:?}");
     assert_eq!(at(&server, &["list", "bench/0"]).out.lines().count(), 50);
@@ -198,7 +198,11 @@ fn a_bench_of_what_the_server_does_not_take_is_wrong_usage() {
     for (flag, limit) in [("--value-size=1048577", "1048576"), ("--key-size=4097", "4096")] {
         let run = at(&server, &[&SMALL_BENCH[..], &[flag]].concat());
         assert_eq!(run.code, 2, "{run:?}");
-        assert!(run.err.contains("above the limit") && run.err.contains(limit), "{}", run.err);
+        assert!(
+            run.err.contains("exceeds the server's limit") && run.err.contains(limit),
+            "{}",
+            run.err
+        );
     }
 }
 
@@ -207,7 +211,7 @@ fn a_bench_that_cannot_connect_says_so() {
     let elsewhere = Fake::start(|_| Play::Reply(status(1, Role::Leader, &[(1, Some(nobody()))])));
     let run = at(&elsewhere, &SMALL_BENCH);
     assert_eq!(run.code, 4, "{run:?}");
-    let said = format!("connection 0, to {}, failed", nobody());
+    let said = format!("connection 0 to {} failed", nobody());
     assert!(run.err.contains(&said), "{}", run.err);
 }
 
@@ -347,7 +351,7 @@ fn a_bench_without_any_leader_ends_and_says_why() {
     let bench = ["bench", "--connections=3", "--in-flight=4", "--duration=60m", "--keys=50"];
     let run = kv_cli(&[&flags[..], &bench, &["-o", "json"]].concat(), b"");
     assert_eq!(run.code, 5, "{run:?}");
-    let early = "the run ended early: there was no connection for 300ms (no node leads";
+    let early = "the run ended early: could not reconnect within 300ms (the cluster has no leader";
     assert!(run.err.contains(early), "{}", run.err);
     assert!(run.err.contains("could not be read back"), "{}", run.err);
     let report = parsed(&run);

@@ -191,7 +191,7 @@ fn a_word_is_stored_as_it_was_typed() {
     for line in ["put j {\"a\": 1}", "put j two words"] {
         let run = script(&server, line);
         assert_eq!((run.code, run.out.as_str()), (2, ""), "{run:?}");
-        assert!(run.err.contains("go in quotes, as in 'two words'"), "{}", run.err);
+        assert!(run.err.contains("contains spaces, as in 'two words'"), "{}", run.err);
     }
 }
 
@@ -210,7 +210,7 @@ fn a_value_of_a_script_that_is_not_utf8_is_stored_as_it_is_with_a_warning() {
     let server = Fake::store();
     let run = kv_cli(&["--endpoints", &server.address], b"put k Andr\xe9\nput l \xe9\n");
     assert_eq!((run.code, run.out.as_str()), (0, "ok\nok\n"));
-    assert_eq!(run.err.matches("is not UTF-8").count(), 1, "{}", run.err);
+    assert_eq!(run.err.matches("is not valid UTF-8").count(), 1, "{}", run.err);
     expect(&script(&server, "list --values k"), 0, "k\t\"Andr\\xe9\"\n", "");
 }
 
@@ -379,7 +379,7 @@ fn a_snapshot_on_its_way_is_shown_with_how_far_it_is() {
         Play::Reply(reply)
     });
     let run = at(&server, &["status"]);
-    assert!(run.out.contains("node 1 sends node 3 a snapshot"), "{}", run.out);
+    assert!(run.out.contains("node 1 is sending a snapshot to node 3"), "{}", run.out);
     assert!(run.out.contains("13.0 MiB so far, 37%"), "{}", run.out);
     let node = &parsed(&at(&server, &["-o", "json", "status"]))["nodes"][0];
     let told = json!([{"to": 3, "pieces": 12, "bytes": 13 << 20, "done": 370, "total": 1000}]);
@@ -389,8 +389,8 @@ fn a_snapshot_on_its_way_is_shown_with_how_far_it_is() {
 #[test]
 fn members_are_changed() {
     let server = Fake::store();
-    expect(&at(&server, &["member", "remove", "1"]), 0, "node 1 is removed\n", "");
-    let promoted = "node 4 votes as soon as it has caught up\n";
+    expect(&at(&server, &["member", "remove", "1"]), 0, "node 1 was removed\n", "");
+    let promoted = "node 4 will become a voter once it has caught up\n";
     expect(&at(&server, &["member", "promote", "4"]), 0, promoted, "");
     // Its client port is not the usual one, so a new node would not find it by its Raft address.
     let join = |flags| {
@@ -398,5 +398,5 @@ fn members_are_changed() {
     };
     expect(&at(&server, &["member", "add"]), 0, &join(""), "");
     expect(&at(&server, &["member", "replace", "1"]), 0, &join(" --replace 1"), "");
-    expect(&at(&server, &["member", "replace", "7"]), 2, "", "kv-cli: node 7 is no member\n");
+    expect(&at(&server, &["member", "replace", "7"]), 2, "", "kv-cli: node 7 is not a member\n");
 }

@@ -185,7 +185,7 @@ fn a_program_runs_under_a_lock_and_its_exit_code_is_passed_on() {
         (&["list"], 0, ""),
     ]);
     let missing = node.run(&["lock", "jobs", "--", "/no/such/program"]);
-    assert!(missing.err.starts_with("kv-cli: /no/such/program cannot be run: "), "{missing:?}");
+    assert!(missing.err.starts_with("kv-cli: cannot run /no/such/program: "), "{missing:?}");
     // A write that arrives after the lock was lost is refused.
     let file = node.folder.path().join("environment");
     let save = format!("echo \"$KV_LOCK_KEY $KV_LOCK_TOKEN\" > {}", file.display());
@@ -231,11 +231,14 @@ fn an_election_tells_the_others_who_leads() {
 }
 
 #[test]
-fn the_doctor_names_what_to_mend() {
+fn the_doctor_names_what_to_fix() {
     let node = Node::start();
     let run = node.run(&["doctor"]);
     assert_eq!(run.code, 3, "{run:?}");
-    assert!(run.out.contains("cluster: it has one node, so a lost disk loses all data"), "{run:?}");
+    assert!(
+        run.out.contains("cluster: with only one node, a disk failure loses all data"),
+        "{run:?}"
+    );
     let findings = parsed(&node.run(&["doctor", "-o", "json"]));
     assert_eq!(findings["nodes"], 1);
     node.expect(&[
@@ -244,7 +247,7 @@ fn the_doctor_names_what_to_mend() {
         (&["lease", "grant", "1h"], 2, ""),
     ]);
     let run = node.run(&["doctor"]);
-    assert!(run.out.contains("it has 1 of at most 1 leases"), "{run:?}");
+    assert!(run.out.contains("1 of at most 1 leases"), "{run:?}");
 }
 
 #[test]

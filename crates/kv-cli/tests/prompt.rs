@@ -110,7 +110,7 @@ fn a_byte_that_is_not_utf8_drops_its_line_and_the_prompt_goes_on() {
     let mut person = Person::at(&server);
     person.sees("kv> ");
     person.types(b"put name Andr\xe9\rput name other\r");
-    person.sees("kv-cli: what was typed is not UTF-8, and the line is dropped");
+    person.sees("kv-cli: the input is not valid UTF-8 and was discarded");
     person.sees("kv> ");
     person.types(b"get name\r");
     let shown = person.sees("not found");

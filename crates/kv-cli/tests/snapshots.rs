@@ -124,7 +124,7 @@ fn what_another_save_writes_is_left_alone() {
     let server = sends(pieces(5));
     let (code, _, err) = save(&server, &file, &[]);
     assert_eq!(code, 0, "{err}");
-    assert!(err.contains("b.partial exists") && err.contains("writes"), "{err}");
+    assert!(err.contains("b.partial belongs to another save") && err.contains("writes"), "{err}");
     assert!(err.contains("b.partial-2") && err.contains("Remove"), "{err}");
     assert_eq!(names(&folder), ["b", "b.partial"]);
     assert_eq!(fs::read(folder.path().join("b.partial")).expect("it is there"), b"of another");
@@ -134,7 +134,7 @@ fn what_another_save_writes_is_left_alone() {
     }
     let (code, _, err) = save(&server, &file, &["--force"]);
     assert_eq!(code, 2, "{err}");
-    assert!(err.contains("b.partial and 8 more") && err.contains("remove"), "{err}");
+    assert!(err.contains("b.partial and 8 similar") && err.contains("remove"), "{err}");
     assert_eq!(names(&folder).len(), 10);
 }
 

@@ -42,7 +42,7 @@ struct Folder(PathBuf);
 impl Drop for Folder {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            console::print_error(&format_args!("{} is left: {error}", self.0.display()));
+            console::print_error(&format_args!("cannot remove {}: {error}", self.0.display()));
         }
     }
 }
@@ -64,8 +64,8 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
         client.put(key.as_bytes(), value.as_bytes())?;
     }
     console::print(&format_args!(
-        "three nodes serve at {endpoints}\n\
-         try: list --values, status, trace put greeting hi, transfer-leader, help; quit ends it"
+        "Quorate demo: three nodes are listening at {endpoints}\n\
+         Try: list --values, status, trace put greeting hi, transfer-leader"
     ));
     let code = match prompt(&endpoints) {
         Ok(mut child) => {
@@ -87,8 +87,8 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {
             console::print(&format_args!(
-                "kv-cli is not installed beside kv-server, so there is no prompt; Ctrl-C ends the \
-                 demo"
+                "no prompt is available because kv-cli was not found next to kv-server or in PATH; \
+                 press Ctrl-C to stop the demo"
             ));
             signals.forever().next();
             ExitCode::SUCCESS

@@ -23,9 +23,9 @@ pub(crate) fn problem(problem: &Problem, own: NodeId, members: &Members, dir: &P
     match problem {
         Problem::Contradiction { leader } => contradiction(own, *leader),
         Problem::LogFailed(failure) => {
-            format!("the log failed, and this node stops at once: {failure}")
+            format!("the Raft log failed, so this node is stopping immediately: {failure}")
         }
-        Problem::StateFailed(why) => format!("this node stops at once: {why}"),
+        Problem::StateFailed(why) => format!("this node is stopping immediately: {why}"),
         Problem::FileMissing(file) => missing_file(file),
         Problem::RefusedByMajority { peer } => other_directory(own, *peer, members, dir),
         Problem::Removed { peer } => removed(own, *peer),
@@ -41,18 +41,18 @@ pub(crate) fn problem(problem: &Problem, own: NodeId, members: &Members, dir: &P
 /// Explains why a node stops that `peer` does not count among the members.
 pub(crate) fn removed(own: NodeId, peer: NodeId) -> String {
     format!(
-        "{own} is no member of its cluster any more, {peer} says, so it stops. To use this machine \
-         again, start it with --join and an empty data directory"
+        "{own} is no longer a member of its cluster, according to {peer}, and is shutting down. To \
+         reuse this machine, start it with --join and an empty data directory"
     )
 }
 
 /// Explains why a node stops: its committed entries differ from those of its leader.
 fn contradiction(own: NodeId, leader: NodeId) -> String {
     format!(
-        "the log of the leader, node {leader}, contradicts what node {own} knows to be committed, \
-         so node {own} stops at once: some node was started on lost or older data. Keep this data \
-         directory, it may have entries that the others lost, and examine each with 'kv-server log \
-         inspect'"
+        "the log of the leader, node {leader}, contradicts entries that node {own} has committed, \
+         so node {own} is stopping immediately: a node was started with missing or outdated data. \
+         Keep this data directory, which may hold entries that the others lost, and examine every \
+         node's log with 'kv-server log inspect'"
     )
 }
 
@@ -60,18 +60,18 @@ fn contradiction(own: NodeId, leader: NodeId) -> String {
 fn other_directory(own: NodeId, peer: NodeId, members: &Members, dir: &Path) -> String {
     let (peer, dir) = (located(peer, members), dir.display());
     format!(
-        "{peer} refuses this node, because it met {own} with another data directory than \
-         {dir}: {own} may have acknowledged there what is missing here, so it stops at once. Give \
-         it that directory back; or, if all other nodes run, move {dir} away and start it with \
-         --rejoin"
+        "{peer} rejects this node because it knew {own} with a different data directory than \
+         {dir}. Writes that {own} acknowledged may be missing here, so it is stopping immediately. \
+         Put the original directory back or, if all other nodes are running, move {dir} aside and \
+         start this node with --rejoin"
     )
 }
 
 /// Explains how to start nodes whose round trip is too long for the current timeouts.
 fn distant_peer(own: NodeId, peer: NodeId, round_trip: Duration, longest: Duration) -> String {
     format!(
-        "the round trip from {own} to {peer} takes up to {round_trip:?}, but the timeouts of this \
-         node are suitable for {longest:?}: elections may never succeed; start every node with {}",
+        "the round trip from {own} to {peer} takes up to {round_trip:?}, but this node's timeouts \
+         only allow for {longest:?}: elections may never succeed; start every node with {}",
         Timing::flags_for(round_trip)
     )
 }
@@ -80,19 +80,20 @@ fn distant_peer(own: NodeId, peer: NodeId, round_trip: Duration, longest: Durati
 fn refused_by_one(own: NodeId, peer: NodeId, members: &Members) -> String {
     let at = located(peer, members);
     format!(
-        "{at} refuses this node, because it met {own} with another data directory; a majority \
-         knows this one, so {own} continues without {peer}. If {peer} has an old data directory, \
-         give it the right one back; otherwise stop it, remove the file 'peers' from its data \
-         directory, and start it again"
+        "{at} rejects this node because it knew {own} with a different data directory; a majority \
+         accepts the current one, so {own} continues without {peer}. If {peer} has an outdated \
+         data directory, put the right one back; otherwise stop it, remove the file 'peers' from \
+         its data directory, and start it again"
     )
 }
 
 /// Explains what to do with a new node that is refused because of its cluster id.
 fn other_cluster(own: NodeId, peer: NodeId, dir: &Path) -> String {
     format!(
-        "{own} is new, and its cluster id follows from --cluster; {peer} has another cluster id. \
-         If the cluster was restored, or its addresses have changed, stop {own}, move {} away and \
-         start it with --cluster-id, as 'kv-cli -o json status' shows it for {peer}",
+        "{own} is new and derives its cluster ID from --cluster, but {peer} has a different \
+         cluster ID. If the cluster was restored or its addresses have changed, stop {own}, move \
+         {} aside, and start it with the --cluster-id that 'kv-cli -o json status' shows for \
+         {peer}",
         dir.display()
     )
 }
@@ -108,9 +109,9 @@ fn located(id: NodeId, members: &Members) -> String {
 /// Explains why a node stops: one of its files was removed.
 fn missing_file(file: &str) -> String {
     format!(
-        "{file} was removed, moved or replaced while this node ran, so it stops at once: its \
-         writes would be lost at the next restart. Put the file back and start this node again; \
-         or, if all other nodes run, move the rest of the data directory away and start it with \
-         --rejoin"
+        "{file} was removed, moved or replaced while this node was running. The node is stopping \
+         immediately, because its writes would be lost at the next restart. Put the file back and \
+         start the node again or, if all other nodes are running, move the rest of the data \
+         directory aside and start it with --rejoin"
     )
 }

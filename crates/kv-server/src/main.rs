@@ -152,7 +152,7 @@ type Outcome = Result<(), Box<dyn std::error::Error>>;
 /// Reports a panic like the standard library, but without waiting for the reader of standard error.
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
-    let name = thread.name().unwrap_or("without a name");
+    let name = thread.name().unwrap_or("unnamed");
     let trace = Backtrace::capture();
     let trace = match trace.status() {
         BacktraceStatus::Captured => format!("\n{trace}"),
@@ -168,7 +168,7 @@ fn serve(settings: &Settings, signals: SignalThread) -> Outcome {
     print_addresses(&server, settings.node_id);
     // Has no effect without a service manager that waits for it.
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        log::warn!("the service manager does not learn that this node is ready: {error}");
+        log::warn!("cannot notify the service manager that this node is ready: {error}");
     }
     let outcome = server.wait();
     signals.finish();

@@ -32,9 +32,9 @@ pub(super) fn read(path: &Path) -> Result<Vec<Entry>, String> {
     let mut bytes = Vec::new();
     let opened = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     let name = path.display();
-    opened.map_err(|error| format!("the configuration {name} cannot be read: {error}"))?;
+    opened.map_err(|error| format!("cannot read the configuration file {name}: {error}"))?;
     if bytes.len() as u64 > MAX_BYTES {
-        return Err(format!("{name} has more than {MAX_BYTES} bytes: is this a configuration?"));
+        return Err(format!("{name} is larger than {MAX_BYTES} bytes: is this the right file?"));
     }
     let text = decode(&bytes).map_err(|why| format!("{name}: {why}"))?;
     parse(&text).map_err(|(line, why)| format!("{name}, line {line}: {why}"))
@@ -45,7 +45,10 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
     let line = |at: Range<usize>| 1 + text[..at.start].matches('\n').count();
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().unwrap_or_default();
-        (line(at), format!("{}: write NAME = \"VALUE\"", error.message().replace('\n', ", ")))
+        (
+            line(at),
+            format!("{}: use the form NAME = \"VALUE\"", error.message().replace('\n', ", ")),
+        )
     })?;
     let mut entries = Vec::new();
     for (key, value) in table.get_ref() {
@@ -68,10 +71,10 @@ fn text_of(value: &DeValue<'_>) -> Result<String, String> {
             Ok(values.collect::<Result<Vec<_>, _>>()?.join(","))
         }
         DeValue::Table(_) => {
-            Err("options are not in sections: remove the line in brackets".to_owned())
+            Err("sections are not supported: remove the line in brackets".to_owned())
         }
         DeValue::Integer(_) | DeValue::Float(_) | DeValue::Datetime(_) => {
-            Err("write the value in quotes".to_owned())
+            Err("put the value in quotes".to_owned())
         }
     }
 }

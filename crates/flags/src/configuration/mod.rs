@@ -32,21 +32,21 @@ use crate::Generated;
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Configuration")]
 pub struct ConfigurationFlags {
-    /// Read options from a TOML file, one per line: cluster = "10.0.0.1:8080". The variable
-    /// KV_CLUSTER overrides the file, and the flag overrides both
+    /// Read options from a TOML file, with lines such as: cluster = "10.0.0.1:8080". Environment
+    /// variables (KV_CLUSTER) override the file, and flags override both
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub config: Option<PathBuf>,
 
-    /// Print every option with its value and its origin, as a file for --config, and exit
+    /// Print the value and source of every option in --config format, and exit
     #[arg(long)]
     pub print_config: bool,
 
-    /// Check all options, name the first wrong one with its line, and exit
+    /// Validate the configuration, report the first error with its location, and exit
     #[arg(long, conflicts_with = "print_config")]
     pub check_config: bool,
 
-    /// Print the manual page (man), or completions for a shell (complete-bash, complete-fish,
-    /// complete-zsh), and exit
+    /// Print the man page (man) or shell completions (complete-bash, complete-fish, complete-zsh),
+    /// and exit
     #[arg(long, value_enum, value_name = "KIND", hide_possible_values = true)]
     #[arg(conflicts_with_all = ["print_config", "check_config"])]
     pub generate: Option<Generated>,
@@ -371,7 +371,9 @@ fn in_variables(
         let is_meant = |option: &&Arg| damerau_levenshtein(self::name(option), &name) <= typos;
         if let Some(meant) = options.iter().find(is_meant) {
             let meant = self::name(meant).to_ascii_uppercase().replace('-', "_");
-            warnings.push(format!("the variable {variable} has no effect: is it {PREFIX}{meant}?"));
+            warnings.push(format!(
+                "ignoring unknown environment variable {variable}: did you mean {PREFIX}{meant}?"
+            ));
         }
     }
     (found, warnings)
@@ -387,10 +389,7 @@ fn in_file(program: &Command, path: &Path) -> Result<Vec<Found>, String> {
             return Err(format!("{origin}: {name} is set twice: remove one of the lines"));
         }
         if !options.iter().any(|option| self::name(option) == name) {
-            return Err(format!(
-                "{origin}: there is no option {key:?}: {}",
-                advice(&options, &name)
-            ));
+            return Err(format!("{origin}: unknown option {key:?}: {}", advice(&options, &name)));
         }
         found.push(Found { name, value: value.into(), origin });
     }
@@ -406,8 +405,8 @@ fn advice(options: &[Arg], unknown: &str) -> String {
     let best = options.iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
     match best.filter(|option| likeness(option) > 0.8) {
         Some(option) => format!("did you mean {}?", name(option)),
-        None if TYPED.contains(&unknown) => "it can only be a flag".to_owned(),
-        None => "--help lists them all".to_owned(),
+        None if TYPED.contains(&unknown) => "it is only valid on the command line".to_owned(),
+        None => "see --help for a list".to_owned(),
     }
 }
 
@@ -424,7 +423,7 @@ fn checked(
         return match value.to_string_lossy().to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "1" => Ok(Some(format!("--{name}").into())),
             "false" | "no" | "off" | "0" => Ok(None),
-            other => Err(format!("{origin}: {name} is {other:?}: write true or false")),
+            other => Err(format!("{origin}: {name} is {other:?}: expected true or false")),
         };
     }
     // People write the names of values in any case.
@@ -563,10 +562,11 @@ mod tests {
         let said = load("", &[], "nodeid = 2").unwrap_err();
         assert!(said.contains("line 1: ") && said.contains("did you mean node-id?"), "{said}");
         let said = load("", &[], "print-config = true").unwrap_err();
-        assert!(said.contains("there is no option"), "{said}");
+        assert!(said.contains("unknown option"), "{said}");
         // Kubernetes sets such variables for a service called kv.
         let loaded = load("", &[("KV_PORT", "tcp://10.0.0.1:80"), ("KV_NODEID", "2")], "").unwrap();
-        let warnings = ["the variable KV_NODEID has no effect: is it KV_NODE_ID?"];
+        let warnings =
+            ["ignoring unknown environment variable KV_NODEID: did you mean KV_NODE_ID?"];
         assert_eq!(loaded.warnings, warnings);
     }
 

@@ -13,7 +13,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
             let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             let text = str::from_utf8(bytes).map_err(|error| {
                 let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-                format!("line {line}: this is not UTF-8: save the file as UTF-8")
+                format!("line {line}: invalid UTF-8: save the file as UTF-8")
             })?;
             return Ok(text.to_owned());
         }
@@ -22,7 +22,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = char::decode_utf16(pairs.iter().copied().map(units)).collect::<Result<_, _>>();
     text.ok()
         .filter(|_| rest.is_empty())
-        .ok_or_else(|| "the file is damaged UTF-16: save it as UTF-8".to_owned())
+        .ok_or_else(|| "the file contains invalid UTF-16: save it as UTF-8".to_owned())
 }
 
 #[cfg(test)]

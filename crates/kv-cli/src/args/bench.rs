@@ -11,7 +11,7 @@ use crate::args::selection::duration;
 /// The flags of `bench`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BenchArgs {
-    /// Kind of requests: puts, linearizable gets, gets that may be stale, or puts and gets
+    /// Request type: puts, linearizable gets, stale gets, or a mix of puts and gets
     #[arg(long, value_enum, default_value = "put")]
     pub(crate) workload: Workload,
     /// Percentage of gets, with --workload mixed
@@ -21,49 +21,50 @@ pub(crate) struct BenchArgs {
     /// Number of connections
     #[arg(long, default_value_t = 100, value_parser = whole(1_u32..=10_000))]
     pub(crate) connections: u32,
-    /// Number of requests that wait for an answer on each connection
+    /// Number of in-flight requests per connection
     #[arg(long, default_value_t = 10, value_parser = whole(1_u32..=1_024))]
     pub(crate) in_flight: u32,
-    /// Number of requests [default: 100000, unless --duration is given]
+    /// Total number of requests [default: 100000, unless --duration is given]
     #[arg(long, value_parser = whole(1..=u64::MAX), conflicts_with = "duration")]
     pub(crate) total: Option<u64>,
-    /// Duration of the run, instead of --total: 30s, 5m
+    /// Run for this long (30s, 5m) instead of sending --total requests
     #[arg(long, value_parser = duration)]
     pub(crate) duration: Option<Duration>,
-    /// Duration of the load before the measurement begins
+    /// Generate load for this long before measuring
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) warm_up: Option<Duration>,
-    /// Number of requests per second, sent whether answers come or not. Latencies count from the
-    /// moment when a request was due. Without --rate, the next request follows each answer
+    /// Send requests at this fixed rate (open loop), and measure latency from when each was due. By
+    /// default, each response triggers the next request (closed loop)
     #[arg(long, value_name = "PER_SECOND", value_parser = whole(1_u32..=10_000_000))]
     pub(crate) rate: Option<u32>,
-    /// Size of each key: 64, 1KiB; a bare number is bytes
+    /// Size of each key (64, 1KiB); a bare number means bytes
     #[arg(long, value_name = "SIZE", default_value = "16", value_parser = size)]
     pub(crate) key_size: usize,
-    /// Size of each value: 256, 4KiB, 1MiB
+    /// Size of each value (256, 4KiB, 1MiB)
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = size)]
     pub(crate) value_size: usize,
-    /// Number of different keys. They begin with "bench/" and a random name, and are deleted at the
-    /// end. Keys to be read are written first
+    /// Number of distinct keys. They start with "bench/" and a random name, and are deleted after
+    /// the run. Read workloads write them first
     #[arg(long, default_value_t = 10_000, value_parser = whole(1_u64..=100_000_000))]
     pub(crate) keys: u64,
-    /// Keep the keys, named "bench/" and a number. The next run with this flag uses the same keys
+    /// Keep the keys after the run. They are named "bench/" plus a number, and are reused by later
+    /// runs with this flag
     #[arg(long)]
     pub(crate) keep_keys: bool,
-    /// Give every put an identity, with which a client could repeat it safely
+    /// Attach a write ID to every put, as clients do to make retries idempotent
     #[arg(long)]
     pub(crate) identities: bool,
-    /// Choice of the next key: all equally often, some far more often than others, or in order
+    /// How keys are chosen: uniformly, skewed towards hot keys, or in order
     #[arg(long, value_enum, default_value = "uniform")]
     pub(crate) distribution: Distribution,
-    /// Nodes to read from: only the leader, or all that are up. Puts go to the leader
+    /// Send reads to the leader only, or to all reachable nodes. Puts always go to the leader
     #[arg(long, value_enum, default_value = "leader")]
     pub(crate) target: Target,
-    /// Number of additional connections without requests, spread over all nodes that are up
+    /// Number of additional idle connections, spread across all reachable nodes
     #[arg(long, value_name = "CONNECTIONS", default_value_t = 0)]
     #[arg(value_parser = whole(0_u32..=60_000))]
     pub(crate) idle: u32,
-    /// Number of threads that share the connections
+    /// Number of client threads
     #[arg(long, default_value_t = 1, value_parser = whole(1_u32..=64))]
     pub(crate) threads: u32,
 }
@@ -99,5 +100,10 @@ pub(crate) const DEFAULT_TOTAL: u64 = 100_000;
 fn size(text: &str) -> Result<usize, String> {
     let Size(bytes) = text.parse()?;
     let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_FRAME_BYTES);
-    bytes.ok_or_else(|| format!("no server accepts more than {}", Size(MAX_FRAME_BYTES as u64)))
+    bytes.ok_or_else(|| {
+        format!(
+            "must be at most {}, the largest size a server accepts",
+            Size(MAX_FRAME_BYTES as u64)
+        )
+    })
 }

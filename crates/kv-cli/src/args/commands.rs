@@ -20,49 +20,49 @@ use crate::output::Format;
 /// Commands of the program and of the prompt.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
-    /// Print the value at KEY and a newline, or many keys with their values
+    /// Print the value of KEY, or a range of keys with their values
     Get(GetArgs),
-    /// Store VALUE at KEY
+    /// Set KEY to VALUE
     Put(PutArgs),
-    /// Delete KEY, or many keys, and print the number of deleted keys
+    /// Delete KEY or a range of keys, and print how many were deleted
     #[command(aliases = ["del", "rm"])]
     Delete(DeleteArgs),
-    /// Print the keys that begin with PREFIX, or all keys, one per line
+    /// List all keys, or those that start with PREFIX
     #[command(aliases = ["ls", "keys"])]
     List(ListArgs),
-    /// Store a value, and print its way through the cluster
+    /// Write a value and show how it is replicated
     Trace {
         /// The write.
         #[command(subcommand)]
         action: TraceAction,
     },
-    /// Compare keys, and change others only if all comparisons hold
+    /// Run a transaction: compare keys, then read or write atomically
     Txn(TxnArgs),
-    /// Print every change of KEY that the store remembers
+    /// Print the retained history of KEY
     History {
         /// The key
         #[arg(allow_negative_numbers = true)]
         key: OsString,
     },
-    /// Write back what KEY was before its latest change
+    /// Revert the latest change to KEY
     Undo(UndoArgs),
-    /// Print the difference between the store at one revision and at another one
+    /// Show what changed between two revisions
     Diff(DiffArgs),
-    /// Write keys and values to standard output, one JSON object per line
+    /// Export keys and values to standard output as JSON Lines
     Export(ExportArgs),
-    /// Store the keys and values of a file that 'export' has written
+    /// Import a file written by 'export', or migrate from etcd
     Import(ImportArgs),
-    /// Print the changes of KEY, or of many keys, as they happen
+    /// Watch KEY or a range of keys for changes
     Watch(WatchArgs),
-    /// Grant, renew and end leases: keys that are attached to one are deleted when it ends
+    /// Manage leases, which delete their keys when they expire
     Lease {
         /// The lease command.
         #[command(subcommand)]
         action: LeaseAction,
     },
-    /// Hold the lock NAME, alone or while CMD runs
+    /// Hold the lock NAME while CMD runs, or until interrupted
     Lock(LockArgs),
-    /// Lead the election NAME, alone or while CMD runs; without VALUE, print who leads
+    /// Campaign in the election NAME, or print its leader if VALUE is omitted
     Elect(ElectArgs),
     /// Kill CMD when the process PARENT ends
     #[command(name = RUN_WITH_PARENT, hide = true)]
@@ -76,41 +76,41 @@ pub(crate) enum Action {
     },
     /// Show the status of every node, including unreachable ones
     Status {
-        /// Show it again every second, until Ctrl-C
+        /// Refresh every second until interrupted
         #[arg(short, long)]
         watch: bool,
     },
-    /// Look for problems of the cluster, its clocks and its disks, and say what to mend
+    /// Diagnose cluster, clock and disk problems
     Doctor,
-    /// Show settings that all nodes follow, or change them
+    /// Show or change cluster-wide settings
     Config {
         /// The action.
         #[command(subcommand)]
         action: ConfigAction,
     },
-    /// Let another node lead
+    /// Transfer leadership to another node
     TransferLeader {
-        /// The id of the next leader [default: the node that has most of the log]
+        /// ID of the new leader [default: the most up-to-date node]
         #[arg(value_parser = whole(1..=u64::MAX))]
         id: Option<u64>,
     },
-    /// Show the members of the cluster, or change them
+    /// List, add or remove cluster members
     Member {
         /// The member command.
         #[command(subcommand)]
         action: MemberAction,
     },
-    /// Discard old revisions, so that their space is used again
+    /// Discard old revisions to free space
     Compact(CompactArgs),
-    /// Back up a node while it serves
+    /// Back up a running cluster
     Snapshot {
         /// The snapshot command.
         #[command(subcommand)]
         action: SnapshotAction,
     },
-    /// Put load on the cluster and measure it
+    /// Benchmark the cluster
     Bench(BenchArgs),
-    /// Leave the prompt
+    /// Exit the interactive prompt
     #[command(alias = "exit")]
     Quit,
 }
@@ -125,7 +125,7 @@ pub(crate) struct GetArgs {
     pub(crate) selection: Selection,
     #[command(flatten)]
     pub(crate) view: View,
-    /// Print the exact bytes of the value, without a newline at the end
+    /// Print the exact bytes of the value, without a trailing newline
     #[arg(long, conflicts_with_all = ["prefix", "to", "keys_only", "values", "count_only"])]
     pub(crate) raw: bool,
 }
@@ -136,10 +136,10 @@ pub(crate) struct PutChange {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// The value; - reads it from standard input, byte for byte
+    /// The value, or - to read it verbatim from standard input
     #[arg(allow_negative_numbers = true)]
     pub(crate) value: OsString,
-    /// Delete KEY when this lease ends
+    /// Attach KEY to this lease, so that it is deleted when the lease expires
     #[arg(long, value_name = "ID", value_parser = lease_id)]
     pub(crate) lease: Option<LeaseId>,
     /// Print the previous value, if there was one
@@ -152,13 +152,13 @@ pub(crate) struct PutChange {
 pub(crate) struct PutArgs {
     #[command(flatten)]
     pub(crate) put: PutChange,
-    /// Change nothing if KEY exists
+    /// Write only if KEY does not exist
     #[arg(long, group = "guard")]
     pub(crate) if_absent: bool,
-    /// Change nothing unless revision N was the last to change KEY
+    /// Write only if KEY was last modified at revision N
     #[arg(long, group = "guard", value_name = "N", value_parser = whole(0..=u64::MAX))]
     pub(crate) if_revision: Option<u64>,
-    /// Change nothing unless KEY has this value
+    /// Write only if the current value of KEY is OLD
     #[arg(long, group = "guard", value_name = "OLD", allow_negative_numbers = true)]
     pub(crate) if_value: Option<OsString>,
 }
@@ -166,7 +166,7 @@ pub(crate) struct PutArgs {
 /// Arguments of `list`.
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Prefix of the keys; with --to, the first key
+    /// Key prefix, or the start of the range with --to
     #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
@@ -184,7 +184,7 @@ pub(crate) struct DeleteChange {
     pub(crate) key: Option<OsString>,
     #[command(flatten)]
     pub(crate) selection: Selection,
-    /// Delete every key in the store; takes no KEY
+    /// Delete every key in the store (omit KEY)
     #[arg(long, conflicts_with_all = ["key", "prefix", "to"])]
     pub(crate) all: bool,
     /// Print the deleted keys with their values
@@ -197,7 +197,7 @@ pub(crate) struct DeleteChange {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) delete: DeleteChange,
-    /// Change nothing if any of the keys was changed after revision N
+    /// Delete only if none of the keys was modified after revision N
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) if_revision: Option<u64>,
 }
@@ -206,29 +206,29 @@ pub(crate) struct DeleteArgs {
 #[derive(Debug, Args)]
 #[command(after_help = TXN_HELP)]
 pub(crate) struct TxnArgs {
-    /// A file with the transaction, or the transaction itself [default: standard input]
+    /// A file containing the transaction, or the statements themselves [default: standard input]
     #[arg(value_name = "FILE|-|STATEMENTS", num_args = 0..)]
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) words: Vec<OsString>,
 }
 
 const TXN_HELP: &str = "\
-A transaction is a list of statements, one or more on each line:
+A transaction is a list of statements, one or more per line:
   if missing KEY              if exists KEY           if value KEY = VALUE
   if revision KEY = N         if created KEY < N      if version KEY > N
   then put KEY VALUE          then delete KEY         then get KEY
-  else get KEY                                        (if a comparison does not hold)
+  else get KEY                                        (runs if any comparison fails)
 
-All comparisons see the store before the transaction; != means other than. Operations take the
-flags of the commands, as in 'then delete jobs/ --prefix'. The exit code is 3 if a comparison does
-not hold.
+The operators are =, !=, < and >. Comparisons see the store as it was before the transaction.
+Operations accept the flags of the corresponding commands, as in 'then delete jobs/ --prefix'.
+The exit code is 3 if a comparison fails. Example:
 
   kv-cli txn if missing lock then put lock me else get lock";
 
 /// Arguments of `diff`.
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
-    /// Prefix of the keys
+    /// Include only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     pub(crate) prefix: OsString,
     /// The earlier revision
@@ -245,7 +245,7 @@ pub(crate) struct UndoArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// Write back what KEY was before revision N
+    /// Restore the value that KEY had before revision N
     #[arg(long, value_name = "N", value_parser = whole(2..=u64::MAX))]
     pub(crate) revision: Option<u64>,
 }
@@ -258,17 +258,17 @@ pub(crate) struct WatchArgs {
     pub(crate) key: OsString,
     #[command(flatten)]
     pub(crate) selection: Selection,
-    /// Begin with the changes of revision N
+    /// Start at revision N (inclusive)
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) since: Option<u64>,
-    /// Begin with the keys as they are now
+    /// Report the current values first, then the changes
     #[arg(long, conflicts_with = "since")]
     pub(crate) current: bool,
-    /// Print the previous value as well
+    /// Also print the previous value
     #[arg(long)]
     pub(crate) prev: bool,
-    /// Run CMD for each change, instead of printing it. It reads the value from standard input, and
-    /// has KV_KEY, KV_REVISION and KV_EVENT (put or delete) in its environment
+    /// Run CMD for each change instead of printing it. CMD receives the value on standard input,
+    /// and the environment variables KV_KEY, KV_REVISION and KV_EVENT (put or delete)
     #[arg(long, value_name = "CMD", num_args = 1.., allow_hyphen_values = true)]
     pub(crate) exec: Vec<OsString>,
 }
@@ -276,40 +276,40 @@ pub(crate) struct WatchArgs {
 /// Subcommands of `lease`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseAction {
-    /// Create a lease that ends after TTL unless it is renewed, and print its id
+    /// Create a lease that expires after TTL unless renewed, and print its ID
     Grant {
-        /// The time to live: 30s, 5m; a bare number is seconds
+        /// Time to live (30s, 5m); a bare number means seconds
         #[arg(value_parser = time_to_live)]
         ttl: Duration,
-        /// Choose the id, a hexadecimal number
+        /// Use this hexadecimal lease ID instead of a generated one
         #[arg(long, value_parser = lease_id)]
         id: Option<LeaseId>,
     },
-    /// End a lease, delete its keys and print their number
+    /// Revoke a lease, and print how many keys were deleted with it
     Revoke {
-        /// The id of the lease
+        /// The lease ID
         #[arg(value_parser = lease_id)]
         id: LeaseId,
     },
-    /// Renew a lease until Ctrl-C
+    /// Keep renewing a lease until interrupted
     KeepAlive {
-        /// The id of the lease
+        /// The lease ID
         #[arg(value_parser = lease_id)]
         id: LeaseId,
-        /// Renew it only once
+        /// Renew the lease once and exit
         #[arg(long)]
         once: bool,
     },
-    /// Print how long a lease still lives
+    /// Print the remaining TTL of a lease
     Ttl {
-        /// The id of the lease
+        /// The lease ID
         #[arg(value_parser = lease_id)]
         id: LeaseId,
-        /// Print its keys as well
+        /// Also print the attached keys
         #[arg(long)]
         keys: bool,
     },
-    /// Print the ids of all leases
+    /// List the IDs of all leases
     #[command(alias = "ls")]
     List,
 }
@@ -318,20 +318,20 @@ pub(crate) enum LeaseAction {
 #[derive(Debug, Args)]
 #[command(after_help = HOLD_HELP)]
 pub(crate) struct HoldArgs {
-    /// If this machine vanishes, others get the lock after this time
+    /// Lease TTL: the lock is released this long after its holder stops responding
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time_to_live)]
     pub(crate) ttl: Duration,
-    /// Give up after this time, with exit code 3; 0s does not wait [default: wait for ever]
+    /// Give up with exit code 3 after waiting this long; 0s tries only once [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     pub(crate) wait: Option<Duration>,
-    /// The program to run, and its arguments
+    /// The command to run, with its arguments
     #[arg(last = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 }
 
 const HOLD_HELP: &str = "\
-CMD is killed in time if the lock is lost, and its exit code is passed on. KV_LOCK_KEY and
-KV_LOCK_TOKEN in its environment protect its writes from a later holder:
+If the lock is lost, CMD is killed. Otherwise kv-cli exits with the exit code of CMD. To keep a
+former holder from writing, guard each write with the fencing token in CMD's environment:
 
   kv-cli txn if created \"$KV_LOCK_KEY\" = \"$KV_LOCK_TOKEN\" then put result 42";
 
@@ -349,7 +349,7 @@ pub(crate) struct LockArgs {
 pub(crate) struct ElectArgs {
     /// The name of the election
     pub(crate) name: OsString,
-    /// What the others see while this program leads, for example its address
+    /// The value to publish while this process is the leader, such as its address
     pub(crate) value: Option<OsString>,
     #[command(flatten)]
     pub(crate) hold: HoldArgs,
@@ -361,13 +361,13 @@ pub(crate) const RUN_WITH_PARENT: &str = "run-with-parent";
 /// Arguments of `export`.
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// Prefix of the keys
+    /// Include only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     pub(crate) prefix: OsString,
-    /// Export the store as it was at revision N
+    /// Export the keys as of revision N
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) revision: Option<u64>,
-    /// Continue after this key, the last one of an export that was interrupted
+    /// Resume an interrupted export after this key
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
     pub(crate) after: Option<OsString>,
 }
@@ -375,11 +375,11 @@ pub(crate) struct ExportArgs {
 /// Arguments of `import`.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The file; - reads standard input
+    /// The file to import, or - for standard input
     #[arg(value_hint = clap::ValueHint::FilePath)]
     #[arg(required_unless_present_any = ["from_etcd", "from_snapshot"])]
     pub(crate) file: Option<PathBuf>,
-    /// Leave out the first N lines, which an interrupted import has stored already
+    /// Skip the first N lines, to resume an interrupted import
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     #[arg(value_parser = whole(0..=u64::MAX))]
     pub(crate) skip: u64,
@@ -389,17 +389,17 @@ pub(crate) struct ImportArgs {
 
 /// Arguments of `import` that take over the content of an etcd.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Moving from etcd")]
+#[command(next_help_heading = "Migrating from etcd")]
 pub(crate) struct TakeoverArgs {
-    /// Copy a running etcd with its revisions and leases, into a new cluster: it follows etcd, and
-    /// refuses other writes, until you press Enter
+    /// Copy a running etcd, including revisions and leases, into a new cluster. The cluster mirrors
+    /// etcd and rejects other writes until you press Enter
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["file", "skip", "from_snapshot"])]
     pub(crate) from_etcd: Option<String>,
-    /// Do not wait for Enter
+    /// Finish after one pass instead of waiting for Enter
     #[arg(long, requires = "from_etcd")]
     pub(crate) now: bool,
-    /// Copy a file that 'etcdctl snapshot save' has written, with its revisions and leases, into a
-    /// new cluster
+    /// Copy a snapshot from 'etcdctl snapshot save', including revisions and leases, into a new
+    /// cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "skip"])]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) from_snapshot: Option<PathBuf>,
@@ -409,10 +409,10 @@ pub(crate) struct TakeoverArgs {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct CompactArgs {
-    /// Oldest revision that stays readable; older ones are discarded
+    /// Discard all revisions before N
     #[arg(long, value_name = "N", value_parser = whole(0..=u64::MAX))]
     pub(crate) revision: Option<u64>,
-    /// Number of revisions before the current one that stay readable
+    /// Keep the current revision and the N before it
     #[arg(long, value_name = "N", value_parser = whole(0..=u64::MAX))]
     pub(crate) keep: Option<u64>,
 }
@@ -420,20 +420,20 @@ pub(crate) struct CompactArgs {
 /// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigAction {
-    /// Print every setting with its value
+    /// List all settings and their values
     #[command(alias = "ls")]
     List,
     /// Print the value of a setting
     Get {
-        /// The name of the setting, as 'config list' prints it
+        /// The setting, as shown by 'config list'
         name: Setting,
     },
-    /// Change a setting on all nodes at once
+    /// Change a setting for the whole cluster
     Set {
-        /// The name of the setting, as 'config list' prints it
+        /// The setting, as shown by 'config list'
         name: Setting,
-        /// A number, a size (32MiB), a time (90s) or 'unlimited'; with 'default', each node follows
-        /// its own flag, if there is one
+        /// A number, size (32MiB), duration (90s) or 'unlimited'. Use 'default' to revert to each
+        /// node's own flag or built-in default
         value: String,
     },
 }
@@ -441,7 +441,7 @@ pub(crate) enum ConfigAction {
 /// Writes that can be followed.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TraceAction {
-    /// Store VALUE at KEY, and print when it was on each disk, committed and applied
+    /// Set KEY to VALUE, and show when the write was persisted, committed and applied
     Put {
         /// The key
         #[arg(allow_negative_numbers = true)]
@@ -455,32 +455,31 @@ pub(crate) enum TraceAction {
 /// Subcommands of `member`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberAction {
-    /// Print the id, the Raft address, the client address and the role of each member
+    /// List the members with their IDs, Raft addresses, client addresses and roles
     #[command(alias = "ls")]
     List,
-    /// Print the command that adds a member: run it on the new machine
+    /// Print the command to run on a new machine to add it to the cluster
     Add {
-        /// The new member follows the others, and never votes
+        /// Add a learner, which replicates data but does not vote
         #[arg(long)]
         learner: bool,
     },
-    /// Print the command that puts a new member in the place of node OLD, which may be dead: run it
-    /// on the new machine
+    /// Print the command to run on a new machine to replace node OLD, which may be down
     Replace {
-        /// The id of the node that goes
+        /// ID of the node to replace
         #[arg(value_name = "OLD", value_parser = whole(1..=u64::MAX))]
         old: u64,
     },
-    /// Give a learner a vote as soon as it has caught up
+    /// Promote a learner to a voter once it has caught up
     Promote {
-        /// The id of the learner
+        /// ID of the learner
         #[arg(value_parser = whole(1..=u64::MAX))]
         id: u64,
     },
-    /// Remove a node for good; it then stops by itself
+    /// Remove a node permanently; it then shuts down
     #[command(alias = "rm")]
     Remove {
-        /// The id of the node
+        /// ID of the node to remove
         #[arg(value_parser = whole(1..=u64::MAX))]
         id: u64,
     },
@@ -489,19 +488,19 @@ pub(crate) enum MemberAction {
 /// Subcommands of `snapshot`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotAction {
-    /// Save the whole store to FILE, as a backup for 'kv-server restore'
+    /// Save a backup of the entire store to FILE, for use with 'kv-server restore'
     ///
-    /// The first of the given servers that answers sends the backup, and keeps serving meanwhile.
-    /// The backup is a consistent snapshot with every write that was acknowledged before it began.
-    /// kv-cli verifies all of it, and FILE appears only when it is complete and on disk.
+    /// The first server that responds sends the backup while it continues to serve clients. The
+    /// backup is a consistent snapshot that includes every write acknowledged before it started.
+    /// FILE is created only after the backup has been verified and synced to disk.
     Save {
-        /// Path of the backup; an existing file is not replaced
+        /// Path of the backup; must not exist unless --force is given
         #[arg(value_hint = clap::ValueHint::FilePath)]
         file: PathBuf,
-        /// Replace an existing file
+        /// Overwrite an existing file
         #[arg(long)]
         force: bool,
-        /// Accept the state of a server that has no contact with the others: it may lack the latest
+        /// Allow a backup from a server that is cut off from the cluster and may be missing recent
         /// writes
         #[arg(long)]
         stale: bool,
@@ -513,7 +512,7 @@ pub(crate) enum SnapshotAction {
 #[command(
     name = "",
     no_binary_name = true,
-    help_template = "{subcommands}\n\nhelp COMMAND tells more about one."
+    help_template = "{subcommands}\n\nType 'help COMMAND' for details."
 )]
 struct Line {
     #[command(flatten)]
@@ -525,11 +524,11 @@ struct Line {
 /// Global flags that a line can override.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Overrides {
-    /// Time limit of a request of this command
+    /// Request timeout for this command
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     #[arg(global = true, help_heading = COMMON)]
     pub(crate) timeout: Option<Duration>,
-    /// How to print the result of this command
+    /// Output format for this command
     #[arg(short, long, value_enum, value_name = "FORMAT")]
     #[arg(global = true, help_heading = COMMON)]
     pub(crate) output: Option<Format>,
@@ -591,9 +590,9 @@ mod tests {
 
     #[test]
     fn a_wrong_command_is_named_and_the_right_one_suggested() {
-        assert_eq!(failure(&["gett", "k"]), "there is no command \"gett\": did you mean get?");
-        assert!(failure(&["get\u{a0}k"]).ends_with("write plain spaces"));
-        assert_eq!(failure(&["xyzzy"]), "there is no command \"xyzzy\": help lists them all");
+        assert_eq!(failure(&["gett", "k"]), "unknown command \"gett\": did you mean get?");
+        assert!(failure(&["get\u{a0}k"]).ends_with("use regular spaces"));
+        assert_eq!(failure(&["xyzzy"]), "unknown command \"xyzzy\": type 'help' for a list");
     }
 
     #[test]

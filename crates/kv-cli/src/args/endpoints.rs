@@ -9,7 +9,7 @@ pub(crate) fn of_cluster(list: &str, offset: u16) -> Result<Vec<String>, String>
     let client_address = |(_, address): (u64, Address)| {
         let client_address = address.with_offset(offset).ok_or_else(|| {
             format!(
-                "port {} of {address} plus the client port offset {offset} is above 65535: use a \
+                "port {} of {address} plus the client port offset {offset} exceeds 65535: use a \
                  smaller --client-port-offset, or --endpoints",
                 address.port()
             )
@@ -25,7 +25,7 @@ pub(crate) fn of_endpoints(list: &str) -> Result<Vec<String>, String> {
     let endpoints = parts.map(|part| part.parse().map(|address: Address| address.to_string()));
     match endpoints.collect::<Result<Vec<_>, _>>() {
         Ok(endpoints) if endpoints.is_empty() => {
-            Err("--endpoints is empty: name at least one HOST:PORT".into())
+            Err("--endpoints is empty: specify at least one HOST:PORT".into())
         }
         Ok(endpoints) => Ok(endpoints),
         Err(error) => Err(format!("--endpoints: {error}")),
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn invalid_addresses_are_refused_with_the_flag() {
-        for (list, part) in [("", "no member"), ("a", "\"a\""), ("a:64536", "above 65535")] {
+        for (list, part) in [("", "no member"), ("a", "\"a\""), ("a:64536", "exceeds 65535")] {
             let error = of_cluster(list, 1000).expect_err(list);
             assert!(error.contains(part), "{list}: {error}");
         }

@@ -38,7 +38,7 @@ pub(crate) fn add(mut error: clap::Error, commands: &[String]) -> clap::Error {
             }
         }
         (ErrorKind::UnknownArgument, word) if !word.starts_with('-') => {
-            let tip = StyledStr::from("words that belong together go in quotes, as in 'two words'");
+            let tip = StyledStr::from("quote an argument that contains spaces, as in 'two words'");
             let tips = ContextValue::StyledStrs(vec![tip]);
             error.insert(ContextKind::Suggested, tips);
         }
@@ -66,11 +66,11 @@ pub(crate) fn sentence(error: &clap::Error) -> String {
         let word = text(error.get(ContextKind::InvalidSubcommand));
         // Text copied from a web page often contains no-break spaces.
         if let Some(blank) = word.chars().find(|char| char.is_whitespace() && !char.is_ascii()) {
-            return format!("{blank:?} in {word:?} does not separate words: write plain spaces");
+            return format!("{blank:?} in {word:?} does not separate words: use regular spaces");
         }
         return match text(error.get(ContextKind::SuggestedSubcommand)).as_str() {
-            "" => format!("there is no command {word:?}: help lists them all"),
-            meant => format!("there is no command {word:?}: did you mean {meant}?"),
+            "" => format!("unknown command {word:?}: type 'help' for a list"),
+            meant => format!("unknown command {word:?}: did you mean {meant}?"),
         };
     }
     let rendered = error.to_string();

@@ -7,10 +7,12 @@ mod endpoints;
 pub(crate) mod hints;
 pub(crate) mod selection;
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::Parser;
 use flags::{ConfigurationFlags, whole};
+use kv_client::kv_proto::FEATURE_LEVEL;
 
 use crate::args::commands::Action;
 use crate::args::selection::{COMMON, duration};
@@ -22,42 +24,47 @@ const DEFAULT_ENDPOINT: &str = "127.0.0.1:9080";
 
 /// One line per paragraph: clap wraps it to the width of the terminal.
 const AFTER_HELP: &str = concat!(
-    "Without a COMMAND, kv-cli opens a prompt on a terminal. Elsewhere it reads commands from ",
-    "standard input, one per line. Words are stored as typed. Quote a word that contains spaces: ",
-    r#"'as it is', or "with \" \\ \n \t \x00". "#,
-    "Empty lines and lines that begin with # are skipped. A command that fails is reported with ",
-    "its line number and does not stop the next ones; the exit code is the highest of all.",
-    "\n\n",
-    "Write -- before a key or a value that begins with -, as in: put -- -key -value\n\n",
-    "Exit codes: 0 done, 1 not found, 2 wrong usage, 3 comparison failed, 4 unavailable (a write ",
-    "was not applied), 5 outcome of a write unknown, 6 not permitted.",
+    "Without a COMMAND, kv-cli opens an interactive prompt. If standard input is not a terminal, ",
+    "it reads one command per line, skipping blank lines and lines that start with #. A failed ",
+    "command is reported with its line number and the script continues; kv-cli then exits with ",
+    "the highest exit code. Words are stored exactly as typed. Quote a word that contains spaces: ",
+    r#"'literal text', or "text with escapes: \" \\ \n \t \x00"."#,
+    "\n\nPut -- before a key or value that starts with a dash: put -- -key -value\n\n",
+    "Exit codes: 0 success, 1 not found, 2 usage error, 3 comparison failed, 4 unavailable (the ",
+    "write was not applied), 5 write outcome unknown, 6 permission denied.",
 );
 
-/// Reads and writes a replicated key-value store.
+/// What `--version` prints after the name of the binary.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!("{} (Quorate, feature level {FEATURE_LEVEL})", env!("CARGO_PKG_VERSION"))
+});
+
+/// Command-line client for Quorate, a replicated key-value store
 #[derive(Debug, Parser)]
-#[command(name = "kv-cli", version, after_help = AFTER_HELP, max_term_width = 100)]
+#[command(name = "kv-cli", version = VERSION.as_str())]
+#[command(after_help = AFTER_HELP, max_term_width = 100)]
 pub(crate) struct Args {
-    /// Raft addresses of the servers, as in the servers' own --cluster: HOST:PORT or ID=HOST:PORT,
-    /// separated by commas. The port for clients is the Raft port plus the offset
+    /// Comma-separated Raft addresses (HOST:PORT or ID=HOST:PORT), as given to kv-server --cluster.
+    /// Each client port is the Raft port plus --client-port-offset
     #[arg(long, value_name = "RAFT_ADDRESSES", conflicts_with = "endpoints")]
     #[arg(global = true, help_heading = COMMON)]
     cluster: Option<String>,
 
-    /// Client addresses of the servers: HOST:PORT, separated by commas [default: 127.0.0.1:9080]
+    /// Comma-separated client addresses (HOST:PORT) [default: 127.0.0.1:9080]
     #[arg(long, value_name = "CLIENT_ADDRESSES", global = true, help_heading = COMMON)]
     endpoints: Option<String>,
 
-    /// Offset from the Raft port to the client port of a server, with --cluster
+    /// With --cluster: offset from a server's Raft port to its client port
     #[arg(long, value_name = "PORTS", default_value_t = 1000, global = true, help_heading = COMMON)]
     #[arg(value_parser = whole(0..=u16::MAX))]
     client_port_offset: u16,
 
-    /// Time limit of a request, including all retries: 5s, 500ms, 1m; a bare number is milliseconds
+    /// Request timeout, including retries (5s, 500ms, 1m); a bare number means milliseconds
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
     #[arg(global = true, help_heading = COMMON)]
     pub(crate) timeout: Duration,
 
-    /// How to print results
+    /// Output format
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
     #[arg(global = true, help_heading = COMMON)]
     pub(crate) output: Format,

@@ -11,15 +11,15 @@ use kv_client::kv_proto::{Consistency, Direction, LeaseId, Range, Revision, Sort
 use crate::failure::Failure;
 
 /// Heading of the flags that every command accepts.
-pub(crate) const COMMON: &str = "Options of every command";
+pub(crate) const COMMON: &str = "Global options";
 
 /// Flags that select more than one key.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Selection {
-    /// Select all keys that begin with KEY
+    /// Select all keys that start with KEY
     #[arg(long, conflicts_with = "to")]
     pub(crate) prefix: bool,
-    /// Select all keys from KEY up to END, without END
+    /// Select the keys from KEY (inclusive) to END (exclusive)
     #[arg(long, value_name = "END")]
     to: Option<OsString>,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Selection {
 #[derive(Clone, Copy, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct View {
-    /// Read the store as it was at revision N
+    /// Read the keys as of revision N
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     revision: Option<u64>,
     /// Print at most N keys
@@ -43,13 +43,14 @@ pub(crate) struct View {
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "values", "limit"])]
     pub(crate) count_only: bool,
-    /// Order of the keys [default: key]
+    /// Sort by this field [default: key]
     #[arg(long, value_enum, value_name = "FIELD")]
     sort: Option<SortField>,
-    /// Begin with the largest
+    /// Sort in descending order
     #[arg(long)]
     descending: bool,
-    /// How fresh the answer must be: any node's state is fine with stale [default: linearizable]
+    /// Read consistency: 'lease' skips the quorum check, and 'stale' may return outdated data from
+    /// any node [default: linearizable]
     #[arg(long, value_enum, value_name = "LEVEL")]
     consistency: Option<Freshness>,
 }
@@ -88,7 +89,7 @@ impl Selection {
             Some(end) if end.as_bytes() <= key => {
                 let [key, end] = [key, end.as_bytes()].map(String::from_utf8_lossy);
                 Err(Failure::Usage(format!(
-                    "no key lies from {key:?} to {end:?}: give an END that comes after KEY"
+                    "the range from {key:?} to {end:?} is empty: END must sort after KEY"
                 )))
             }
             Some(end) => {
@@ -128,14 +129,15 @@ impl View {
 pub(crate) fn lease_id(text: &str) -> Result<LeaseId, String> {
     let digits = text.trim_start_matches("0x");
     let id = u64::from_str_radix(digits, 16).ok().filter(|id| *id > 0 && !digits.starts_with('+'));
-    id.map(LeaseId::new)
-        .ok_or_else(|| "write the id as 'lease grant' printed it, as in 7c3f".into())
+    id.map(LeaseId::new).ok_or_else(|| {
+        "expected a hexadecimal lease ID as printed by 'lease grant', such as 7c3f".into()
+    })
 }
 
 /// Parses a duration greater than zero.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     match flags::duration(text)? {
-        Duration::ZERO => Err("give at least 1ms".into()),
+        Duration::ZERO => Err("must be at least 1ms".into()),
         duration => Ok(duration),
     }
 }
@@ -144,7 +146,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().map(Duration::from_secs);
     match seconds.or_else(|_| flags::duration(text))? {
-        Duration::ZERO => Err("give at least 1s".into()),
+        Duration::ZERO => Err("must be at least 1s".into()),
         duration => Ok(duration),
     }
 }

@@ -323,7 +323,7 @@ impl<'a> Driver<'a> {
 
 fn no_poll(error: &io::Error) -> Failure {
     Failure::Bench(
-        format!("the system refused what many connections need ({error}): use fewer"),
+        format!("cannot poll this many connections ({error}): use fewer"),
         kv_client::kv_proto::ExitCode::Unavailable,
     )
 }

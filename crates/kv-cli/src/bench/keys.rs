@@ -42,8 +42,7 @@ impl Keys {
         let least = PREFIX.len() + digits;
         if args.key_size < least {
             return Err(Failure::Usage(format!(
-                "{} keys need {least} bytes each: give a larger --key-size than {}, or fewer \
-                 --keys",
+                "{} keys need {least} bytes each: raise --key-size above {}, or use fewer --keys",
                 args.keys, args.key_size
             )));
         }

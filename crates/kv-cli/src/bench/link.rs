@@ -190,7 +190,7 @@ impl Link {
                 }
                 (other, _) => {
                     let Some(asked) = other.id().and_then(|id| self.take(id)) else { continue };
-                    let why = "the identity of a put was too old".into();
+                    let why = "the write ID of a put expired".into();
                     return Ok(Some(Answer::Failed { why, is_unknown: asked.is_write }));
                 }
             };

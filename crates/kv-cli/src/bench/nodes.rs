@@ -34,11 +34,9 @@ impl Asked {
         match (self, addresses.is_empty()) {
             (_, false) => Ok(addresses),
             (Self::Leader, true) => Err(unavailable(
-                "no node leads at the moment: wait for an election, and see status",
+                "the cluster has no leader: wait for an election, and check 'kv-cli status'",
             )),
-            (Self::All, true) => {
-                Err(unavailable("no node that is up tells where it serves clients"))
-            }
+            (Self::All, true) => Err(unavailable("no reachable node advertises a client address")),
         }
     }
 }

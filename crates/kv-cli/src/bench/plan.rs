@@ -146,7 +146,7 @@ impl Plan {
         let schedule = Schedule::new(Instant::now(), self.warm_up, self.length, self.rate);
         let (mut tally, gave_up) = threads::drive(self, &schedule, shares, format)?;
         if let never_sent @ 1.. = schedule.left() {
-            tally.count_errors("never sent: no connection was left".into(), never_sent);
+            tally.count_errors("not sent: all connections were lost".into(), never_sent);
         }
         let measured_from = schedule.measured_from();
         let ended = tally.ended.unwrap_or_else(Instant::now);
@@ -171,7 +171,7 @@ impl Plan {
         let in_turn = (0..count).zip(addresses.iter().cycle());
         in_turn.map(|(number, address)| {
             Connection::open(address, &Deadline::after(self.timeout)).map_err(|error| {
-                unavailable(format!("connection {number}, to {address}, failed: {error}"))
+                unavailable(format!("connection {number} to {address} failed: {error}"))
             })
         })
     }
@@ -185,7 +185,7 @@ impl Plan {
         match sizes.iter().find(|(_, size, limit)| *size > *limit as usize) {
             None => Ok(()),
             Some((flag, size, limit)) => Err(Failure::Usage(format!(
-                "{flag} {size} is above the limit of the server, {limit} bytes: give a smaller one"
+                "{flag} {size} exceeds the server's limit of {limit} bytes: use a smaller size"
             ))),
         }
     }
@@ -204,7 +204,7 @@ impl Outcome {
             _ if interrupt::is_pending() => Err(Failure::Interrupted),
             None => Ok(()),
             Some((why, _)) => {
-                Err(unavailable(format!("the keys to read could not all be written first: {why}")))
+                Err(unavailable(format!("cannot write the keys for the read workload: {why}")))
             }
         }
     }

@@ -82,9 +82,9 @@ impl<'a> Progress<'a> {
             };
             let lost = match self.counter.lost.load(Ordering::Relaxed) {
                 0 => String::new(),
-                lost => format!(", {lost} connections look for a leader"),
+                lost => format!(", {lost} connections waiting for a leader"),
             };
-            write(&format!("{done} done{of}, {per_second} a second, {failed} errors{lost}"));
+            write(&format!("{done} done{of}, {per_second} per second, {failed} errors{lost}"));
         }
     }
 

@@ -93,7 +93,7 @@ impl<'a> Reconnector<'a> {
             {
                 self.close();
                 let waited = self.plan.timeout;
-                return Some(format!("there was no connection for {waited:?} ({why})"));
+                return Some(format!("could not reconnect within {waited:?} ({why})"));
             }
         }
         None
@@ -166,7 +166,7 @@ impl<'a> Reconnector<'a> {
             Ok(connection) if connection.welcome().cluster_id == self.plan.cluster_id => {
                 Ok(connection)
             }
-            Ok(_) => Err(format!("{address} belongs to another cluster now")),
+            Ok(_) => Err(format!("{address} now belongs to another cluster")),
             Err(error) => Err(format!("{address}: {error}")),
         }
     }
@@ -202,7 +202,7 @@ impl<'a> Reconnector<'a> {
             other => other.to_string(),
         })?;
         if cluster.cluster_id != self.plan.cluster_id {
-            return Err("the nodes belong to another cluster now".into());
+            return Err("the nodes now belong to another cluster".into());
         }
         self.plan.asked.addresses(&cluster).map_err(|failure| failure.to_string())
     }

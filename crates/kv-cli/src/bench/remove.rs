@@ -16,8 +16,8 @@ pub(crate) fn expect_none(keys: &Keys, client: &mut Client) -> Result<(), Failur
     match client.range(&range)?.reply.count {
         0 => Ok(()),
         count => Err(Failure::Usage(format!(
-            "the run could overwrite {count} keys that begin with {:?}: give a larger --key-size, \
-             which leaves room for a random name, or --keep-keys",
+            "the run could overwrite {count} keys that start with {:?}: raise --key-size to make \
+             room for a random name, or use --keep-keys",
             keys.prefix()
         ))),
     }

@@ -104,7 +104,7 @@ impl Report {
         }
         writeln!(
             out,
-            "{}: {} in {:.2} s over {} connections with {} in flight each: {:.0} a second",
+            "{}: {} in {:.2} s over {} connections with {} in flight each: {:.0} per second",
             self.workload,
             self.done,
             self.seconds,
@@ -132,12 +132,12 @@ impl Report {
             writeln!(out, "  {} of them are writes whose outcome is unknown", self.unknown_writes)?;
         }
         if self.reconnects > 0 {
-            writeln!(out, "connections opened again: {}", self.reconnects)?;
+            writeln!(out, "reconnects: {}", self.reconnects)?;
         }
         if self.verified + self.missing > 0 {
             writeln!(
                 out,
-                "acknowledged writes read back: {} keys there, {} missing",
+                "acknowledged writes read back: {} keys found, {} missing",
                 self.verified, self.missing
             )?;
         }
@@ -152,7 +152,8 @@ impl Report {
     pub(crate) fn judge(&self, unread: Option<&Failure>) -> Result<(), Failure> {
         if self.missing > 0 {
             let sentence = format!(
-                "{} acknowledged writes are missing: data was lost, keep the servers' directories",
+                "{} acknowledged writes are missing: data was lost; keep the servers' data \
+                 directories",
                 self.missing
             );
             return Err(Failure::Bench(sentence, ExitCode::NotFound));
@@ -162,7 +163,7 @@ impl Report {
             sentences.push(format!("the run ended early: {why}"));
         }
         if let Some((why, _)) = self.errors_by_reason.iter().max_by_key(|(_, times)| **times) {
-            sentences.push(format!("{} requests were not done; most of them: {why}", self.errors));
+            sentences.push(format!("{} requests failed; most common error: {why}", self.errors));
         }
         if let Some(why) = unread {
             sentences.push(format!("acknowledged writes could not be read back: {why}"));

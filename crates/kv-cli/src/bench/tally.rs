@@ -123,5 +123,8 @@ fn at(places: &mut Vec<u64>, place: u128) -> &mut u64 {
 
 /// Reports a violated invariant of the bench as an error instead of a panic.
 pub(crate) fn broken() -> Failure {
-    Failure::Bench("internal error of the bench: please report it".into(), ExitCode::Unavailable)
+    Failure::Bench(
+        "internal error in the benchmark: please report it".into(),
+        ExitCode::Unavailable,
+    )
 }

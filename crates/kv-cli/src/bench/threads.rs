@@ -94,6 +94,6 @@ fn ring(alarms: &[Waker], rate: u32, is_over: &AtomicBool) {
 }
 
 fn no_thread(error: &io::Error) -> Failure {
-    let sentence = format!("no thread for more connections ({error}): use fewer --threads");
+    let sentence = format!("cannot start a thread ({error}): use fewer --threads");
     Failure::Bench(sentence, ExitCode::Unavailable)
 }

@@ -69,8 +69,8 @@ pub(crate) fn run(
     match findings.len() {
         0 => Ok(()),
         _ if !can_serve => Err(Failure::NoQuorum),
-        1 => Err(Failure::Unhealthy("there is something to mend".into())),
-        count => Err(Failure::Unhealthy(format!("there are {count} things to mend"))),
+        1 => Err(Failure::Unhealthy("found 1 problem".into())),
+        count => Err(Failure::Unhealthy(format!("found {count} problems"))),
     }
 }
 
@@ -107,7 +107,7 @@ fn print(
             .map(|text| escape::visible(text.as_bytes()))
     });
     written(match format {
-        _ if findings.is_empty() => writeln!(out, "all {} nodes are well", cluster.nodes.len()),
+        _ if findings.is_empty() => writeln!(out, "all {} nodes are healthy", cluster.nodes.len()),
         Format::Table => output::rows(out, format, ["place", "problem", "remedy"], rows),
         _ => rows.try_for_each(|[place, problem, remedy]| {
             writeln!(out, "{place}: {problem}\n  {remedy}")
@@ -127,8 +127,8 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
     if !can_serve {
         findings.push(Finding::new(
             None,
-            "it can neither read nor write, because no leader has a majority",
-            "start the nodes that are down, or see that the others reach each other",
+            "reads and writes are unavailable because no leader has a quorum",
+            "start the nodes that are down, or check that the others can reach each other",
         ));
     }
     examine_nodes(cluster, &mut findings);
@@ -145,8 +145,8 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
     if limits.len() > 1 {
         findings.push(Finding::new(
             None,
-            "its nodes have different limits for requests",
-            "start all of them with the same program and the same flags",
+            "the nodes have different request limits",
+            "run the same binary with the same flags on every node",
         ));
     }
     findings
@@ -162,10 +162,10 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
             Ok(node) => node,
             Err(reason) => {
                 let remedy = format!(
-                    "see that kv-server runs at {}, and that this machine reaches it",
+                    "check that kv-server is running at {} and is reachable from this machine",
                     row.member.client_address.as_deref().unwrap_or(&row.member.raft_address)
                 );
-                findings.push(Finding::new(id, format!("it is down: {reason}"), remedy));
+                findings.push(Finding::new(id, format!("unreachable: {reason}"), remedy));
                 continue;
             }
         };
@@ -173,29 +173,29 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
             DiskState::Fine => {}
             DiskState::Slow => findings.push(Finding::new(
                 id,
-                "a write to its disk has waited for longer than an election takes",
-                "give it a disk of its own, or one with a faster fdatasync",
+                "a disk write took longer than the election timeout",
+                "use a dedicated disk, or one with a faster fdatasync",
             )),
             DiskState::Full => findings.push(Finding::new(
                 id,
-                "its disk is full, so it takes no writes",
-                "make room on the disk: it goes on by itself",
+                "the disk is full, so writes are rejected",
+                "free some disk space; the node resumes automatically",
             )),
         }
         if let Some(difference) = &row.difference {
             let others: Vec<_> = difference.others.iter().map(u64::to_string).collect();
             findings.push(Finding::new(
                 id,
-                format!("its state differs from that of node {}", others.join(", ")),
-                "'kv-cli status' says what to do",
+                format!("the state differs from that of node {}", others.join(", ")),
+                "run 'kv-cli status' for instructions",
             ));
         }
         let lag = committed.saturating_sub(node.applied_index);
         if lag > MAX_LAG_ENTRIES && node.sending.is_empty() {
             findings.push(Finding::new(
                 id,
-                format!("it is {lag} entries behind"),
-                "compare its disk and processor with those of the others",
+                format!("replication is lagging by {lag} entries"),
+                "check whether its disk or CPU is slower than those of the other nodes",
             ));
         }
     }
@@ -204,8 +204,8 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
         let versions: Vec<_> = versions.into_iter().collect();
         findings.push(Finding::new(
             None,
-            format!("its nodes run different versions: {}", versions.join(", ")),
-            "finish the upgrade: new features wait for the last node",
+            format!("the nodes run different versions: {}", versions.join(", ")),
+            "finish the upgrade: new features stay disabled until every node is upgraded",
         ));
     }
 }
@@ -213,10 +213,13 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
 /// Looks at the number of members.
 fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
     let (problem, remedy) = match cluster.nodes.len() {
-        1 => ("it has one node, so a lost disk loses all data", "add two more: kv-cli member add"),
+        1 => (
+            "with only one node, a disk failure loses all data",
+            "add two more nodes: kv-cli member add",
+        ),
         2 => (
-            "it has two nodes, and stops when either is down",
-            "add a third one: kv-cli member add",
+            "with only two nodes, losing either one causes an outage",
+            "add a third node: kv-cli member add",
         ),
         _ => return,
     };
@@ -232,8 +235,8 @@ fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
             let values: Vec<_> = values.iter().map(|it| settings::show(setting, *it)).collect();
             findings.push(Finding::new(
                 None,
-                format!("its nodes differ in --{setting}: {}", values.join(", ")),
-                format!("set one value for all: kv-cli config set {setting} VALUE"),
+                format!("the nodes disagree on --{setting}: {}", values.join(", ")),
+                format!("set a cluster-wide value: kv-cli config set {setting} VALUE"),
             ));
         }
     }
@@ -249,8 +252,11 @@ fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Findi
         if used > NEARLY_REACHED * limit as f64 {
             findings.push(Finding::new(
                 Some(details.id),
-                format!("it has {used} of at most {limit} {what}"),
-                format!("look for a client that leaks them, or: kv-cli config set {setting} VALUE"),
+                format!("{used} of at most {limit} {what} are in use"),
+                format!(
+                    "look for a leaking client, or raise the limit: kv-cli config set {setting} \
+                     VALUE"
+                ),
             ));
         }
     }
@@ -266,8 +272,8 @@ fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Find
         let direction = if offset.is_ahead { "ahead of" } else { "behind" };
         findings.push(Finding::new(
             id,
-            format!("its clock is {seconds}s {direction} the one of this machine"),
-            "let NTP set the clocks of all machines",
+            format!("the clock is {seconds}s {direction} this machine's"),
+            "synchronize the clocks of all machines with NTP",
         ));
     }
     if let Some(sync) = metrics.quantile("kv_log_sync_seconds", 0.99)
@@ -275,8 +281,8 @@ fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Find
     {
         findings.push(Finding::new(
             id,
-            format!("one of a hundred syncs of its disk takes up to {:.0} ms", sync * 1e3),
-            "give the data directory a faster disk: every write waits for it",
+            format!("disk sync latency is high: p99 is up to {:.0} ms", sync * 1e3),
+            "move the data directory to a faster disk: every write waits for a sync",
         ));
     }
     let free = metrics.number("kv_disk_free_bytes");
@@ -288,8 +294,8 @@ fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Find
         let free = size(free as u64);
         findings.push(Finding::new(
             id,
-            format!("its disk has {free} left, less than the store has now"),
-            "make room, or move the data directory to a larger disk",
+            format!("only {free} of disk space is free, less than the size of the store"),
+            "free some space, or move the data directory to a larger disk",
         ));
     }
     let (changes, days) =
@@ -299,8 +305,9 @@ fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Find
     {
         findings.push(Finding::new(
             id,
-            format!("it has seen {changes} changes of the leader in {days:.1} days"),
-            "see 'Timing' in docs/operations.md: the network or a disk is too slow for the flags",
+            format!("{changes} leader changes in {days:.1} days"),
+            "the network or a disk is too slow for the election timeout: see 'Timing' in the \
+             manual",
         ));
     }
 }
@@ -321,7 +328,7 @@ mod tests {
         let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
         let found = examine(&cluster, true, &[node(1, 90_000, 1), node(2, 300_000, 9)]);
         let problems: Vec<_> = found.iter().map(|it| (it.node, it.problem.as_str())).collect();
-        let clock = (Some(2), "its clock is 9s behind the one of this machine");
-        assert_eq!(problems, [clock, (None, "its nodes differ in --keep-time: 90s, 5m")]);
+        let clock = (Some(2), "the clock is 9s behind this machine's");
+        assert_eq!(problems, [clock, (None, "the nodes disagree on --keep-time: 90s, 5m")]);
     }
 }

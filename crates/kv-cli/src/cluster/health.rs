@@ -128,16 +128,16 @@ impl Survey {
         for (id, health) in nodes {
             findings.extend(health.alarms.iter().map(|alarm| {
                 let problem = format!(
-                    "it rejects writes through etcd's API, because a client raised the alarm {}",
+                    "writes through etcd's API are rejected because a client raised the alarm {}",
                     alarm.name()
                 );
-                Finding::critical(Some(id), problem, "run 'etcdctl alarm disarm' at this node")
+                Finding::critical(Some(id), problem, "run 'etcdctl alarm disarm' against this node")
             }));
             if !health.has_complete_state {
                 findings.push(Finding::new(
                     Some(id),
-                    "it has no complete state yet, so it serves no stale reads or watches",
-                    "wait until it has caught up, and see that it reaches the leader",
+                    "the state is still incomplete, so stale reads and watches are unavailable",
+                    "wait for the node to catch up, and check that it can reach the leader",
                 ));
             }
         }
@@ -193,8 +193,8 @@ impl Survey {
         self.reference()?.is_importing.then(|| {
             Finding::critical(
                 None,
-                "an import is not finished, so writes are rejected",
-                "wait for it; if it was interrupted, run the same 'kv-cli import' again",
+                "an import is in progress, so writes are rejected",
+                "wait for it to finish; if it was interrupted, run the same 'kv-cli import' again",
             )
         })
     }
@@ -219,8 +219,8 @@ impl Survey {
             Finding::new(
                 None,
                 format!(
-                    "its feature level is held back at {level} of {highest}, so newer features \
-                     are rejected: {holders}"
+                    "the feature level is held back at {level} of {highest}, so newer features are \
+                     rejected: {holders}"
                 ),
                 "upgrade, start or remove these nodes",
             )
@@ -236,8 +236,8 @@ fn full_disks(cluster: &ClusterStatus) -> Option<Finding> {
     (lacks_majority || full.iter().any(|node| node.role == Role::Leader)).then(|| {
         Finding::critical(
             None,
-            "writes fail, because the leader or a majority has no disk space",
-            "free disk space: writes resume by themselves",
+            "writes fail because the leader or a majority of nodes is out of disk space",
+            "free disk space: writes resume automatically",
         )
     })
 }
@@ -324,7 +324,7 @@ mod tests {
             health(&mut all[0]).feature_level = 3;
             health(&mut all[0]).member_levels = [(2, Some(3)), (3, None)].into();
         });
-        assert!(found.starts_with("its feature level is held back at 3 of 4"), "{found}");
+        assert!(found.starts_with("the feature level is held back at 3 of 4"), "{found}");
         assert!(found.ends_with("node 2 runs an earlier release, node 3 has not connected"));
     }
 

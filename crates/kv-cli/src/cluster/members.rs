@@ -33,9 +33,9 @@ pub(crate) fn run(
             return advise(client, Some(old), &format!(" --replace {old}"), format, out);
         }
         MemberAction::Promote { id } => {
-            (id, MemberCommand::Promote { id }, "votes as soon as it has caught up")
+            (id, MemberCommand::Promote { id }, "will become a voter once it has caught up")
         }
-        MemberAction::Remove { id } => (id, MemberCommand::Remove { id }, "is removed"),
+        MemberAction::Remove { id } => (id, MemberCommand::Remove { id }, "was removed"),
     };
     client.change_members(command).map_err(Failure::Write)?;
     written(match format {
@@ -85,7 +85,7 @@ fn advise(
 ) -> Result<(), Failure> {
     let nodes = client.cluster_status()?.nodes;
     if let Some(old) = old.filter(|old| nodes.iter().all(|row| row.member.id != *old)) {
-        return Err(Failure::Usage(format!("node {old} is no member")));
+        return Err(Failure::Usage(format!("node {old} is not a member")));
     }
     // The new node must ask one that runs, and should ask one that stays.
     let best = nodes.iter().min_by_key(|row| (row.status.is_err(), Some(row.member.id) == old));

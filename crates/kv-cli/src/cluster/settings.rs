@@ -100,7 +100,7 @@ fn read(setting: Setting, text: &str) -> Result<u64, Failure> {
         Unit::Bytes => text.parse().map(|Size(bytes)| bytes),
         _ => whole(0..=u64::MAX)(text),
     };
-    value.map_err(|why| Failure::Usage(format!("{text:?} is no value for {setting}: {why}")))
+    value.map_err(|why| Failure::Usage(format!("invalid value {text:?} for {setting}: {why}")))
 }
 
 /// Writes a value as [`read`] takes it.
@@ -130,7 +130,7 @@ mod tests {
                 Some(text)
             );
             let said = read(setting, "much").expect_err("it is no value").to_string();
-            assert!(said.contains(setting.name()) && said.contains("write"), "{said}");
+            assert!(said.contains(setting.name()) && said.contains("expected"), "{said}");
         }
     }
 }

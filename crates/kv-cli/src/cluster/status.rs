@@ -87,7 +87,7 @@ fn summary(cluster: &ClusterStatus, has_quorum: bool) -> String {
     let leads = match leader(cluster) {
         Some((id, term)) if has_quorum => format!("node {id} leads in term {term}"),
         _ if !has_majority(cluster) => format!(
-            "no majority, which is {}: nothing is read or written until more are up",
+            "no quorum: reads and writes are unavailable until {} nodes are up",
             majority(cluster)
         ),
         _ => "no leader: reads and writes wait for an election".into(),
@@ -128,9 +128,10 @@ fn has_majority(cluster: &ClusterStatus) -> bool {
 fn trouble(disk: DiskState) -> Option<&'static str> {
     match disk {
         DiskState::Fine => None,
-        DiskState::Slow => Some("is slow: a write has waited for longer than an election takes"),
+        DiskState::Slow => Some("is slow: a write took longer than the election timeout"),
         DiskState::Full => Some(
-            "is full: the node takes no writes until there is room, and leads only if no other can",
+            "is full: the node rejects writes until space is freed, and leads only if no other \
+             node can",
         ),
     }
 }
@@ -142,8 +143,8 @@ fn on_its_way(from: u64, sending: &Sending) -> String {
     let percent = u128::from(done.min(total)) * 100 / u128::from(total.max(1));
     let sent = output::size(bytes);
     format!(
-        "node {from} sends node {to} a snapshot, which lacks what was cut off the log: {sent} \
-             so far, {percent}%"
+        "node {from} is sending a snapshot to node {to}, which is too far behind for the log: \
+         {sent} so far, {percent}%"
     )
 }
 
@@ -152,10 +153,10 @@ fn warning(id: u64, difference: &Difference) -> String {
     let others: Vec<String> = difference.others.iter().map(u64::to_string).collect();
     let index = difference.index;
     let verdict = if difference.is_outvoted {
-        "a majority agrees on another, so this node does not serve: stop it, move its data \
-         directory away, and start it with --rejoin"
+        "it disagrees with the majority and has stopped serving: stop it, move its data directory \
+         aside, and start it with --rejoin"
     } else {
-        "nobody can tell which is right: save a snapshot of each, and compare them"
+        "no majority decides which is correct: save a snapshot of each and compare them"
     };
     let plural = if others.len() == 1 { "node" } else { "nodes" };
     format!(

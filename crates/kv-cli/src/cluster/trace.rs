@@ -98,21 +98,21 @@ fn add_disk_times(stages: &mut [Row], index: u64, client: &Client) {
 fn print(way: &Way, out: &mut impl Write) -> std::io::Result<()> {
     let Way { leader, stages, whole_micros } = way;
     let mut line = |micros: u64, what: &str| writeln!(out, "{:>10} ms  {what}", millis(micros));
-    line(0, &format!("node {leader}, which leads, takes the write and sends it to the others"))?;
+    line(0, &format!("node {leader} (leader) receives the write and sends it to the followers"))?;
     for Row { after_micros, event, node, disk_micros } in stages {
         let what = match (*event, node) {
             ("durable", Some(node)) if node == leader => format!("node {node} has it on disk"),
             ("durable", Some(node)) => {
-                format!("node {node} has it on disk, and its answer has arrived")
+                format!("node {node} has it on disk, and its acknowledgement has arrived")
             }
             ("committed", _) => "it is committed: a majority has it on disk".to_owned(),
             ("applied", _) => format!("node {leader} applies it, and the write is done"),
             (other, _) => other.to_owned(),
         };
-        let disk = disk_micros.map(|it| format!(" (its disk took {} ms)", millis(it)));
+        let disk = disk_micros.map(|it| format!(" (disk sync took {} ms)", millis(it)));
         line(*after_micros, &(what + &disk.unwrap_or_default()))?;
     }
-    line(*whole_micros, "from the client and back, by its own clock")
+    line(*whole_micros, "round trip, as measured by the client")
 }
 
 fn millis(micros: u64) -> String {

@@ -148,15 +148,15 @@ pub(crate) fn run_with_parent(parent: u32, command: &[OsString]) -> Failure {
         return Failure::Program(CANNOT_RUN);
     }
     let Some((program, arguments)) = command.split_first() else {
-        return Failure::Usage("there is no program to run".into());
+        return Failure::Usage("no command to run".into());
     };
     let error = Command::new(program).args(arguments).exec();
     let is_missing = error.kind() == io::ErrorKind::NotFound;
     let program = escape::visible(program.as_bytes());
-    eprintln!("kv-cli: {program} cannot be run: {error}");
+    eprintln!("kv-cli: cannot run {program}: {error}");
     Failure::Program(if is_missing { NO_SUCH_PROGRAM } else { CANNOT_RUN })
 }
 
 fn cannot_run(error: &io::Error) -> Failure {
-    Failure::Usage(format!("the program cannot be run: {error}"))
+    Failure::Usage(format!("cannot run the command: {error}"))
 }

@@ -38,7 +38,7 @@ pub(crate) fn run(
                     print(out, format, &lease.lease, &lease)
                 }
                 LeaseReply::Exists { id } => {
-                    Err(Failure::Comparison(format!("there is a lease {} already", text(id))))
+                    Err(Failure::Comparison(format!("lease {} already exists", text(id))))
                 }
                 reply => Err(unexpected(&reply)),
             }
@@ -103,7 +103,7 @@ fn time_to_live(
         return Err(Failure::NotFound);
     };
     if more {
-        warn!("not all keys fit the answer");
+        warn!("the list of keys is truncated: it does not fit in one response");
     }
     if format == Format::Json {
         let keys = keys.iter().map(|key| json_text(key));
@@ -133,7 +133,7 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
         let LeaseReply::Leases { ids, more } =
             client.query_leases(LeaseQuery::List { after })?.reply
         else {
-            return Err(Failure::Usage("the server sent an unexpected answer".into()));
+            return Err(Failure::Usage("unexpected response from the server".into()));
         };
         let is_over = !more || ids.is_empty();
         all.extend(ids);
@@ -168,7 +168,7 @@ fn print(
 }
 
 fn unexpected(reply: &LeaseReply) -> Failure {
-    Failure::Usage(format!("the server sent an unexpected answer: {reply:?}"))
+    Failure::Usage(format!("unexpected response from the server: {reply:?}"))
 }
 
 #[derive(Serialize)]

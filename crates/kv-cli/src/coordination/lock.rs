@@ -68,7 +68,7 @@ fn gave_up() -> Failure {
     if interrupt::is_pending() {
         return Failure::Interrupted;
     }
-    Failure::Comparison("another one holds it, and --wait is over".into())
+    Failure::Comparison("the lock is held by another process, and --wait has elapsed".into())
 }
 
 /// Runs the command, or waits for a signal if there is none.

@@ -60,7 +60,7 @@ impl<R: BufRead> Lines<R> {
             let left = MAX_LINE_BYTES.saturating_sub(self.bytes.len() as u64);
             if left == 0 {
                 return Err(Failure::Usage(format!(
-                    "a line of more than {MAX_LINE_BYTES} bytes: is this a list of commands?"
+                    "line is longer than {MAX_LINE_BYTES} bytes: is this the right file?"
                 )));
             }
             let read = self.input.by_ref().take(left).read_until(b'\n', &mut self.bytes);
@@ -117,7 +117,7 @@ fn decode(encoding: Encoding, bytes: &[u8]) -> Result<Vec<u8>, String> {
     let text = char::decode_utf16(units).collect::<Result<String, _>>().ok();
     // UTF-32 begins like UTF-16, and has zeros next to each letter.
     let text = text.filter(|text| rest.is_empty() && !text.contains('\0'));
-    let text = text.ok_or("the script begins as UTF-16, which this line is not: save it as UTF-8");
+    let text = text.ok_or("the file starts as UTF-16, but this line is invalid: save it as UTF-8");
     Ok(text?.into_bytes())
 }
 

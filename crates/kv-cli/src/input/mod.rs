@@ -25,15 +25,15 @@ impl Input {
         match self {
             Self::Free => Ok(()),
             Self::Taken => Err(Failure::Usage(format!(
-                "{what} is read from standard input, where the commands come from already: use it \
-                 in a command of its own, as in: {example}"
+                "cannot read {what} from standard input, which already supplies the commands: run \
+                 this as a separate command, as in: {example}"
             ))),
         }
     }
 
     /// Reads all of standard input, up to a size that no server accepts.
     pub(crate) fn read_value(self) -> Result<Vec<u8>, Failure> {
-        self.expect_free("the value -", "kv-cli put KEY - < FILE")?;
+        self.expect_free("the value", "kv-cli put KEY - < FILE")?;
         let mut value = Vec::new();
         let most = MAX_FRAME_BYTES as u64 + 1;
         io::stdin().lock().take(most).read_to_end(&mut value).map_err(Failure::Input)?;

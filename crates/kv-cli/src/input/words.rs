@@ -33,7 +33,7 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, String> {
 /// be one long line, or one long comment.
 pub(crate) fn expect_one_line(text: &[u8]) -> Result<(), String> {
     if text.trim_ascii_end().contains(&b'\r') {
-        return Err("text follows a carriage return: end lines with a newline".into());
+        return Err("unexpected text after a carriage return: end lines with a newline".into());
     }
     Ok(())
 }
@@ -58,7 +58,7 @@ fn unquoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Stri
     }
     // An example is {"a":"b\"c"}, which would be invalid JSON without its backslash.
     if has_quote && has_escape {
-        return Err(format!("a backslash between quotes would get lost: {ADVICE}"));
+        return Err(format!("the backslash between the quotes would be lost: {ADVICE}"));
     }
     Ok(rest)
 }
@@ -68,7 +68,7 @@ fn unquoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Stri
 fn after_quote(rest: &[u8]) -> Result<&[u8], String> {
     match rest {
         [byte, ..] if !byte.is_ascii_whitespace() => {
-            Err(format!("text follows the closing quote: {ADVICE}"))
+            Err(format!("unexpected text after the closing quote: {ADVICE}"))
         }
         rest => Ok(rest),
     }
@@ -101,11 +101,9 @@ fn double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8],
             [b'\\', b'x', high, low, after @ ..] => (hex(*high, *low)?, after),
             [b'\\', byte @ (b'"' | b'\\'), after @ ..] => (*byte, after),
             [b'\\', ..] => {
-                return Err(
-                    "in double quotes a backslash makes \\\" \\\\ \\n \\t or \\x00: write \\\\ \
-                            for a backslash, or use single quotes"
-                        .into(),
-                );
+                return Err("invalid escape in double quotes (valid: \\\" \\\\ \\n\
+                      \\t \\x00): use \\\\ for a backslash, or use single quotes"
+                    .into());
             }
             [byte, after @ ..] => (*byte, after),
         };
@@ -123,10 +121,7 @@ fn hex(high: u8, low: u8) -> Result<u8, String> {
 }
 
 fn unclosed(quote: char) -> String {
-    format!(
-        "the quote {quote} is not closed: write another one at the end of the word, or \\{quote} \
-         for a quote that belongs to the value"
-    )
+    format!("unterminated quote {quote}: add a closing quote, or use \\{quote} for a literal one")
 }
 
 #[cfg(test)]

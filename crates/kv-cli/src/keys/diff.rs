@@ -31,7 +31,7 @@ pub(crate) fn diff(
     let to = args.to.map_or_else(|| kv.revision(), |to| Ok(Revision::new(to)))?;
     if from > to {
         return Err(Failure::Usage(format!(
-            "revision {from} is not before revision {to}: give the earlier one to --from"
+            "revision {from} is not before revision {to}: pass the earlier one to --from"
         )));
     }
     let at = |revision| {

@@ -34,9 +34,7 @@ pub(crate) fn shown(args: &GetArgs, format: Format) -> Result<Shown, Failure> {
     let GetArgs { selection, view, raw, .. } = args;
     Ok(match format {
         Format::Json | Format::Table if *raw => {
-            return Err(Failure::Usage(
-                "--raw prints a value and nothing else: leave out --output json".into(),
-            ));
+            return Err(Failure::Usage("--raw prints only the value: remove --output".into()));
         }
         _ if *raw => Shown::Raw,
         _ if view.keys_only => Shown::Key,

@@ -59,7 +59,7 @@ pub(crate) fn run(
     if reply.succeeded {
         Ok(())
     } else if script.otherwise.is_empty() {
-        Err(Failure::Comparison("a comparison does not hold".into()))
+        Err(Failure::Comparison("a comparison failed".into()))
     } else {
         Err(Failure::Otherwise)
     }
@@ -83,7 +83,9 @@ fn print(
                 written(printer.end(out))?;
                 let (kvs, count) = (reply.kvs.len(), reply.count);
                 if reply.more && args.view.limit.is_none() {
-                    warn!("only {kvs} of {count} keys fit the answer: read the others with get");
+                    warn!(
+                        "only {kvs} of {count} keys fit in the response: use get to read the rest"
+                    );
                 }
             }
             (StepArgs::Put(args), OperationReply::Put(reply)) => written(args.print(out, reply))?,
@@ -165,7 +167,7 @@ impl Script {
                 Box::new(Cursor::new(text.as_bytes().to_vec()))
             }
             [file] => Box::new(File::open(file).map_err(|error| {
-                Failure::Usage(format!("{} cannot be read: {error}", file.display()))
+                Failure::Usage(format!("cannot read {}: {error}", file.display()))
             })?),
             _ => {
                 let words: Vec<_> = args.words.into_iter().map(OsString::into_vec).collect();
@@ -205,7 +207,7 @@ impl Script {
         while let [first, after @ ..] = rest {
             let Some(keyword) = Keyword::of(first, *last) else {
                 return Err(Failure::Usage(format!(
-                    "{:?} begins no statement: write if, then or else before it",
+                    "unexpected {:?}: a statement starts with 'if', 'then' or 'else'",
                     String::from_utf8_lossy(first)
                 )));
             };
@@ -257,7 +259,9 @@ impl Script {
 
     fn transaction(&self) -> Result<Transaction<'_>, Failure> {
         if self.then.is_empty() && self.otherwise.is_empty() {
-            return Err(Failure::Usage("the transaction does nothing: add a then".into()));
+            return Err(Failure::Usage(
+                "the transaction has no operations: add a 'then' statement".into(),
+            ));
         }
         let compare: Vec<_> = self.conditions.iter().map(Condition::compare).collect();
         Ok(Transaction::new(compare, operations(&self.then)).or_else(operations(&self.otherwise)))
@@ -377,7 +381,7 @@ fn operator(text: &str) -> Result<Operator, String> {
         "!=" => Ok(Operator::NotEqual),
         "<" => Ok(Operator::Less),
         ">" => Ok(Operator::Greater),
-        _ => Err("write =, !=, < or > between blanks".into()),
+        _ => Err("expected =, !=, < or >, surrounded by spaces".into()),
     }
 }
 

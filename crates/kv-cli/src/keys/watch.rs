@@ -83,7 +83,7 @@ fn execute(command: &[OsString], event: &Event) -> Result<(), Failure> {
     let status = child.wait().map_err(|error| cannot_run(program, &error))?;
     if !status.success() {
         let revision = event.kv.mod_revision;
-        warn!("{} ended with {status} for revision {revision}", program.display());
+        warn!("{} failed for revision {revision} ({status})", program.display());
     }
     Ok(())
 }
@@ -95,5 +95,5 @@ fn variable(bytes: &[u8]) -> OsString {
 }
 
 fn cannot_run(program: &OsString, error: &io::Error) -> Failure {
-    Failure::Usage(format!("{} cannot be run: {error}", program.display()))
+    Failure::Usage(format!("cannot run {}: {error}", program.display()))
 }

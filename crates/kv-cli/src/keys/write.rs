@@ -101,9 +101,9 @@ fn guarded<T>(
         }
         Some(done) => match expected(done) {
             Some(reply) => Ok(Answer { header, reply }),
-            None => Err(Failure::Comparison("the server sent an unexpected answer".into())),
+            None => Err(Failure::Comparison("unexpected response from the server".into())),
         },
-        None => Err(Failure::Comparison("the server sent no answer".into())),
+        None => Err(Failure::Comparison("empty response from the server".into())),
     }
 }
 
@@ -141,7 +141,8 @@ impl DeleteChange {
             (true, _) => Ok(Range::prefix(b"")),
             // The usual cause is an unset shell variable.
             (false, []) if self.selection.is_of_many() => Err(Failure::Usage(
-                "KEY is empty, so this could delete every key: name a key, or give --all alone"
+                "KEY is empty, so this could delete every key: specify a key, or use --all by \
+                 itself"
                     .into(),
             )),
             (false, key) => self.selection.range(key),

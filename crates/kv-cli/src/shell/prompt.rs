@@ -44,7 +44,7 @@ pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
         // The file does not exist the first time.
         let _ = editor.load_history(path);
     }
-    println!("Type help for the commands, quit to leave.");
+    println!("Quorate prompt. Type 'help' for a list of commands, or 'quit' to exit.");
     loop {
         match editor.readline(PROMPT) {
             Ok(line) => {
@@ -63,7 +63,7 @@ pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
                 not_text().report();
             }
             Err(error) => {
-                warn!("the terminal cannot be read any more: {error}");
+                warn!("cannot read from the terminal: {error}");
                 break;
             }
         }
@@ -91,8 +91,8 @@ fn carry_out(session: &mut Session, lines: &str) -> Next {
 
 fn not_text() -> Failure {
     Failure::Usage(
-        "what was typed is not UTF-8, and the line is dropped: set the terminal to UTF-8, or write \
-         such a byte as in \"\\xff\""
+        "the input is not valid UTF-8 and was discarded: set the terminal to UTF-8, or escape such \
+         bytes as in \"\\xff\""
             .to_owned(),
     )
 }
@@ -109,7 +109,7 @@ type PromptEditor = Editor<Completion, DefaultHistory>;
 fn editor(session: &Session) -> Result<PromptEditor, Failure> {
     let config = rustyline::Config::builder().auto_add_history(false).build();
     let unusable =
-        |error: ReadlineError| Failure::Usage(format!("the terminal cannot be used: {error}"));
+        |error: ReadlineError| Failure::Usage(format!("cannot use the terminal: {error}"));
     let mut editor = PromptEditor::with_config(config).map_err(unusable)?;
     let keys = session.kv()?.and_options(Options { timeout: COMPLETION_TIMEOUT });
     editor.set_helper(Some(Completion { names: commands::names(), keys }));
@@ -122,7 +122,7 @@ fn remember(editor: &mut PromptEditor, line: &str, history: &mut Option<PathBuf>
     let Some(path) = history else { return };
     let made = path.parent().map_or(Ok(()), fs::create_dir_all).map_err(ReadlineError::from);
     if let Err(error) = added.and(made).and_then(|()| editor.append_history(path)) {
-        warn!("the history cannot be kept in {}: {error}", path.display());
+        warn!("cannot save the command history to {}: {error}", path.display());
         *history = None;
     }
 }

@@ -30,8 +30,8 @@ pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
         if is_text && line.as_ref().is_ok_and(|line| str::from_utf8(line).is_err()) {
             is_text = false;
             warn!(
-                "line {number} is not UTF-8, and its bytes are taken as they are: if it is text, \
-                 save the script as UTF-8"
+                "line {number} is not valid UTF-8 and is used byte for byte: if it is meant to be \
+                 text, save the script as UTF-8"
             );
         }
         match line.and_then(|line| carry_out(session, &line)) {

@@ -132,7 +132,7 @@ impl Session {
         let compact = match (args.revision, args.keep) {
             (Some(revision), _) => Compact::Revision(Revision::new(revision)),
             (None, Some(keep)) => Compact::Keep(keep),
-            (None, None) => return Err(Failure::Usage("give --revision or --keep".into())),
+            (None, None) => return Err(Failure::Usage("specify --revision or --keep".into())),
         };
         let mut answer = self.client.compact(compact).map_err(Failure::Write)?;
         let compacted = answer.reply.compacted;

@@ -64,7 +64,7 @@ pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result
         let after = last
             .as_ref()
             .map_or_else(String::new, |key| format!(" --after {}", escape::for_shell(key)));
-        format!("to continue, add: --revision {revision}{after}")
+        format!("to resume, add: --revision {revision}{after}")
     };
     for pair in kv.pairs(range) {
         let pair = match pair {
@@ -98,12 +98,12 @@ pub(crate) fn import(
         return migrate::run(&args.takeover, client, format, out);
     };
     let (source, total): (Box<dyn Read>, u64) = if file.as_os_str() == "-" {
-        input.expect_free("the file -", "kv-cli import - < FILE")?;
+        input.expect_free("the file", "kv-cli import - < FILE")?;
         (Box::new(io::stdin()), 0)
     } else {
         let path = file.display();
         let file = File::open(file)
-            .map_err(|error| Failure::Usage(format!("{path} cannot be read: {error}")))?;
+            .map_err(|error| Failure::Usage(format!("cannot read {path}: {error}")))?;
         let total = file.metadata().map_or(0, |metadata| metadata.len());
         (Box::new(file), total)
     };
@@ -113,7 +113,7 @@ pub(crate) fn import(
     // The number of lines that are certainly stored.
     let mut stored = args.skip;
     let partial = |failure: Failure, stored: u64| {
-        Failure::Partial(Box::new(failure), format!("to continue, add: --skip {stored}"))
+        Failure::Partial(Box::new(failure), format!("to resume, add: --skip {stored}"))
     };
     for line in Lines::new(BufReader::new(source)) {
         if interrupt::is_pending() {
@@ -127,7 +127,7 @@ pub(crate) fn import(
             continue;
         }
         let pair = parse(text).map_err(|why| {
-            partial(Failure::Usage(format!("line {number} is no key and value: {why}")), stored)
+            partial(Failure::Usage(format!("line {number} is not a valid record: {why}")), stored)
         })?;
         if !import.fits(&pair) {
             import.store().map_err(|error| partial(Failure::Write(error), stored))?;
@@ -157,7 +157,7 @@ fn parse(line: &[u8]) -> Result<Pair, String> {
     let bytes = |text: String, encoding: Option<String>| match encoding.as_deref() {
         None => Ok(text.into_bytes()),
         Some("base64") => STANDARD.decode(text).map_err(|error| error.to_string()),
-        Some(other) => Err(format!("the encoding {other:?} is unknown: write base64")),
+        Some(other) => Err(format!("unknown encoding {other:?}: only base64 is supported")),
     };
     Ok((bytes(record.key, record.key_encoding)?, bytes(record.value, record.encoding)?))
 }

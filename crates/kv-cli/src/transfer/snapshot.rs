@@ -46,11 +46,11 @@ pub(crate) fn run(
     let file = &args.file;
     if file.is_dir() {
         let file = file.display();
-        return Err(Failure::Usage(format!("{file} is a directory: name a file in it")));
+        return Err(Failure::Usage(format!("{file} is a directory: specify a file name")));
     }
     if !args.force && file.symlink_metadata().is_ok() {
         return Err(Failure::Usage(format!(
-            "{} already exists: choose another name, or replace it with --force",
+            "{} already exists: choose another name, or overwrite it with --force",
             file.display()
         )));
     }
@@ -111,8 +111,8 @@ fn partial_name(target: &Path, number: u32) -> PathBuf {
 fn warn_about_other_save(first: &Path, own: &Path) {
     let _ = writeln!(
         io::stderr(),
-        "kv-cli: {} exists and belongs to another save that is running or was killed: this save \
-         writes {} instead. Remove the other file if its save is not running",
+        "kv-cli: {} belongs to another save that is still running or was killed, so this one \
+         writes to {} instead. Remove the old file if that save is no longer running",
         first.display(),
         own.display()
     );
@@ -146,14 +146,14 @@ impl Partial {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => {
                     let path = path.display();
-                    let what = format!("{path} cannot be created: {error}; choose another place");
+                    let what = format!("cannot create {path}: {error}; choose another location");
                     return Err(Failure::Usage(what));
                 }
             }
         }
         Err(Failure::Usage(format!(
-            "{} and {} more like it exist and belong to saves that are running or were killed: \
-             remove those whose saves are not running",
+            "{} and {} similar files belong to saves that are still running or were killed: remove \
+             the ones that are no longer in use",
             first.display(),
             MAX_PARTIALS - 1
         )))

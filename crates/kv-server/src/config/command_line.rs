@@ -3,22 +3,29 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use flags::{Configuration, ConfigurationError, ConfigurationFlags, whole};
+use kv_proto::FEATURE_LEVEL;
 
 use super::options::{MemberOptions, NodeOptions};
 use super::timing::TimingMode;
 
-/// A node of a replicated key-value store.
+/// What `--version` prints after the name of the binary.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!("{} (Quorate, feature level {FEATURE_LEVEL})", env!("CARGO_PKG_VERSION"))
+});
+
+/// Run a node of Quorate, a replicated key-value store
 ///
-/// Without flags, the node is a cluster of its own with its data in ./kv-data. For a larger
-/// cluster, give every node the same --cluster, and its own --node-id and --data-dir. Each option
-/// can also be a variable, such as KV_DATA_DIR, or a line in the file of --config.
+/// Without flags, this starts a single-node cluster that stores its data in ./kv-data. For a larger
+/// cluster, give every node the same --cluster and its own --node-id and --data-dir. Every option
+/// can also be set in an environment variable, such as KV_DATA_DIR, or in the --config file.
 ///
-/// Ctrl-C or SIGTERM stops the node in order; a second one ends it at once.
+/// Ctrl-C or SIGTERM shuts the node down gracefully; a second signal terminates it immediately.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "kv-server", version, max_term_width = 100)]
+#[command(name = "kv-server", version = VERSION.as_str(), max_term_width = 100)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Options {
     /// The subcommand, if the program should not serve.
@@ -53,46 +60,46 @@ impl Options {
 /// A subcommand.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Start three nodes with some keys, and a prompt; everything is gone at the end
+    /// Start a temporary three-node cluster with sample keys, and open a prompt
     Demo(DemoOptions),
-    /// Examine the log of a stopped node
+    /// Inspect the log of a stopped node
     Log {
         /// The action.
         #[command(subcommand)]
         command: LogCommand,
     },
-    /// Check a snapshot that 'kv-cli snapshot save' has written
+    /// Verify a snapshot written by 'kv-cli snapshot save'
     Snapshot {
         /// The action.
         #[command(subcommand)]
         command: SnapshotCommand,
     },
-    /// Create a node of a new cluster from a snapshot
+    /// Restore a snapshot into the data directory of a new cluster's node
     ///
     /// Run this once for each member of the new cluster, with the same snapshot, --cluster, --token
-    /// and --bump-revision. Then start the nodes as usual. They form a new cluster, even at the old
-    /// addresses: nodes of the old cluster cannot join it.
+    /// and --bump-revision. Then start the nodes as usual. They form a new cluster even if they
+    /// reuse the old addresses, so nodes of the old cluster cannot join it.
     Restore(RestoreOptions),
     /// Turn one surviving node into a new cluster
     ///
-    /// Use this if a majority of the cluster is lost for ever. The command describes the data of
-    /// this node and what may be missing, and asks for confirmation. Then it treats all entries in
-    /// the log as committed, and makes the node the only member of a new cluster. The old files
-    /// stay beside the new ones. A recent snapshot may have more data: compare the indexes. Old
-    /// revisions are kept; start the node with its usual flags.
+    /// Use this when a majority of the nodes is permanently lost. The command shows what data this
+    /// node has and what may be missing, and asks for confirmation. It then treats every log entry
+    /// as committed, and makes the node the only member of a new cluster. The old files and old
+    /// revisions are kept. A recent snapshot may contain more data, so compare the indexes first.
+    /// Afterwards, start the node with its usual flags.
     Recover(RecoverOptions),
 }
 
 /// The actions on a log.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LogCommand {
-    /// Print every record of the log in a data directory, and any damage
+    /// Print every log record, and any corruption
     Inspect {
         /// The data directory of the node
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Read the whole log in a data directory, and print whether it is intact
+    /// Check the entire log for corruption
     ///
     /// The exit code is 0 if the log is intact, and 1 if not.
     Verify {
@@ -105,7 +112,7 @@ pub enum LogCommand {
 /// The actions on a snapshot.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Check a whole snapshot, and print what it contains or where it is damaged
+    /// Check an entire snapshot, and print a summary or the location of any corruption
     ///
     /// The exit code is 0 if the snapshot is intact, and 1 if not.
     Verify {
@@ -118,7 +125,7 @@ pub enum SnapshotCommand {
 /// The flags of `demo`.
 #[derive(Clone, Debug, Args)]
 pub struct DemoOptions {
-    /// 'demo' is slow enough to watch each election and each commit
+    /// Timing preset
     #[arg(long, value_name = "MODE", value_enum, default_value_t)]
     pub timing_mode: TimingMode,
 }
@@ -134,7 +141,7 @@ pub struct RestoreOptions {
     #[command(flatten)]
     pub member: MemberOptions,
 
-    /// Any word, to distinguish this cluster from another one that is restored from the same
+    /// An arbitrary string that distinguishes this cluster from others restored from the same
     /// snapshot with the same members
     #[arg(long, value_name = "WORD", default_value = "", hide_default_value = true)]
     pub token: String,
@@ -167,10 +174,11 @@ pub struct RecoverOptions {
 /// The flags for the first revision of a restored or recovered cluster.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct RevisionOptions {
-    /// Continue this many revisions above the last one in the data
+    /// Advance the revision by N beyond the last one in the data
     ///
-    /// Give more than the old cluster can have made since: otherwise revisions and fencing tokens
-    /// are used twice. The default is a million for each second since the data was current.
+    /// N must exceed the number of revisions the old cluster may have created since; otherwise
+    /// revisions and fencing tokens are reused. The default is one million for each second of the
+    /// data's age.
     // etcd's revisions are signed, and the cluster needs room to go on.
     #[arg(long, value_name = "N", value_parser = whole(1..=1_u64 << 60))]
     pub bump_revision: Option<u64>,

@@ -24,9 +24,11 @@ impl FromStr for Members {
         // A list with some of the ids is probably a mistake, and would join the wrong nodes.
         let named = text.matches('=').count();
         if named != 0 && named != addresses.len() {
-            return Err("some members have an id and some have none: give all of them one, as in \
-                        1=HOST:PORT, or none"
-                .into());
+            return Err(
+                "only some members have an ID: give every member one, as in 1=HOST:PORT, or omit \
+                 all IDs"
+                    .into(),
+            );
         }
         Ok(Self { addresses: addresses.into_iter().collect(), id: None })
     }
@@ -127,7 +129,7 @@ mod tests {
     fn bad_members_are_refused_with_their_value() {
         let said = |text: &str| text.parse::<Members>().unwrap_err();
         assert!(said("1=a:1,1=b:2").contains("id 1 is given twice"));
-        assert!(said("1=a:1,b:2").contains("some have none"));
+        assert!(said("1=a:1,b:2").contains("only some members"));
         assert!(said("1=a").contains("HOST:PORT"));
     }
 }

@@ -21,8 +21,7 @@ impl FromStr for Origins {
                 Ok(origin.to_owned())
             } else {
                 Err(format!(
-                    "{text:?} is not the origin of a page: write https://HOST or \
-                             https://HOST:PORT"
+                    "{text:?} is not a valid origin: use https://HOST or https://HOST:PORT"
                 ))
             }
         };

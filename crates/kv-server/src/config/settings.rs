@@ -232,8 +232,8 @@ fn timing(options: &TimingOptions) -> Timing {
 fn own_address(members: &Members, node_id: u64) -> Result<&Address, SettingsError> {
     members.address(node_id).ok_or_else(|| {
         SettingsError(format!(
-            "--node-id {node_id} is not in --cluster, which has the ids {}: give this node one of \
-             them, or add it to the list on every node",
+            "--node-id {node_id} is not in --cluster, which has the IDs {}: use one of those, or \
+             add this node to the list on every node",
             members.ids()
         ))
     })
@@ -250,8 +250,8 @@ fn check_own_address(listed: &Address, bind: &Address, node_id: u64) -> Result<(
     }
     Err(SettingsError(format!(
         "--bind is {bind}, but --cluster lists node {node_id} at {listed}, where the other nodes \
-         will look for it: make the two equal, or leave --bind out; if the port is mapped, add \
-         --advertise {listed}"
+         will look for it: use the same address in both, or omit --bind; if the port is mapped, \
+         add --advertise {listed}"
     )))
 }
 
@@ -266,7 +266,7 @@ fn check_advertised(
     }
     Err(SettingsError(format!(
         "--advertise is {advertised}, but --cluster lists node {node_id} at {listed}, where the \
-         other nodes will look for it: make the two equal"
+         other nodes will look for it: use the same address in both"
     )))
 }
 
@@ -276,8 +276,8 @@ fn check_overlap(client: &Address, raft: &Address) -> Result<(), SettingsError> 
         return Ok(());
     }
     Err(SettingsError(format!(
-        "clients would be served at {client}, which overlaps with the Raft address {raft}: choose \
-         another --client-port-offset, --client-bind or --client-advertise"
+        "the client address {client} overlaps with the Raft address {raft}: change \
+         --client-port-offset, --client-bind or --client-advertise"
     )))
 }
 
@@ -286,7 +286,8 @@ fn more_client_binds(all: &[Address], raft: &Address) -> Result<Vec<SocketAddr>,
     let check = |(at, address): (usize, &Address)| {
         check_overlap(address, raft)?;
         if let Some(earlier) = all[..at].iter().find(|earlier| overlap(earlier, address)) {
-            let why = format!("--client-bind {address} overlaps with {earlier}: leave one out");
+            let why =
+                format!("--client-bind {address} overlaps with {earlier}: remove one of them");
             return Err(SettingsError(why));
         }
         resolve("--client-bind", address)
@@ -303,7 +304,7 @@ fn check_file_size(flag: &str, size: Size) -> Result<(), SettingsError> {
     }
     let (least, most) = (Size(least), Size(most));
     Err(SettingsError(format!(
-        "{flag} is {size}: give a multiple of 512 bytes from {least} to {most}"
+        "{flag} is {size}: it must be a multiple of 512 bytes from {least} to {most}"
     )))
 }
 
@@ -319,8 +320,8 @@ fn overlap(raft: &Address, client: &Address) -> bool {
 fn client_port(raft: &Address, offset: u16) -> Result<Address, SettingsError> {
     raft.with_offset(offset).ok_or_else(|| {
         SettingsError(format!(
-            "the client port of {raft} would be {}, above 65535: give a smaller \
-             --client-port-offset, or --client-bind",
+            "the client port of {raft} would be {}, above 65535: lower --client-port-offset, or \
+             use --client-bind",
             u32::from(raft.port()) + u32::from(offset)
         ))
     })

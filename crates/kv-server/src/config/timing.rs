@@ -16,7 +16,7 @@ pub enum TimingMode {
     /// For production: elections within a third of a second
     #[default]
     Fast,
-    /// Ten times slower, to read the log output as it appears
+    /// Ten times slower, so that you can follow the log output
     Debug,
     /// Slow enough to watch each election and each commit
     Demo,
@@ -129,14 +129,14 @@ impl fmt::Display for TimingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let flags = match self {
             Self::ZeroEventLoopDelay => {
-                return write!(f, "--event-loop-delay is zero: give it at least 1ms");
+                return write!(f, "--event-loop-delay is zero: it must be at least 1ms");
             }
             Self::EventLoopTooSlow { event_loop_delay, heartbeat_interval } => {
                 return write!(
                     f,
-                    "the event loop would handle messages every {event_loop_delay:?}, more slowly \
-                     than heartbeats arrive, every {heartbeat_interval:?}: give a shorter \
-                     --event-loop-delay or a longer --heartbeat-interval"
+                    "the event loop would handle messages every {event_loop_delay:?}, but \
+                     heartbeats arrive every {heartbeat_interval:?}: lower --event-loop-delay or \
+                     raise --heartbeat-interval"
                 );
             }
             Self::Bound(error) => {
@@ -169,7 +169,7 @@ impl FromStr for Span {
     fn from_str(text: &str) -> Result<Self, String> {
         let span = flags::duration(text)?;
         if span > LONGEST {
-            return Err("it is longer than a day: give a shorter duration".to_owned());
+            return Err("must not be longer than a day".to_owned());
         }
         Ok(Self(span))
     }

@@ -30,7 +30,7 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
         raft_storage::verify(&FileDisk::existing(dir)?)?;
     let Recovered { start, last, commit, hard_state, torn, damage, .. } = &recovered;
     let (verdict, of_what) = match damage {
-        None => ("whole", "it holds"),
+        None => ("intact", "it holds"),
         Some(_) => ("DAMAGED", "before the damage it holds"),
     };
     writeln!(
@@ -47,8 +47,8 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     if let Some(torn) = torn {
         writeln!(
             out,
-            "a write that a crash cut short lies behind it, at byte {} of {}; nobody was told of \
-             it, and the next start removes it",
+            "the log ends with a torn write at byte {} of {}; it was never acknowledged, and is \
+             discarded at the next start",
             torn.offset_bytes, torn.file
         )?;
     }

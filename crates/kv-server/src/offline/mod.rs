@@ -118,7 +118,7 @@ impl fmt::Display for OfflineError {
             Self::Snapshot { file, offset_bytes, source } => {
                 snapshot::explain(f, file, *offset_bytes, source)
             }
-            Self::Output(error) => write!(f, "standard output cannot be written: {error}"),
+            Self::Output(error) => write!(f, "cannot write to standard output: {error}"),
         }
     }
 }

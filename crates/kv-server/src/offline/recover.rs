@@ -81,8 +81,8 @@ pub fn run(
         "node {node} is now the only member of the new cluster {:016x}, which begins after {}; the \
          old files are in {aside}\n\
          start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
-         Never start the other members of the old cluster again. For a cluster of three, save a \
-         snapshot of this one, and restore it on three new nodes.",
+         Never start the other members of the old cluster again. To get back to three nodes, save \
+         a snapshot of this one and restore it on three new nodes.",
         new.identity.cluster_id,
         new.recovered.last,
         dir.display(),
@@ -91,7 +91,7 @@ pub fn run(
 }
 
 fn confirm(answers: &mut impl BufRead, out: &mut impl Write) -> Result<(), OfflineError> {
-    writeln!(out, "Type yes to make it a cluster of its own:")?;
+    writeln!(out, "Type yes to turn it into a single-node cluster:")?;
     out.flush()?;
     let mut answer = String::new();
     answers.read_line(&mut answer)?;
@@ -99,7 +99,7 @@ fn confirm(answers: &mut impl BufRead, out: &mut impl Write) -> Result<(), Offli
         return Ok(());
     }
     Err(OfflineError::Refused(
-        "nothing was changed, because the answer was not yes: type yes, or give --yes".to_owned(),
+        "not confirmed, so nothing was changed: type yes, or pass --yes".to_owned(),
     ))
 }
 
@@ -160,8 +160,8 @@ impl<'a> Survivor<'a> {
         let behind = match last.saturating_sub(known) {
             0 => "and nothing follows it".to_owned(),
             count => format!(
-                "and what follows it, {}, is taken as committed, although the old cluster may have \
-                 acknowledged nothing of it",
+                "and the rest of the log ({}) will be treated as committed, although the old \
+                 cluster may never have acknowledged it",
                 log_messages::entries(count)
             ),
         };
@@ -170,8 +170,7 @@ impl<'a> Survivor<'a> {
             "{} holds node {} of the cluster {}.\n\
              - The state is stored up to index {}; the log ends at {} (term/index), in term {}.\n\
              - Index {known} is known to be committed, {behind}.\n\
-             - Whatever the other members acknowledged after index {last}, and this one never \
-             received, is lost.",
+             - Any writes that the other members acknowledged after index {last} are lost.",
             dir.display(),
             identity.node_id.get(),
             identity.description,
@@ -180,7 +179,7 @@ impl<'a> Survivor<'a> {
             recovered.hard_state.term,
         )?;
         if let Some(damage) = &recovered.damage {
-            writeln!(out, "- What lies behind the damage is lost as well: {damage}.")?;
+            writeln!(out, "- Everything after the damage is lost as well: {damage}.")?;
         }
         Ok(())
     }

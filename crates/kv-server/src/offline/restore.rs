@@ -74,8 +74,8 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     if !others.is_empty() {
         writeln!(
             out,
-            "Do the same for node {} with the same snapshot and flags, but its own \
-             --node-id and --data-dir, before you start them.",
+            "Before starting the cluster, repeat this for node {} with the same snapshot and \
+             flags, but each with its own --node-id and --data-dir.",
             others.join(" and node ")
         )?;
     }
@@ -97,8 +97,8 @@ fn refuse_used(dir: &Path) -> Result<(), OfflineError> {
     match files::first_in_use(dir) {
         Ok(None) => Ok(()),
         Ok(Some(name)) => Err(OfflineError::Refused(format!(
-            "{} is not empty: it has {}, and restoring never overwrites anything; give a \
-             --data-dir that is empty or not there",
+            "{} is not empty (it contains {}), and restore never overwrites files: use a \
+             --data-dir that is empty or does not exist",
             dir.display(),
             name.display()
         ))),

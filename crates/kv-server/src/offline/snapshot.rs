@@ -16,7 +16,7 @@ use super::OfflineError;
 /// If the file cannot be read, is damaged, or is incomplete.
 pub fn verify(file: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     let (summary, size_bytes) = check(file)?;
-    writeln!(out, "{} is whole, {size_bytes} bytes: {}", file.display(), describe(&summary))?;
+    writeln!(out, "{} is intact, {size_bytes} bytes: {}", file.display(), describe(&summary))?;
     Ok(())
 }
 
@@ -76,12 +76,12 @@ pub(crate) fn explain(
         }
         SnapshotError::OutOfOrder { due, came } => write!(
             f,
-            "{file} is damaged at byte {offset_bytes}: piece {came} stands where piece {due} \
-             belongs; {OTHER}"
+            "{file} is damaged at byte {offset_bytes}: expected piece {due} but found piece \
+             {came}; {OTHER}"
         ),
         SnapshotError::Unfinished { due } => write!(
             f,
-            "{file} ends at byte {offset_bytes}, before piece {due}: it is not whole; {OTHER}"
+            "{file} ends at byte {offset_bytes}, before piece {due}: it is truncated; {OTHER}"
         ),
         SnapshotError::Source(error) => match error.kind() {
             // The data is malformed. At offset 0, the file is probably no snapshot.
@@ -96,7 +96,7 @@ pub(crate) fn explain(
             }
             ErrorKind::UnexpectedEof => write!(
                 f,
-                "{file} ends within the piece at byte {offset_bytes}: it is not whole; {OTHER}"
+                "{file} ends within the piece at byte {offset_bytes}: it is truncated; {OTHER}"
             ),
             _ => write!(f, "{file} cannot be read at byte {offset_bytes}: {error}; {OTHER}"),
         },

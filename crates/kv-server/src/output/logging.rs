@@ -14,10 +14,10 @@ use serde_json::json;
 /// How lines of the log are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people
+    /// Human-readable text
     #[default]
     Text,
-    /// One object per line, with time, level and message
+    /// One JSON object per line, with time, level and message
     Json,
 }
 

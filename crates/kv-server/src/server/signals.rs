@@ -74,7 +74,7 @@ impl SignalThread {
     pub fn finish(self) {
         self.handle.close();
         if self.thread.join().is_err() {
-            log::error!("the thread that waits for signals had panicked");
+            log::error!("the signal handler thread panicked");
         }
     }
 }
@@ -94,7 +94,7 @@ impl Watcher {
                     self.stop("SIGHUP", "");
                 }
                 SIGHUP => self.reload(),
-                SIGINT => self.stop("Ctrl-C", "; a second one ends it at once"),
+                SIGINT => self.stop("Ctrl-C", "; press it again to exit immediately"),
                 // SIGTERM usually comes from a service manager, which needs no advice.
                 _ => self.stop("SIGTERM", ""),
             }
@@ -109,19 +109,19 @@ impl Watcher {
                 let (draining, drained) = bounded(0);
                 limit_stop(drained);
                 print_note(&format_args!(
-                    "{name}: this node finishes the requests under way and stops{advice}"
+                    "{name}: shutting down after in-flight requests complete{advice}"
                 ));
                 stopper.stop_and_report(move || drop(draining));
             }
             Some(_) => {
                 let why = format_args!(
-                    "{name} again: this node ends at once, and requests under way get no answer; \
+                    "{name} again: exiting immediately; in-flight requests get no response, but \
                      acknowledged writes are not lost"
                 );
                 console::exit(FAILURE, &why);
             }
             None => {
-                let why = format_args!("{name}: this node ends before it has served a client");
+                let why = format_args!("{name}: exiting during startup, before serving any client");
                 console::exit(0, &why);
             }
         }
@@ -137,7 +137,7 @@ impl Watcher {
                     ConfigurationError::Flags(error) => error.to_string(),
                     ConfigurationError::Elsewhere(why) => why,
                 };
-                return print_error(&format_args!("SIGHUP: nothing changes: {why}"));
+                return print_error(&format_args!("SIGHUP: configuration not reloaded: {why}"));
             }
         };
         logging::set_verbose(options.node.verbose);
@@ -154,15 +154,15 @@ impl Watcher {
             }
         }
         let effects = [
-            ("new values are in force", now),
+            ("now in effect", now),
             ("proposed to the cluster", proposed),
-            ("these need a restart", at_start),
+            ("restart required", at_start),
         ];
         let effects = effects.iter().filter(|(_, names)| !names.is_empty());
         let said: Vec<_> =
             effects.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
-        let said = if said.is_empty() { "nothing changes".to_owned() } else { said.join("; ") };
-        print_note(&format_args!("SIGHUP: the configuration was read again: {said}"));
+        let said = if said.is_empty() { "no changes".to_owned() } else { said.join("; ") };
+        print_note(&format_args!("SIGHUP: configuration reloaded: {said}"));
         self.configuration = later;
     }
 }
@@ -188,16 +188,14 @@ fn limit_stop(drained: Receiver<()>) {
         let _ = drained.recv_timeout(FIRST_BYTES_TIMEOUT + DRAIN_TIMEOUT);
         thread::sleep(STOP_LIMIT);
         print_error(&format_args!(
-            "this node has not stopped within {STOP_LIMIT:?} and waits no longer: requests under \
-             way get no answer; acknowledged writes are not lost"
+            "graceful shutdown timed out after {STOP_LIMIT:?}: in-flight requests get no response, \
+             but acknowledged writes are not lost"
         ));
         // Gives the console thread time to write the line.
         thread::sleep(Duration::from_millis(50));
         std::process::exit(0);
     };
     if let Err(error) = thread::Builder::new().name("stop-limit".into()).spawn(limit) {
-        warn!(
-            "a stop of this node has no time limit, because the system refuses a thread: {error}"
-        );
+        warn!("cannot start the shutdown timer thread, so shutdown has no timeout: {error}");
     }
 }

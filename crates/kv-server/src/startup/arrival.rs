@@ -99,7 +99,7 @@ pub(super) fn returning(
     let view = loop {
         match View::of(&contact, options.client_port_offset) {
             Ok(view) => break view,
-            Err(why) => debug!("{contact} does not name the members: {why}"),
+            Err(why) => debug!("{contact} did not return the member list: {why}"),
         }
         // It has only just started, or has stopped meanwhile. In either case it must be back.
         thread::sleep(RETRY_PAUSE);
@@ -187,11 +187,11 @@ fn is_of_client(command: &[u8]) -> bool {
 fn second_cluster(dir: &Path, superseded: &Superseded) -> String {
     let first = superseded.contact.as_ref().map(|at| format!(" (it has a member at {at})"));
     format!(
-        "{dir} belongs to a second cluster: this node founded it after it had lost its data \
+        "{dir} belongs to a second cluster: this node bootstrapped it after losing its data \
          directory, and the first cluster still exists{}. The second one has writes or members \
          that the first one lacks, so nothing was discarded. To rejoin the first cluster, move \
-         {dir} away and start this node again. To keep the second one instead, stop the first one \
-         for good and remove {}",
+         {dir} aside and start this node again. To keep the second one instead, shut down the \
+         first one permanently and remove {}",
         first.unwrap_or_default(),
         superseded.marker.display(),
         dir = dir.display(),
@@ -204,11 +204,14 @@ pub(crate) fn restart_if_superseded(dir: &Path, own: NodeId) {
     let (Ok(Some(_)), Ok(program)) = (Superseded::find(dir), std::env::current_exe()) else {
         return;
     };
-    warn!("{own} was a member with another data directory than {}: starting again", dir.display());
+    warn!(
+        "{own} was previously a member with a different data directory than {}: restarting",
+        dir.display()
+    );
     console::finish();
     // Like a crash, this leaves no thread that could still respond to a client or a peer.
     let error = std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();
-    warn!("cannot start again: {error}");
+    warn!("cannot restart: {error}");
 }
 
 /// Why a node cannot take its place in a cluster: a sentence.

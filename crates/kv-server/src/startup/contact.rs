@@ -96,7 +96,7 @@ impl View {
     /// Asks the node that was reached at `address`.
     fn ask(mut connection: Connection, address: &str) -> Result<Self, ConnectionError> {
         let deadline = Deadline::after(TIMEOUT);
-        let unexpected = || ConnectionError::Foreign("a response of another kind".to_owned());
+        let unexpected = || ConnectionError::Foreign("unexpected response type".to_owned());
         // The records come first: the status then has every member that they have.
         let mut records = BTreeMap::new();
         if connection.welcome().version >= MEMBERSHIP_SINCE_VERSION {

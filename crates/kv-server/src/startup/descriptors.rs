@@ -20,7 +20,7 @@ pub(crate) fn raise_limit() -> Option<u64> {
         Ok(()) => limit.maximum,
         Err(error) => {
             let now = limit.current.map_or_else(|| "none".into(), |limit| limit.to_string());
-            warn!("the limit of open files stays at {now}, because it cannot be raised: {error}");
+            warn!("cannot raise the open file limit above {now}: {error}");
             limit.current
         }
     }

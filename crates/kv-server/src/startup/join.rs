@@ -71,7 +71,7 @@ pub(super) fn join(options: &NodeOptions) -> Result<NodeOptions, ArrivalError> {
             }
         }
         if Instant::now() >= remind_at {
-            warn!("this node waits to join the cluster: {}", obstacles.join("; "));
+            warn!("waiting to join the cluster: {}", obstacles.join("; "));
             remind_at = Instant::now() + REMINDER_PAUSE;
         }
         thread::sleep(PAUSE);
@@ -87,7 +87,7 @@ fn attempt(options: &NodeOptions, contact: &Address) -> Result<NodeOptions, Fail
     let as_member = as_member(options, id, &own, &view)?;
     let is_member = view.members.iter().any(|member| member.id == id);
     if !is_member && options.rejoin {
-        let why = format!("no member is at {own}, so none can rejoin there");
+        let why = format!("cannot rejoin, because no member has the address {own}");
         return Err(format!("{why}: correct --bind, or use --replace").into());
     }
     if !is_member || view.records.get(&id).is_some_and(MemberRecord::is_announced) {
@@ -168,7 +168,7 @@ fn add(
     let was_used = view.is_used(id);
     let error = match view.change(MemberCommand::Add { id, raft_address, client_address, role }) {
         Ok(()) => {
-            info!("this node joins the cluster as node {id}");
+            info!("joining the cluster as node {id}");
             return Ok(options);
         }
         Err(ConnectionError::Refused(error)) if error.outcome() == Outcome::NotApplied => error,
@@ -189,9 +189,9 @@ fn add(
 fn check_ports(settings: &Settings) -> Result<(), String> {
     let all = [settings.raft_bind, settings.client_bind];
     all.iter().chain(&settings.more_client_binds).try_for_each(|address| {
-        TcpListener::bind(address).map(drop).map_err(|error| {
-            format!("it cannot listen at {address}: {error}; choose another --bind")
-        })
+        TcpListener::bind(address)
+            .map(drop)
+            .map_err(|error| format!("cannot listen on {address}: {error}; choose another --bind"))
     })
 }
 
@@ -202,7 +202,7 @@ fn own_address(options: &NodeOptions, contact: &Address) -> Result<Address, Fail
         return Ok(address.clone());
     }
     let ip = local_ip([contact.to_string()]);
-    let ip = ip.ok_or_else(|| Failure::Temporary("there is no route to it".to_owned()))?;
+    let ip = ip.ok_or_else(|| Failure::Temporary("no route to host".to_owned()))?;
     Ok(SocketAddr::new(ip, given.map_or(DEFAULT_PORT, Address::port)).into())
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     let (log, recovered) = open(settings, &disk, &options)?;
     if let Some(torn) = &recovered.torn {
         info!(
-            "{}: removed a write that a crash cut short, at byte {}; it was never acknowledged",
+            "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",
             torn.file, torn.offset_bytes
         );
     }
@@ -194,9 +194,9 @@ fn open(
     })?;
     if let Some(Repaired { damage, kept, set_aside }) = opened.repaired {
         error!(
-            "{damage}. This node keeps its log up to index {}, gets the other entries from the \
-             other members, and does not vote until it has them. Damaged files are kept for \
-             inspection: {}",
+            "{damage}. This node keeps its log up to index {}, fetches the rest from the other \
+             members, and does not vote until it has them. Damaged files are kept for inspection: \
+             {}",
             kept.index,
             set_aside.join(", ")
         );

@@ -12,8 +12,8 @@ use raft_net_tcp::StartError as NetworkError;
 use raft_storage::{Damage, OpenError, RepairError};
 
 /// The remedy for a missing or damaged file that the node needs.
-const REPLACE: &str = "Nothing was changed. Put the right file back; or, if all other nodes run, \
-                       move the data directory away and start this node with --rejoin";
+const REPLACE: &str = "Nothing was changed. Put the right file back or, if all other nodes are \
+                       running, move the data directory aside and start this node with --rejoin";
 
 /// The reason why a server did not start.
 #[derive(Debug)]
@@ -133,8 +133,9 @@ impl fmt::Display for StartError {
             Self::ClientPort { address, source } if source.kind() == io::ErrorKind::AddrInUse => {
                 write!(
                     f,
-                    "cannot listen for clients on {address}: another process uses this address; \
-                     stop it, or choose another --client-bind or --client-port-offset"
+                    "cannot listen for clients on {address}: the address is already in use; stop \
+                     the process that uses it, or choose another --client-bind or \
+                     --client-port-offset"
                 )
             }
             Self::ClientPort { address, source } => write!(
@@ -147,32 +148,31 @@ impl fmt::Display for StartError {
             ),
             Self::Open(OpenError::MissingMeta { file }) => write!(
                 f,
-                "{file} is missing, but there is a log beside it, whose owner is unknown now. \
-                 {REPLACE}"
+                "{file} is missing, so the owner of the log next to it is unknown. {REPLACE}"
             ),
             Self::Open(OpenError::OtherCluster { directory, founded_as, cluster }) => write!(
                 f,
                 "{directory} belongs to the cluster founded as '{founded_as}', not to '{cluster}': \
-                 use the same ids in --cluster, with the current addresses, or give this node its \
+                 use the same IDs in --cluster, with the current addresses, or give this node its \
                  own directory"
             ),
             Self::Open(error) => error.fmt(f),
             Self::Damaged { damage, dir } => write!(
                 f,
                 "{damage}. Writes that this node acknowledged may be lost, and the cluster has no \
-                 other member to get them from, so the node does not start. Nothing was changed. \
+                 other member to get them from, so the node cannot start. Nothing was changed. \
                  Examine the log with 'kv-server log inspect {dir}'; then restore the directory \
-                 from a copy"
+                 from a backup"
             ),
             Self::UnfinishedRecovery { dir } => write!(
                 f,
-                "a recovery of {dir} was begun and not finished, so no node starts on it: finish \
-                 it with 'kv-server recover --data-dir {dir}'"
+                "the recovery of {dir} was interrupted, so the node cannot start: finish it with \
+                 'kv-server recover --data-dir {dir}'"
             ),
             Self::UnfinishedRestore { dir } => write!(
                 f,
-                "a restore into {dir} was begun and not finished, so no node starts on it: remove \
-                 the directory, and run 'kv-server restore' again"
+                "the restore into {dir} was interrupted, so the node cannot start: remove the \
+                 directory and run 'kv-server restore' again"
             ),
             Self::Repair(RepairError::HardStateLost { damage, file }) => write!(
                 f,
@@ -196,12 +196,12 @@ impl fmt::Display for StartError {
             ),
             Self::Rejoin(error) => error.fmt(f),
             Self::Members(why) => {
-                write!(f, "{why}; move the state file away, or use the program that wrote it")
+                write!(f, "{why}; move the state file aside, or use the release that wrote it")
             }
             Self::Boot(error) => error.fmt(f),
             Self::Network(NetworkError::PeersOfAnother { file }) => write_other_log(f, file),
             Self::Network(error) => error.fmt(f),
-            Self::Io(error) => write!(f, "a system call failed at the start: {error}"),
+            Self::Io(error) => write!(f, "a system call failed during startup: {error}"),
         }
     }
 }
@@ -210,9 +210,9 @@ impl fmt::Display for StartError {
 fn write_other_log(f: &mut fmt::Formatter<'_>, file: &Path) -> fmt::Result {
     write!(
         f,
-        "{} belongs to another log than the one beside it: entries that this node acknowledged \
-         with that log may be missing here. Put the files of that log back; or, if all other nodes \
-         run, move the data directory away and start this node with --rejoin",
+        "{} belongs to a different log than the one next to it: entries that this node \
+         acknowledged may be missing. Put the original log files back or, if all other nodes are \
+         running, move the data directory aside and start this node with --rejoin",
         file.display()
     )
 }
@@ -222,7 +222,7 @@ fn write_no_state(f: &mut fmt::Formatter<'_>, wrong: &str, log_start: u64) -> fm
     write!(
         f,
         "the state file {wrong}, and the log begins after index {log_start}: it no longer has the \
-         entries to create the state again. {REPLACE}"
+         entries needed to rebuild the state. {REPLACE}"
     )
 }
 
@@ -238,14 +238,14 @@ pub enum RejoinError {
     },
     /// The cluster has no other member from which the node could get its data.
     Alone,
-    /// Some members did not answer.
+    /// Some members did not respond.
     Unanswered {
         /// The members without an answer, with their addresses.
         silent: String,
         /// How long they had.
         timeout: Duration,
     },
-    /// A member refused this node.
+    /// A member rejected this node.
     Refused {
         /// The member.
         peer: NodeId,
@@ -264,33 +264,33 @@ impl fmt::Display for RejoinError {
             Self::StateIsThere { file } => write!(
                 f,
                 "--rejoin needs an empty data directory, but it contains {} without a log: move \
-                 the data directory away",
+                 the data directory aside",
                 file.display()
             ),
             Self::Other(why) => write!(f, "this node cannot rejoin: {why}"),
             Self::Alone => write!(
                 f,
-                "--rejoin gets the data from other members, but this cluster has none: restore a \
-                 backup, or start the node without --rejoin, with no data. If others have joined, \
-                 add --join with the address of one"
+                "--rejoin copies the data from other members, but this cluster has none: restore a \
+                 backup, or start an empty node without --rejoin. If other nodes have joined \
+                 since, add --join with the address of one of them"
             ),
             Self::Unanswered { silent, timeout } => write!(
                 f,
-                "--rejoin needs an answer from every other member, but {silent} did not answer \
+                "--rejoin needs a response from every other member, but {silent} did not respond \
                  within {timeout:?}: start the others first, then try again"
             ),
             Self::Refused { peer, sentence, is_misnamed } => {
                 write!(
                     f,
-                    "--rejoin needs an answer from every other member, but {peer} refused this \
+                    "--rejoin needs a response from every other member, but {peer} rejected this \
                      node: {}",
                     sentence.escape_debug()
                 )?;
                 if *is_misnamed {
                     write!(
                         f,
-                        ". If the cluster was restored, or its addresses have changed, add \
-                         --cluster-id, as 'kv-cli -o json status' shows it for {peer}"
+                        ". If the cluster was restored, or its addresses have changed, add the \
+                         --cluster-id that 'kv-cli -o json status' shows for {peer}"
                     )?;
                 }
                 Ok(())

@@ -100,7 +100,7 @@ fn first_members_follow_a_leader_that_joined_later_and_rejoin_among_the_present_
     // Node 4 may know a term in which node 3 has voted. Node 2 does not matter any more.
     cluster.kill(4);
     let (_, said) = refused(founder(&cluster, 3).arg("--rejoin"));
-    assert!(said.contains("but n4 did not answer"), "{said}");
+    assert!(said.contains("but n4 did not respond"), "{said}");
     cluster.restart_as(4, joiner(&cluster, 4, &[]));
     cluster.restart_as(3, founder(&cluster, 3));
     assert_follows(&cluster, 3);
@@ -174,5 +174,5 @@ fn a_removed_node_stops_although_only_one_other_node_can_tell_it() {
     });
     cluster.kill(1);
     let (_, said) = refused(&mut machine(&cluster, 3));
-    assert!(said.contains("n3 is no member of its cluster any more"), "{said}");
+    assert!(said.contains("n3 is no longer a member of its cluster"), "{said}");
 }

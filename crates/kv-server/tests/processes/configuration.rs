@@ -77,7 +77,7 @@ fn a_check_ends_with_0_or_names_the_line() {
         ("\n\nbind = 127.0.0.1:8080\n", "line 3: ", "\"VALUE\""),
         ("node-id = 1\n[log]\nkeep = 5\n", "line 2: ", "remove the line in brackets"),
         // Values that are right by themselves, but not together.
-        ("node-id = 3\ncluster = \"a:1,b:1\"\n", "line 1", "add it to the list"),
+        ("node-id = 3\ncluster = \"a:1,b:1\"\n", "line 1", "add this node to the list"),
         ("\ncluster-id = 7\njoin = \"a:1\"\n", "line 3", "cannot be used with"),
     ] {
         let (code, said) = check(text);
@@ -86,7 +86,7 @@ fn a_check_ends_with_0_or_names_the_line() {
     }
     let (code, _, said) = run(server().args(["--check-config", "--config", "/nowhere.toml"]));
     assert_eq!(code, Some(2));
-    assert!(said.contains("/nowhere.toml cannot be read"), "{said}");
+    assert!(said.contains("cannot read the configuration file /nowhere.toml"), "{said}");
 }
 
 /// Starts a node whose log goes to a file, and returns both.
@@ -115,7 +115,7 @@ fn sighup_reads_the_configuration_again_and_names_what_needs_a_restart() {
     fs::write(&file, "verbose = true\nclient-delay = '1ms'\n").unwrap();
     send_signal(node.id(), "-HUP");
     let said = wait_for_line(&log, "SIGHUP");
-    assert!(said.contains("in force: verbose; these need a restart: client-delay"), "{said}");
+    assert!(said.contains("in effect: verbose; restart required: client-delay"), "{said}");
 
     fs::write(&file, "keep-time = '90s'\n").unwrap();
     send_signal(node.id(), "-HUP");
@@ -128,7 +128,7 @@ fn sighup_reads_the_configuration_again_and_names_what_needs_a_restart() {
 
     fs::write(&file, "verbose = 3\n").unwrap();
     send_signal(node.id(), "-HUP");
-    let said = wait_for_line(&log, "nothing changes");
+    let said = wait_for_line(&log, "not reloaded");
     assert!(said.contains("node.toml, line 1") && said.contains("true or false"), "{said}");
     assert_eq!(terminate(&mut node, "-TERM").code(), Some(0));
 }
@@ -157,4 +157,11 @@ fn the_program_writes_its_manual_and_completions() {
         assert_eq!((code, said.as_str()), (Some(0), ""), "{kind}");
         assert!(out.contains(part) && out.contains("data"), "{kind}: {out}");
     }
+}
+
+#[test]
+fn the_version_names_the_product_and_the_feature_level() {
+    let (version, level) = (env!("CARGO_PKG_VERSION"), kv_proto::FEATURE_LEVEL);
+    let (_, out, _) = run(server().arg("--version"));
+    assert_eq!(out, format!("kv-server {version} (Quorate, feature level {level})\n"));
 }

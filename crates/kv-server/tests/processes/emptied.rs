@@ -106,11 +106,11 @@ fn a_lost_directory_that_reappears_after_its_replacement_is_refused() {
     fs::rename(&lost, cluster.data(2)).unwrap();
     cluster.spawn(2);
     let said = stopped(&mut cluster, 2);
-    assert!(said.contains("refuses this node"), "{said}");
+    assert!(said.contains("rejects this node"), "{said}");
     // The flag does not help, because the directory has a log, though a wrong one.
     let (code, said) = refused(cluster.command(2).arg("--rejoin").stderr(Stdio::piped()));
     assert_eq!(code, Some(1));
-    assert!(said.contains("refuses this node"), "{said}");
+    assert!(said.contains("rejects this node"), "{said}");
     // Both other nodes refuse it, also after their restart.
     cluster.kill(1);
     cluster.kill(3);

@@ -178,14 +178,14 @@ fn a_stop_that_waits_for_the_disk_has_a_time_limit() {
     });
     send_signal(pid, "-TERM");
     wait_for("the node to say that it stops", || {
-        cluster.said(1).contains("SIGTERM: this node finishes").then_some(())
+        cluster.said(1).contains("SIGTERM: shutting down").then_some(())
     });
     wait_for("the node to end", || has_ended(pid).then_some(()));
     // The exit code is only available after the tracer has detached.
     tracer.abandon();
     assert_eq!(cluster.wait_for_end(1).code(), Some(0), "it was asked to");
     let said = cluster.said(1);
-    assert!(said.contains("waits no longer"), "{said}");
+    assert!(said.contains("shutdown timed out"), "{said}");
     cluster.restart(1);
     assert_all_there(&cluster, 5);
 }
@@ -208,5 +208,5 @@ fn a_second_signal_ends_a_node_at_once() {
     tracer.abandon();
     assert_eq!(cluster.wait_for_end(1).code(), Some(1), "it was not in order");
     let said = cluster.said(1);
-    assert!(said.contains("again: this node ends at once"), "{said}");
+    assert!(said.contains("again: exiting immediately"), "{said}");
 }

@@ -58,7 +58,7 @@ fn status_and_doctor_fail_if_writes_are_rejected_or_may_reach_another_cluster() 
     let mut import = Import::default();
     import.revision = Revision::new(5);
     cluster.client().import(&import).unwrap();
-    expect(&own, "an import is not finished");
+    expect(&own, "an import is in progress");
     assert_eq!(get(&own[0], "/readyz").0, 200, "the import must still reach the node");
 
     raise_alarm(&cluster, 1);

@@ -81,7 +81,7 @@ fn a_node_stops_in_order_while_a_name_server_does_not_answer() {
     names.name_server.recv(&mut [0; 512]).expect("a question for a name");
     assert_eq!(terminate(&mut node, "-TERM").code(), Some(0));
     let said = fs::read_to_string(names.folder.path().join("1.log")).unwrap();
-    assert!(!said.contains("waits no longer"), "{said}");
+    assert!(!said.contains("shutdown timed out"), "{said}");
 }
 
 /// Another program may accept connections at the first address.

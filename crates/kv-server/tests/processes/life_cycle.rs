@@ -87,7 +87,7 @@ fn a_removed_node_that_knows_the_lost_directory_does_not_stop_a_rejoined_one() {
         machines.start(1);
         assert_is_back(&mut machines, 3, 3);
         let output = machines.output(3);
-        assert!(!output.contains("starting again"), "{output}");
+        assert!(!output.contains(": restarting"), "{output}");
         machines.kill(1);
     }
 }

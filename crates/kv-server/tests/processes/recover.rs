@@ -50,7 +50,7 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     let dir = cluster.data(3);
     let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.contains("holds node 3") && out.contains("is lost"), "{out}");
+    assert!(out.contains("holds node 3") && out.contains("are lost"), "{out}");
     for file in ["meta", "peers"] {
         assert!(dir.join("before-recovery-1").join(file).exists(), "the old files are kept");
     }
@@ -120,7 +120,7 @@ fn the_intact_part_of_a_damaged_survivor_is_recovered() {
     fs::write(&log, bytes).unwrap();
     let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.contains("behind the damage is lost") && out.contains("00000001.log"), "{out}");
+    assert!(out.contains("after the damage is lost") && out.contains("00000001.log"), "{out}");
     let mut child = start(&out, &cluster.client_address(3));
     client_of(&cluster).put(b"new", b"life").unwrap();
     terminate(&mut child, "-TERM");
@@ -176,7 +176,7 @@ fn an_interrupted_recovery_is_finished_by_the_next_one() {
     copy(&old, &third.join("before-recovery-1"), &all);
     for place in [first, second, third] {
         let said = refused(server().arg("--data-dir").arg(&place)).1;
-        assert!(said.contains("begun and not finished"), "{said}");
+        assert!(said.contains("was interrupted"), "{said}");
         let (code, out, err) = run(&mut recover(&place, &[]));
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
         let mut child = start(&out, &whole.client_address(3));

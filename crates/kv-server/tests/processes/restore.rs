@@ -78,7 +78,7 @@ fn a_backup_taken_under_load_becomes_a_cluster_of_three() {
     });
     let (code, out, err) = run(server().args(["snapshot", "verify"]).arg(&file));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.contains("is whole"), "{out}");
+    assert!(out.contains("is intact"), "{out}");
 
     let mut new = Cluster::unstarted(3);
     for id in 1..=3 {
@@ -329,7 +329,7 @@ fn files_of_the_operating_system_do_not_count_and_all_others_do() {
         let (code, _, err) = restore(&new, 1, &file);
         assert_eq!(code, Some(1), "{data}");
         let top = data.split('/').next().unwrap();
-        assert!(err.contains(&format!("it has {top}, ")), "{err}");
+        assert!(err.contains(&format!("(it contains {top})")), "{err}");
         fs::remove_file(dir.join(data)).unwrap();
     }
     assert_eq!(restore(&new, 1, &file).0, Some(0));
@@ -352,7 +352,7 @@ fn no_server_starts_after_an_interrupted_restore() {
     fs::rename(dir.join("meta"), dir.join("restoring").join("meta")).unwrap();
     let (code, said) = refused(server().arg("--data-dir").arg(&dir));
     assert_eq!(code, Some(1));
-    assert!(said.contains("begun and not finished") && said.contains("restore"), "{said}");
+    assert!(said.contains("was interrupted") && said.contains("restore"), "{said}");
     let (code, _, err) = restore(&new, 1, &file);
     assert_eq!(code, Some(1));
     assert!(err.contains("remove it, and try again"), "{err}");
@@ -368,7 +368,7 @@ fn a_log_is_verified_in_one_sentence_or_its_damage_is_named() {
     let verify = || run(server().args(["log", "verify"]).arg(&dir));
     let (code, out, err) = verify();
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.contains("is whole") && out.contains("54 entries"), "{out}");
+    assert!(out.contains("is intact") && out.contains("54 entries"), "{out}");
     assert_eq!(out.lines().count(), 1, "{out}");
     let segment = dir.join("00000001.log");
     let mut bytes = fs::read(&segment).unwrap();

@@ -94,7 +94,10 @@ fn a_node_that_stops_reports_it_and_how_to_end_it_at_once() {
     let mut said = String::new();
     stderr.read_to_string(&mut said).unwrap();
     assert_eq!(said.lines().filter(|line| !line.contains("INFO")).count(), 1, "{said}");
-    assert!(said.contains("Ctrl-C") && said.contains("a second one ends it at once"), "{said}");
+    assert!(
+        said.contains("Ctrl-C") && said.contains("press it again to exit immediately"),
+        "{said}"
+    );
 }
 
 /// Requests in the buffer of a socket, or their answers, must not be lost when the server closes

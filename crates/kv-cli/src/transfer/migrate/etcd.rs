@@ -120,8 +120,8 @@ impl Etcd {
         let address = address.trim();
         if address.starts_with("https://") {
             return Err(Failure::Usage(
-                "an etcd behind TLS cannot be read: save a snapshot with 'etcdctl snapshot save \
-                 FILE', and import that with --from-snapshot FILE"
+                "cannot connect to etcd over TLS: save a snapshot with 'etcdctl snapshot save \
+                 FILE', and import it with --from-snapshot FILE"
                     .into(),
             ));
         }
@@ -145,7 +145,7 @@ impl Etcd {
     ) -> Result<Result<T, Refusal>, Failure> {
         let url = format!("{}/v3/{path}", self.url);
         let failed = |error: ureq::Error| {
-            Failure::Source(format!("etcd at {} does not answer as expected: {error}", self.url))
+            Failure::Source(format!("request to etcd at {} failed: {error}", self.url))
         };
         let mut answer = self.agent.post(&url).send_json(request).map_err(failed)?;
         let is_done = answer.status().is_success();
@@ -161,7 +161,7 @@ impl Etcd {
         let Refusal { message, error, .. } = refusal;
         let text = if message.is_empty() { error } else { message };
         let text = if text.is_empty() { "no reason given" } else { text };
-        Failure::Source(format!("etcd at {} refuses to be read: {text}", self.url))
+        Failure::Source(format!("etcd at {} rejected the read: {text}", self.url))
     }
 }
 

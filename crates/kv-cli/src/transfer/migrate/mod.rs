@@ -65,7 +65,9 @@ pub(crate) fn run(
     let mut source: Box<dyn Source> = match (&args.from_etcd, &args.from_snapshot) {
         (Some(address), _) => Box::new(Etcd::new(address)?),
         (None, Some(path)) => Box::new(Snapshot::read(path)?),
-        (None, None) => return Err(Failure::Usage("name a file or an etcd".into())),
+        (None, None) => {
+            return Err(Failure::Usage("specify FILE, --from-etcd or --from-snapshot".into()));
+        }
     };
     let mut takeover = Takeover::begin(client)?;
     takeover.round(&mut *source)?;
@@ -78,8 +80,9 @@ pub(crate) fn run(
     let behind = source.revision()?;
     if behind > revision {
         return Err(Failure::Source(format!(
-            "the store has everything up to revision {revision} and serves its clients now, but \
-             somebody still writes to etcd, which is at revision {behind}: these changes are lost"
+            "the import finished at revision {revision} and the cluster is serving clients, but \
+             etcd is still receiving writes and is at revision {behind}: those changes were not \
+             imported"
         )));
     }
     let keys = takeover.keys.len();
@@ -87,7 +90,7 @@ pub(crate) fn run(
         Format::Json => output::json(out, &TakenOver { revision, keys }),
         Format::Text | Format::Table => writeln!(
             out,
-            "{keys} keys taken over at revision {revision}; both stores have the same content"
+            "{keys} keys imported at revision {revision}; both stores have the same content"
         ),
     })
 }
@@ -141,8 +144,8 @@ impl<'a> Takeover<'a> {
             })
             .map_err(Failure::Input)?;
         eprintln!(
-            "The store follows etcd. Stop the programs that write to etcd, press Enter, and start \
-             them with the new address."
+            "The cluster is now mirroring etcd. Stop the applications that write to etcd, press \
+             Enter, and restart them with the new address."
         );
         loop {
             let started = Instant::now();
@@ -168,8 +171,8 @@ impl<'a> Takeover<'a> {
             let revision = source.revision()?;
             if revision < self.revision {
                 return Err(Failure::Source(format!(
-                    "the store is at revision {}, and the other one at {revision}: it has other \
-                     content, so import into a new cluster",
+                    "this cluster is at revision {}, ahead of the source at {revision}, so it \
+                     holds other data: import into a new cluster",
                     self.revision
                 )));
             }
@@ -308,7 +311,7 @@ impl<'a> Takeover<'a> {
         let is_read = source.pairs(selected, &mut |theirs| {
             while let Some(pair) = ours.next_up_to(&theirs.key)? {
                 if pair.key != theirs.key {
-                    differences.push((pair.key, "only the new store has it"));
+                    differences.push((pair.key, "present only in the new store"));
                 } else if pair == theirs {
                     return Ok(());
                 } else {
@@ -316,7 +319,7 @@ impl<'a> Takeover<'a> {
                     return Ok(());
                 }
             }
-            differences.push((theirs.key, "the new store lacks it"));
+            differences.push((theirs.key, "missing from the new store"));
             Ok(())
         })?;
         if is_read.is_none() {
@@ -324,7 +327,7 @@ impl<'a> Takeover<'a> {
             return self.round(source).and_then(|()| self.compare(source));
         }
         while let Some(pair) = ours.next()? {
-            differences.push((pair.key, "only the new store has it"));
+            differences.push((pair.key, "present only in the new store"));
         }
         if differences.is_empty() {
             return Ok(());
@@ -332,8 +335,8 @@ impl<'a> Takeover<'a> {
         let shown = differences.iter().take(SHOWN_DIFFERENCES);
         let shown = shown.map(|(key, what)| format!("\n  {}: {what}", escape::for_shell(key)));
         Err(Failure::Source(format!(
-            "{} keys differ, so the import has not ended; run the command again, or begin with an \
-             empty cluster:{}",
+            "{} keys differ, so the import is incomplete; run the command again, or start over \
+             with an empty cluster:{}",
             differences.len(),
             shown.collect::<String>()
         )))

@@ -67,7 +67,7 @@ fn an_added_learner_moves_starts_once_and_gets_a_vote() {
     });
     new.restart_as(1, first);
     let (_, said) = refused(&mut second);
-    assert!(said.contains("cannot listen at"), "{said}");
+    assert!(said.contains("cannot listen on"), "{said}");
     let member = wait_for("a vote", || served.promote(2).ok()).members.remove(1);
     assert_eq!((&*member.name, member.is_learner), ("node2", false));
     assert_eq!(member.client_urls, urls(&new.client_address(1)));
