@@ -53,12 +53,6 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// A process of `bench --peer floor`, which starts it
-    #[command(hide = true)]
-    Floor {
-        #[command(subcommand)]
-        role: bench::cluster::floor::Role,
-    },
     /// Compare the performance with other systems: a cluster of three nodes, unless a part is named
     #[command(args_conflicts_with_subcommands = true)]
     Bench {
@@ -106,7 +100,6 @@ fn run(task: Task) -> Result<(), Failure> {
             options.releases().try_for_each(|release| torture::upgrade::run(release, &new))
         }
         Task::Etcd { arguments } => etcd::run(&arguments),
-        Task::Floor { role } => bench::cluster::floor::play(&role),
         Task::Bench { part: None, options } => bench::cluster::run(&options),
         Task::Bench { part: Some(Bench::Core(options)), .. } => bench::core::run(&options),
         Task::Bench { part: Some(Bench::Instructions(options)), .. } => {

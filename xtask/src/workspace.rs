@@ -117,15 +117,6 @@ pub fn build_simulator() -> Result<PathBuf, Failure> {
     build(Profile::Test)?.program("raft-sim")
 }
 
-/// Builds this same program with all optimisations. `cargo xtask` runs one without any.
-///
-/// # Errors
-///
-/// As [`build_programs`].
-pub fn build_optimised_xtask() -> Result<PathBuf, Failure> {
-    build_selection(&["--release", "-p", "xtask"])?.program("xtask")
-}
-
 /// The programs in the profile of the tests. The small example is there for its dependencies: with
 /// them, cargo selects the same features as for `cargo test --workspace`, and has built everything.
 const TEST_PROGRAMS: [&str; 9] = [

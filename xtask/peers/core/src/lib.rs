@@ -15,13 +15,11 @@
 //! and uses its own log, and [`peer`] uses a log and a loop that are optimised for it. [`rounds`]
 //! measures in interleaved rounds, and [`report`] prints. The binary `speed` measures time.
 //! `allocations` is a separate program, because counting allocations would slow down the other.
-//! `work` and `floor` do a fixed amount of work, for counting instructions. [`floor`] is the lower
-//! bound: nodes that decide nothing.
+//! `work` does a fixed amount of work, for counting instructions.
 //!
 //! What this does not do: it compares no network, no disk, no elections and no snapshots.
 
 pub mod documented;
-pub mod floor;
 pub mod options;
 pub mod ours;
 pub mod peer;

@@ -10,39 +10,9 @@ use raft_core::{
 use crate::Cluster;
 
 /// A cluster of `raft-core`, with its default limits.
-pub type RaftCore = Driven<Raft>;
-
-/// A state machine with inputs and actions: a [`Raft`], or its replacement.
-pub trait Core {
-    /// Creates the node `id` of a new cluster.
-    fn start(id: NodeId, nodes: &[NodeId]) -> Self;
-
-    /// As [`Raft::step`], with a clock that does not tick.
-    fn step(&mut self, input: Input, out: &mut Vec<Action>);
-
-    /// Returns whether the node leads.
-    fn leads(&self) -> bool;
-}
-
-impl Core for Raft {
-    fn start(id: NodeId, nodes: &[NodeId]) -> Self {
-        let boot = Boot::new(ClusterConfig::of_voters(nodes.iter().copied()));
-        Self::restore(Config::new(id), boot, Time::ZERO).expect("the configuration fits")
-    }
-
-    fn step(&mut self, input: Input, out: &mut Vec<Action>) {
-        Self::step(self, Time::ZERO, input, out);
-    }
-
-    fn leads(&self) -> bool {
-        self.status().role == RoleKind::Leader
-    }
-}
-
-/// A cluster of such nodes, with their driver.
 #[derive(Debug)]
-pub struct Driven<C> {
-    nodes: Vec<Node<C>>,
+pub struct RaftCore {
+    nodes: Vec<Node>,
     /// Actions that are being executed.
     actions: Vec<Action>,
     command: Command,
@@ -53,30 +23,36 @@ pub struct Driven<C> {
 }
 
 #[derive(Debug)]
-struct Node<C> {
-    core: C,
+struct Node {
+    core: Raft,
     /// Actions that the node has requested.
     actions: Vec<Action>,
 }
 
-impl<C: Core> Node<C> {
+impl Node {
+    fn start(id: NodeId, nodes: &[NodeId]) -> Self {
+        let boot = Boot::new(ClusterConfig::of_voters(nodes.iter().copied()));
+        let core = Raft::restore(Config::new(id), boot, Time::ZERO);
+        Self { core: core.expect("the configuration is valid"), actions: Vec::new() }
+    }
+
+    /// Steps with a clock that does not tick.
     fn step(&mut self, input: Input) {
-        self.core.step(input, &mut self.actions);
+        self.core.step(Time::ZERO, input, &mut self.actions);
     }
 }
 
-impl<C: Core> Cluster for Driven<C> {
+impl Cluster for RaftCore {
     fn start(nodes: u64, command_bytes: usize) -> Self {
         let ids: Vec<_> = (1..=nodes).map(NodeId::new).collect();
-        let node = |id: &NodeId| Node { core: C::start(*id, &ids), actions: Vec::new() };
         let command = vec![7_u8; command_bytes].into();
-        let nodes = ids.iter().map(node).collect();
+        let nodes = ids.iter().map(|id| Node::start(*id, &ids)).collect();
         let mut cluster = Self { nodes, actions: Vec::new(), command, committed: 0, applied: 0 };
         cluster.nodes.iter_mut().for_each(|node| node.step(Input::Wake));
         cluster.settle();
         cluster.nodes[0].step(Input::Campaign);
         cluster.settle();
-        assert!(cluster.nodes[0].core.leads());
+        assert_eq!(cluster.nodes[0].core.status().role, RoleKind::Leader);
         cluster
     }
 
@@ -92,7 +68,7 @@ impl<C: Core> Cluster for Driven<C> {
     }
 }
 
-impl<C: Core> Driven<C> {
+impl RaftCore {
     /// Executes the actions of all nodes until there are none left.
     fn settle(&mut self) {
         let mut actions = mem::take(&mut self.actions);

@@ -11,11 +11,10 @@
 //!    Otherwise `kv-cli bench` fails, and so does this command.
 //!
 //! Reading order: `shape` lists the workloads and `system` the systems. `usage` measures the
-//! processes and `disk` the disk. `floor` contains nodes that decide nothing, and `report` prints
-//! the table. `leases` and `watches` are measurements of their own.
+//! processes and `disk` the disk. `report` prints the table. `leases` and `watches` are separate
+//! benchmarks.
 
 mod disk;
-pub mod floor;
 mod leases;
 mod nodes;
 mod report;
@@ -36,7 +35,7 @@ use crate::workspace::{self, Profile, Programs};
 use nodes::Nodes;
 use report::Report;
 use shape::{SHAPES, Shape};
-use system::{Etcd, EtcdLoad, Floor, Gateway, Ours, Redis, System};
+use system::{Etcd, EtcdLoad, Gateway, Ours, System};
 
 /// Options of `cargo xtask bench`.
 #[derive(Clone, Debug, clap::Args)]
@@ -90,11 +89,6 @@ pub enum Api {
 pub enum Peer {
     /// A cluster of etcd with the same number of nodes; `etcd` must be installed
     Etcd,
-    /// A single Redis without replication, with an append-only file that is always synced
-    Redis,
-    /// The bare disk, and three nodes that only transfer the bytes: the lower bound for every
-    /// system
-    Floor,
     /// Our released version, built from the history of the repository
     Released,
     /// Our nodes, with an identity on every put
@@ -150,12 +144,6 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
         None => {}
         Some(Peer::Etcd) => {
             systems.push(Box::new(Etcd::find(program, EtcdLoad::build(options.tonic)?)?));
-        }
-        Some(Peer::Redis) => systems.push(Box::new(Redis::find(program)?)),
-        Some(Peer::Floor) => {
-            for floor in Floor::all()? {
-                systems.push(Box::new(floor));
-            }
         }
         Some(Peer::Released) => {
             let server = match program {

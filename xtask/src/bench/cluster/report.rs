@@ -164,8 +164,7 @@ impl Report {
     }
 }
 
-/// Formats a ratio. Prints nothing for a missing figure: the bare disk, for example, has no nodes
-/// with memory.
+/// Formats a ratio, or a dash if a figure is missing.
 fn ratio(ours: f64, other: f64) -> String {
     if other > 0.0 { format!("{:.2}x", ours / other) } else { "-".into() }
 }

@@ -37,7 +37,7 @@ pub struct Options {
     /// Store the counts as the new reference
     #[arg(long, conflicts_with = "peers")]
     pub store: bool,
-    /// Compare raft-core with raft-rs, and with nodes that decide nothing
+    /// Compare raft-core with raft-rs
     #[arg(long)]
     pub peers: bool,
 }

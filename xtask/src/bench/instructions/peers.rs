@@ -1,5 +1,4 @@
-//! Compares the instructions of raft-core with those of raft-rs, and with nodes that decide
-//! nothing, which is the lower bound.
+//! Compares the instructions of raft-core with those of raft-rs.
 
 use std::path::Path;
 
@@ -25,14 +24,13 @@ const CASES: [Case; 3] = [
 
 /// Counts every case and prints the table.
 pub(super) fn run(callgrind: &Callgrind) -> Result<(), Failure> {
-    let folder = core::build()?;
+    let program = core::build()?.join("work");
     println!("Instructions a command, three nodes, 16 bytes\n");
-    println!("{:>8} {:>12} {:>12} {:>12}", "depth", "raft-core", "raft-rs", "floor");
+    println!("{:>8} {:>12} {:>12}", "depth", "raft-core", "raft-rs");
     for case in CASES {
-        let count = |program, of| count(callgrind, &folder.join(program), of, case);
-        let (ours, peer) = (count("work", Some("raft-core"))?, count("work", Some("raft-rs"))?);
-        let (floor, depth) = (count("floor", None)?, case.depth);
-        println!("{depth:>8} {ours:>12} {peer:>12} {floor:>12}");
+        let count = |library| count(callgrind, &program, library, case);
+        let (ours, peer) = (count("raft-core")?, count("raft-rs")?);
+        println!("{:>8} {ours:>12} {peer:>12}", case.depth);
     }
     Ok(())
 }
@@ -41,14 +39,11 @@ pub(super) fn run(callgrind: &Callgrind) -> Result<(), Failure> {
 fn count(
     callgrind: &Callgrind,
     program: &Path,
-    library: Option<&str>,
+    library: &str,
     Case { depth, batches }: Case,
 ) -> Result<u64, Failure> {
     let collected = |batches: u32| {
-        let numbers = [depth, batches].map(|number| number.to_string());
-        let numbers = numbers.iter().map(String::as_str);
-        let arguments: Vec<_> = library.into_iter().chain(numbers).collect();
-        callgrind.count(program, &arguments, None)
+        callgrind.count(program, &[library, &depth.to_string(), &batches.to_string()], None)
     };
     let (first, both) = (collected(batches)?, collected(2 * batches)?);
     Ok(both.saturating_sub(first) / u64::from(batches * depth))

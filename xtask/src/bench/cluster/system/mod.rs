@@ -2,11 +2,9 @@
 
 mod etcd;
 mod etcd_api;
-mod floor;
 mod monitor;
 mod ours;
 mod program;
-mod redis;
 mod saves;
 mod stalls;
 mod timeline;
@@ -18,9 +16,7 @@ use serde_json::{Value, json};
 
 pub(super) use etcd::Etcd;
 pub(super) use etcd_api::{EtcdLoad, Gateway};
-pub(super) use floor::Floor;
 pub(super) use ours::Ours;
-pub(super) use redis::Redis;
 use stalls::Stalls;
 use timeline::Timeline;
 
@@ -188,13 +184,6 @@ struct Taken {
 
 /// Runs a load generator that prints JSON, and returns its figures.
 fn figures(load: &mut Command, pids: &[u32]) -> Result<Figures, Failure> {
-    let (printed, taken) = loaded(load, pids)?;
-    let printed = serde_json::from_str(&printed);
-    Figures::new(&printed.context(|| "the load generator printed no JSON".into())?, &taken)
-}
-
-/// Runs `load` to its end, and returns its output and the resource usage of the processes.
-fn loaded(load: &mut Command, pids: &[u32]) -> Result<(String, Taken), Failure> {
     let look = || pids.iter().map(|pid| usage::of(*pid)).collect::<Result<Vec<Usage>, _>>();
     let (before, children) = (look()?, usage::ended_children_micros()?);
     let program = load.get_program().to_string_lossy().into_owned();
@@ -211,7 +200,8 @@ fn loaded(load: &mut Command, pids: &[u32]) -> Result<(String, Taken), Failure> 
     cpu_micros.sort_unstable_by(|a, b| b.total_cmp(a));
     let largest_kib = after.iter().map(|usage| usage.memory_kib).max().unwrap_or(0);
     let taken = Taken { cpu_micros, load_micros, largest_mb: figure(largest_kib * 1024) / 1e6 };
-    Ok((String::from_utf8_lossy(&output.stdout).into_owned(), taken))
+    let printed = serde_json::from_slice(&output.stdout);
+    Figures::new(&printed.context(|| "the load generator printed no JSON".into())?, &taken)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
