@@ -6,7 +6,7 @@ use super::Finding;
 
 /// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
 /// not restricted.
-const ARROWS: [(&str, &[&str]); 24] = [
+const ARROWS: [(&str, &[&str]); 23] = [
     ("wire", &[]),
     ("handoff", &[]),
     ("addresses", &[]),
@@ -22,7 +22,6 @@ const ARROWS: [(&str, &[&str]); 24] = [
         &["wire", "handoff", "durable-fs", "pacing", "raft-core", "raft-storage", "raft-net-tcp"],
     ),
     ("raft-node-sim", &["raft-core", "raft-storage", "raft-node"]),
-    ("durable-counter", &["raft-node"]),
     ("kv-proto", &["wire"]),
     ("kv-store", &["kv-proto", "durable-fs"]),
     ("kv-client", &["kv-proto", "addresses", "pacing"]),

@@ -1,13 +1,13 @@
-//! A replicated counter that survives being killed: [`raft_node`] round a state of two numbers.
+//! A replicated counter that survives being killed.
 //!
 //! ```text
-//! durable-counter DIR [COUNT [PORT PORT PORT]]
+//! cargo run -p raft-node --example durable-counter -- DIR [COUNT [PORT PORT PORT]]
 //! ```
 //!
-//! Three nodes in one process, each with its own directory in `DIR` and its own port on loopback
-//! (free ports, unless they are given). It counts COUNT times, or until it is killed. The next
-//! start goes on where the last one was: `kill -9` it and see. In real use, each node is a process
-//! on a machine of its own, and clients come over the network.
+//! Runs three nodes in one process, each with its own directory in `DIR` and its own loopback port
+//! (a free one, unless ports are given). It increments the counter COUNT times, or until it is
+//! killed. The next run resumes where the last one stopped, even after `kill -9`. In production,
+//! each node is a process on its own machine, and clients connect over the network.
 
 use std::error::Error;
 use std::io::{self, Read, Write};
@@ -21,27 +21,27 @@ use std::time::Duration;
 
 use raft_node::{Node, NodeId, RequestError, Settings, StateMachine};
 
-/// Between two counts, so that a person can follow.
+/// Delay between increments, to keep the output readable.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How often the nodes are asked before the client gives up: for more than ten seconds.
+/// Number of attempts before the client gives up, after more than ten seconds.
 const MAX_ATTEMPTS: usize = 1000;
 
-const USAGE: &str = "give it a directory: durable-counter DIR [COUNT [PORT PORT PORT]]";
+const USAGE: &str = "usage: durable-counter DIR [COUNT [PORT PORT PORT]]";
 
 /// The replicated state.
 #[derive(Default)]
 struct Counter {
     count: u64,
-    /// A client that gets no answer repeats its request, which may then be in the log twice. It
-    /// counts once.
+    /// A client that gets no response retries, so a request may be in the log twice. This detects
+    /// the duplicate.
     last_request: u64,
 }
 
 impl StateMachine for Counter {
     type Answer = u64;
 
-    /// A command is the number of a request.
+    /// A command is a request number.
     fn apply(&mut self, command: &[u8]) -> u64 {
         let request = command.try_into().map_or(0, u64::from_le_bytes);
         if request > self.last_request {
@@ -65,7 +65,7 @@ impl StateMachine for Counter {
     }
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     match run(&std::env::args().skip(1).collect::<Vec<_>>()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
 
 fn run(args: &[String]) -> Result<(), Box<dyn Error>> {
     let (dir, times, ports) = match args {
-        // Whoever asks for help with a flag does not want a directory of that name.
+        // Do not mistake `--help` for a directory name.
         [flag, ..] if flag.starts_with('-') => return Err(USAGE.into()),
         [dir] => (dir, None, [0; 3]),
         [dir, times] => (dir, Some(number(times)?), [0; 3]),
@@ -92,7 +92,7 @@ fn run(args: &[String]) -> Result<(), Box<dyn Error>> {
         let command = request.to_le_bytes();
         let (id, count) = ask(&nodes, |node| node.propose(command.as_slice()))?;
         if count != request {
-            return Err(format!("{id} says {count} where {request} was due").into());
+            return Err(format!("{id} returned {count}, expected {request}").into());
         }
         println!("{id} counts to {count}");
         thread::sleep(PAUSE);
@@ -101,7 +101,7 @@ fn run(args: &[String]) -> Result<(), Box<dyn Error>> {
 }
 
 fn number<T: FromStr<Err = ParseIntError>>(word: &str) -> Result<T, String> {
-    word.parse().map_err(|error| format!("{word:?} is not a number that fits ({error}); {USAGE}"))
+    word.parse().map_err(|error| format!("{word:?} is not a valid number ({error}); {USAGE}"))
 }
 
 /// Starts the nodes 1, 2 and 3.
@@ -122,19 +122,19 @@ fn start(dir: &Path, ports: [u16; 3]) -> Result<Vec<Node<Counter>>, Box<dyn Erro
     Ok(nodes)
 }
 
-/// Asks the nodes in turn until one has the answer. Returns the id of that node, and the count. To
-/// repeat a request does no harm: see [`Counter`].
+/// Tries the nodes in turn until one succeeds. Returns that node's id and the count. Retrying is
+/// safe because requests are idempotent: see [`Counter`].
 fn ask(
     nodes: &[Node<Counter>],
     ask: impl Fn(&Node<Counter>) -> Result<u64, RequestError>,
 ) -> Result<(NodeId, u64), String> {
-    let mut refused = String::new();
+    let mut last_error = String::new();
     for node in nodes.iter().cycle().take(MAX_ATTEMPTS) {
         match ask(node) {
             Ok(count) => return Ok((node.id(), count)),
-            Err(why) => refused = format!("no node answers: {why}"),
+            Err(why) => last_error = format!("all nodes failed: {why}"),
         }
         thread::sleep(Duration::from_millis(10));
     }
-    Err(refused)
+    Err(last_error)
 }

@@ -1,17 +1,39 @@
-//! The example is killed in the middle of counting, and loses nothing.
+//! The `durable-counter` example loses nothing when it is killed. This binary is both the test and
+//! the example, because Cargo does not tell a test where examples are built.
+
+#[path = "../examples/durable-counter.rs"]
+mod example;
 
 use std::error::Error;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 
-/// How many lines the run that is killed tells before.
+/// Number of lines that the first run prints before it is killed.
 const LINES: usize = 8;
 
-/// Runs the example until it ends, or until it has told `lines` lines: then it is killed. Says all
-/// that it told, those lines included that came before the end was felt.
+/// Set in the environment of the processes that run as the example.
+const IS_EXAMPLE: &str = "DURABLE_COUNTER_EXAMPLE";
+
+fn main() -> Result<ExitCode, Box<dyn Error>> {
+    if std::env::var_os(IS_EXAMPLE).is_some() {
+        return Ok(example::main());
+    }
+    the_count_goes_on_after_the_whole_cluster_was_killed()?;
+    invalid_arguments_print_the_usage()?;
+    println!("a counter survives the death of the whole cluster");
+    Ok(ExitCode::SUCCESS)
+}
+
+fn command() -> std::io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.env(IS_EXAMPLE, "1");
+    Ok(command)
+}
+
+/// Runs the example until it exits, or kills it after `lines` lines. Returns all of its output.
 fn run(dir: &Path, args: &[&str], lines: usize) -> Result<Vec<String>, Box<dyn Error>> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_durable-counter"));
+    let mut command = command()?;
     let mut child = command.arg(dir).args(args).stdout(Stdio::piped()).spawn()?;
     let mut output = BufReader::new(child.stdout.take().ok_or("it has an output")?).lines();
     let mut told: Vec<String> = output.by_ref().take(lines).collect::<Result<_, _>>()?;
@@ -32,7 +54,6 @@ fn count(line: Option<&String>) -> u64 {
     line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).expect("a line ends in a count")
 }
 
-#[test]
 fn the_count_goes_on_after_the_whole_cluster_was_killed() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let told = run(dir.path(), &[], LINES)?;
@@ -52,13 +73,12 @@ fn the_count_goes_on_after_the_whole_cluster_was_killed() -> Result<(), Box<dyn 
 }
 
 /// A flag was once taken for the directory, and made.
-#[test]
-fn what_is_no_directory_and_no_number_is_refused_in_a_sentence() -> Result<(), Box<dyn Error>> {
+fn invalid_arguments_print_the_usage() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let place = dir.path().join("nodes");
     let place = place.to_str().ok_or("it is text")?;
     for args in [&["--help"][..], &[place, "many"], &[place, "1", "1", "2", "99999"]] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_durable-counter"));
+        let mut command = command()?;
         let output = command.args(args).current_dir(dir.path()).output()?;
         let said = String::from_utf8(output.stderr)?;
         assert_eq!(output.status.code(), Some(1), "{said}");
