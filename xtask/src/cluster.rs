@@ -33,25 +33,28 @@ pub struct Options {
     /// Raft port of the first node. The others use the next ports, and client ports are 1000 higher
     #[arg(long, default_value_t = 8080, value_parser = whole(1..=u16::MAX))]
     pub base_port: u16,
-    /// Directory for the nodes' data, which the next start uses again
+    /// Directory for the nodes' data; it is reused on the next run
     #[arg(long, default_value = "./kv-data/cluster")]
     pub data_dir: PathBuf,
-    /// Speed of the nodes; debug and demo also log their decisions
+    /// Timing preset; debug and demo also turn on --verbose
     #[arg(long, value_enum, default_value_t = TimingMode::Fast)]
     pub timing_mode: TimingMode,
-    /// Log the decisions of the nodes in fast mode, too
+    /// Log elections, votes and other Raft decisions
     #[arg(short, long)]
     pub verbose: bool,
+    /// Use the release build, which takes minutes to compile but runs several times faster
+    #[arg(long)]
+    pub release: bool,
 }
 
 /// The timing presets of `kv-server`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TimingMode {
-    /// As in production
+    /// Production timing
     Fast,
     /// Ten times slower
     Debug,
-    /// Slow enough to follow by eye
+    /// Slow enough to follow in the logs
     Demo,
 }
 
@@ -74,7 +77,8 @@ impl TimingMode {
 pub fn run(options: &Options) -> Result<(), Failure> {
     let members = Members::from_base_port(options.nodes, options.base_port)?;
     members.check_ports_are_free()?;
-    let programs = workspace::build_programs(Profile::Release)?;
+    let profile = if options.release { Profile::Release } else { Profile::Quickstart };
+    let programs = workspace::build_programs(profile)?;
     let interrupted = Interrupt::listen()?;
     let mut nodes = Vec::new();
     for spec in specs(options, &members, &programs) {
@@ -124,7 +128,7 @@ fn watch(nodes: &mut Vec<Running>, interrupted: &Interrupt) -> Result<(), Failur
                 Some(status) => {
                     let id = running.spec.member.id;
                     say(&format!(
-                        "node {id} ended unexpectedly: {status}. To start it again:\n  {}",
+                        "node {id} exited unexpectedly: {status}. To restart it:\n  {}",
                         running.spec
                     ));
                 }
@@ -132,7 +136,7 @@ fn watch(nodes: &mut Vec<Running>, interrupted: &Interrupt) -> Result<(), Failur
         }
         *nodes = still_there;
         if nodes.is_empty() {
-            return Err(Failure::new("no node is left; their last lines say why"));
+            return Err(Failure::new("all nodes have exited; see their logs above"));
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -141,7 +145,7 @@ fn watch(nodes: &mut Vec<Running>, interrupted: &Interrupt) -> Result<(), Failur
 
 /// Stops all nodes and waits for them. After a second signal or a timeout it kills them.
 fn stop(nodes: Vec<Running>, interrupted: &Interrupt) -> Result<(), Failure> {
-    say("stopping; the data stays (Ctrl-C again does not wait)");
+    say("shutting down; the data is kept (press Ctrl-C again to kill the nodes)");
     let mut nodes: Vec<Node> = nodes.into_iter().map(|running| running.node).collect();
     for node in &mut nodes {
         node.ask_to_stop()?;
@@ -184,7 +188,7 @@ impl Interrupt {
     }
 }
 
-/// Returns the addresses of the nodes, and the next command to type.
+/// Returns the addresses of the nodes, and commands to try.
 fn introduction(
     options: &Options,
     members: &Members,
@@ -200,14 +204,24 @@ fn introduction(
         let (raft, client) = (spec.member.raft, spec.member.client);
         let _ = writeln!(text, "  {id:<5} {raft:<16} {client:<16} {}", node.pid());
     }
-    let cli = shortened(&programs.cli);
-    let raft = members.raft_addresses();
-    let _ = write!(
-        text,
-        "\nIn another terminal:  {} --cluster {raft}\nStop with Ctrl-C; the data stays.\n",
-        cli.display()
-    );
-    text
+    let _ = write!(text, "\nIn another terminal:\n{}\n", examples(members, &programs.cli));
+    if !options.release {
+        text += "This build is for trying things out. To measure performance, add --release.\n";
+    }
+    text + "Stop with Ctrl-C; the data is kept.\n"
+}
+
+/// Returns one command line for each kind of client.
+fn examples(members: &Members, cli: &Path) -> String {
+    let clients = members.client_addresses();
+    let (cli, endpoints) = (shortened(cli), clients.join(","));
+    format!(
+        "  {} --endpoints {endpoints} put colour green\n  \
+         etcdctl --endpoints {endpoints} get colour\n  \
+         curl http://{}/health\n",
+        cli.display(),
+        clients[0]
+    )
 }
 
 /// Returns the path relative to the current directory, if possible.
@@ -245,7 +259,8 @@ mod tests {
     use super::*;
 
     fn options(timing_mode: TimingMode) -> Options {
-        Options { nodes: 3, base_port: 8080, data_dir: "data".into(), timing_mode, verbose: false }
+        let data_dir = "data".into();
+        Options { nodes: 3, base_port: 8080, data_dir, timing_mode, verbose: false, release: false }
     }
 
     fn flags_of(options: &Options) -> Vec<Vec<String>> {
@@ -260,6 +275,15 @@ mod tests {
         assert_eq!(flags_of(&options(TimingMode::Fast)), vec![quiet; 3]);
         let loud = ["--timing-mode", "demo", "--verbose"].map(String::from).to_vec();
         assert_eq!(flags_of(&options(TimingMode::Demo)), vec![loud; 3]);
+    }
+
+    #[test]
+    fn the_examples_use_the_client_ports() {
+        let members = Members::from_base_port(2, 7000).expect("ports");
+        let expected = "  kv-cli --endpoints 127.0.0.1:8000,127.0.0.1:8001 put colour green\n  \
+                        etcdctl --endpoints 127.0.0.1:8000,127.0.0.1:8001 get colour\n  \
+                        curl http://127.0.0.1:8000/health\n";
+        assert_eq!(examples(&members, Path::new("kv-cli")), expected);
     }
 
     #[test]

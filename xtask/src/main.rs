@@ -9,28 +9,28 @@ use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
 use xtask::{bench, ci, cluster, etcd, model, sim, tidy, torture};
 
-/// The project's own commands
+/// Development tasks for Quorate
 #[derive(Parser, Debug)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Check everything: format, lints, tidy, tests, docs, one round of torture
+    /// Run all checks: formatting, lints, tidy, tests, docs and one round of torture
     Ci {
         /// Run only these steps
         #[arg(value_name = "STEP", value_parser = PossibleValuesParser::new(ci::steps()))]
         steps: Vec<String>,
     },
-    /// Check the rules that no compiler checks
+    /// Check project conventions: crate dependencies, names, sizes and links
     Tidy,
-    /// Start a cluster of real processes on this machine
+    /// Build the server and start a local cluster
     Cluster(cluster::Options),
-    /// Simulate clusters, one per seed, until one violates an invariant
+    /// Run deterministic simulations, one per seed, until an invariant is violated
     #[command(disable_help_flag = true)]
     Sim {
         /// See `cargo xtask sim --help`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Check every state that a small cluster can reach
+    /// Model-check every reachable state of a small cluster
     #[command(disable_help_flag = true)]
     Model {
         /// See `cargo xtask model --help`
@@ -40,20 +40,20 @@ enum Task {
     /// Kill nodes during writes, and check that no acknowledged write is lost
     Torture {
         /// Test this kv-server instead of building one
-        #[arg(long, value_name = "PROGRAM")]
+        #[arg(long, value_name = "BINARY")]
         server: Option<PathBuf>,
         #[command(flatten)]
         options: torture::Options,
     },
-    /// Upgrade a cluster of each released version node by node, during writes
+    /// Test a rolling upgrade from each released version, under write load
     Upgrade(torture::upgrade::Options),
     /// Run etcd's own clients and tools against real nodes (needs Go and protoc)
     Etcd {
-        /// Flags of `go test`, such as `-short` or `-run Etcdctl`
+        /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Compare the performance with other systems: a cluster of three nodes, unless a part is named
+    /// Benchmark a three-node cluster, or a single component
     #[command(args_conflicts_with_subcommands = true)]
     Bench {
         #[command(subcommand)]
@@ -65,16 +65,15 @@ enum Task {
 
 #[derive(Subcommand, Debug)]
 enum Bench {
-    /// Measure the Raft core alone, next to the `raft` crate: without disk, network and clock
+    /// Benchmark raft-core against the `raft` crate, without disk, network or clock
     Core(bench::core::Options),
-    /// Count the instructions of a put and a get, and compare with the stored figures (needs
-    /// valgrind)
+    /// Count the instructions of a put and a get, and compare with the baseline (needs valgrind)
     Instructions(bench::instructions::Options),
-    /// Measure the log next to the bare disk, and the store
+    /// Benchmark the write-ahead log against raw disk writes, and the store
     Storage(bench::storage::Options),
-    /// Measure three nodes with a million leases
+    /// Benchmark three nodes with a million leases
     Leases,
-    /// Measure three nodes with ten thousand watchers, half of which never read
+    /// Benchmark three nodes with ten thousand watchers, half of which never read
     Watches,
 }
 

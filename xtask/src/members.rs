@@ -100,11 +100,6 @@ impl Members {
         self.join(|member| format!("{}={}", member.id, member.raft))
     }
 
-    /// Returns the Raft addresses alone, for `kv-cli --cluster`.
-    pub fn raft_addresses(&self) -> String {
-        self.join(|member| member.raft.to_string())
-    }
-
     /// Returns the client addresses, in the order of ids.
     pub fn client_addresses(&self) -> Vec<String> {
         self.iter().map(|member| member.client.to_string()).collect()

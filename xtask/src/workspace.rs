@@ -11,7 +11,9 @@ use crate::failure::{Context, Failure};
 /// Build profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// Optimised, for users and for benchmarks.
+    /// Fastest to build, for trying out a cluster.
+    Quickstart,
+    /// Optimised, for production and for benchmarks.
     Release,
     /// The profile, packages and features of the tests, so that `cargo test --workspace` has
     /// already built everything.
@@ -133,6 +135,7 @@ const TEST_PROGRAMS: [&str; 9] = [
 
 fn build(profile: Profile) -> Result<Built, Failure> {
     build_selection(match profile {
+        Profile::Quickstart => &["--profile", "quickstart", "-p", "kv-server", "-p", "kv-cli"],
         Profile::Release => &["--release", "-p", "kv-server", "-p", "kv-cli"],
         Profile::Test => &TEST_PROGRAMS,
     })

@@ -8,61 +8,61 @@ use clap::Parser;
 use flags::whole;
 use raft_model::{ClusterModel, DriverMutation, Limits, Report, Rule, Scenario, explore};
 
-/// Look at every state that a small Raft cluster can reach
+/// Explore every reachable state of a small Raft cluster
 #[derive(Parser, Debug)]
 #[command(bin_name = "cargo xtask model")]
-#[command(after_help = "`cargo xtask model --mutations` looks for mistakes in the core instead.")]
+#[command(after_help = "`cargo xtask model --mutations` checks that injected bugs are found.")]
 struct Arguments {
-    /// Which cluster; without one, they are listed
+    /// Scenario to check; omit it to list all scenarios
     scenario: Option<String>,
-    /// Stop after so many states, those that are met again included
+    /// Stop after this many states, including revisited ones
     #[arg(long, value_parser = whole(1..=usize::MAX))]
     states: Option<usize>,
-    /// Stop after so many minutes
+    /// Stop after this many minutes
     #[arg(long, value_parser = whole(1..=u64::MAX))]
     minutes: Option<u64>,
-    /// How many threads explore
+    /// Number of threads
     #[arg(long, default_value_t = 1, value_parser = whole(1..=1024_usize))]
     threads: usize,
     #[command(flatten)]
     bounds: Bounds,
-    /// Let every driver make this mistake, to see what comes of it
+    /// Inject this bug into every driver
     #[arg(long, alias = "mischief", value_parser = DriverMutation::ALL.map(DriverMutation::name))]
     mutation: Option<String>,
 }
 
-/// Other bounds than the scenario's own
+/// Overrides for the scenario's bounds
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Bounds")]
 struct Bounds {
-    /// No node enters a later term
+    /// Maximum term
     #[arg(long, value_parser = whole(0..=u64::MAX))]
     max_term: Option<u64>,
-    /// Commands proposed, at most 16
+    /// Number of proposals, at most 16
     #[arg(long, value_parser = whole(0_u8..=16))]
     proposals: Option<u8>,
-    /// Nodes that lose power
+    /// Number of power losses
     #[arg(long, value_parser = whole(0..=u8::MAX))]
     crashes: Option<u8>,
-    /// Nodes that lose power, and the end of their logs
+    /// Number of power losses that also lose the tail of the log
     #[arg(long, value_parser = whole(0..=u8::MAX))]
     damages: Option<u8>,
-    /// Messages that arrive twice
+    /// Number of duplicated messages
     #[arg(long, value_parser = whole(0..=u8::MAX))]
     repeats: Option<u8>,
-    /// Heartbeats that fall due
+    /// Number of heartbeat timeouts
     #[arg(long, value_parser = whole(0..=u8::MAX))]
     heartbeats: Option<u8>,
-    /// Leaders that have not heard of a quorum for long
+    /// Number of times a leader steps down after losing its quorum
     #[arg(long, value_parser = whole(0..=u8::MAX))]
     step_downs: Option<u8>,
-    /// Let disks take their time
+    /// Complete disk writes asynchronously
     #[arg(long)]
     slow_disks: bool,
-    /// Let pre-votes travel like all other messages
+    /// Delay pre-votes like all other messages
     #[arg(long)]
     slow_pre_votes: bool,
-    /// Let an append carry one entry at most
+    /// Limit appends to one entry
     #[arg(long)]
     small_appends: bool,
 }

@@ -29,59 +29,59 @@ const SHOWN_LINES: usize = 60;
 /// How many runs pass between two signs of life.
 const RUNS_PER_SIGN: u64 = 1000;
 
-/// Run Raft clusters in simulation, one per seed, until one breaks a rule
+/// Simulate Raft clusters, one per seed, until an invariant is violated
 #[derive(Parser, Debug)]
 #[command(bin_name = "cargo xtask sim")]
 #[command(
-    after_help = "With --etcd-bugs alone, it makes the recorded bugs of etcd and finds each."
+    after_help = "Use --etcd-bugs alone to inject known etcd bugs and check that each is found."
 )]
 struct Arguments {
-    /// Replay this seed and show all that happens
+    /// Replay this seed and print every event
     #[arg(long, conflicts_with_all = ["seeds", "from", "minutes", "jobs"])]
     #[arg(value_parser = whole(0..=u64::MAX))]
     seed: Option<u64>,
-    /// How many seeds to run, unless the minutes are over before [default: 1000]
+    /// Number of seeds to run, unless --minutes expires first [default: 1000]
     #[arg(long, value_parser = whole(1..=u64::MAX))]
     seeds: Option<u64>,
-    /// The first of them
+    /// First seed
     #[arg(long, default_value_t = 0, value_parser = whole(0..=u64::MAX))]
     from: u64,
-    /// Begin no run after so many minutes
+    /// Stop starting new runs after this many minutes
     #[arg(long, value_parser = whole(1..=u64::MAX))]
     minutes: Option<u64>,
-    /// How many runs at a time [default: one per core]
+    /// Number of parallel runs [default: one per core]
     #[arg(long, value_parser = whole(1..=1024_usize))]
     jobs: Option<usize>,
-    /// Clusters founded by so many nodes, from 1 to 8
+    /// Number of initial nodes, 1 to 8
     #[arg(long, value_parser = whole(1_u8..=8))]
     nodes: Option<u8>,
-    /// So many more nodes, up to 8 in all, that may be added
+    /// Number of spare nodes that may be added; at most 8 nodes in total
     #[arg(long, value_parser = whole(0_u8..=7))]
     spares: Option<u8>,
-    /// So many events before the faults end
+    /// Number of events before fault injection stops
     #[arg(long, value_parser = whole(0..=u64::MAX))]
     steps: Option<u64>,
-    /// So many client operations at most
+    /// Maximum number of client operations
     #[arg(long, value_parser = whole(0..=usize::MAX))]
     operations: Option<usize>,
-    /// Only these faults, by their names with commas between, or none
+    /// Inject only these faults: a comma-separated list, or none
     #[arg(long)]
     faults: Option<Faults>,
     /// Keep the logs in memory, or as real logs on simulated disks
     #[arg(long, value_parser = ["memory", "disk"])]
     medium: Option<String>,
-    /// No cramped limits, and no long commands
+    /// Do not use tight limits or large commands
     #[arg(long)]
     roomy: bool,
-    /// Make mistakes on purpose, one after the other, and show how many seeds it takes to find
-    /// each: these, or all [default: 10000 seeds at most]
-    #[arg(long, alias = "planted", value_name = "MISTAKE", num_args = 0.., value_delimiter = ',')]
+    /// Inject these bugs (or all) one at a time, and report how many seeds it takes to find each
+    /// [default: at most 10000 seeds]
+    #[arg(long, alias = "planted", value_name = "NAME", num_args = 0.., value_delimiter = ',')]
     #[arg(conflicts_with_all = ["seed", "mutation"])]
     mutations: Option<Vec<String>>,
-    /// Make this mistake on purpose
-    #[arg(long, alias = "plant", value_name = "MISTAKE")]
+    /// Inject this bug
+    #[arg(long, alias = "plant", value_name = "NAME")]
     mutation: Option<String>,
-    /// Clusters of whole servers, with their stores, and with disks that are full
+    /// Simulate complete servers, including their stores and full disks
     #[arg(long, conflicts_with_all = [
         "nodes", "spares", "steps", "operations", "faults", "medium", "roomy",
     ])]

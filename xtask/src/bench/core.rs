@@ -23,7 +23,7 @@ const PROGRAMS: [&str; 2] = ["speed", "allocations"];
 /// Options of `cargo xtask bench core`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Number of measurements of each figure. The median counts
+    /// Number of runs per measurement; the median is reported
     #[arg(long, default_value_t = 9, value_parser = whole(1..=u32::MAX))]
     pub rounds: u32,
     /// Duration of each measurement, in milliseconds
@@ -32,7 +32,7 @@ pub struct Options {
     /// Length of the longest log, in entries
     #[arg(long, default_value_t = 10_000_000, value_parser = whole(1..=u64::MAX))]
     pub longest_log: u64,
-    /// Write every figure to this file, one line of JSON each
+    /// Write all results to this file as JSON Lines
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
 }

@@ -14,11 +14,11 @@ use crate::workspace::{self, succeed};
 /// Options of `cargo xtask bench storage`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// The part to measure
+    /// The component to benchmark
     #[arg(value_enum, default_value_t = Part::All)]
     pub part: Part,
     /// Directory on the disk to measure. The files are deleted at the end [default: the target
-    /// folder]
+    /// directory]
     #[arg(long, value_name = "DIR")]
     pub directory: Option<PathBuf>,
 }
@@ -26,9 +26,9 @@ pub struct Options {
 /// Parts of the storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Part {
-    /// All parts
+    /// All components
     All,
-    /// The log: appends next to plain writes and syncs of the same bytes, and recovery
+    /// The log: appends compared with plain writes and syncs of the same bytes, and recovery
     Log,
     /// The store: puts, reads, scans, memory, restart, snapshots, and the latency of single puts
     Store,

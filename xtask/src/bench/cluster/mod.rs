@@ -49,49 +49,49 @@ pub struct Options {
     /// Duration of each measurement in seconds, after one second of warm-up
     #[arg(long, default_value_t = 10, value_parser = whole(1_u64..=3600))]
     pub seconds: u64,
-    /// Number of runs of every workload. Medians count
+    /// Number of runs per workload; the median is reported
     #[arg(long, default_value_t = 1, value_parser = whole(1_u32..=100))]
     pub rounds: u32,
-    /// The protocol in which the load reaches our nodes
+    /// Client protocol to benchmark
     #[arg(long, value_enum, default_value = "native")]
     pub api: Api,
-    /// Call etcd's API with tonic, instead of a client that leaves more time to the servers
+    /// Call etcd's API with tonic instead of the lightweight client, which uses less CPU
     #[arg(long)]
     pub tonic: bool,
     /// Compare with another system
     #[arg(long, value_enum)]
     pub peer: Option<Peer>,
-    /// Program of the other system, instead of the installed one
-    #[arg(long, value_name = "PROGRAM", requires = "peer")]
+    /// Binary of the other system [default: the installed one]
+    #[arg(long, value_name = "BINARY", requires = "peer")]
     pub peer_program: Option<PathBuf>,
-    /// Directory for the nodes' data during the runs [default: the target folder]
+    /// Directory for the nodes' data during the runs [default: the target directory]
     #[arg(long, value_name = "DIR")]
     pub directory: Option<PathBuf>,
-    /// Write every figure to this file, as JSON
+    /// Write all results to this file as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
     /// Run this kv-server instead of building one
-    #[arg(long, value_name = "PROGRAM")]
+    #[arg(long, value_name = "BINARY")]
     pub server: Option<PathBuf>,
 }
 
 /// A protocol of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Api {
-    /// Our own, from `kv-cli bench`
+    /// The native protocol, using `kv-cli bench`
     Native,
-    /// gRPC, from the client that also measures etcd
+    /// gRPC, using the same client as for etcd
     Etcd,
 }
 
 /// A system to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Peer {
-    /// A cluster of etcd with the same number of nodes; `etcd` must be installed
+    /// An etcd cluster with the same number of nodes; `etcd` must be installed
     Etcd,
-    /// Our released version, built from the history of the repository
+    /// Quorate 0.1.0, built from the Git history
     Released,
-    /// Our nodes, with an identity on every put
+    /// Quorate with a write id on every put, for deduplication
     Identities,
 }
 

@@ -100,12 +100,12 @@ pub(super) const SHAPES: [Shape; 19] = [
     Shape { name: "put-4k", meaning: "values of 4 KiB", value_size: 4 << 10, ..USUAL },
     Shape {
         name: "put-64k",
-        meaning: "values of 64 KiB at a thousand keys",
+        meaning: "values of 64 KiB over a thousand keys",
         value_size: 64 << 10,
         keys: 1000,
         ..USUAL
     },
-    Shape { name: "put-1-node", meaning: "one node alone", nodes: 1, ..USUAL },
+    Shape { name: "put-1-node", meaning: "a single node", nodes: 1, ..USUAL },
     Shape { name: "put-5-nodes", meaning: "five nodes", nodes: 5, ..USUAL },
     Shape {
         name: "get-1x1",
@@ -125,23 +125,33 @@ pub(super) const SHAPES: [Shape; 19] = [
     Shape { name: "get", meaning: "linearizable gets", workload: Workload::Get, ..USUAL },
     Shape {
         name: "get-stale",
-        meaning: "gets of what the node has",
+        meaning: "stale gets, served locally",
         workload: Workload::GetStale,
         ..USUAL
     },
-    Shape { name: "put-10-idle", meaning: "ten idle connections beside", idle: 10, ..USUAL },
-    Shape { name: "put-1000-idle", meaning: "a thousand of them", idle: 1000, ..USUAL },
-    Shape { name: "put-10000-idle", meaning: "ten thousand of them", idle: 10_000, ..USUAL },
+    Shape { name: "put-10-idle", meaning: "puts with ten idle connections", idle: 10, ..USUAL },
+    Shape {
+        name: "put-1000-idle",
+        meaning: "puts with a thousand idle connections",
+        idle: 1000,
+        ..USUAL
+    },
+    Shape {
+        name: "put-10000-idle",
+        meaning: "puts with ten thousand idle connections",
+        idle: 10_000,
+        ..USUAL
+    },
     Shape {
         name: "put-snapshot",
-        meaning: "puts to a million keys while snapshots are saved; before that, without",
+        meaning: "puts to a million keys, first without and then during snapshots",
         keys: 1_000_000,
         sequel: Some(Sequel::Snapshots),
         ..USUAL
     },
     Shape {
         name: "put-half",
-        meaning: "puts to a million keys, half as many as it can do; before that, all it can do",
+        meaning: "puts to a million keys, first at the maximum rate and then at half of it",
         keys: 1_000_000,
         sequel: Some(Sequel::Half),
         ..USUAL

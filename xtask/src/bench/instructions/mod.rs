@@ -34,7 +34,7 @@ const COUNTED: &str = "*hot_paths*counted*";
 /// Options of `cargo xtask bench instructions`.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct Options {
-    /// Store the counts as the new reference
+    /// Store the counts as the new baseline
     #[arg(long, conflicts_with = "peers")]
     pub store: bool,
     /// Compare raft-core with raft-rs
