@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 /// `HOST:PORT`, with a name or an IP address for the host.
 ///
-/// `http://` in front is accepted and removed, because the clients of other stores require it.
+/// A leading `http://` is accepted and removed, because the clients of other stores require it.
 ///
 /// ```
 /// let address: addresses::Address = "http://node-1:8080/".parse()?;
@@ -22,7 +22,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// Returns the host: a name, or an IP address, with brackets if it is one of IPv6.
+    /// Returns the host: a name or an IP address. An IPv6 address includes its brackets.
     pub fn host(&self) -> &str {
         &self.host
     }
@@ -77,20 +77,20 @@ fn parse(text: &str) -> Result<Address, &'static str> {
         None => text,
         Some(("http", rest)) => rest.strip_suffix('/').unwrap_or(rest),
         Some(_) => {
-            return Err("connections are not encrypted, write HOST:PORT or http://HOST:PORT");
+            return Err("TLS is not supported; use HOST:PORT or http://HOST:PORT");
         }
     };
-    let (host, port) = text.rsplit_once(':').ok_or("it has no port, write HOST:PORT")?;
+    let (host, port) = text.rsplit_once(':').ok_or("it has no port; use HOST:PORT")?;
     if host.is_empty() {
-        return Err("it has no host, write HOST:PORT");
+        return Err("it has no host; use HOST:PORT");
     }
     if host.starts_with('[') {
         let as_socket_address = format!("{host}:0").parse::<SocketAddrV6>();
         as_socket_address.map_err(|_| "the host in brackets is not an IPv6 address")?;
     } else if host.contains(':') {
-        return Err("write an IPv6 host in brackets, as in [::1]:8080");
+        return Err("put an IPv6 host in brackets, as in [::1]:8080");
     } else if host.contains(|c: char| c.is_whitespace() || "=,/[]".contains(c)) {
-        return Err("no host has such a name, write HOST:PORT");
+        return Err("the host name is invalid; use HOST:PORT");
     }
     match port.parse() {
         Ok(0) | Err(_) => Err("its port is not a number from 1 to 65535"),
@@ -98,7 +98,7 @@ fn parse(text: &str) -> Result<Address, &'static str> {
     }
 }
 
-/// A text that is not an [`Address`].
+/// The error for a string that is not a valid [`Address`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddressError {
     text: String,
@@ -143,10 +143,10 @@ mod tests {
             ("[::1", "brackets is not"),
             ("[::1]", "brackets is not"),
             ("[host]:80", "brackets is not"),
-            ("1=host:80", "no host has such a name"),
-            ("my host:80", "no host has such a name"),
+            ("1=host:80", "the host name is invalid"),
+            ("my host:80", "the host name is invalid"),
             ("http://host:80/path", "1 to 65535"),
-            ("https://host:80", "not encrypted"),
+            ("https://host:80", "TLS is not supported"),
             ("host:", "1 to 65535"),
             ("host:0", "1 to 65535"),
             ("host:65536", "1 to 65535"),

@@ -1,8 +1,7 @@
-//! Network addresses as people write them: an [`Address`] is `HOST:PORT`, [`members`] parses the
-//! list `1=HOST:PORT,2=HOST:PORT`, and [`resolve`] looks up a name within a time limit.
+//! Parsing and resolving of network addresses: an [`Address`] is `HOST:PORT`, [`members`] parses
+//! the list `1=HOST:PORT,2=HOST:PORT`, and [`resolve`] looks up a name with a timeout.
 //!
-//! What this crate does not do: it opens no connection, and it does not check whether a host
-//! exists before it is looked up.
+//! This crate opens no connections, and parsing does not check that a host exists.
 
 mod address;
 mod look_up;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 /// Resolves `address`, and sends the result to `answer`.
 ///
-/// The resolver of the operating system has no time limit, and may take half a minute. So a name is
-/// looked up on a thread of its own, and the caller decides how long it waits for the answer. A
-/// caller that drops the receiver abandons that thread, which ends by itself.
+/// The system resolver has no timeout, and may take half a minute. So the name is resolved on a
+/// separate thread, and the caller decides how long to wait for the result. Dropping the receiver
+/// detaches that thread, which exits by itself.
 ///
 /// # Errors
 ///
@@ -46,7 +46,7 @@ pub fn resolve(address: &str, timeout: Duration) -> io::Result<Vec<SocketAddr>> 
     let (answer, answered) = mpsc::channel();
     look_up(address, answer)?;
     answered.recv_timeout(timeout).unwrap_or_else(|_| {
-        Err(io::Error::new(io::ErrorKind::TimedOut, "the name was not resolved in time"))
+        Err(io::Error::new(io::ErrorKind::TimedOut, "name resolution timed out"))
     })
 }
 

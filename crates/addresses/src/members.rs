@@ -43,7 +43,7 @@ fn parse_id(text: &str) -> Result<u64, MembersError> {
     id.ok_or_else(|| MembersError::Id(text.to_owned()))
 }
 
-/// A text that is not a list of members.
+/// The error for a string that is not a valid member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MembersError {
@@ -74,7 +74,7 @@ impl fmt::Display for MembersError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Empty => {
-                f.write_str("the list has no member: expected 1=HOST:PORT,2=HOST:PORT,...")
+                f.write_str("the member list is empty: expected 1=HOST:PORT,2=HOST:PORT,...")
             }
             Self::Id(text) => {
                 write!(f, "invalid node id {text:?}: expected a number, 1 or greater")
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn an_invalid_list_is_refused_with_the_value() {
         let bad = [
-            (" , ", "no member"),
+            (" , ", "list is empty"),
             ("1=a", "no port"),
             ("0=a:1", "\"0\""),
             ("x=a:1", "\"x\""),

@@ -1,4 +1,4 @@
-//! File names that survive a loss of power.
+//! Durable renames and directory syncs: file names that survive a power loss.
 //!
 //! Syncing a file makes its contents durable, but not its name. For that, the directory has to be
 //! synced. Two kinds of directories cannot be synced, and this crate does not treat that as an
@@ -10,7 +10,7 @@
 //!    these, [`sync_name`] syncs the file once more. ext4, xfs and btrfs write its new name with
 //!    it, although no standard requires that.
 //!
-//! Not in this crate: it does not make contents durable. Sync a file before you rename it.
+//! This crate does not make file contents durable. Sync a file before you rename it.
 
 use std::fs::{self, File};
 use std::io;
@@ -36,20 +36,20 @@ pub fn sync_name(path: impl AsRef<Path>) -> io::Result<()> {
     if sync_if_readable(parent(path))? { Ok(()) } else { File::open(path)?.sync_all() }
 }
 
-/// Renames a file durably, and replaces an existing one of the new name. Both names must be in the
+/// Renames a file durably, replacing any existing file with the new name. Both names must be in the
 /// same directory.
 ///
 /// # Errors
 ///
-/// Like [`fs::rename`]; then nothing was changed. Or like [`sync_name`]; then the file has its new
-/// name, but a loss of power may undo that.
+/// If [`fs::rename`] fails, nothing was changed. If [`sync_name`] fails, the file has its new name,
+/// but a power loss may undo that.
 pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     fs::rename(from, &to)?;
     sync_name(to)
 }
 
-/// Returns the directory of a path. For a name alone this is the current directory, and for the
-/// root the root itself.
+/// Returns the parent directory of a path: the current directory for a bare name, and the root for
+/// the root.
 pub fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),

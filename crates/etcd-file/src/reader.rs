@@ -36,7 +36,7 @@ impl fmt::Display for ReadError {
         match self {
             Self::Io(error) => write!(f, "the snapshot cannot be read: {error}"),
             Self::Damaged(what) => {
-                write!(f, "this is no intact snapshot of etcd: {what}; save it again")
+                write!(f, "this is not a valid etcd snapshot: {what}; save it again")
             }
         }
     }
@@ -119,7 +119,7 @@ impl<R: Read + Seek> Reader<R> {
                 found = Some(meta);
             }
         }
-        found.ok_or(ReadError::Damaged("it does not begin like a database"))
+        found.ok_or(ReadError::Damaged("it has no database header"))
     }
 
     /// Returns the oldest revision that can be read; 0 if nothing was compacted.
@@ -132,7 +132,8 @@ impl<R: Read + Seek> Reader<R> {
         self.for_each::<ReadError>(b"meta", &mut |key, value| {
             if matches!(key, b"finishedCompactRev" | b"scheduledCompactRev") {
                 let revision = parse_revision(value);
-                let (revision, ..) = revision.ok_or(ReadError::Damaged("a compaction is none"))?;
+                let (revision, ..) =
+                    revision.ok_or(ReadError::Damaged("invalid compaction record"))?;
                 compacted = compacted.max(revision);
             }
             Ok(())
@@ -151,7 +152,7 @@ impl<R: Read + Seek> Reader<R> {
     ) -> Result<(), E> {
         self.for_each(b"key", &mut |key, value| {
             let version = Version::decode(key, value);
-            take(&version.ok_or(ReadError::Damaged("a version of a key is none"))?)
+            take(&version.ok_or(ReadError::Damaged("invalid key version"))?)
         })
     }
 
@@ -163,7 +164,7 @@ impl<R: Read + Seek> Reader<R> {
     pub fn leases(&mut self) -> Result<Vec<Lease>, ReadError> {
         let mut leases = Vec::new();
         self.for_each(b"lease", &mut |_, value| {
-            leases.push(Lease::decode(value).ok_or(ReadError::Damaged("a lease is none"))?);
+            leases.push(Lease::decode(value).ok_or(ReadError::Damaged("invalid lease record"))?);
             Ok::<_, ReadError>(())
         })?;
         Ok(leases)
@@ -179,7 +180,7 @@ impl<R: Read + Seek> Reader<R> {
         let root = self.meta.root;
         self.walk(root, &mut |kind, key, value| {
             if kind == BUCKET && key == name {
-                let root = number_64(value, 0).ok_or(ReadError::Damaged("a bucket is none"))?;
+                let root = number_64(value, 0).ok_or(ReadError::Damaged("invalid bucket"))?;
                 bucket = match value.get(HEADER_BYTES..) {
                     Some(page) if root == 0 => Bucket::Inline(page.to_vec()),
                     _ => Bucket::At(root),
@@ -191,7 +192,9 @@ impl<R: Read + Seek> Reader<R> {
             Bucket::Missing => Ok(()),
             Bucket::Inline(page) => visit(&page, &mut |element| match element {
                 Element::Leaf { key, value, .. } => take(key, value),
-                Element::Branch { .. } => Err(ReadError::Damaged("a leaf is a branch").into()),
+                Element::Branch { .. } => {
+                    Err(ReadError::Damaged("a branch page where a leaf was expected").into())
+                }
             }),
             Bucket::At(root) => self.walk(root, &mut |_, key, value| take(key, value)),
         }
@@ -209,7 +212,7 @@ impl<R: Read + Seek> Reader<R> {
         // for ever.
         let mut left = self.pages;
         while let Some((id, level)) = waiting.pop() {
-            left = left.checked_sub(1).ok_or(ReadError::Damaged("its pages form a circle"))?;
+            left = left.checked_sub(1).ok_or(ReadError::Damaged("its pages form a cycle"))?;
             let page = self.page(id)?;
             let mut below = Vec::new();
             visit(&page, &mut |element| match element {
@@ -218,7 +221,7 @@ impl<R: Read + Seek> Reader<R> {
                     below.push((page, level + 1));
                     Ok(())
                 }
-                Element::Branch { .. } => Err(ReadError::Damaged("it has too many levels").into()),
+                Element::Branch { .. } => Err(ReadError::Damaged("its tree is too deep").into()),
             })?;
             waiting.extend(below.into_iter().rev());
         }
@@ -227,7 +230,7 @@ impl<R: Read + Seek> Reader<R> {
 
     /// Reads a page with everything that belongs to it.
     fn page(&mut self, id: u64) -> Result<Vec<u8>, ReadError> {
-        const OUTSIDE: ReadError = ReadError::Damaged("a page lies outside of the file");
+        const OUTSIDE: ReadError = ReadError::Damaged("a page lies outside the file");
         if id >= self.pages {
             return Err(OUTSIDE);
         }
@@ -237,7 +240,7 @@ impl<R: Read + Seek> Reader<R> {
         (&mut self.from).take(page_bytes).read_to_end(&mut page)?;
         let more_pages = u64::from(number_32(&page, 12).ok_or(OUTSIDE)?);
         if number_64(&page, 0) != Some(id) {
-            return Err(ReadError::Damaged("a page has the number of another"));
+            return Err(ReadError::Damaged("a page has the wrong page number"));
         }
         if more_pages >= self.pages - id {
             return Err(OUTSIDE);
@@ -258,7 +261,7 @@ fn visit<E: From<ReadError>>(
     };
     for at in 0..usize::from(count) {
         let element = element(page, kind, at);
-        take(element.ok_or(ReadError::Damaged("an element lies outside of its page"))?)?;
+        take(element.ok_or(ReadError::Damaged("an element lies outside its page"))?)?;
     }
     Ok(())
 }

@@ -5,18 +5,17 @@ use std::time::Instant;
 use crossbeam_channel::{SendError, TrySendError};
 use crossbeam_utils::sync;
 
-/// Puts one thread to sleep. Every queue made by it wakes the thread, and so does every
-/// [`Unparker`].
+/// Parks one thread. Every queue created from it wakes the thread, and so does every [`Unparker`].
 #[derive(Debug, Default)]
 pub struct Parker {
     parker: sync::Parker,
 }
 
-/// The earlier name of [`Parker`].
+/// The former name of [`Parker`].
 #[deprecated(note = "renamed to Parker")]
 pub type Bell = Parker;
 
-/// The earlier name of [`Unparker`].
+/// The former name of [`Unparker`].
 #[deprecated(note = "renamed to Unparker")]
 pub type Ringer = Unparker;
 
@@ -31,13 +30,13 @@ impl Parker {
         Unparker(self.parker.unparker().clone())
     }
 
-    /// The earlier name of [`Parker::unparker`].
+    /// The former name of [`Parker::unparker`].
     #[deprecated(note = "renamed to unparker")]
     pub fn ringer(&self) -> Unparker {
         self.unparker()
     }
 
-    /// Creates a queue without a limit. Read its receiver without blocking, and sleep with
+    /// Creates an unbounded queue. Read its receiver without blocking, and sleep with
     /// [`Parker::wait`].
     pub fn unbounded<T>(&self) -> (Sender<T>, crossbeam_channel::Receiver<T>) {
         let (queue, receiver) = crossbeam_channel::unbounded();
@@ -55,13 +54,13 @@ impl Parker {
         Sender { queue, wakeup: WakeOnDrop(self.unparker()) }
     }
 
-    /// Sleeps until the thread is woken. Returns at once after a wakeup since the last wait, so a
-    /// thread that reads its queues first and then waits misses no item.
+    /// Sleeps until the thread is woken. Returns immediately if there was a wakeup since the last
+    /// wait, so a thread that drains its queues and then waits misses no item.
     pub fn wait(&self) {
         self.parker.park();
     }
 
-    /// Sleeps like [`wait`](Self::wait), but no longer than until `deadline`.
+    /// Like [`wait`](Self::wait), but returns at `deadline` at the latest.
     pub fn wait_until(&self, deadline: Instant) {
         self.parker.park_deadline(deadline);
     }
@@ -72,12 +71,12 @@ impl Parker {
 pub struct Unparker(sync::Unparker);
 
 impl Unparker {
-    /// Wakes the thread if it sleeps. Otherwise its next wait returns at once.
+    /// Wakes the thread if it sleeps. Otherwise its next wait returns immediately.
     pub fn unpark(&self) {
         self.0.unpark();
     }
 
-    /// The earlier name of [`Unparker::unpark`].
+    /// The former name of [`Unparker::unpark`].
     #[deprecated(note = "renamed to unpark")]
     pub fn ring(&self) {
         self.unpark();
@@ -121,7 +120,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Sends `item` if the queue has room.
+    /// Sends `item` if the queue is not full.
     ///
     /// # Errors
     ///

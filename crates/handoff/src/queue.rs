@@ -6,7 +6,7 @@ use crossbeam_channel::{RecvError, RecvTimeoutError, TryRecvError};
 
 use crate::parker::{Parker, Sender};
 
-/// Creates a queue without a limit.
+/// Creates an unbounded queue.
 pub fn unbounded<T>() -> (Sender<T>, Receiver<T>) {
     let parker = Parker::new();
     let (sender, queue) = parker.unbounded();
@@ -47,7 +47,7 @@ impl<T> Receiver<T> {
     ///
     /// # Errors
     ///
-    /// If no item came in that time, or the queue is empty and every sender was dropped.
+    /// If the timeout expires, or the queue is empty and every sender was dropped.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
         // A timeout beyond the range of the clock means: without a limit.
         let Some(deadline) = Instant::now().checked_add(timeout) else {

@@ -60,7 +60,7 @@ fn what_cannot_be_taken_over_is_refused_with_a_way_out() {
     let tls = run(&server, &["import", "--from-etcd", "https://127.0.0.1:2379"]);
     assert!(tls.code == 2 && tls.err.contains("--from-snapshot"), "{tls:?}");
     let file = run(&server, &["import", "--from-snapshot", "Cargo.toml"]);
-    assert!(file.code == 2 && file.err.contains("no intact snapshot"), "{file:?}");
+    assert!(file.code == 2 && file.err.contains("not a valid etcd snapshot"), "{file:?}");
     // A server that is no etcd and no store.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("a bound socket").to_string();

@@ -378,7 +378,7 @@ fn addresses_that_cannot_be_are_refused_before_anything_else() {
     assert_eq!(bad.exit_code(), ExitCode::Usage);
     assert_eq!(
         bad.to_string(),
-        "\"nowhere\" is not an address of a server: it has no port, write HOST:PORT"
+        "\"nowhere\" is not an address of a server: it has no port; use HOST:PORT"
     );
     let none: [&str; 0] = [];
     assert_eq!(Client::new(none, Options::default()).expect_err("none"), Error::NoEndpoints);

@@ -80,7 +80,7 @@ impl StoreError {
             // The database refuses every operation after its first error. Another call got that
             // error; the file need not be damaged.
             redb::Error::PreviousIo => {
-                Self::system(file, io::Error::other("an earlier attempt has failed"))
+                Self::system(file, io::Error::other("an earlier attempt failed"))
             }
             other => Self::damaged(file, other.to_string()),
         }
@@ -93,13 +93,13 @@ impl fmt::Display for StoreError {
             Self::System { file, source } => write!(
                 f,
                 "the state file {} cannot be read or written: {source}; make sure that the disk \
-                 works and has space, then start again: the log still has what is missing",
+                 works and has space, then restart: the log still has the missing data",
                 file.display()
             ),
             Self::Damaged { file, what } => write!(
                 f,
-                "the state file {} is damaged: {what}; move it away and start again: the state is \
-                 then rebuilt, if the log still has all of its entries",
+                "the state file {} is damaged: {what}; move it away and restart: the state is then \
+                 rebuilt, if the log still has all of its entries",
                 file.display()
             ),
             Self::InUse { file } => write!(
@@ -109,20 +109,19 @@ impl fmt::Display for StoreError {
             ),
             Self::TooNew { file, found, known } => write!(
                 f,
-                "the state file {} has format {found}, and this program reads formats up to \
-                 {known}: use the program that wrote it, or a newer one",
+                "the state file {} has format {found}, but this program supports formats up to \
+                 {known}: use the release that wrote it, or a newer one",
                 file.display()
             ),
             Self::NeedsLevel(level) => write!(
                 f,
-                "the cluster has feature level {level}, and this release knows levels up to \
-                 {FEATURE_LEVEL}: run the release that the other nodes run; nothing is lost"
+                "the cluster has feature level {level}, but this release supports levels up to \
+                 {FEATURE_LEVEL}: run the same release as the other nodes; nothing is lost"
             ),
             Self::OutOfOrder { due, came } => write!(
                 f,
-                "entry {came} came to be applied where entry {due} is due: the log must be applied \
-                 in order, without gaps; start again, and report this: it is a mistake of the \
-                 program"
+                "expected to apply entry {due}, but got entry {came}: the log must be applied in \
+                 order, without gaps; restart the node, and report this as a bug"
             ),
         }
     }

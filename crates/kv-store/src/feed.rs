@@ -297,7 +297,10 @@ impl fmt::Display for FeedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Compacted(oldest) => {
-                write!(f, "the changes before revision {oldest} are compacted: begin there")
+                write!(
+                    f,
+                    "the changes before revision {oldest} are compacted: start from that revision"
+                )
             }
             Self::Failed(error) => error.fmt(f),
         }

@@ -247,10 +247,10 @@ impl Store {
         }
         store.tables = loaded.state.tables.clone();
         let cluster = store.tables.cluster();
-        store.cluster = cluster.ok_or_else(|| file.damaged("its table of the cluster is none"))?;
+        store.cluster = cluster.ok_or_else(|| file.damaged("its cluster table is invalid"))?;
         // Before anything is written: this release might damage what it does not know.
         let records = MemberRecords::decode(store.tables.get(MEMBER_RECORDS));
-        let records = records.ok_or_else(|| file.damaged("its records of the members are none"))?;
+        let records = records.ok_or_else(|| file.damaged("its member records are invalid"))?;
         store.member_records = Arc::new(records);
         if store.cluster.feature_level > FEATURE_LEVEL {
             return Err(StoreError::NeedsLevel(store.cluster.feature_level));

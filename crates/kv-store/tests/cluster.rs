@@ -50,7 +50,7 @@ fn a_command_of_a_later_release_is_not_passed_over() {
             matches!(refusal, StoreError::NeedsLevel(level) if level == FEATURE_LEVEL + 1),
             "{refusal}"
         );
-        assert!(refusal.to_string().contains("run the release that the other nodes run"));
+        assert!(refusal.to_string().contains("run the same release as the other nodes"));
     }
 }
 

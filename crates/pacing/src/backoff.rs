@@ -3,8 +3,8 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-/// Returns waits that double from attempt to attempt. Each is shortened by up to a half at random,
-/// so that processes that failed together do not try again together.
+/// Exponential backoff with jitter: the delay doubles with each attempt, and is shortened by up to
+/// half at random, so that processes that failed together do not retry together.
 #[derive(Debug)]
 pub struct Backoff {
     min: Duration,
@@ -15,7 +15,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Creates a backoff whose first wait is about `min`, and whose longest one is `max`.
+    /// Creates a backoff whose first delay is about `min`, and whose maximum delay is `max`.
     pub fn new(min: Duration, max: Duration) -> Self {
         Self {
             min,
@@ -27,7 +27,7 @@ impl Backoff {
         }
     }
 
-    /// Returns the wait before the next attempt.
+    /// Returns the delay before the next attempt.
     pub fn next_wait(&mut self) -> Duration {
         let wait = self.next;
         self.next = (wait * 2).min(self.max);
@@ -37,12 +37,12 @@ impl Backoff {
         wait.saturating_sub(wait / 2 * off / 1024)
     }
 
-    /// Starts again with the shortest wait, after a success.
+    /// Resets to the minimum delay, after a success.
     pub fn reset(&mut self) {
         self.next = self.min;
     }
 
-    /// Continues with the longest wait, because frequent attempts would not help.
+    /// Skips to the maximum delay, for failures that frequent retries would not fix.
     pub fn jump_to_max(&mut self) {
         self.next = self.max;
     }

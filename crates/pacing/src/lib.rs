@@ -1,4 +1,4 @@
-//! How often to repeat something: [`Backoff`] returns the waits between attempts, and
+//! Retry backoff and log rate limiting: [`Backoff`] returns the delays between attempts, and
 //! [`LogThrottle`] limits how often the same message is logged.
 
 mod backoff;

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 /// How many keys are remembered. Other processes may choose the keys, and must not fill the memory.
 const MAX_KEYS: usize = 1024;
 
-/// Allows one message for each key in each interval. The unit type suffices as the key of a single
-/// message.
+/// Allows one message per key and interval. For a single message, use `()` as the key.
 #[derive(Debug)]
 pub struct LogThrottle<K = ()> {
     interval: Duration,
@@ -40,7 +39,7 @@ impl<K: Ord> LogThrottle<K> {
         true
     }
 
-    /// Allows the next message of each matching key at once.
+    /// Allows the next message of each matching key immediately.
     pub fn reset(&mut self, matches: impl Fn(&K) -> bool) {
         self.last.retain(|key, _| !matches(key));
     }

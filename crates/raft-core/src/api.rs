@@ -15,82 +15,79 @@ use crate::snapshot::{SendSnapshot, Snapshot};
 use crate::status::RoleKind;
 use crate::types::{Index, NodeId, PersistId, Position, Term, Ticket};
 
-/// Something that happened outside, told to [`Raft::step`](crate::Raft::step).
+/// An external event, passed to [`Raft::step`](crate::Raft::step).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Input {
-    /// Time has passed: due no later than [`Raft::deadline`](crate::Raft::deadline), harmless at
-    /// any other moment.
+    /// Time has passed. Required by [`Raft::deadline`](crate::Raft::deadline) at the latest, and
+    /// harmless at any other time.
     Wake,
-    /// A message arrived. It may be anything: what makes no sense is counted and dropped.
+    /// A message arrived. Any message is safe to pass in: invalid ones are counted and dropped.
     Message(Message),
-    /// Append these commands to the log, in this order (paper §5.3). Each ticket is resolved by
-    /// itself: [`Committed`](Outcome::Committed), or rejected at once, or, if leadership is lost
-    /// meanwhile, [`Overwritten`](Outcome::Overwritten) or [`Unknown`](Outcome::Unknown). What is
-    /// proposed together shares one allocation, one write and one message: give all that has
-    /// gathered.
+    /// Append these commands to the log, in order (paper §5.3). Each ticket resolves separately: to
+    /// [`Committed`](Outcome::Committed), to an immediate rejection, or, if leadership is lost
+    /// first, to [`Overwritten`](Outcome::Overwritten) or [`Unknown`](Outcome::Unknown). A batch
+    /// shares one allocation, one write and one message, so pass all pending commands together.
     Propose(Vec<(Ticket, Command)>),
-    /// [`Input::Propose`] for one command that came alone: nothing is allocated for it.
+    /// [`Input::Propose`] for a single command, without allocating.
     ProposeOne(Ticket, Command),
-    /// Change the cluster's members (paper §6). Resolves to [`Outcome::Committed`] once nothing
-    /// can undo it; a change through a joint configuration then finishes by itself. One change at
-    /// a time.
+    /// Change the cluster membership (paper §6). Resolves to [`Outcome::Committed`] once the change
+    /// is irreversible; a joint configuration is then left automatically. Only one change can be in
+    /// progress.
     ChangeConfig(Ticket, ConfigChange),
-    /// Hand leadership to this voter (thesis §3.10). Resolves to [`Outcome::Transferred`] or to a
-    /// rejection, after an election timeout at the latest. Until then, this leader rejects
-    /// proposals and changes.
+    /// Transfer leadership to this voter (thesis §3.10). Resolves to [`Outcome::Transferred`] or a
+    /// rejection within an election timeout. Until then, the leader rejects proposals and
+    /// membership changes.
     TransferLeadership(Ticket, NodeId),
-    /// Start an election now (paper §5.2), as if the election timeout had passed: other nodes that
-    /// hear from a leader still say no. A leader ignores it, and so does a node without a vote, one
-    /// whose disk stands still or whose log is not whole, and, where leases are in use, one that
-    /// has just heard from a leader.
+    /// Start an election now (paper §5.2), as if the election timeout had expired. Nodes that hear
+    /// from a leader still deny their vote. Ignored by a leader, a non-voter, a node with a stalled
+    /// disk or an incomplete log, and, with leases, a node that just heard from a leader.
     Campaign,
-    /// Make a linearizable read possible, on any member: resolves to [`Outcome::ReadAt`]. A
-    /// follower asks the leader and keeps asking until the leader changes; then, or where no leader
-    /// is known, it is rejected as [`NotLeader`](Rejection::NotLeader).
+    /// Request a linearizable read, on any member. Resolves to [`Outcome::ReadAt`]. A follower asks
+    /// the leader and retries until the leader changes; then, or if no leader is known, the read is
+    /// rejected with [`NotLeader`](Rejection::NotLeader).
     Read(Ticket, ReadMode),
-    /// Every [`Write`] up to this one is durable. Numbers that were never given out, or that were
-    /// reported before, are ignored.
+    /// Every [`Write`] up to this one is durable. Ids that were never issued or were already
+    /// reported are ignored.
     Persisted(PersistId),
-    /// The answer to [`Action::ReadLog`].
+    /// The response to [`Action::ReadLog`].
     LogRead(LogRead),
-    /// The connection to this node broke: what was in flight to it may be lost. It saves waiting
-    /// for the next heartbeat to find that out; no rule depends on it.
+    /// The connection to this node broke, so in-flight messages may be lost. This is only a hint,
+    /// which saves waiting for the next heartbeat.
     Unreachable(NodeId),
-    /// The state machine durably holds everything up to `upto`, so that the log need not (paper
-    /// §7): it may be cut there ([`Action::Compact`]), but for its last `keep` committed entries,
-    /// which spare a slow follower a snapshot. Said as often as the driver likes. While a leader
-    /// waits for a snapshot to arrive at a follower, it cuts nothing, so that the follower can go
-    /// on from there.
+    /// The state machine has durably stored everything up to `upto`, so the log may be compacted up
+    /// to there (paper §7, [`Action::Compact`]). The last `keep` committed entries are retained, so
+    /// that a slow follower needs no snapshot. May be sent at any time. A leader compacts nothing
+    /// while a snapshot is in flight, so that the follower can continue from it.
     Compact {
-        /// The last index that the log need not hold. One beyond what was handed out to be applied
-        /// counts as that.
+        /// The last index that may be discarded. It is capped at the last index passed to
+        /// [`Action::Apply`].
         upto: Index,
-        /// How many entries before the commit index are kept.
+        /// The number of entries to retain before the commit index.
         keep: u64,
     },
-    /// The answer to [`Action::SendSnapshot`].
+    /// The response to [`Action::SendSnapshot`].
     SnapshotSent {
-        /// Whom it was for.
+        /// The recipient.
         to: NodeId,
-        /// Up to where the snapshot goes that has arrived there, whole; `None` if it did not, or
-        /// if nobody knows. (The core asks again as long as one is needed.)
+        /// The last position of the snapshot, if it arrived intact; `None` if the transfer failed
+        /// or its outcome is unknown. The core asks again while a snapshot is needed.
         arrived: Option<Position>,
     },
-    /// The answer to [`Action::InstallSnapshot`]: `true` when the state machine is durably that of
-    /// the snapshot, `false` when it is unchanged.
+    /// The response to [`Action::InstallSnapshot`]: `true` if the snapshot has durably replaced the
+    /// state machine, `false` if the state machine is unchanged.
     SnapshotInstalled(bool),
 }
 
-/// How a read makes sure that no other leader has committed something meanwhile.
+/// How a read verifies that no newer leader has committed anything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ReadMode {
-    /// By a round of heartbeats (thesis §6.4): right whatever the clocks do.
+    /// With a round of heartbeats (ReadIndex, thesis §6.4). Safe regardless of clocks.
     #[default]
     Confirmed,
-    /// By the clock, if [`Config::lease_drift`](crate::Config) is set and the leader's lease runs
-    /// (thesis §6.4.1); else as [`ReadMode::Confirmed`]. Without a message, if the node leads.
+    /// With the leader lease (thesis §6.4.1), if [`Config::lease_drift`](crate::Config) is set and
+    /// the lease is valid; otherwise like [`ReadMode::Confirmed`]. Needs no message on the leader.
     Lease,
 }
 
@@ -98,84 +95,80 @@ pub enum ReadMode {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Action {
-    /// Hand this message to the network, which brings it to [`Message::to`] or loses it. Do not
-    /// wait for a network that is slow: lose the message. (What matters is said again, paper §5.5.)
+    /// Send this message to [`Message::to`]; delivery is best effort. Drop the message rather than
+    /// block on a slow network: Raft retransmits what matters (paper §5.5).
     Send(Message),
-    /// Write this to disk, in the order of the writes, and answer with [`Input::Persisted`] once
-    /// it would survive a loss of power. Several writes may be synced together and answered with
-    /// the last number. A write that fails must end the process: it is neither repeated nor
-    /// answered.
+    /// Write this to disk, in order, and respond with [`Input::Persisted`] once it would survive a
+    /// power loss. Several writes may be synced together and acknowledged with the last id. A
+    /// failed write must terminate the process: never retry or acknowledge it.
     Persist(Write),
-    /// Apply these committed entries to the state machine, in order (paper §5.3). They continue
-    /// exactly where the last ones ended, and are durable on this node. They come as they commit:
-    /// the core does not wait for the state machine.
+    /// Apply these committed entries to the state machine, in order (paper §5.3). They directly
+    /// follow the previous ones, and are durable on this node. They are emitted as they commit: the
+    /// core does not wait for the state machine.
     Apply(Entries),
-    /// Read these entries back from the log, answer with [`Input::LogRead`].
+    /// Read these entries from the log, and respond with [`Input::LogRead`].
     ReadLog(ReadLog),
-    /// Send this follower a snapshot of the state machine: it needs what the log no longer holds
-    /// (paper §7). Answer with [`Input::SnapshotSent`]. One for each follower is under way at a
-    /// time. If no answer comes for 6000 election timeouts, or the follower was removed and added
-    /// again meanwhile, the next one is asked for: give up what is still under way, and answer for
-    /// both.
+    /// Send a snapshot to this follower, which needs entries that were compacted (paper §7).
+    /// Respond with [`Input::SnapshotSent`]. Each follower has at most one transfer in progress. If
+    /// there is no response for 6000 election timeouts, or the follower was removed and added
+    /// again, the core requests another: cancel the old transfer, and respond to both requests.
     SendSnapshot(SendSnapshot),
-    /// Put this snapshot, which came with [`Body::Snapshot`](crate::Body::Snapshot), in the place
-    /// of the state machine, durably and in one step: after a crash, there must be either the old
-    /// state or the new. In order with [`Action::Apply`]. Answer with
-    /// [`Input::SnapshotInstalled`]. Nothing is handed out to be applied until then, and nothing up
-    /// to the snapshot's end after it: answer the clients that wait for such an entry to be applied
-    /// ([`Outcome::Committed`]).
+    /// Replace the state machine with this snapshot, received with
+    /// [`Body::Snapshot`](crate::Body::Snapshot), durably and atomically: a crash must leave the
+    /// old state or the new one. Keep it in order with [`Action::Apply`], and respond with
+    /// [`Input::SnapshotInstalled`]. No entries are applied until then, and those that the snapshot
+    /// covers never are: respond to the clients waiting for them ([`Outcome::Committed`]).
     InstallSnapshot(Snapshot),
-    /// The log may forget everything up to this index, now or later. ([`Boot::start`] may lie
-    /// before it after a restart, never behind.)
+    /// The log may discard everything up to this index, now or later. After a restart,
+    /// [`Boot::start`] may be before this index, but never after it.
     ///
     /// [`Boot::start`]: crate::Boot::start
     Compact(Index),
-    /// The one answer to a ticket. Proposals that were committed are answered in the order of the
-    /// log.
+    /// The outcome of a ticket, reported exactly once. Committed proposals resolve in log order.
     Resolved(Ticket, Outcome),
-    /// This node's role, its term or the leader it follows is another than before.
+    /// This node's role, term or leader has changed.
     RoleChanged(RoleChange),
-    /// The cluster has other members from now on (paper §6): the driver may have to open
-    /// connections. It may close one to a node that is no member any more. (Until it is committed,
-    /// the change may be undone: then this comes again, with the old members.)
+    /// The membership has changed (paper §6). The driver may need to open connections, and may
+    /// close those to removed nodes. An uncommitted change can be rolled back; this action is then
+    /// emitted again with the old members.
     ConfigChanged(Arc<ClusterConfig>),
-    /// Something worth showing to a person; it asks for nothing.
+    /// A diagnostic event. No action is required.
     Trace(Event),
 }
 
-/// What must become durable together: one atomic unit for the log.
+/// An atomic log write: all of it must become durable together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Write {
-    /// Its number: one more than the write before.
+    /// The id of this write, one higher than that of the previous write.
     pub id: PersistId,
-    /// The term and vote from now on.
+    /// The current term and vote.
     pub hard_state: HardState,
-    /// The commit index when this was written: a hint that lets a restarted node apply at once.
-    /// Never beyond the last entry of the log including `entries`.
+    /// The commit index at the time of the write: a hint that lets a restarted node apply
+    /// immediately. Never beyond the last log entry, including `entries`.
     pub commit: Index,
-    /// If there is one, the log is emptied first, whatever it holds, and begins again after this
-    /// position: the state machine was replaced by a snapshot that ends here.
+    /// If set, the whole log is discarded first and restarts after this position, because a
+    /// snapshot that ends here has replaced the state machine.
     pub reset: Option<Position>,
     /// Entries to store. If the log already holds an entry at the first index, that entry and
     /// all after it are replaced.
     pub entries: Entries,
 }
 
-/// What a node must never forget besides its log (paper figure 2, "persistent state").
+/// What a node must persist besides its log (paper figure 2, "persistent state").
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HardState {
     /// The latest term this node has seen.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// The candidate it voted for in that term.
     pub vote: Option<NodeId>,
-    /// How often this node has started. It makes the names that a node gives to its requests
-    /// unique over restarts, so that no answer to an earlier run is taken for one to this run.
+    /// The number of times this node has started. It keeps request ids unique across restarts, so
+    /// that a reply to an earlier run is never mistaken for a current one.
     pub boots: u64,
-    /// Whether this node's log has lost entries that it may have acknowledged, and has not been
-    /// given them back yet. Such a node neither votes nor campaigns. Whoever finds a damaged log
-    /// sets it before [`Raft::restore`](crate::Raft::restore); the core clears it, in a later
+    /// Whether this node's log has lost entries that it may have acknowledged, and has not yet
+    /// recovered them. Such a node neither votes nor campaigns. A driver that finds a corrupt log
+    /// sets this before [`Raft::restore`](crate::Raft::restore); the core clears it in a later
     /// [`Write`].
     pub recovering: bool,
 }
@@ -191,30 +184,30 @@ impl HardState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReadLog {
-    /// What they are for: copied into the answer.
+    /// What the entries are for. Copy this into the response.
     pub purpose: ReadPurpose,
     /// The first index wanted.
     pub first: Index,
     /// The last index wanted.
     pub last: Index,
-    /// Enough entries to reach this many bytes will do, but at least one.
+    /// The driver may stop once it has read this many bytes, but must read at least one entry.
     pub max_bytes: usize,
 }
 
-/// The answer to a [`ReadLog`].
+/// The response to a [`ReadLog`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct LogRead {
     /// As in the request.
     pub purpose: ReadPurpose,
-    /// The first index that was asked for.
+    /// The first index that was requested.
     pub first: Index,
-    /// The entries from `first` on, as many as were read; none if the log could not be read.
-    /// The core asks again later.
+    /// The entries that were read, starting at `first`. If the log could not be read, this is empty
+    /// and the core retries later.
     pub entries: Entries,
 }
 
-/// Why entries are read back. One read of each purpose is under way at a time.
+/// Why entries are read from the log. At most one read per purpose is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ReadPurpose {
@@ -224,77 +217,76 @@ pub enum ReadPurpose {
     Replicate(NodeId),
 }
 
-/// How the one answer to a ticket can sound.
+/// The outcome of a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Outcome {
     /// The proposal or change is committed at this position. The [`Action::Apply`] that carries it
-    /// comes later, with one exception: if another node leads meanwhile, a snapshot that covers the
-    /// entry may come first ([`Action::InstallSnapshot`]), and no `Apply` ever carries it. So a
-    /// driver that answers its clients when their commands are applied must also answer those that
-    /// wait at or before [`Snapshot::at`]: done, with a result that this node cannot tell.
+    /// comes later, with one exception: after a leader change, a snapshot that covers the entry may
+    /// come first ([`Action::InstallSnapshot`]), and no `Apply` ever carries it. A driver that
+    /// responds to clients on apply must therefore also respond to those waiting at or before
+    /// [`Snapshot::at`]: their commands took effect, but this node does not know the results.
     Committed(Position),
-    /// The node that leadership was to be handed to leads.
+    /// The target of the leadership transfer is now the leader.
     Transferred,
-    /// Every entry up to this index has come out in an [`Action::Apply`] *before* this answer. A
-    /// read of the state machine after those were applied is linearizable (thesis §6.4).
+    /// Every entry up to this index was emitted in an [`Action::Apply`] *before* this outcome.
+    /// Reading the state machine after applying them is linearizable (thesis §6.4).
     ReadAt(Index),
-    /// Definitely not done, and nothing will come of it.
+    /// The request was rejected and will never take effect.
     Rejected(Rejection),
-    /// The proposal was in this node's log when leadership was lost, and another leader's entry
-    /// was committed in its place: definitely not done.
+    /// The proposal was in this node's log when it lost leadership, and another leader's entry was
+    /// committed in its place. It will never take effect.
     Overwritten,
-    /// The proposal was in this node's log when leadership was lost, and then a snapshot took the
-    /// place of that part of the log: it was committed or overwritten, and this node cannot tell.
+    /// The proposal was in this node's log when it lost leadership, and a snapshot then replaced
+    /// that part of the log. This node cannot tell whether it was committed or overwritten.
     Unknown,
 }
 
-/// Why something was not done.
+/// The reason why a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Rejection {
-    /// Only the leader can do that.
+    /// Only the leader can handle this request.
     NotLeader {
-        /// Who leads, as far as this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// As much is pending as [`Limits`](crate::Limits) allow: uncommitted bytes, or reads. Try
+    /// The [`Limits`](crate::Limits) on uncommitted bytes or pending reads are reached. Retry
     /// later.
     Busy,
-    /// A change of the members is under way: it is not committed, or not finished.
+    /// A membership change is in progress: it is not yet committed or not yet complete.
     ChangeUnderWay,
-    /// The leader has not yet committed an entry of its own term, without which no change of the
-    /// members is safe. Try again shortly.
+    /// The leader has not yet committed an entry in its own term, so a membership change is not yet
+    /// safe. Retry shortly.
     NotReady,
-    /// A node that was to vote has not caught up: add it as a learner first, and wait. Or a voter
-    /// that the others would need is recovering from a damaged log: wait until it has its entries
-    /// back.
+    /// A new voter has not caught up: add it as a learner first, and wait. Or a voter needed for
+    /// the quorum is recovering from a corrupt log: wait until it has recovered.
     NotCaughtUp {
-        /// Which node.
+        /// The node that is behind.
         node: NodeId,
-        /// How many entries it lacks, as far as the leader knows; 0 if it is just silent.
+        /// How many entries it lacks, as far as the leader knows; 0 if it is only unresponsive.
         behind: u64,
     },
-    /// A change names a node that is no member, or leadership was to go to one that has no vote.
+    /// A change names a node that is not a member, or a leadership transfer targets a non-voter.
     UnknownMember {
-        /// Which node.
+        /// The node that was named.
         node: NodeId,
     },
-    /// Nobody would be left to vote.
+    /// The change would leave no voters.
     NoVoters,
-    /// The cluster is like that already.
+    /// The cluster already has this configuration.
     NoChange,
-    /// Leadership is being handed over.
+    /// A leadership transfer is in progress.
     TransferUnderWay {
-        /// To this node.
+        /// The target of the transfer.
         to: NodeId,
     },
-    /// This leader's vote ends with a change of the members that is under way: it takes in nothing
-    /// more, so that nothing is left open when it steps down. Another will lead soon.
+    /// A membership change in progress removes this leader's vote. It accepts no more proposals, so
+    /// that none are pending when it steps down. A new leader will be elected soon.
     Leaving,
-    /// Leadership was not handed over in time, went to another, or may no longer go to that node.
+    /// The transfer timed out, another node was elected, or the target is no longer eligible.
     TransferFailed {
-        /// Who leads now, as far as this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
     /// The proposal or change is larger than [`Limits`](crate::Limits) allow.
@@ -306,55 +298,55 @@ pub enum Rejection {
     },
 }
 
-/// A change of role, term or leader, for metrics, for redirecting clients and for people.
+/// A change of role, term or leader, for metrics, client redirection and logging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct RoleChange {
-    /// The role from now on.
+    /// The new role.
     pub role: RoleKind,
-    /// The term from now on.
+    /// The new term.
     pub term: Term,
-    /// The leader of that term, as far as this node knows.
+    /// The leader of that term, if known.
     pub leader: Option<NodeId>,
 }
 
-/// Rare moments that let a person follow the protocol. None of them is needed to drive it.
+/// Infrequent diagnostic events that explain the protocol's decisions. Drivers may ignore them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Event {
-    /// Nothing was heard of a leader for a whole election timeout: asking round for pre-votes.
+    /// The election timeout expired without contact from a leader: the node requests pre-votes.
     ElectionTimeout {
-        /// The term a campaign would have.
+        /// The term in which it would campaign.
         next_term: Term,
     },
-    /// A majority would vote for this node: it campaigns.
+    /// The node won the pre-vote and starts an election.
     Campaign {
         /// The term it campaigns in.
         term: Term,
     },
-    /// A vote or pre-vote of this node was asked for.
+    /// A candidate requested this node's vote or pre-vote.
     VoteAsked {
-        /// By whom.
+        /// The candidate.
         candidate: NodeId,
-        /// In which term.
+        /// The term of the request.
         term: Term,
         /// Whether it was only a pre-vote.
         pre: bool,
-        /// What was answered, or why not.
+        /// The decision, with the reason for a denial.
         answer: VoteAnswer,
     },
-    /// The leader asked this node to take over: it campaigns without asking round first.
+    /// The leader asked this node to take over: it campaigns without a pre-vote.
     AskedToLead {
         /// The leader.
         by: NodeId,
     },
-    /// The leader's own disk has made nothing durable for an election timeout, or for four of them
-    /// not what was committed: it steps down, so that a node with a working disk can lead.
+    /// The leader's disk has completed no write for an election timeout, or has lagged behind the
+    /// commit index for four. It steps down, so that a node with a healthy disk can lead.
     DiskStalled {
         /// The term it led.
         term: Term,
     },
-    /// The configuration in which this leader has no vote is committed: it steps down (thesis
+    /// A configuration in which this leader is not a voter was committed: it steps down (thesis
     /// §4.2.2).
     LeftOut {
         /// The term it led.
@@ -371,82 +363,83 @@ pub enum Event {
         /// The term it led.
         term: Term,
     },
-    /// Entries of this log conflicted with the leader's and are gone.
+    /// Entries that conflicted with the leader's log were removed.
     Truncated {
         /// The first index that was removed.
         from: Index,
     },
-    /// A follower's log did not match; the leader tries further back.
+    /// A follower's log did not match; the leader retries from an earlier index.
     Backtracked {
-        /// Which follower.
+        /// The follower.
         peer: NodeId,
         /// The next index to be sent to it.
         next: Index,
     },
-    /// A follower needs a snapshot: the log no longer holds what it lacks.
+    /// A follower needs a snapshot, because the entries it lacks were compacted.
     SnapshotNeeded {
-        /// Which follower.
+        /// The follower.
         peer: NodeId,
         /// The next index that it would need.
         next: Index,
     },
     /// The log was replaced by a snapshot.
     SnapshotInstalled {
-        /// The position the snapshot ends at.
+        /// The last position in the snapshot.
         at: Position,
     },
-    /// This node's log has everything back that it could have acknowledged before it was damaged:
-    /// the node votes again.
+    /// This node has recovered every entry that it could have acknowledged before its log was
+    /// corrupted, and votes again.
     Recovered {
-        /// Up to here, which was the end of the leader's log.
+        /// The end of the leader's log, up to which it recovered.
         last: Position,
     },
-    /// A message made no sense and was dropped.
+    /// An invalid message was dropped.
     MessageDropped {
-        /// Who it claimed to be from.
+        /// The claimed sender.
         from: NodeId,
-        /// What was wrong with it.
+        /// Why it is invalid.
         reason: DropReason,
     },
 }
 
-/// How a request for a vote was answered.
+/// A node's decision on a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum VoteAnswer {
-    /// With yes.
+    /// The vote was granted.
     Granted,
-    /// No: the candidate's log lacks entries that this one has (paper §5.4.1).
+    /// Denied: the candidate's log is less up to date than this node's (paper §5.4.1).
     LogBehind,
-    /// No: this node voted for another in the same term.
+    /// Denied: this node already voted for another candidate in this term.
     AlreadyVoted,
-    /// No: this node hears from a live leader (thesis §4.2.3).
+    /// Denied: this node is in contact with a live leader (thesis §4.2.3).
     LeaderAlive,
-    /// No: the candidate's term is over.
+    /// Denied: the candidate's term is stale.
     OldTerm,
-    /// No: this node's log has lost entries, and does not have them back yet.
+    /// Denied: this node's log has lost entries and has not yet recovered them.
     Recovering,
 }
 
-/// Why a message was dropped: none of these comes from a correct member. (A former member may not
-/// know yet that it is a stranger.)
+/// Why a message was dropped. A correct member never causes any of these, but a former member may
+/// not know yet that it was removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum DropReason {
     /// It is addressed to another node, or claims to come from this one.
     WrongAddress,
-    /// It votes, confirms or asks to read, but its sender is not a member of the cluster.
+    /// It is a vote, an acknowledgement or a read request from a node that is not a member.
     UnknownSender,
-    /// Its entries do not follow each other, or `prev`, or are of a term above its own.
+    /// Its entries are not consecutive, do not follow `prev`, or have a higher term than the
+    /// message.
     MalformedEntries,
-    /// Its snapshot names no voters, or a position that no entry can have.
+    /// Its snapshot has no voters or an impossible position.
     MalformedSnapshot,
     /// It would replace committed entries.
     ConflictsWithCommitted,
-    /// Another node already leads its term.
+    /// Another node is already the leader of its term.
     SecondLeader,
-    /// It confirms entries or heartbeats that were never sent.
+    /// It acknowledges entries or heartbeats that were never sent.
     ImpossibleMatch,
-    /// Its term is so far ahead of ours that no elections can have led there.
+    /// Its term is too far ahead of ours to be the result of elections.
     ImpossibleTerm,
 }

@@ -8,15 +8,14 @@ use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::ops::Deref;
 
-/// What a state machine is told to do: bytes that the core does not look into.
+/// A state machine command: bytes that are opaque to the core.
 ///
-/// The same command belongs to the log of every node, to messages, to writes and to state
-/// machines, any of which may be on another thread. To count so many owners costs more than to
-/// copy a few bytes: two atomic operations for each of them. So up to
-/// [`IN_PLACE_BYTES`](Self::IN_PLACE_BYTES) are copied, without an allocation, and only more than
-/// that are shared by reference count.
+/// A command is shared by logs, messages, writes and state machines, possibly on different threads.
+/// Reference counting costs two atomic operations per owner, which is more than copying a few
+/// bytes. So commands of up to [`IN_PLACE_BYTES`](Self::IN_PLACE_BYTES) are stored inline and
+/// copied, without allocating; longer ones are reference-counted.
 ///
-/// It reads as a slice of bytes, and compares, sorts and hashes as one.
+/// It dereferences to a byte slice, and compares, sorts and hashes like one.
 #[derive(Clone)]
 pub struct Command(Repr);
 
@@ -28,11 +27,11 @@ enum Repr {
 }
 
 impl Command {
-    /// The longest command that is kept in place, in bytes: as many as fit beside a length in the
-    /// size of a shared one and its mark.
+    /// The maximum length of an inline command: what fits, together with a length, in the space of
+    /// a shared pointer and its tag.
     pub const IN_PLACE_BYTES: usize = 22;
 
-    /// A copy of these bytes.
+    /// Creates a command from a copy of these bytes.
     #[inline]
     pub fn copied_from(bytes: &[u8]) -> Self {
         Self::in_place(bytes).unwrap_or_else(|| Self(Repr::Shared(bytes.into())))

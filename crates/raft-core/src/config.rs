@@ -10,67 +10,67 @@ use core::time::Duration;
 use crate::api::HardState;
 use crate::types::{Index, NodeId, Position, Term};
 
-/// How this node behaves. The same on every node, but for `id`.
+/// The configuration of a node. It is the same on every node, except for `id`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Config {
-    /// Which member this node is.
+    /// The id of this node.
     pub id: NodeId,
-    /// Time between two heartbeats of a leader (paper §5.2). Less than half of
+    /// The interval between a leader's heartbeats (paper §5.2). Must be less than half of
     /// `election_timeout_min`.
     pub heartbeat_interval: Duration,
-    /// The shortest time without a leader after which a node campaigns (paper §5.2). A node that
-    /// heard from a leader more recently votes for nobody else (thesis §4.2.3).
+    /// The minimum time without a leader before a node campaigns (paper §5.2). A node that heard
+    /// from a leader more recently denies all votes (thesis §4.2.3).
     pub election_timeout_min: Duration,
-    /// The longest such time; each wait is drawn between the two. A leader that has not heard from
-    /// a majority for this long (check-quorum, thesis §6.2), or whose disk has not finished a
-    /// write, steps down: it should be longer than any pause that a healthy disk makes.
+    /// The maximum election timeout; each timeout is drawn at random between the two. A leader
+    /// steps down if it has not heard from a majority (check-quorum, thesis §6.2) or its disk has
+    /// not finished a write for this long, so set it above any stall of a healthy disk.
     pub election_timeout_max: Duration,
-    /// How much longer than others this node waits before it campaigns: zero for the nodes that
-    /// should lead, a second, say, for one that should lead only if nobody else can. Elections are
-    /// as safe as ever. (Why some may suit better: thesis §3.10.)
+    /// An extra delay before this node campaigns: zero for preferred leaders, and perhaps a second
+    /// for a node that should lead only as a last resort (see thesis §3.10 for reasons). It does
+    /// not affect safety.
     pub campaign_delay: Duration,
-    /// Opts in to [`ReadMode::Lease`](crate::ReadMode::Lease) (thesis §6.4.1): the most by which
-    /// the clocks of two nodes may come to differ within `election_timeout_min`, including the time
-    /// that passes between reading the clock and [`Raft::step`](crate::Raft::step). Less than
-    /// `election_timeout_min`. `None`: no read relies on a clock. The same on every node. Clocks
-    /// must go on while a machine sleeps.
+    /// Enables [`ReadMode::Lease`](crate::ReadMode::Lease) (thesis §6.4.1): the maximum clock drift
+    /// between two nodes within `election_timeout_min`, including the delay between reading the
+    /// clock and [`Raft::step`](crate::Raft::step). Must be less than `election_timeout_min` and
+    /// the same on every node. With `None`, no read relies on a clock. Clocks must keep running
+    /// while a machine is suspended.
     pub lease_drift: Option<Duration>,
-    /// Seed of the randomised timeouts (paper §5.2). The node's `id` and the time are mixed in, so
-    /// every node of every group may have the same seed.
+    /// The seed for the randomised timeouts (paper §5.2). The node's `id` and the time are mixed
+    /// in, so every node of every group may use the same seed.
     pub seed: u64,
-    /// Bounds on memory and on what is in flight.
+    /// Limits on memory use and in-flight data.
     pub limits: Limits,
 }
 
-/// Bounds on memory and on what is in flight. Sizes count as in
-/// [`Entry::size_bytes`](crate::Entry::size_bytes). None may be 0 but `max_cached_bytes`.
+/// Limits on memory use and in-flight data. Sizes are counted as in
+/// [`Entry::size_bytes`](crate::Entry::size_bytes). Only `max_cached_bytes` may be 0.
 ///
-/// The network must be able to carry one message whose entries have the larger of
-/// `max_append_bytes` and `max_proposal_bytes`.
+/// The network must be able to carry a message whose entries total the larger of `max_append_bytes`
+/// and `max_proposal_bytes`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Limits {
-    /// The most one append message carries. At least one entry is always sent. As every entry
-    /// counts at least 32 bytes, this also bounds the entries of a message. 1 MiB unless changed.
+    /// The maximum size of an append message, although one entry is always sent. Every entry counts
+    /// as at least 32 bytes, so this also limits their number. Default: 1 MiB.
     pub max_append_bytes: usize,
-    /// The most one proposal may have; beyond it, it is rejected as
-    /// [`TooLarge`](crate::Rejection::TooLarge). 2 MiB unless changed.
+    /// The maximum size of a proposal. Larger ones are rejected with
+    /// [`TooLarge`](crate::Rejection::TooLarge). Default: 2 MiB.
     pub max_proposal_bytes: usize,
-    /// The most append messages with entries that a follower has not answered (pipelining, thesis
-    /// §10.2.2). 128 unless changed.
+    /// The maximum number of unacknowledged, non-empty append messages per follower (pipelining,
+    /// thesis §10.2.2). Default: 128.
     pub max_inflight_messages: usize,
-    /// The most bytes in such messages. One message may always be in flight. 8 MiB unless changed.
+    /// The maximum total size of those messages, although one is always allowed. Default: 8 MiB.
     pub max_inflight_bytes: usize,
-    /// The most a leader holds uncommitted; beyond it proposals are rejected as
-    /// [`Busy`](crate::Rejection::Busy). One proposal is always taken. 64 MiB unless changed.
+    /// The maximum size of a leader's uncommitted entries, although one proposal is always
+    /// accepted. Further ones are rejected with [`Busy`](crate::Rejection::Busy). Default: 64 MiB.
     pub max_uncommitted_bytes: usize,
-    /// The most reads that wait for their outcome; beyond it they are rejected as
-    /// [`Busy`](crate::Rejection::Busy). 65,536 unless changed.
+    /// The maximum number of pending reads. Further ones are rejected with
+    /// [`Busy`](crate::Rejection::Busy). Default: 65,536.
     pub max_pending_reads: usize,
-    /// How much of the log's end stays in memory for followers that do not have it yet. Entries
-    /// that are not yet durable or not yet handed out for applying stay in any case; of those that
-    /// nobody lacks, the last 64 KiB at most. 8 MiB unless changed.
+    /// How much of the log's tail is cached for lagging followers. Entries that are not yet durable
+    /// or not yet passed to the state machine are always kept; of those that no follower needs, at
+    /// most the last 64 KiB are. Default: 8 MiB.
     pub max_cached_bytes: usize,
 }
 
@@ -89,7 +89,7 @@ impl Default for Limits {
 }
 
 impl Config {
-    /// Timing of the `fast` preset: heartbeats every 50 ms, elections after 150 to 300 ms.
+    /// Returns the `fast` preset: heartbeats every 50 ms, an election timeout of 150 to 300 ms.
     pub fn new(id: NodeId) -> Self {
         Self {
             id,
@@ -103,11 +103,11 @@ impl Config {
         }
     }
 
-    /// Whether the values fit each other.
+    /// Checks that the values are consistent.
     ///
     /// # Errors
     ///
-    /// The bound that is broken, with the values that break it.
+    /// The violated constraint, with the offending values.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let (min, max) = (self.election_timeout_min, self.election_timeout_max);
         if self.heartbeat_interval.is_zero() {
@@ -139,35 +139,35 @@ impl Config {
     }
 }
 
-/// A [`Config`] whose values do not fit each other.
+/// The reason why a [`Config`] is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigError {
     /// The heartbeat interval is zero.
     ZeroHeartbeat,
-    /// Followers would campaign against a leader that is alive.
+    /// Heartbeats are so infrequent that followers would campaign against a live leader.
     HeartbeatTooSlow {
-        /// The interval given.
+        /// The configured interval.
         heartbeat: Duration,
-        /// The timeout given; the interval must be below half of it.
+        /// The configured timeout; the interval must be less than half of it.
         election_timeout_min: Duration,
     },
-    /// There is nothing to draw election timeouts from.
+    /// The range of election timeouts is empty.
     EmptyElectionRange {
-        /// The lower bound given.
+        /// The configured minimum.
         min: Duration,
-        /// The upper bound given; it must be above the lower one.
+        /// The configured maximum; it must be greater than the minimum.
         max: Duration,
     },
-    /// With so much drift, a lease would be over before it began.
+    /// The drift is so large that a lease would expire immediately.
     NoLease {
-        /// The drift given.
+        /// The configured drift.
         drift: Duration,
-        /// The timeout given; the drift must be below it.
+        /// The configured timeout; the drift must be less than it.
         election_timeout_min: Duration,
     },
-    /// A limit that would stop all work.
+    /// A limit is zero, which would stop all work.
     ZeroLimit {
-        /// Which field of [`Limits`].
+        /// The name of the field in [`Limits`].
         name: &'static str,
     },
 }
@@ -175,54 +175,55 @@ pub enum ConfigError {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ZeroHeartbeat => write!(f, "the heartbeat interval is zero: give it a duration"),
+            Self::ZeroHeartbeat => write!(f, "the heartbeat interval must be greater than zero"),
             Self::HeartbeatTooSlow { heartbeat, election_timeout_min } => write!(
                 f,
-                "the heartbeat interval ({heartbeat:?}) must be below half of the minimum election \
-                 timeout ({election_timeout_min:?}), or followers campaign against a live leader"
+                "the heartbeat interval ({heartbeat:?}) must be less than half of the minimum \
+                 election timeout ({election_timeout_min:?}), or followers campaign against a live \
+                 leader"
             ),
             Self::EmptyElectionRange { min, max } => write!(
                 f,
-                "the minimum election timeout ({min:?}) must be below the maximum ({max:?}), so \
-                 that nodes do not all campaign at the same moment"
+                "the minimum election timeout ({min:?}) must be less than the maximum ({max:?}), \
+                 so that nodes do not all campaign at the same moment"
             ),
             Self::NoLease { drift, election_timeout_min } => write!(
                 f,
-                "the drift of clocks ({drift:?}) must be below the minimum election timeout \
-                 ({election_timeout_min:?}), or no lease would ever run"
+                "the clock drift ({drift:?}) must be less than the minimum election timeout \
+                 ({election_timeout_min:?}), or leases would expire immediately"
             ),
-            Self::ZeroLimit { name } => write!(f, "the limit {name} is zero: nothing could move"),
+            Self::ZeroLimit { name } => write!(f, "the limit {name} must be greater than zero"),
         }
     }
 }
 
 impl core::error::Error for ConfigError {}
 
-/// The members of a cluster. While `outgoing` is there, the cluster is between two
-/// configurations, and every decision needs a majority of both (joint consensus, paper §6).
+/// The members of a cluster. While `outgoing` is set, the cluster is between two configurations,
+/// and every decision needs a majority of both (joint consensus, paper §6).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ClusterConfig {
-    /// Who votes.
+    /// The voting members.
     pub voters: BTreeSet<NodeId>,
-    /// Who voted before, while a change is under way.
+    /// The previous voters, while a change is in progress.
     pub outgoing: Option<BTreeSet<NodeId>>,
-    /// Who receives the log without a vote.
+    /// The members that receive the log but do not vote.
     pub learners: BTreeSet<NodeId>,
 }
 
 impl ClusterConfig {
-    /// A cluster of these voters, with no change under way.
+    /// Creates a configuration with these voters and no change in progress.
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self { voters: voters.into_iter().collect(), outgoing: None, learners: BTreeSet::new() }
     }
 
-    /// Whether this node votes.
+    /// Returns true if the node is a voter.
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id) || self.outgoing.as_ref().is_some_and(|old| old.contains(&id))
     }
 
-    /// Whether this node belongs to the cluster.
+    /// Returns true if the node is a member of the cluster.
     pub fn is_member(&self, id: NodeId) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
@@ -232,7 +233,7 @@ impl ClusterConfig {
         8 * self.members().count()
     }
 
-    /// Every member once, in order.
+    /// Returns all members, sorted and without duplicates.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
         let old = self.outgoing.iter().flatten().filter(|id| !self.voters.contains(id));
         let learners = self.learners.iter().filter(|id| !self.is_voter(**id));
@@ -240,50 +241,48 @@ impl ClusterConfig {
     }
 }
 
-/// A change of the cluster's members. See [`Input::ChangeConfig`](crate::Input::ChangeConfig).
+/// A membership change. See [`Input::ChangeConfig`](crate::Input::ChangeConfig).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ConfigChange {
-    /// Let this node receive the log, without a vote (thesis §4.2.1). The first step for every new
-    /// node.
+    /// Add a learner, which receives the log but does not vote (thesis §4.2.1). This is the first
+    /// step for every new node.
     AddLearner(NodeId),
-    /// Give this learner a vote. It must have caught up.
+    /// Promote this learner to a voter. It must have caught up.
     Promote(NodeId),
-    /// Take this voter's vote, and let it go on receiving the log. A leader steps down when this
-    /// is committed.
+    /// Demote this voter to a learner. A demoted leader steps down once this is committed.
     Demote(NodeId),
-    /// Take this node out of the cluster. It is not told, and may be stopped once this is
-    /// committed. A leader steps down then (thesis §4.2.2).
+    /// Remove this node. It is not notified, and may be stopped once this is committed. A removed
+    /// leader steps down at that point (thesis §4.2.2).
     Remove(NodeId),
-    /// Let the cluster consist of exactly these. New voters must be learners that have caught up.
-    /// If more than one voter comes or goes, the cluster passes through a joint configuration
-    /// (thesis §4.3).
+    /// Replace the whole membership. New voters must be learners that have caught up. If more than
+    /// one voter is added or removed, the cluster passes through a joint configuration (thesis
+    /// §4.3).
     Replace {
-        /// Who votes. Not empty.
+        /// The voters. Must not be empty.
         voters: BTreeSet<NodeId>,
-        /// Who else receives the log; those that vote are passed over.
+        /// The learners. Ids that are also voters are ignored.
         learners: BTreeSet<NodeId>,
     },
 }
 
-/// What the disk held when the node started (paper figure 2, "persistent state"; thesis §3.8). A
+/// The state recovered from disk at startup (paper figure 2, "persistent state"; thesis §3.8). A
 /// new node starts with [`Boot::new`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Boot {
-    /// The members as of `applied`: as the state machine was told last
-    /// ([`Payload::Config`](crate::Payload::Config), [`Snapshot`](crate::Snapshot)), or else those
-    /// that the cluster was founded with; none on a node that joined later. (An earlier
-    /// configuration will do if the log holds all that followed.)
+    /// The membership as of `applied`: the last one passed to the state machine
+    /// ([`Payload::Config`](crate::Payload::Config), [`Snapshot`](crate::Snapshot)), or else the
+    /// initial members; empty on a node that joined later. An earlier configuration is sufficient
+    /// if the log holds all later ones.
     pub cluster: ClusterConfig,
-    /// The latest durable term and vote. If the log was found damaged, its
-    /// [`recovering`](HardState::recovering) is set, and the log below is what is left of it, from
-    /// its beginning up to the damage. The term and the vote themselves must never be lost. (The
-    /// only voter of a cluster would wait for ever: nobody else has what it lost. What is left of
-    /// the log cannot tell, because members may have joined since; the driver may know.)
+    /// The latest durable term and vote, which must never be lost. If the log is corrupt, set
+    /// [`recovering`](HardState::recovering) and describe its intact prefix in the fields below. A
+    /// cluster's only voter would then wait forever, as no other node has the lost entries. The
+    /// prefix cannot show whether members have joined since, but the driver may know.
     pub hard_state: HardState,
-    /// The position before the first retained entry: [`Position::ORIGIN`], or up to where the log
-    /// was cut.
+    /// The position before the first retained entry: [`Position::ORIGIN`], or the last compacted
+    /// position.
     pub start: Position,
     /// The first position of every term in the retained log, in order.
     pub term_starts: Vec<Position>,
@@ -293,21 +292,20 @@ pub struct Boot {
     pub configs: Vec<(Index, Arc<ClusterConfig>)>,
     /// An index known to be committed ([`Write::commit`](crate::Write)); at least `start`.
     pub commit: Index,
-    /// The last position that the state machine has durably applied; at least `start`. If the log
-    /// does not hold it, a snapshot was installed right before the node stopped, and takes the
-    /// place of the log.
+    /// The last position that the state machine has durably applied; at least `start`. If it is not
+    /// in the log, a snapshot was installed just before the node stopped, and replaces the log.
     pub applied: Position,
 }
 
 impl Boot {
-    /// A node with an empty disk that joins a cluster which runs already. It waits, without a vote,
-    /// until the leader of that cluster is told to add it. What it receives tells it who the
-    /// members are, so when it starts again its [`cluster`](Boot::cluster) is still empty.
+    /// Returns the state of an empty node that joins a running cluster. It waits, without voting,
+    /// until the leader adds it. It learns the membership from the leader, so its
+    /// [`cluster`](Boot::cluster) stays empty when it restarts.
     pub fn joining() -> Self {
         Self::new(ClusterConfig::default())
     }
 
-    /// A node with an empty disk, in a cluster founded with these members.
+    /// Returns the state of an empty node in a new cluster with these initial members.
     pub fn new(cluster: ClusterConfig) -> Self {
         Self {
             cluster,
@@ -339,17 +337,20 @@ impl Boot {
         }
         let log_end = self.term_starts.last().unwrap_or(&self.start);
         let rules = [
-            (self.terms_grow(), "terms grow along the log"),
-            (self.entries_have_terms(), "every entry has a term"),
-            (self.last.term == log_end.term, "the last entry is of the last term"),
-            (self.last.index >= log_end.index, "the log ends after its last term began"),
-            (self.hard_state.term >= self.last.term, "no entry is of a later term than the node"),
-            (self.start <= self.applied, "the state covers what the log no longer holds"),
-            (self.hard_state.term >= self.applied.term, "nothing of a later term was applied"),
-            (self.applied.index.leaves_room(), "the state has room for more entries"),
-            (self.commit <= self.last.index, "nothing beyond the log is committed"),
-            (self.configs_lie_in_the_log(), "configurations are in order, within the log"),
-            (self.last.index.leaves_room(), "the log has room for more entries"),
+            (self.terms_grow(), "terms must increase along the log"),
+            (self.entries_have_terms(), "every entry must have a term"),
+            (self.last.term == log_end.term, "the last entry must be in the last term"),
+            (self.last.index >= log_end.index, "the log must end after the start of its last term"),
+            (self.hard_state.term >= self.last.term, "entry terms must not exceed the node's"),
+            (self.start <= self.applied, "the state must cover the compacted part of the log"),
+            (
+                self.hard_state.term >= self.applied.term,
+                "the applied term must not exceed the node's",
+            ),
+            (self.applied.index.leaves_room(), "the applied index must not be near overflow"),
+            (self.commit <= self.last.index, "the commit index must be within the log"),
+            (self.configs_lie_in_the_log(), "configurations must be in order and within the log"),
+            (self.last.index.leaves_room(), "the last index must not be near overflow"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             Some((_, rule)) => Err(BootError::Inconsistent { rule }),
@@ -383,21 +384,21 @@ impl Boot {
     }
 }
 
-/// Why [`Raft::restore`](crate::Raft::restore) refused to start.
+/// The reason why [`Raft::restore`](crate::Raft::restore) failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootError {
-    /// The configuration does not hold together.
+    /// The configuration is invalid.
     Config(ConfigError),
-    /// This node has an empty disk and is not among the founders.
+    /// This node has an empty disk and is not one of the initial members.
     NotAMember {
         /// This node.
         id: NodeId,
     },
-    /// There is a cluster, and nobody in it can vote.
+    /// The cluster has members but no voters.
     NoVoters,
     /// The parts of [`Boot`] contradict each other: they do not come from one log.
     Inconsistent {
-        /// Which rule is broken.
+        /// The violated rule.
         rule: &'static str,
     },
 }
@@ -415,13 +416,13 @@ impl fmt::Display for BootError {
             Self::NotAMember { id } => {
                 write!(
                     f,
-                    "node {id} is not among the founders of the cluster: name it there, or start \
-                     it as a node that joins"
+                    "node {id} is not an initial member of the cluster: add it to them, or start \
+                     it as a joining node"
                 )
             }
             Self::NoVoters => write!(f, "the cluster has no voters"),
             Self::Inconsistent { rule } => {
-                write!(f, "the recovered log contradicts itself: {rule}")
+                write!(f, "the recovered log is inconsistent: {rule}")
             }
         }
     }

@@ -9,10 +9,11 @@ use crate::entry::Entries;
 use crate::message::{Body, Message};
 use crate::status::RoleKind;
 
-/// What a node did since these were made. Show it each [`Action`], before or after it is carried
-/// out; the order does not matter but for those of one kind.
+/// Counters of a node's activity. Pass in each [`Action`], before or after executing it; order
+/// matters only among actions of the same kind.
 ///
-/// All only grow, by less than can overflow. Sizes are those of [`Entry::size_bytes`].
+/// All counters increase monotonically and cannot overflow in practice. Sizes are counted as in
+/// [`Entry::size_bytes`].
 ///
 /// ```
 /// # use raft_core::{Boot, ClusterConfig, Config, Counters, Input, NodeId, Raft, Time};
@@ -33,69 +34,69 @@ use crate::status::RoleKind;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Counters {
-    /// Election timeouts, each of which asked round for pre-votes.
+    /// Election timeouts, each of which started a pre-vote.
     pub election_timeouts: u64,
-    /// Campaigns that were begun: terms entered as a candidate.
+    /// Elections started: terms entered as a candidate.
     pub campaigns: u64,
     /// Elections won.
     pub elections_won: u64,
-    /// Leaderships that ended, for whatever reason.
+    /// Times this node lost leadership, for any reason.
     pub leaderships_ended: u64,
-    /// Of those: no majority was heard of for an election timeout.
+    /// Of those, the times it heard from no majority for an election timeout.
     pub quorums_lost: u64,
-    /// Of those: the own disk stood still for an election timeout.
+    /// Of those, the times its own disk stalled for an election timeout.
     pub disks_stalled: u64,
-    /// How often another node than before, or none, was known to lead.
+    /// Changes of the known leader, including changes to no leader.
     pub leader_changes: u64,
-    /// Votes given to others, pre-votes not counted.
+    /// Votes granted to other nodes, excluding pre-votes.
     pub votes_granted: u64,
-    /// Votes refused to others, pre-votes not counted.
+    /// Votes denied to other nodes, excluding pre-votes.
     pub votes_refused: u64,
-    /// Changes of the members that came into force, those that were undone included.
+    /// Membership changes that took effect, including those rolled back later.
     pub config_changes: u64,
 
-    /// Messages handed to the network.
+    /// Messages passed to the network.
     pub messages_sent: u64,
-    /// Entries in them, once for each receiver.
+    /// Entries in those messages, counted once per recipient.
     pub entries_sent: u64,
     /// The size of those entries in bytes.
     pub entry_bytes_sent: u64,
-    /// Messages dropped because they made no sense.
+    /// Invalid messages dropped.
     pub messages_dropped: u64,
-    /// How often a follower's log did not match, and an earlier place was tried.
+    /// Times a follower's log did not match and an earlier index was tried.
     pub backtracks: u64,
-    /// How often entries of this log were removed because they conflicted with the leader's.
+    /// Times this log was truncated because it conflicted with the leader's.
     pub truncations: u64,
 
-    /// Writes handed to the disk.
+    /// Writes passed to the disk.
     pub writes: u64,
-    /// Entries in them.
+    /// Entries in those writes.
     pub entries_written: u64,
     /// The size of those entries in bytes.
     pub entry_bytes_written: u64,
     /// Requests to read entries back from the log.
     pub log_reads: u64,
-    /// Entries handed out to be applied.
+    /// Entries passed to the state machine.
     pub entries_applied: u64,
     /// The size of those entries in bytes.
     pub entry_bytes_applied: u64,
 
     /// Snapshots that followers needed.
     pub snapshots_needed: u64,
-    /// Snapshots that took the place of this node's state.
+    /// Snapshots that replaced this node's state.
     pub snapshots_installed: u64,
 
-    /// Tickets answered with [`Outcome::Committed`].
+    /// Tickets resolved to [`Outcome::Committed`].
     pub committed: u64,
-    /// Tickets answered with [`Outcome::ReadAt`].
+    /// Tickets resolved to [`Outcome::ReadAt`].
     pub reads: u64,
-    /// Tickets answered with [`Outcome::Transferred`].
+    /// Tickets resolved to [`Outcome::Transferred`].
     pub transfers: u64,
-    /// Tickets answered with [`Outcome::Rejected`].
+    /// Tickets resolved to [`Outcome::Rejected`].
     pub rejected: u64,
-    /// Tickets answered with [`Outcome::Overwritten`].
+    /// Tickets resolved to [`Outcome::Overwritten`].
     pub overwritten: u64,
-    /// Tickets answered with [`Outcome::Unknown`].
+    /// Tickets resolved to [`Outcome::Unknown`].
     pub unknown: u64,
 
     /// The latest change that was seen.
@@ -103,7 +104,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Counts what there is to count in one action.
+    /// Updates the counters for one action.
     pub fn count(&mut self, action: &Action) {
         match action {
             Action::Send(message) => self.count_message(message),

@@ -8,21 +8,21 @@ impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotLeader { leader: Some(leader) } => {
-                write!(f, "this node does not lead: ask {leader}, which does")
+                write!(f, "this node is not the leader: send the request to {leader}")
             }
             Self::NotLeader { leader: None } => {
-                write!(f, "this node does not lead, and knows nobody who does: ask again shortly")
+                write!(f, "this node is not the leader, and no leader is known: try again shortly")
             }
-            Self::Busy => write!(f, "as much is pending as the limits allow: try again later"),
+            Self::Busy => write!(f, "too many pending requests: try again later"),
             Self::ChangeUnderWay => {
-                write!(f, "another change of the members is not finished: wait until it is")
+                write!(f, "another membership change is in progress: wait until it completes")
             }
             Self::NotReady => write!(
                 f,
                 "this leader has not yet committed an entry of its own term: try again shortly"
             ),
             Self::NotCaughtUp { node, behind: 0 } => {
-                write!(f, "{node} cannot vote yet: nothing was heard of it for a while")
+                write!(f, "{node} cannot vote yet: it has not responded recently")
             }
             Self::NotCaughtUp { node, behind } => write!(
                 f,
@@ -30,24 +30,28 @@ impl fmt::Display for Rejection {
                  until it has caught up"
             ),
             Self::UnknownMember { node } => {
-                write!(f, "{node} is no member of the cluster that could do that")
+                write!(f, "{node} is not an eligible member of the cluster")
             }
-            Self::NoVoters => write!(f, "nobody would be left to vote: keep one voter at least"),
-            Self::NoChange => write!(f, "the members are like that already"),
+            Self::NoVoters => write!(f, "the change would leave no voters: keep at least one"),
+            Self::NoChange => write!(f, "the cluster already has this membership"),
             Self::TransferUnderWay { to } => {
-                write!(f, "leadership is being handed over to {to}: ask there shortly")
+                write!(f, "leadership is being transferred to {to}: retry there shortly")
             }
             Self::Leaving => {
-                write!(f, "this leader is leaving the cluster: ask whoever leads next, in a moment")
+                write!(f, "this leader is leaving the cluster: retry with the next leader shortly")
             }
             Self::TransferFailed { leader: Some(leader) } => {
-                write!(f, "leadership was not handed over as asked for: {leader} leads now")
+                write!(f, "the leadership transfer failed: {leader} is now the leader")
             }
             Self::TransferFailed { leader: None } => {
-                write!(f, "leadership was not handed over as asked for, and nobody leads now")
+                write!(f, "the leadership transfer failed, and there is currently no leader")
             }
             Self::TooLarge { size_bytes, limit_bytes } => {
-                write!(f, "it has {size_bytes} bytes, above the limit of {limit_bytes}: split it")
+                write!(
+                    f,
+                    "the request has {size_bytes} bytes, above the limit of {limit_bytes}: split \
+                     it"
+                )
             }
         }
     }
@@ -70,8 +74,8 @@ mod tests {
                         until it has caught up";
         assert_eq!(told, expected);
         let told = Rejection::NotLeader { leader: Some(node) }.to_string();
-        assert_eq!(told, "this node does not lead: ask n4, which does");
+        assert_eq!(told, "this node is not the leader: send the request to n4");
         let told = Rejection::TooLarge { size_bytes: 9, limit_bytes: 8 }.to_string();
-        assert_eq!(told, "it has 9 bytes, above the limit of 8: split it");
+        assert_eq!(told, "the request has 9 bytes, above the limit of 8: split it");
     }
 }

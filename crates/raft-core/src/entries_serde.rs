@@ -22,8 +22,8 @@ impl<'de> Deserialize<'de> for Entries {
         match entries.windows(2).find(|pair| !goes_on(&pair[0], &pair[1])) {
             None => Ok(Self::from(entries)),
             Some(pair) => Err(D::Error::custom(format_args!(
-                "the entry at {} cannot stand right after the one at {}: indexes grow by one, \
-                 terms never go down",
+                "the entry at {} cannot follow the one at {}: indexes must be consecutive and \
+                 terms must not decrease",
                 pair[1].at, pair[0].at
             ))),
         }

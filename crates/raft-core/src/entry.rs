@@ -13,21 +13,21 @@ use crate::types::{Index, Position};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Entry {
-    /// Where it is in the log, and the term of the leader that put it there.
+    /// Its index, and the term of the leader that appended it.
     pub at: Position,
-    /// What it carries.
+    /// Its contents.
     pub payload: Payload,
 }
 
-/// What an entry carries.
+/// The contents of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Payload {
-    /// Nothing: a new leader appends one to commit the entries of earlier terms (paper §8).
+    /// A no-op, which a new leader appends to commit the entries of earlier terms (paper §8).
     Noop,
-    /// A command of the state machine.
+    /// A state machine command.
     Command(Command),
-    /// The members of the cluster from here on (paper §6).
+    /// The cluster membership from this entry on (paper §6).
     Config(Arc<ClusterConfig>),
 }
 
@@ -40,8 +40,8 @@ impl Entry {
         ENTRY_OVERHEAD_BYTES + length
     }
 
-    /// What this entry counts against every budget given in bytes: the length of its command, or
-    /// 8 for each member it names, and a fixed overhead.
+    /// Returns the size that counts against byte limits: the length of the command, or 8 per member
+    /// of a configuration, plus a fixed overhead.
     #[inline]
     pub fn size_bytes(&self) -> usize {
         let payload = match &self.payload {
@@ -53,18 +53,18 @@ impl Entry {
     }
 }
 
-/// A run of consecutive entries, shared by reference count.
+/// A reference-counted run of consecutive entries.
 ///
-/// The entries of one proposal are put into one allocation, and the log, the write to disk, the
-/// message to every follower and the state machine all look at that one. Cloning or slicing
-/// copies no command. No entry and a single one need no allocation at all.
+/// The entries of one proposal share a single allocation, which the log, the disk write, the
+/// messages to followers and the state machine all refer to. Cloning and slicing copy no commands.
+/// Runs of zero or one entry do not allocate.
 ///
-/// Guarantees, checked where runs come from outside ([`Entries::follows`]):
-/// 1. Indexes grow by exactly one from entry to entry.
-/// 2. Terms never go down from entry to entry.
+/// Invariants, checked for runs from external sources ([`Entries::follows`]):
+/// 1. Indexes increase by exactly one from entry to entry.
+/// 2. Terms never decrease from entry to entry.
 ///
-/// For serde (feature `serde`) it is the sequence of its entries; reading one that breaks these
-/// guarantees is an error.
+/// With the `serde` feature, it is serialised as a sequence of entries; deserialising fails if
+/// these invariants are violated.
 #[derive(Clone)]
 pub struct Entries(Run);
 
@@ -87,16 +87,16 @@ struct Part {
 }
 
 impl Entries {
-    /// No entries.
+    /// Returns an empty run.
     pub const fn empty() -> Self {
         Self(Run::Empty)
     }
 
-    /// The entries of `range`, counted from 0 at the first of this run.
+    /// Returns the entries in `range`, where 0 is the first entry of this run.
     ///
     /// # Panics
     ///
-    /// If `range` reaches beyond this run.
+    /// If `range` is out of bounds.
     #[must_use]
     pub fn slice(&self, range: Range<usize>) -> Self {
         assert!(range.start <= range.end && range.end <= self.len(), "slice within the run");
@@ -113,13 +113,13 @@ impl Entries {
         }
     }
 
-    /// Where the last entry is; `None` if there is none.
+    /// Returns the position of the last entry, or `None` if the run is empty.
     #[inline]
     pub fn last_position(&self) -> Option<Position> {
         self.last().map(|entry| entry.at)
     }
 
-    /// What these entries count against budgets in bytes: see [`Entry::size_bytes`].
+    /// Returns the size that counts against byte limits: see [`Entry::size_bytes`].
     #[inline]
     pub fn size_bytes(&self) -> usize {
         match &self.0 {
@@ -129,8 +129,8 @@ impl Entries {
         }
     }
 
-    /// Whether these entries may stand right after `prev` in a log: guarantees 1 and 2 hold
-    /// across the seam and within.
+    /// Returns true if these entries can directly follow `prev` in a log: invariants 1 and 2 hold
+    /// within the run and at its start.
     pub fn follows(&self, prev: Position) -> bool {
         let mut prev = prev;
         self.iter().all(|entry| {

@@ -1,26 +1,26 @@
-//! Every rule that ties the fields of a node to each other, and each state to the one before.
+//! The invariants of a node's state, and of the transition from one state to the next.
 //!
-//! Tests and simulations run [`check`] after every step. The rules are those of paper figure 3
-//! that one node can see by itself, and the bookkeeping that they rest on:
+//! Tests and simulations run [`check`] after every step. It checks the properties of paper figure 3
+//! that a single node can observe, and the bookkeeping that they rely on:
 //!
-//! 1. Term, commit index, handed-out index and the number of writes never go down.
-//! 2. A vote is not changed within its term (Election Safety).
+//! 1. The term, the commit index, the applied index and the number of writes never decrease.
+//! 2. A vote never changes within its term (Election Safety).
 //! 3. A leader only appends to its log (Leader Append-Only).
-//! 4. What is committed stays as it is (State Machine Safety).
-//! 5. Nothing is handed out that is not committed and durable here.
+//! 4. Committed entries never change (State Machine Safety).
+//! 5. Only entries that are committed and locally durable are applied.
 //! 6. A leader voted for itself, and its log ends in its own term.
-//! 7. No message waits in the name of a term that is over, or vouches for what the log lacks.
-//! 8. Open proposals are uncommitted, and lie in the log in its order unless they were displaced.
+//! 7. No held message belongs to a past term or acknowledges entries that the log lacks.
+//! 8. Pending proposals are uncommitted, and are in the log in order unless they were displaced.
 //! 9. The invariants of the log and of each follower's progress hold.
-//! 10. A leader follows the logs of exactly the other members. It changes the members one step at
-//!     a time, and only when the step before is committed.
-//! 11. No leader rests in a committed configuration that is joint, or in which it has no vote.
-//! 12. Only a node with a vote campaigns; one whose vote may end goes on until it does.
-//! 13. A node that installs a snapshot, or recovers from a damaged log, neither leads nor
-//!     campaigns. While it installs, its log stays as it is, and nothing is handed out.
-//! 14. What is cut off the log was handed out.
-//! 15. A hand-over is to a voter other than this node, within its term; no proposal is taken in
-//!     while it is under way, or by a leader that has no vote.
+//! 10. A leader tracks the progress of exactly the other members. It changes the membership one
+//!     step at a time, and only after the previous step is committed.
+//! 11. No leader remains in a committed configuration that is joint, or in which it is not a voter.
+//! 12. Only voters campaign; a voter that is being removed continues until its removal is final.
+//! 13. A node that is installing a snapshot or recovering from a corrupt log neither leads nor
+//!     campaigns. During an installation, its log does not change and nothing is applied.
+//! 14. Compacted entries were passed to the state machine.
+//! 15. A leadership transfer targets another voter and lasts at most its term. No proposal is
+//!     accepted during a transfer, or by a leader that is not a voter.
 
 use alloc::sync::Arc;
 use core::fmt;
@@ -32,10 +32,10 @@ use crate::node::Raft;
 use crate::role::{Leader, Role};
 use crate::types::{Index, NodeId, PersistId, Position, Term};
 
-/// A broken rule: a mistake in this crate.
+/// A violated invariant, which indicates a bug in this crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The rule, as a sentence that does not hold.
+    /// The invariant that does not hold.
     pub rule: &'static str,
 }
 
@@ -47,11 +47,11 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// Checks all rules for a node that took one step, from `before` to `after`.
+/// Checks all invariants for a node that took one step, from `before` to `after`.
 ///
 /// # Errors
 ///
-/// The first rule that does not hold.
+/// The first violated invariant.
 pub fn check(before: &Raft, after: &Raft) -> Result<(), Violation> {
     let log = after.log.check();
     let followed = || match &after.role {
@@ -62,8 +62,7 @@ pub fn check(before: &Raft, after: &Raft) -> Result<(), Violation> {
     Before::of(before).check(after)
 }
 
-/// What there is to remember of a node before a step, for the rules about steps: much less than a
-/// copy of it.
+/// The part of a node's state that the transition invariants need; much smaller than a clone.
 #[derive(Clone, Debug)]
 pub struct Before {
     term: Term,
@@ -108,7 +107,7 @@ impl Outline {
 }
 
 impl Before {
-    /// Remembers this node, which is going to take a step.
+    /// Captures the state of a node that is about to take a step.
     pub fn of(raft: &Raft) -> Self {
         let peers = match &raft.role {
             Role::Leader(leader) => Some(leader.peers.len()),
@@ -133,12 +132,12 @@ impl Before {
         }
     }
 
-    /// Checks all rules for this node after the step. What was checked after the step before and
-    /// has not changed in this one is not looked at again: the log, and whom a leader follows.
+    /// Checks all invariants for the node after the step. The log and the leader's set of followers
+    /// are skipped if they have not changed since the previous check.
     ///
     /// # Errors
     ///
-    /// The first rule that does not hold.
+    /// The first violated invariant.
     pub fn check(&self, after: &Raft) -> Result<(), Violation> {
         let is_same_log = self.log == Outline::of(&after.log);
         let log = if is_same_log { Ok(()) } else { after.log.check() };

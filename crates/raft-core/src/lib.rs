@@ -1,30 +1,30 @@
 //! The Raft consensus algorithm as a pure state machine: events in, actions out.
 //!
-//! A group of servers keeps one log in the same order on all of them, and goes on for as long as a
-//! majority of them can talk to each other. This crate decides what each server says, stores and
-//! applies to that end. It opens no socket and no file, starts no thread, reads no clock, draws no
-//! random number and logs nothing: whoever drives it does all that, or a test does, or a simulator.
+//! A group of servers replicates one log in the same order, and stays available as long as a
+//! majority of them can communicate. This crate decides what each server sends, stores and applies.
+//! It is sans-I/O: it opens no sockets or files, starts no threads, reads no clock or random
+//! source, and logs nothing. All of that is left to the *driver*: your program, a test or a
+//! simulator.
 //!
 //! # The contract
 //!
-//! **Every action may be carried out the moment it is seen, and on any thread.** What must wait for
-//! a disk (a vote, an acknowledgement, the leader counting itself) waits inside, until
-//! [`Input::Persisted`] releases it. To send before what is sent is durable, to apply before the
-//! commit: such mistakes cannot be made from outside. Only the order of the writes among
-//! themselves, and of the applied entries among themselves, is up to the driver to keep.
+//! **Every action may be executed immediately, on any thread.** Anything that must wait for the
+//! disk (a vote, an acknowledgement, the leader counting itself) is held back inside the core until
+//! [`Input::Persisted`] releases it. So a driver cannot send before persisting or apply before
+//! committing. It only has to keep writes in order, and applied entries in order.
 //!
-//! In return the driver owes it five things. (The README lists what is due for each action.)
-//! 1. It answers a [`Write`] with [`Input::Persisted`] only when a loss of power would not undo it,
-//!    and stops the process when a write fails.
-//! 2. It answers every [`ReadLog`], if only with no entries.
+//! In return, the driver has five obligations. (The README lists what each action requires.)
+//! 1. It acknowledges a [`Write`] with [`Input::Persisted`] only once the write would survive a
+//!    power loss, and terminates the process if a write fails.
+//! 2. It responds to every [`ReadLog`], even if with no entries.
 //! 3. It calls [`Raft::step`] with [`Input::Wake`] no later than [`Raft::deadline`].
-//! 4. It starts a node again with all that was durable ([`Boot`]), or not at all.
-//! 5. It lets nobody but the members of the cluster speak to it. (A stranger cannot make it panic
-//!    or break its own rules, but a liar among the members can lie.)
+//! 4. It restarts a node with all of its durable state ([`Boot`]), or not at all.
+//! 5. It delivers only messages from cluster members. (No message can cause a panic or violate the
+//!    node's own invariants, but a member that lies is believed.)
 //!
 //! # How to drive it
 //!
-//! A whole server of a cluster of one, with a `Vec` for its disk:
+//! A complete single-node server, with a `Vec` as its disk:
 //!
 //! ```
 //! use raft_core::{
@@ -40,7 +40,7 @@
 //! let mut outcomes = Vec::new();
 //!
 //! let mut inputs = vec![Input::ProposeOne(Ticket::new(7), b"hello".into())];
-//! inputs.push(Input::Wake); // comes first: it makes the node lead
+//! inputs.push(Input::Wake); // must come first: it makes the node the leader
 //! let mut actions = Vec::new();
 //! while let Some(input) = inputs.pop() {
 //!     raft.step(now, input, &mut actions);
@@ -51,7 +51,7 @@
 //!                     disk.retain(|entry| entry.at.index < first.at.index);
 //!                 }
 //!                 disk.extend(write.entries.iter().cloned());
-//!                 // Here a real disk is synced. The answer may come later, from another thread.
+//!                 // A real driver syncs here, and may respond later, from another thread.
 //!                 inputs.push(Input::Persisted(write.id));
 //!             }
 //!             Action::Apply(entries) => {
@@ -79,87 +79,84 @@
 //! ```
 //!
 //! With more nodes, [`Action::Send`] goes to the network, [`Input::Message`] comes from it, and the
-//! loop waits for the next of a message, a disk, a client and the deadline. The example `counter`
-//! is three nodes on threads, to copy from; `election` tells step by step how they choose a leader.
+//! loop waits for a message, the disk, a client or the deadline. The `counter` example runs three
+//! nodes on threads and is meant to be copied; `election` traces an election step by step.
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! * Safety, whatever messages are lost, repeated, delayed or reordered, whenever nodes stop and
-//!   start, and whatever their clocks do: one leader a term, one log, nothing that was acknowledged
-//!   is ever lost (paper figure 3).
-//! * Every [`Ticket`] gets exactly one [`Outcome`], and it is true. One that cannot be known yet
-//!   comes when it can: after a change of leader, a proposal is open until its place in the log is
-//!   settled. Who does not want to wait so long tells the client "unknown".
-//! * Reads are linearizable, on any member, without writing to the log. Those who opt in may have
-//!   them without a message, as long as clocks keep within a stated drift ([`ReadMode::Lease`]).
-//! * Everything is bounded ([`Limits`]): what is in memory, in flight and pending.
-//! * It is deterministic: the same inputs give the same actions, bit for bit.
+//! - Safety, regardless of lost, duplicated, delayed or reordered messages, crashes and restarts,
+//!   and clock errors: one leader per term, one log, and no acknowledged entry is ever lost (paper
+//!   figure 3).
+//! - Every [`Ticket`] gets exactly one [`Outcome`], and it is accurate. It may come late: after a
+//!   leader change, a proposal stays pending until its log index is decided. A driver that cannot
+//!   wait that long reports "unknown" to its client.
+//! - Reads are linearizable, on any member, without writing to the log. Optional lease reads need
+//!   no messages, as long as clocks stay within a configured drift ([`ReadMode::Lease`]).
+//! - Memory use, in-flight data and pending requests are all bounded ([`Limits`]).
+//! - It is deterministic: the same inputs give the same actions, bit for bit.
 //!
-//! # Members and leaders
+//! # Membership changes and leadership transfer
 //!
-//! The members of a cluster change while it runs ([`Input::ChangeConfig`]). A new node starts with
+//! Membership can change while the cluster runs ([`Input::ChangeConfig`]). A new node starts with
 //! [`Boot::joining`] and waits; [`ConfigChange::AddLearner`] makes the leader send it the log;
-//! [`ConfigChange::Promote`] gives it a vote once it has caught up. More than one voter at a time
-//! is changed by [`ConfigChange::Replace`], which passes through a joint configuration by itself
-//! (paper §6). A node that is removed is not told; it may be stopped, it may run on or start again,
-//! and it disturbs nobody. [`Action::ConfigChanged`] says whom to be connected to.
+//! [`ConfigChange::Promote`] makes it a voter once it has caught up. [`ConfigChange::Replace`]
+//! changes several voters at a time, using joint consensus automatically (paper §6). A removed node
+//! is not notified; whether it is stopped, keeps running or restarts, it cannot disrupt the
+//! cluster. [`Action::ConfigChanged`] says which nodes to connect to.
 //!
-//! Leadership goes to another voter on request ([`Input::TransferLeadership`]), within a few
-//! message delays. A leader that is removed, or whose disk has not finished a write for an election
-//! timeout, or is behind those of the others for four, gives way by itself, and asks one that has
-//! everything to take over. So the election timeout should be longer than any pause that a healthy
-//! disk makes.
+//! [`Input::TransferLeadership`] moves leadership to another voter within a few message delays. A
+//! leader also steps down, and asks an up-to-date voter to take over, if it is removed, if its disk
+//! has not finished a write for an election timeout, or if its disk lags behind the others for
+//! four. So the election timeout should be longer than any stall of a healthy disk.
 //!
-//! # Snapshots, and a log that was damaged
+//! # Snapshots and log corruption
 //!
-//! The driver says from time to time how much of the log its state machine durably holds
-//! ([`Input::Compact`]), and is told what may be cut off. When a follower needs what was cut, it is
-//! told to send a snapshot ([`Action::SendSnapshot`]): the content on whatever way suits it, and
-//! [`Body::Snapshot`] when the content has arrived. The receiver is told whether to install it
-//! ([`Action::InstallSnapshot`]). A driver that never says [`Input::Compact`] meets none of this.
+//! The driver periodically reports how much of the log its state machine has durably stored
+//! ([`Input::Compact`]), and is told what it may discard. When a follower needs compacted entries,
+//! the driver is told to send a snapshot ([`Action::SendSnapshot`]): the contents by any means,
+//! then [`Body::Snapshot`] once they have arrived. The receiver is told whether to install it
+//! ([`Action::InstallSnapshot`]). A driver that never compacts needs none of this.
 //!
-//! A node whose log turns out to be damaged starts with what is left of it, and with
-//! [`HardState::recovering`] set: it neither votes nor campaigns until it has got back from the
-//! leader all that it can have acknowledged. A cluster of which a majority is sound then loses
-//! nothing, whatever one disk forgets.
+//! A node with a corrupt log starts with the intact prefix and with [`HardState::recovering`] set.
+//! It neither votes nor campaigns until the leader has resent everything that it could have
+//! acknowledged. So as long as a majority is healthy, no data is lost, whatever one disk forgets.
 //!
-//! The rules that tie a node's own fields to each other are written down and checked in
-//! [`invariants`]; tests run [`invariants::check`] after every step.
+//! A node's internal invariants are listed and checked in [`invariants`]; tests run
+//! [`invariants::check`] after every step.
 //!
-//! # Watching it
+//! # Observability
 //!
-//! [`Raft::status`] says how things stand, for each follower too; [`Counters`] count what happened,
-//! from the actions; [`Event`]s tell a person why. All are plain data.
+//! [`Raft::status`] returns the current state, including each follower's progress; [`Counters`]
+//! derives metrics from the actions; [`Event`]s explain decisions. All are plain data.
 //!
 //! # Reading order
 //!
-//! `types`, `entry`, `message`, `config` and `api` are the words. `node` is the state and the frame
-//! of a step. Then the paper's own order: `receive` (what every message goes through, §5.1),
-//! `role`, `election` (§5.2, §5.4.1), `propose` and `replication` (§5.3, §5.4.2) with `progress`,
-//! what a leader knows of a follower; `membership` (§6, thesis §4) and `transfer` (thesis §3.10);
-//! `snapshot` (§7) and `recovery`; `reads`, `read_index` and `lease` (§8, thesis §6.4). Below them
-//! lie `log`, which knows what of the log is where, and keeps the end of it in pieces (`chunk`);
-//! `held`, where promises wait for the disk; `apply`, what is handed out; `proposals`, whose fate
-//! is open; `quorum`, the arithmetic of majorities; and `timer`, when to campaign. `status` shows
-//! it all, `counters` counts it, `display` puts refusals into words, `invariants` says what must
-//! hold, and `normal_form` lets a model checker compare nodes.
+//! `types`, `entry`, `message`, `config` and `api` define the vocabulary. `node` holds the state
+//! and `step`. The rest follows the paper: `receive` (checks on every message, §5.1), `role`,
+//! `election` (§5.2, §5.4.1), `propose` and `replication` (§5.3, §5.4.2) with `progress`, a
+//! leader's view of a follower; `membership` (§6, thesis §4) and `transfer` (thesis §3.10);
+//! `snapshot` (§7) and `recovery`; `reads`, `read_index` and `lease` (§8, thesis §6.4). They build
+//! on `log`, which tracks the log and caches its tail (`chunk`); `held`, messages waiting for the
+//! disk; `apply`, committed entries; `proposals`, pending outcomes; `quorum`, majority arithmetic;
+//! and `timer`, the election timer. `status` and `counters` report, `display` formats rejections,
+//! `invariants` checks the state, and `normal_form` lets a model checker compare nodes.
 //!
 //! # Features
 //!
-//! None is on by default, and there is no other dependency.
+//! No feature is enabled by default, and there are no other dependencies.
 //!
-//! * `serde`: the public types of data implement `Serialize` and `Deserialize`, for traces, metrics
-//!   and tests. Names and shapes are those of the Rust types and change with them, so write down a
-//!   format of your own for what has to outlive a version. [`Entries`] are checked when they are
-//!   read.
+//! - `serde`: the public data types implement `Serialize` and `Deserialize`, for traces, metrics
+//!   and tests. The format mirrors the Rust types and changes with them, so define your own for
+//!   data that must outlive a version. [`Entries`] are validated when deserialised.
 //!
 //! # What it does not do
 //!
-//! * No storage, network, time, threads or logging, and no traits for them.
-//! * No content of snapshots: it says when one is needed, and where it must end.
-//! * No choice of its own who should be a member: that is for people, or a program above it.
-//! * No sessions: a proposal that is made twice is applied twice. The state machine must tell.
-//! * No defence against members that lie (Byzantine faults).
+//! - No storage, network, time, threads or logging, and no traits for them.
+//! - No snapshot contents: it only says when a snapshot is needed and how far it must reach.
+//! - No membership policy: an operator or a higher layer decides who should be a member.
+//! - No client sessions: a duplicate proposal is applied twice, unless the state machine detects
+//!   it.
+//! - No Byzantine fault tolerance.
 #![no_std]
 
 extern crate alloc;

@@ -5,35 +5,35 @@ use crate::entry::Entries;
 use crate::snapshot::Snapshot;
 use crate::types::{Index, NodeId, Position, Term};
 
-/// One message between two nodes. The network may lose, repeat, delay and reorder messages as it
-/// likes; it must not change them.
+/// A message between two nodes. The network may lose, duplicate, delay and reorder messages, but
+/// must not corrupt them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Message {
-    /// Who sent it.
+    /// The sender.
     pub from: NodeId,
-    /// Whom it is for.
+    /// The recipient.
     pub to: NodeId,
     /// The sender's term. (In a pre-vote and in a granted pre-vote reply: the term the candidate
     /// *would* campaign in, which nobody has entered yet.)
     pub term: Term,
-    /// What it says.
+    /// The contents.
     pub body: Body,
 }
 
-/// What a [`Message`] says.
+/// The contents of a [`Message`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Body {
     /// "Would you vote for me in this term?" It changes nothing at the receiver
     /// (thesis §9.6).
     PreVote {
-        /// The last entry of the asking node's log.
+        /// The last entry of the sender's log.
         last: Position,
     },
-    /// The answer to [`Body::PreVote`].
+    /// The reply to [`Body::PreVote`].
     PreVoteReply {
-        /// Whether the receiver would vote for the asking node.
+        /// Whether the vote would be granted.
         granted: bool,
     },
     /// RequestVote (paper §5.2).
@@ -41,12 +41,12 @@ pub enum Body {
         /// The last entry of the candidate's log.
         last: Position,
     },
-    /// The answer to [`Body::Vote`]. A granted one leaves only after the vote is durable.
+    /// The reply to [`Body::Vote`]. A granted vote is sent only once it is durable.
     VoteReply {
-        /// Whether the receiver voted for the candidate.
+        /// Whether the vote was granted.
         granted: bool,
     },
-    /// AppendEntries (paper §5.3). With no entries it asks whether `prev` matches.
+    /// AppendEntries (paper §5.3). Without entries, it probes whether `prev` matches.
     Append {
         /// The position right before the first entry.
         prev: Position,
@@ -55,76 +55,76 @@ pub enum Body {
         /// The leader's commit index.
         commit: Index,
     },
-    /// The answer to [`Body::Append`] when the logs agree: everything up to `matched` is equal to
+    /// The reply to [`Body::Append`] when the logs match: everything up to `matched` is equal to
     /// the leader's log *and durable* at the sender.
     Appended {
         /// The last index that is known to be equal and durable.
         matched: Index,
     },
-    /// The answer to [`Body::Append`] when the receiver's log has no entry at `prev`, or one of
+    /// The reply to [`Body::Append`] when the receiver's log has no entry at `prev`, or one of
     /// another term.
     AppendRejected {
         /// The index of the `prev` that did not match.
         prev: Index,
-        /// The latest position of the receiver's log at which the two may agree: at or before
-        /// `prev` in index and in term. Everything between it and `prev` need not be tried
-        /// (the term-wise backtracking of paper §5.3).
+        /// The last position at which the two logs may match: at or before `prev` in both index and
+        /// term. The leader can skip everything between it and `prev` (backtracking by term, paper
+        /// §5.3).
         hint: Position,
     },
-    /// InstallSnapshot (paper §7). It is not the core that sends it, but the driver, together with
-    /// the state machine's content, when [`Action::SendSnapshot`](crate::Action::SendSnapshot)
-    /// asks for it. The receiver's driver passes it in once the content has arrived, whole and
-    /// verified. It is answered with [`Body::Appended`].
+    /// InstallSnapshot (paper §7). The driver, not the core, sends it together with the snapshot
+    /// contents when [`Action::SendSnapshot`](crate::Action::SendSnapshot) asks for it. The
+    /// receiving driver passes it in once the contents are complete and verified. The reply is
+    /// [`Body::Appended`].
     Snapshot(Snapshot),
     /// "I lead this term." Sent at every heartbeat interval and whenever a read needs proof of
     /// leadership. It says nothing about logs, so its reply never waits for a disk.
     Heartbeat {
         /// The leader's commit index, capped at what this follower is known to hold.
         commit: Index,
-        /// Grows with every broadcast; the reply repeats it.
+        /// Increases with every broadcast; the reply echoes it.
         round: u64,
     },
-    /// The answer to [`Body::Heartbeat`]: "you led when I received round `round`".
+    /// The reply to [`Body::Heartbeat`]: "you led when I received round `round`".
     HeartbeatReply {
-        /// The round of the heartbeat that is answered.
+        /// The round of the heartbeat being acknowledged.
         round: u64,
     },
-    /// The leader asks the receiver to campaign at once (thesis §3.10).
+    /// The leader asks the receiver to campaign immediately (thesis §3.10).
     TimeoutNow {
-        /// The last entry of the leader's log: the receiver obeys only if its own ends there. One
-        /// that arrives late, when the leader has gone on, changes nothing.
+        /// The last entry of the leader's log. The receiver campaigns only if its own log ends
+        /// there, so a late message has no effect once the leader has appended more.
         last: Position,
     },
-    /// [`Body::Vote`] on behalf of a leader that hands over: a voter that asks with this is
-    /// answered even by nodes that hear from that leader.
+    /// [`Body::Vote`] during a leadership transfer. Nodes consider it even if they are in contact
+    /// with the current leader.
     TransferVote {
         /// The last entry of the candidate's log.
         last: Position,
     },
     /// A follower asks at which index a linearizable read may be served (thesis §6.4).
     ReadIndex {
-        /// The follower's id for this request, which it never uses for another.
+        /// A unique id that the follower chose for this request.
         id: u64,
         /// Whether the leader may rely on its lease.
         mode: ReadMode,
     },
-    /// The answer to [`Body::ReadIndex`], sent only after the leader proved that it leads.
+    /// The reply to [`Body::ReadIndex`], sent only after the leader has confirmed its leadership.
     ReadIndexReply {
         /// As in the request.
         id: u64,
         /// The leader's commit index when the request arrived.
         index: Index,
     },
-    /// "My log lost what came after `last`. How far does yours go?" A node that recovers from a
-    /// damaged log asks the leader. With `id` 0 it answers a candidate: "I vote for no other node
-    /// in this term, but cannot tell whether you lack anything."
+    /// "My log lost everything after `last`. Where does yours end?" A node recovering from a
+    /// corrupt log sends this to the leader. With `id` 0 it is a reply to a candidate: "I vote for
+    /// no other node in this term, but cannot tell whether your log is up to date."
     Recover {
-        /// The recovering node's id for this request, which it never uses for another.
+        /// A unique id that the recovering node chose for this request.
         id: u64,
         /// The last entry of its log.
         last: Position,
     },
-    /// The answer to [`Body::Recover`].
+    /// The reply to [`Body::Recover`].
     RecoverReply {
         /// As in the request.
         id: u64,

@@ -119,14 +119,14 @@ impl Writes {
 }
 
 impl Raft {
-    /// A node that starts, or starts again, with what its disk held.
+    /// Creates a node from the state on its disk, at its first start or after a restart.
     ///
-    /// Call [`Raft::step`] with [`Input::Wake`] right after: it brings the first actions.
+    /// Call [`Raft::step`] with [`Input::Wake`] right afterwards to get the first actions.
     ///
     /// # Errors
     ///
-    /// If `config` is not valid, if this node is new and not a founder, or if the parts of `boot`
-    /// contradict each other.
+    /// If `config` is invalid, this node is new and not an initial member, or `boot` is
+    /// inconsistent.
     pub fn restore(config: Config, boot: Boot, now: Time) -> Result<Self, BootError> {
         config.validate()?;
         boot.check(config.id)?;
@@ -171,10 +171,10 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Takes in one event and adds to `out` what is to be done about it. It cannot fail: what it
-    /// cannot use, it drops.
+    /// Handles one input and appends the resulting actions to `out`. It cannot fail: invalid input
+    /// is dropped.
     ///
-    /// A `now` before the latest one seen counts as that.
+    /// If `now` is earlier than a previous value, the previous value is used.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Action>) {
         self.now = self.now.max(now);
         match input {
@@ -196,7 +196,7 @@ impl Raft {
         self.finish_step(out);
     }
 
-    /// When [`Input::Wake`] is due at the latest.
+    /// Returns the deadline for the next [`Input::Wake`].
     pub fn deadline(&self) -> Time {
         if self.writes.is_hard_state_new || self.log.has_unwritten() {
             return self.now;
@@ -216,12 +216,12 @@ impl Raft {
         [retry, self.transfer_deadline()].into_iter().flatten().fold(role, Time::min)
     }
 
-    /// The members of the cluster, by the latest configuration in the log.
+    /// Returns the membership according to the latest configuration in the log.
     pub fn cluster(&self) -> &ClusterConfig {
         self.log.cluster()
     }
 
-    /// The term this node is in.
+    /// Returns the current term.
     pub fn term(&self) -> Term {
         self.hard_state.term
     }

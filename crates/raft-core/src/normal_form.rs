@@ -21,13 +21,11 @@ use crate::role::{OwnDisk, Role};
 use crate::types::Time;
 
 impl Raft {
-    /// For model checkers: makes nodes equal that differ in nothing but when things happened, or
-    /// in how they were counted. The clock is at [`Time::ZERO`] again, everything that is
-    /// remembered happened just then, and writes that are under way have the numbers 1, 2, and so
-    /// on.
+    /// For model checkers: makes nodes equal that differ only in timestamps or sequence numbers. It
+    /// resets the clock and all stored times to [`Time::ZERO`], and renumbers in-flight writes from
+    /// 1.
     ///
-    /// Whoever keeps to a real clock must not call this: the node would take what it heard long
-    /// ago for news.
+    /// Never call this with a real clock: the node would treat old contacts as recent.
     pub fn normalise(&mut self) {
         self.forget_times();
         let durable = self.writes.count_from_durable();

@@ -29,15 +29,14 @@ use crate::node::Raft;
 use crate::role::Role;
 use crate::types::{Index, NodeId, Position, Term, Time};
 
-/// What Raft needs to know of a snapshot of the state machine (paper §7). The content is the
-/// driver's.
+/// The metadata of a state machine snapshot (paper §7). The driver manages the contents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Snapshot {
     /// The last entry that was applied to it.
     pub at: Position,
-    /// The members of the cluster as of that entry: of the latest
-    /// [`Payload::Config`](crate::Payload::Config) applied, or the founders.
+    /// The membership as of that entry: the latest [`Payload::Config`](crate::Payload::Config)
+    /// applied, or the initial members.
     pub cluster: Arc<ClusterConfig>,
 }
 
@@ -47,16 +46,16 @@ pub struct Snapshot {
 pub struct SendSnapshot {
     /// This node, the leader.
     pub from: NodeId,
-    /// Who needs it.
+    /// The follower that needs it.
     pub to: NodeId,
     /// The leader's term.
     pub term: Term,
-    /// The snapshot must reach at least up to here, or it would be of no use.
+    /// The snapshot must include at least this index to be useful.
     pub at_least: Index,
 }
 
 impl SendSnapshot {
-    /// The message to send along with the content of `snapshot`.
+    /// Returns the message to send along with the contents of `snapshot`.
     pub fn message(&self, snapshot: Snapshot) -> Message {
         let Self { from, to, term, .. } = *self;
         Message { from, to, term, body: Body::Snapshot(snapshot) }

@@ -15,48 +15,49 @@ use crate::types::{Index, NodeId, Position, Term, Time};
 pub enum RoleKind {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it could win an election (thesis §9.6).
+    /// Checks whether it could win an election (pre-vote, thesis §9.6).
     PreCandidate,
-    /// Campaigns.
+    /// Requests votes.
     Candidate,
-    /// Leads.
+    /// Replicates its log to the other members.
     Leader,
 }
 
-/// A node's state at one moment. With [`Counters`](crate::Counters), all that metrics need.
+/// A node's state at one moment. Together with [`Counters`](crate::Counters), it covers all
+/// metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Status {
-    /// Which node this is.
+    /// The id of this node.
     pub id: NodeId,
-    /// The latest time that the node was told. Every other time here is at or before it.
+    /// The latest time passed to the node. No other time here is later.
     pub now: Time,
-    /// How often it has started, this time included.
+    /// The number of times it has started, including this one.
     pub boots: u64,
 
     /// Its role.
     pub role: RoleKind,
     /// Its term.
     pub term: Term,
-    /// Whom it voted for in this term.
+    /// The candidate it voted for in this term.
     pub vote: Option<NodeId>,
-    /// The leader of this term, as far as the node knows.
+    /// The leader of this term, if known.
     pub leader: Option<NodeId>,
-    /// When it last heard from a leader other than itself. (With leases by the clock, its own start
-    /// counts too, right before which it may have heard from one.)
+    /// When it last heard from a leader other than itself. With lease reads, its own start counts
+    /// too, because it may have heard from one just before.
     pub leader_heard_at: Option<Time>,
-    /// To whom leadership is being handed over.
+    /// The target of the leadership transfer in progress.
     pub transfer_to: Option<NodeId>,
 
-    /// The members of the cluster, by the latest configuration in its log.
+    /// The membership according to the latest configuration in its log.
     pub cluster: Arc<ClusterConfig>,
-    /// Whether a change of them is not finished: the configuration is joint, or not known to be
-    /// committed. A leader takes in no other change meanwhile.
+    /// Whether a membership change is in progress: the configuration is joint, or not known to be
+    /// committed. A leader accepts no other change until it completes.
     pub change_under_way: bool,
-    /// Whether its log lost entries, and does not have them back yet: it neither votes nor
+    /// Whether its log has lost entries that it has not yet recovered. If so, it neither votes nor
     /// campaigns.
     pub recovering: bool,
-    /// Where the snapshot ends that is being installed.
+    /// The last position of the snapshot being installed.
     pub installing: Option<Position>,
 
     /// The position before the first entry of its log.
@@ -67,45 +68,45 @@ pub struct Status {
     pub durable: Index,
     /// The last index known to be committed.
     pub commit: Index,
-    /// The last index handed out to be applied.
+    /// The last index passed to the state machine.
     pub handed_out: Index,
-    /// Since when the driver has made nothing durable although a write is with it: the time that
-    /// the disk needs, if it is looked at often enough.
+    /// Since when a write has been pending without any write completing. Sampled often enough, this
+    /// gives the disk's latency.
     pub disk_stands_since: Option<Time>,
 
     /// Bytes of the log held in memory.
     pub cached_bytes: usize,
-    /// Bytes that a leader has taken in and not committed; 0 on other nodes.
+    /// Bytes that a leader has accepted but not committed; 0 on other nodes.
     pub uncommitted_bytes: usize,
-    /// Messages held back until what they promise is durable.
+    /// Messages held back until the state that they acknowledge is durable.
     pub held_messages: usize,
     /// Proposals of this node that await their outcome.
     pub pending_proposals: usize,
     /// Reads that await their outcome.
     pub pending_reads: usize,
-    /// Messages dropped since the start because they made no sense.
+    /// Invalid messages dropped since startup.
     pub dropped_messages: u64,
 
-    /// What the leader knows of each other member, in no particular order; empty on other nodes.
+    /// The progress of each other member, in no particular order; empty except on the leader.
     pub peers: Vec<PeerStatus>,
 }
 
-/// What a leader knows of one other member.
+/// A leader's view of one other member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct PeerStatus {
-    /// Which member.
+    /// The id of the member.
     pub id: NodeId,
-    /// How it is sent entries.
+    /// Its replication state.
     pub state: PeerState,
-    /// When it was last heard of in this term; when this node was elected or the member was added,
-    /// if that was later.
+    /// When it was last heard from in this term, or when this node was elected or the member was
+    /// added, if that was later.
     pub heard_at: Time,
-    /// The last index known to be durable there. How far it is behind: [`Status::last`] less this.
+    /// The last index known to be durable there. Its lag is [`Status::last`] minus this.
     pub matched: Index,
     /// The next index to be sent.
     pub next: Index,
-    /// Append messages that it has not answered.
+    /// Append messages that it has not acknowledged.
     pub inflight_messages: usize,
     /// The size of their entries in bytes; 0 while it is probed.
     pub inflight_bytes: usize,
@@ -117,45 +118,45 @@ pub struct PeerStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum PeerState {
-    /// It is not known where the logs agree: one message at a time, until one matches.
+    /// It is not known where the logs match: one message at a time, until one succeeds.
     Probing,
-    /// The logs agree: one message after the other, without waiting for answers.
+    /// The logs match: messages are pipelined, without waiting for replies.
     Replicating,
-    /// It needs entries that the log no longer holds: it waits for a snapshot, and is sent nothing.
+    /// It needs entries that were compacted: it waits for a snapshot, and is sent no entries.
     AwaitingSnapshot,
 }
 
 /// Single facts, which cost nothing to tell.
 impl Raft {
-    /// The node's role.
+    /// Returns the node's role.
     pub fn role(&self) -> RoleKind {
         self.role.kind()
     }
 
-    /// Whom it voted for in its term.
+    /// Returns the candidate it voted for in the current term.
     pub fn vote(&self) -> Option<NodeId> {
         self.hard_state.vote
     }
 
-    /// The position of the last entry of its log.
+    /// Returns the position of its last log entry.
     pub fn last(&self) -> Position {
         self.log.last()
     }
 
-    /// The last index that is durable here.
+    /// Returns the last index that is durable on this node.
     pub fn durable(&self) -> Index {
         self.log.durable()
     }
 
-    /// The last index known to be committed.
+    /// Returns the last index known to be committed.
     pub fn commit(&self) -> Index {
         self.commit
     }
 }
 
 impl Raft {
-    /// What this node knows of itself. It is computed for every call, in a time that grows with
-    /// the number of members.
+    /// Returns the node's status. It is computed on every call, in time that grows with the number
+    /// of members.
     pub fn status(&self) -> Status {
         let (peers, uncommitted_bytes) = match &self.role {
             Role::Leader(leader) => (&leader.peers[..], leader.uncommitted.bytes()),

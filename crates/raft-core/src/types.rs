@@ -7,18 +7,18 @@ use core::fmt;
 use core::ops::{Add, Sub};
 use core::time::Duration;
 
-/// The name of one server, unique in its cluster for ever.
+/// The id of a server. It is unique in its cluster and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct NodeId(u64);
 
 impl NodeId {
-    /// Every value is a valid name.
+    /// Creates an id. Every value is valid.
     pub const fn new(id: u64) -> Self {
         Self(id)
     }
 
-    /// The number it was made from.
+    /// Returns the id as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -32,7 +32,7 @@ impl fmt::Display for NodeId {
 
 /// A period with at most one leader; the logical clock of Raft (paper §5.1).
 ///
-/// Term 0 is the time before the first election: no entry but the origin of the log has it.
+/// Term 0 is the time before the first election; only the origin of the log has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Term(u64);
@@ -41,18 +41,18 @@ impl Term {
     /// The term before the first election.
     pub const ZERO: Self = Self(0);
 
-    /// The term with this number.
+    /// Creates a term from a number.
     pub const fn new(term: u64) -> Self {
         Self(term)
     }
 
-    /// Its number.
+    /// Returns the term as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The term after this one, at which a candidate campaigns. The last term has no successor
-    /// and is returned unchanged: 2^64 elections do not happen, a forged message does.
+    /// Returns the next term, in which a candidate campaigns. Saturates: 2^64 elections cannot
+    /// happen, but a forged message can carry any term.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -65,39 +65,39 @@ impl fmt::Display for Term {
     }
 }
 
-/// The place of an entry in the log. The first entry has index 1; index 0 is the origin, before
-/// the first entry.
+/// The index of a log entry. The first entry has index 1; index 0 is the origin, before the first
+/// entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Index(u64);
 
 impl Index {
-    /// The origin of the log: the place before the first entry.
+    /// The origin of the log, before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The index with this number.
+    /// Creates an index from a number.
     pub const fn new(index: u64) -> Self {
         Self(index)
     }
 
-    /// Its number.
+    /// Returns the index as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The index after this one.
+    /// Returns the next index.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The index before this one; the origin is before itself.
+    /// Returns the previous index, saturating at the origin.
     #[must_use]
     pub const fn prev(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
 
-    /// The index `count` places further.
+    /// Returns the index `count` entries later.
     #[must_use]
     pub const fn plus(self, count: u64) -> Self {
         Self(self.0.saturating_add(count))
@@ -109,7 +109,7 @@ impl Index {
         self.0 < u64::MAX / 2
     }
 
-    /// How many entries lie after `earlier`, up to and including this one; 0 if there are none.
+    /// Returns the number of entries after `earlier`, up to and including this one; 0 if none.
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -124,8 +124,8 @@ impl fmt::Display for Index {
 /// An index and the term of the entry there. By Log Matching (paper §5.3), two logs that hold the
 /// same position are equal up to it.
 ///
-/// Its order *is* the voting rule of paper §5.4.1: a log is at least as up to date as another when
-/// the position of its last entry is not the smaller one.
+/// Its ordering *is* the voting rule of paper §5.4.1: a log is at least as up to date as another if
+/// the position of its last entry is greater or equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Position {
@@ -140,7 +140,7 @@ impl Position {
     /// The origin: before the first entry of every log.
     pub const ORIGIN: Self = Self { term: Term::ZERO, index: Index::ZERO };
 
-    /// The position of the entry at `index` that was made in `term`.
+    /// Creates the position of the entry at `index` that was appended in `term`.
     pub const fn new(term: Term, index: Index) -> Self {
         Self { term, index }
     }
@@ -152,25 +152,25 @@ impl fmt::Display for Position {
     }
 }
 
-/// The caller's name for one proposal or one read. The core hands it back, exactly once, in
-/// [`Action::Resolved`](crate::Action::Resolved); it gives it no meaning and needs no uniqueness.
+/// The caller's id for a proposal or read. The core returns it exactly once, in
+/// [`Action::Resolved`](crate::Action::Resolved). It is opaque to the core and need not be unique.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Ticket(u64);
 
 impl Ticket {
-    /// A ticket with this number.
+    /// Creates a ticket from a number.
     pub const fn new(ticket: u64) -> Self {
         Self(ticket)
     }
 
-    /// The number it was made from.
+    /// Returns the ticket as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
 }
 
-/// The number of one [`Write`](crate::Write). Numbers grow by one in the order of the writes.
+/// The id of a [`Write`](crate::Write). Ids increase by one with each write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct PersistId(u64);
@@ -179,12 +179,12 @@ impl PersistId {
     /// Before the first write.
     pub const ZERO: Self = Self(0);
 
-    /// The write with this number.
+    /// Creates an id from a number.
     pub const fn new(id: u64) -> Self {
         Self(id)
     }
 
-    /// Its number.
+    /// Returns the id as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -200,9 +200,9 @@ impl PersistId {
     }
 }
 
-/// A moment on a monotonic clock whose origin the caller chooses, in nanoseconds. The core never
-/// reads a clock: it knows the time only from its inputs, and a time that goes back is taken as
-/// the latest one seen. Adding and subtracting stop at the ends, 0 and 2^64 - 1 (584 years).
+/// A point in time on a monotonic clock, in nanoseconds since an origin that the caller chooses.
+/// The core never reads a clock: it learns the time from its inputs, and ignores a time that goes
+/// backwards. Arithmetic saturates at 0 and 2^64 - 1 (584 years).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Time(u64);
@@ -211,22 +211,22 @@ impl Time {
     /// The origin of the caller's clock.
     pub const ZERO: Self = Self(0);
 
-    /// So many nanoseconds after the origin.
+    /// Creates a time from nanoseconds since the origin.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// So many milliseconds after the origin.
+    /// Creates a time from milliseconds since the origin.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis.saturating_mul(1_000_000))
     }
 
-    /// Nanoseconds since the origin.
+    /// Returns the nanoseconds since the origin.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// The time that passed since `earlier`; zero if none did.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

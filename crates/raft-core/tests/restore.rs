@@ -51,30 +51,30 @@ fn a_disk_that_contradicts_itself_is_refused() {
         Err(BootError::Inconsistent { rule: broken }) => assert_eq!(broken, rule),
         other => panic!("expected {rule:?} to be broken: {other:?}"),
     };
-    refused("terms grow along the log", |boot| boot.term_starts.swap(0, 1));
-    refused("terms grow along the log", |boot| boot.term_starts[1] = at(3, 1));
-    refused("every entry has a term", |boot| boot.term_starts[0] = at(1, 2));
-    refused("every entry has a term", |boot| boot.term_starts[0] = at(0, 1));
-    refused("every entry has a term", |boot| {
+    refused("terms must increase along the log", |boot| boot.term_starts.swap(0, 1));
+    refused("terms must increase along the log", |boot| boot.term_starts[1] = at(3, 1));
+    refused("every entry must have a term", |boot| boot.term_starts[0] = at(1, 2));
+    refused("every entry must have a term", |boot| boot.term_starts[0] = at(0, 1));
+    refused("every entry must have a term", |boot| {
         boot.term_starts.clear();
         boot.last = at(0, 10);
     });
-    refused("the last entry is of the last term", |boot| boot.last = at(4, 10));
-    refused("the log ends after its last term began", |boot| boot.last = at(3, 5));
-    refused("no entry is of a later term than the node", |boot| {
+    refused("the last entry must be in the last term", |boot| boot.last = at(4, 10));
+    refused("the log must end after the start of its last term", |boot| boot.last = at(3, 5));
+    refused("entry terms must not exceed the node's", |boot| {
         boot.hard_state.term = Term::new(2);
     });
-    refused("the state covers what the log no longer holds", |boot| {
+    refused("the state must cover the compacted part of the log", |boot| {
         boot.start = at(1, 5);
         boot.term_starts.remove(0);
     });
-    refused("nothing of a later term was applied", |boot| boot.applied = at(5, 10));
-    refused("the state has room for more entries", |boot| boot.applied = at(3, u64::MAX));
-    refused("nothing beyond the log is committed", |boot| boot.commit = Index::new(11));
-    refused("configurations are in order, within the log", |boot| {
+    refused("the applied term must not exceed the node's", |boot| boot.applied = at(5, 10));
+    refused("the applied index must not be near overflow", |boot| boot.applied = at(3, u64::MAX));
+    refused("the commit index must be within the log", |boot| boot.commit = Index::new(11));
+    refused("configurations must be in order and within the log", |boot| {
         boot.configs.push((Index::new(11), Arc::new(boot.cluster.clone())));
     });
-    refused("the log has room for more entries", |boot| boot.last = at(3, u64::MAX));
+    refused("the last index must not be near overflow", |boot| boot.last = at(3, u64::MAX));
 }
 
 #[test]

@@ -150,7 +150,7 @@ fn entries_that_do_not_follow_each_other_are_refused() {
         serde_json::from_str::<Entries>(&written).expect_err("no such run exists").to_string()
     };
     for wrong in [at(2, 9), at(2, 7), at(2, 6), at(1, 8)] {
-        let expected = format!("the entry at {wrong} cannot stand right after the one at 2/7");
+        let expected = format!("the entry at {wrong} cannot follow the one at 2/7");
         assert!(refusal(wrong).starts_with(&expected), "{}", refusal(wrong));
     }
 }

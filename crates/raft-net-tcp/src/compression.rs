@@ -1,13 +1,13 @@
-//! Compressed frames of messages. `docs/format.md`, "Compressed packets", specifies every byte.
+//! Frame compression. `docs/format.md`, "Compressed packets", specifies every byte.
 //!
-//! A frame is compressed only for a peer that says in the handshake that it reads this, and only
-//! where that pays: compressing takes about as long as sending the same bytes through a network
-//! with a few gigabits per second. So
+//! A frame is compressed only if the peer announced support in the handshake, and only where it is
+//! worthwhile: compressing takes about as long as sending the same bytes at a few gigabits per
+//! second. Therefore:
 //!
-//! - small frames stay as they are, and so does a message that finds the connection idle and is
-//!   written by the thread that sends it: that thread may be the event loop;
-//! - after frames that hardly became smaller, later ones are not tried for a while. Encrypted data
-//!   and images therefore cost next to nothing.
+//! - Small frames are not compressed. Nor is a message that the sending thread writes directly to
+//!   an idle connection, because that thread may be the event loop.
+//! - After frames that barely shrank, compression is skipped for a while. Encrypted data and images
+//!   therefore cost almost nothing.
 //!
 //! The functions are public for tools, tests and benchmarks, like those of
 //! [`format`](crate::format).
@@ -19,7 +19,7 @@ use lz4_flex::block;
 use wire::codec::{self, CodecError};
 use wire::frame::{HEADER_BYTES, write_frame};
 
-/// The smallest body that is compressed, in bytes.
+/// The minimum size of a body that is compressed, in bytes.
 pub const MIN_BODY_BYTES: usize = 16 << 10;
 
 /// The kind of a compressed packet. It follows those in `wire_types::WirePacket`.
@@ -41,11 +41,11 @@ pub struct Compressor {
 }
 
 impl Compressor {
-    /// Compresses the frame that begins at `start` and ends with `out`, if that pays.
+    /// Compresses the frame from `start` to the end of `out`, if that is worthwhile.
     ///
     /// # Errors
     ///
-    /// None in practice; the codec reserves them. `out` then ends at `start`.
+    /// Never in practice, although the codec could fail. `out` is then truncated to `start`.
     pub fn compress(&mut self, out: &mut Vec<u8>, start: usize) -> Result<(), CodecError> {
         let Some(body) = out.get(start + HEADER_BYTES..) else { return Ok(()) };
         let (length, Ok(announced)) = (body.len(), u32::try_from(body.len())) else {
@@ -71,13 +71,12 @@ impl Compressor {
     }
 }
 
-/// Returns the body of a frame as it was before it was compressed. Other bodies are returned as
-/// they are.
+/// Decompresses the body of a frame. An uncompressed body is returned unchanged.
 ///
 /// # Errors
 ///
-/// If the body was compressed from more than `max_body_bytes`, or is damaged. Memory is allocated
-/// only for a length within this limit, and in proportion to the bytes that have arrived.
+/// If the body is corrupt or would exceed `max_body_bytes`. Memory is allocated only for a length
+/// within this limit, and in proportion to the bytes received.
 pub fn decompress(body: &[u8], max_body_bytes: usize) -> Result<Cow<'_, [u8]>, CompressionError> {
     if body.first_chunk() != Some(&KIND.to_le_bytes()) {
         return Ok(Cow::Borrowed(body));
@@ -97,7 +96,7 @@ pub fn decompress(body: &[u8], max_body_bytes: usize) -> Result<Cow<'_, [u8]>, C
     }
 }
 
-/// Why a compressed body is refused.
+/// Why a compressed body was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CompressionError {
@@ -116,9 +115,9 @@ impl fmt::Display for CompressionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLarge { announced, limit } => {
-                write!(f, "a compressed frame of {announced} bytes, above the limit of {limit}")
+                write!(f, "a compressed frame of {announced} bytes exceeds the limit of {limit}")
             }
-            Self::Damaged => write!(f, "a compressed frame that cannot be decompressed"),
+            Self::Damaged => write!(f, "a compressed frame cannot be decompressed"),
         }
     }
 }

@@ -16,33 +16,32 @@ use crate::start_error::StartError;
 pub struct Config {
     /// The id of this node.
     pub node_id: NodeId,
-    /// The cluster of this node. Nodes of another cluster are refused.
+    /// The cluster of this node. Nodes of another cluster are rejected.
     pub cluster_id: u64,
-    /// The address at which to listen for the peers. With port 0, the system chooses one:
-    /// [`Network::local_address`](crate::Network::local_address) returns it.
+    /// The address on which to listen for peers. With port 0, the system chooses a port: see
+    /// [`Network::local_address`](crate::Network::local_address).
     pub listen: SocketAddr,
-    /// The other nodes, each as `host:port`. A host name is looked up for every attempt to connect.
+    /// The other nodes, each as `host:port`. Host names are resolved for every connection attempt.
     pub peers: Vec<(NodeId, String)>,
-    /// Where clients reach this node. Every peer learns it. At most 255 bytes without white space;
-    /// empty if there is no such address.
+    /// The address at which clients reach this node; it is sent to every peer. At most 255 bytes,
+    /// without whitespace; empty if there is none.
     pub client_address: String,
-    /// The data directory of this node. With it, nodes detect a peer that has lost its data. `None`
+    /// The data directory of this node. It lets nodes detect a peer that has lost its data. `None`
     /// if the node stores nothing that must survive a restart.
     pub directory: Option<Directory>,
     /// Intervals and timeouts.
     pub timing: Timing,
-    /// Bounds on memory.
+    /// Memory limits.
     pub limits: Limits,
     /// Limits for sending and receiving snapshots.
     pub snapshots: Snapshots,
-    /// Delay every message by this long before it is written: for demonstrations, zero otherwise.
-    /// Pings are not delayed.
+    /// An artificial delay for every message except pings. Meant for demos; normally zero.
     pub network_delay: Duration,
 }
 
 impl Config {
     /// Creates a configuration with the timing for heartbeats every 50 ms, the default limits, no
-    /// delay, no data directory and no address for clients.
+    /// delay, no data directory and no client address.
     pub fn new(
         node_id: NodeId,
         cluster_id: u64,
@@ -105,18 +104,17 @@ fn check_length(name: &'static str, value: Duration) -> Result<(), StartError> {
 /// Intervals and timeouts, each at most one day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Time between two pings on a connection.
+    /// The interval between pings on a connection.
     pub keepalive_interval: Duration,
     /// A connection that is silent for this long is closed. At least twice the interval.
     pub silence_timeout: Duration,
-    /// How long an attempt to connect may take. If a host name has several addresses, they share
-    /// this time.
+    /// The timeout for a connection attempt. If a host name has several addresses, they share it.
     pub connect_timeout: Duration,
-    /// How long the handshake may take, on either side.
+    /// The timeout for the handshake, on either side.
     pub handshake_timeout: Duration,
-    /// The approximate wait before the second attempt to connect. It doubles with every failure.
+    /// The approximate delay before the first retry of a connection. It doubles with every failure.
     pub backoff_min: Duration,
-    /// The longest wait between two attempts. It ends early if the peer connects to this node.
+    /// The maximum delay between attempts. The wait is cut short if the peer connects to this node.
     pub backoff_max: Duration,
 }
 
@@ -125,7 +123,7 @@ impl Timing {
     const MAX_DERIVED_WAIT: Duration = Duration::from_secs(5);
 
     /// Returns the timing for a cluster with this heartbeat interval. A dead connection is detected
-    /// within two to two and a half heartbeats. For heartbeats every 50 ms, attempts to connect are
+    /// within two to two and a half heartbeats. For heartbeats every 50 ms, connection attempts are
     /// 20 ms to 1 s apart.
     pub fn for_heartbeat(heartbeat_interval: Duration) -> Self {
         let heartbeat = heartbeat_interval.clamp(Duration::from_millis(2), MAX_WAIT / 2);
@@ -175,16 +173,16 @@ impl Timing {
     }
 }
 
-/// Bounds on memory, for each peer.
+/// Memory limits, per peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The largest frame that is accepted, and the largest message that is sent, in bytes. It must
-    /// be the same on every node.
+    /// The maximum size of a received frame and of a sent message, in bytes. It must be the same on
+    /// every node.
     pub max_frame_bytes: usize,
-    /// The most queued messages. Messages without log entries are small, and about a thousand more
-    /// of them are queued.
+    /// The maximum number of queued messages. Messages without log entries are small, so about a
+    /// thousand more of those are allowed.
     pub max_queued_messages: usize,
-    /// The most bytes in the queue. A single message is queued whatever its size.
+    /// The maximum size of the queue, in bytes. A single message is queued regardless of its size.
     pub max_queued_bytes: usize,
 }
 
@@ -212,14 +210,14 @@ impl Limits {
     }
 }
 
-/// Limits for snapshots, each of which has a connection of its own.
+/// Limits for snapshot transfers, each of which uses its own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Snapshots {
-    /// The most bytes per second for each snapshot that this node sends; `None` for no limit. The
-    /// default is 32 MiB, about a quarter of a network with one gigabit per second.
+    /// The rate limit for each outgoing snapshot, in bytes per second; `None` for no limit. The
+    /// default is 32 MiB, about a quarter of a gigabit link.
     pub max_bytes_per_second: Option<NonZeroU64>,
-    /// The largest piece that is sent or accepted, in bytes. It must be the same on every node. The
-    /// default is 16 MiB.
+    /// The maximum size of a piece that is sent or accepted, in bytes. It must be the same on every
+    /// node. The default is 16 MiB.
     pub max_piece_bytes: usize,
     /// The timeout for progress. A transfer whose connection breaks resumes within this time; after
     /// it, the transfer is abandoned. The default is 10 seconds. The receiver must also read a

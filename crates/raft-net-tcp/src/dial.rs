@@ -58,5 +58,5 @@ pub(crate) fn connect(
 
 /// The error of an attempt that this node cut short.
 pub(crate) fn stopped() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "this node has given the attempt up")
+    io::Error::new(io::ErrorKind::ConnectionAborted, "this node aborted the attempt")
 }

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The id of a data directory: a random number, created with the directory and never used for
-/// another one. The id of the log in it is a good choice, because the node's votes and acknowledged
-/// entries are lost with the log.
+/// The id of a data directory: a random number that is created with the directory and never reused.
+/// The id of the log in it is a good choice, because the node's votes and acknowledged entries are
+/// lost together with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DirectoryId(u64);
 
@@ -37,10 +37,10 @@ pub struct Directory {
     /// The path of the directory. The file [`PEERS_FILE`](crate::PEERS_FILE) in it belongs to the
     /// network; one network at a time may use it.
     pub path: PathBuf,
-    /// This node was a member with another directory, which is lost. It has not voted or
-    /// acknowledged entries with this one, and does neither before it knows that this contradicts
-    /// no earlier vote or acknowledgement. The peers record this directory instead of the other
-    /// one, and refuse the other one from then on.
+    /// Whether this node was a member with another directory, which is lost. It has not voted or
+    /// acknowledged entries with this one, and does neither until it knows that this cannot
+    /// contradict its earlier votes and acknowledgements. Peers record this directory in place of
+    /// the old one, and reject the old one from then on.
     pub rejoins: bool,
 }
 

@@ -42,67 +42,70 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Discovery {
-    /// Where peers reach this node (`host:port`). If the host is unspecified, as in `0.0.0.0:8080`,
-    /// they use the IP address from which it calls. Empty means the address of the listener.
+    /// The address at which peers reach this node (`host:port`). If the host is unspecified, as in
+    /// `0.0.0.0:8080`, they use the IP address from which it connects. If empty, the listener's
+    /// address is used.
     pub address: String,
-    /// Addresses that are tried for these peers besides the configured ones.
+    /// Addresses to try for these peers, in addition to the configured ones.
     pub hints: Vec<(NodeId, String)>,
     /// Addresses of members whose ids are unknown.
     pub contacts: Vec<String>,
-    /// The last entry of the log at the start.
+    /// The last log entry at startup.
     pub last: Position,
-    /// The last applied entry at the start.
+    /// The last applied entry at startup.
     pub applied: Position,
-    /// The cluster was restored from a backup. The operator wanted it to replace any earlier one,
-    /// so it never [gives way](Finding::EarlierFounding).
+    /// Whether the cluster was restored from a backup. It is then meant to replace any earlier
+    /// cluster, so it never [yields](Finding::EarlierFounding) to one.
     pub is_restored: bool,
-    /// No other node was ever added to this one's cluster. A caller of an earlier release then
-    /// shows an earlier founding, although it cannot tell what it knows.
+    /// Whether no other node was ever added to this node's cluster. A connection from an older
+    /// release then proves that an earlier cluster exists, although that release cannot say so.
     pub was_always_alone: bool,
-    /// The data directory was created when the node rejoined, so all members of that time know it.
+    /// Whether the data directory was created by a rejoin, so that all members at that time know
+    /// it.
     pub has_rejoined: bool,
 }
 
-/// Something that a node has learned about itself from the others. It should stop.
+/// Something that a node has learned about itself from its peers, after which it should stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Finding {
     /// A cluster with the same id had this node as a member before its data directory was created.
-    /// So the node has lost its data, and may have founded a second cluster.
+    /// So the node has lost its data, and may have bootstrapped a second cluster.
     EarlierFounding {
         /// A member of the earlier cluster.
         peer: NodeId,
-        /// Where that member is; empty if it runs a release that does not tell.
+        /// That member's address; empty if its release does not send one.
         address: String,
     },
     /// This node was removed from the cluster.
     Removed {
-        /// The member that knows it.
+        /// The member that reported this.
         peer: NodeId,
     },
 }
 
-/// Returns whether a node that is not among the peers of this one may be a member nevertheless.
+/// Returns whether a node that is not among this node's peers may nevertheless be a member.
 ///
 /// The log of a member holds the entry that added it. If this node has `applied` everything in that
-/// log and still does not know the other node, that one was removed, or has yet to be added.
+/// log and still does not know the other node, the other node was removed or has not been added
+/// yet.
 pub fn is_ahead(last_of_other: Position, applied: Position) -> bool {
     last_of_other > applied
 }
 
-/// Tells a network with discovery how far its node is.
+/// Reports a node's log progress to a network with discovery.
 #[derive(Clone)]
 pub struct Progress(pub(crate) Arc<Shared>);
 
 impl Progress {
-    /// Notes the last entry of the log.
+    /// Records the last log entry.
     pub fn note_last(&self, last: Position) {
         if let Some(discoverer) = &self.0.discoverer {
             lock(&discoverer.state).last = last;
         }
     }
 
-    /// Notes the last applied entry. The peers must follow its members within a moment.
+    /// Records the last applied entry. The set of peers must be updated to match promptly.
     pub fn note_applied(&self, applied: Position) {
         if let Some(discoverer) = &self.0.discoverer {
             let mut state = lock(&discoverer.state);
@@ -189,7 +192,7 @@ impl Discoverer {
             let address = address.unwrap_or_default();
             (self.on_finding)(Finding::EarlierFounding { peer, address });
             let sentence = format!(
-                "{} has lost its data directory, and stops: its log names the way out",
+                "{} has lost its data directory and is stopping: see its log for how to recover",
                 shared.me.node_id
             );
             return Err(Refusal { code: RefusalCode::Cluster, sentence });

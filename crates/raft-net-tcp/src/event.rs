@@ -10,17 +10,17 @@ use raft_core::{Message, NodeId, Position};
 pub enum NetEvent {
     /// A peer sent this message to this node.
     Message(Message),
-    /// This node can send to the peer from now on.
+    /// A connection to the peer was established, so messages can be sent.
     Connected {
-        /// Which peer.
+        /// The peer.
         peer: NodeId,
-        /// Where clients reach the peer, if it has such an address.
+        /// The peer's client address, if it has one.
         client_address: Option<String>,
     },
     /// Messages to this peer were lost: the connection broke or could not be opened, or the queue
-    /// was full. Answers to messages in flight may never come.
+    /// was full. Replies to in-flight messages may never arrive.
     Unreachable(NodeId),
-    /// The outcome of a snapshot. Each call of
+    /// The outcome of a snapshot transfer. Each call of
     /// [`SnapshotSender::send`](crate::SnapshotSender::send) has exactly one.
     SnapshotSent {
         /// The receiver.
@@ -29,11 +29,11 @@ pub enum NetEvent {
         /// not, or if that is unknown.
         arrived: Option<Position>,
     },
-    /// The peer refused the connection of this node, because one of the two is configured wrongly.
-    /// This node keeps trying. Delivered once for each reason, but [`RefusalCode::Directory`] each
-    /// time, because this node may then have to stop.
+    /// The peer refused this node's connection, because one of the two is misconfigured. This node
+    /// keeps retrying. Delivered once per reason, except that [`RefusalCode::Directory`] is
+    /// delivered every time, because this node may have to stop.
     PeerRefused {
-        /// Which peer.
+        /// The peer.
         peer: NodeId,
         /// Its reason.
         refusal: Refusal,
@@ -43,9 +43,9 @@ pub enum NetEvent {
 /// Why a node refused another's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The reason, for programs.
+    /// The machine-readable reason.
     pub code: RefusalCode,
-    /// The reason, for people. The other node wrote these at most 512 bytes: do not trust them.
+    /// The human-readable reason, at most 512 bytes. It is untrusted input from the other node.
     pub sentence: String,
 }
 
@@ -64,17 +64,17 @@ pub enum RefusalCode {
     Version,
     /// 2: the two belong to different clusters.
     Cluster,
-    /// 3: the caller wanted to reach another node.
+    /// 3: the connecting node meant to reach a different node.
     Receiver,
-    /// 4: the caller is not a peer of the called node.
+    /// 4: the connecting node is not a peer of the accepting node.
     Sender,
     /// 5: the handshake was malformed.
     Malformed,
-    /// 6: the caller had another data directory before, and does not declare that it rejoins. It
+    /// 6: the connecting node previously had a different data directory, and is not rejoining. It
     /// may have lost votes and acknowledged entries, so it should stop, unless a majority of the
-    /// members admits it.
+    /// members accepts it.
     Directory,
-    /// 7: the called node cannot record which data directory the caller has.
+    /// 7: the accepting node cannot record the connecting node's data directory.
     NotNoted,
     /// A reason that this release does not know.
     Other(u32),

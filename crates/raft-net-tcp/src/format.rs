@@ -12,11 +12,11 @@ use wire::frame::{write_frame, write_frame_of};
 
 use crate::wire_types::{self, BorrowedMessages, BorrowedPacket, DecodedPacket};
 
-/// The most entries in one message. A core whose append messages have at most 1 MiB, as is the
-/// default, never has more.
+/// The maximum number of entries in a message. A core with the default limit of 1 MiB per append
+/// message never exceeds it.
 pub const MAX_ENTRIES_PER_MESSAGE: usize = 32 << 10;
 
-/// The most messages in one frame.
+/// The maximum number of messages in a frame.
 pub const MAX_MESSAGES_PER_FRAME: usize = 8 << 10;
 
 /// The size of a frame's body without its messages, in bytes: the kind, and the number of messages.
@@ -29,7 +29,7 @@ pub enum Packet {
     Messages(Vec<Message>),
     /// Asks the peer for a [`Pong`](Self::Pong).
     Ping,
-    /// Answers a [`Ping`](Self::Ping) on the same connection.
+    /// The reply to a [`Ping`](Self::Ping), on the same connection.
     Pong,
 }
 
@@ -37,8 +37,8 @@ pub enum Packet {
 ///
 /// # Errors
 ///
-/// If one of the limits of the format is exceeded, or the entries of a message do not follow its
-/// `prev`. `out` is left as it was.
+/// If a limit of the format is exceeded, or the entries of a message do not follow its `prev`.
+/// `out` is then unchanged.
 pub fn encode_messages(out: &mut Vec<u8>, messages: &[Message]) -> Result<(), FormatError> {
     check_message_count(messages.len())?;
     messages.iter().try_for_each(wire_types::check)?;
@@ -50,7 +50,7 @@ pub fn encode_messages(out: &mut Vec<u8>, messages: &[Message]) -> Result<(), Fo
 ///
 /// # Errors
 ///
-/// None in practice; the codec reserves them.
+/// Never in practice, although the codec could fail.
 pub fn encode_ping(out: &mut Vec<u8>) -> Result<(), FormatError> {
     Ok(write_frame(out, &BorrowedPacket::Ping, &[])?)
 }
@@ -59,7 +59,7 @@ pub fn encode_ping(out: &mut Vec<u8>) -> Result<(), FormatError> {
 ///
 /// # Errors
 ///
-/// None in practice; the codec reserves them.
+/// Never in practice, although the codec could fail.
 pub fn encode_pong(out: &mut Vec<u8>) -> Result<(), FormatError> {
     Ok(write_frame(out, &BorrowedPacket::Pong, &[])?)
 }
@@ -103,26 +103,26 @@ fn check_message_count(count: usize) -> Result<(), FormatError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FormatError {
-    /// The metadata is damaged, or too large.
+    /// The metadata is corrupt or too large.
     Codec(CodecError),
     /// More messages than [`MAX_MESSAGES_PER_FRAME`].
     TooManyMessages {
-        /// How many.
+        /// The number of messages.
         count: usize,
     },
     /// More entries than [`MAX_ENTRIES_PER_MESSAGE`].
     TooManyEntries {
-        /// How many.
+        /// The number of entries.
         count: usize,
     },
-    /// The entries of a message do not follow each other, or its `prev`.
+    /// The entries of a message are not consecutive, or do not follow its `prev`.
     EntriesNotConsecutive {
-        /// The index that should have come.
+        /// The expected index.
         expected: Index,
-        /// The index that came.
+        /// The actual index.
         found: Index,
     },
-    /// Entries after the greatest possible index.
+    /// An entry's index overflows.
     IndexOverflow,
     /// A command of 4 GiB or more.
     CommandTooLong {
@@ -133,17 +133,17 @@ pub enum FormatError {
     BytesMissing {
         /// Its length in bytes.
         announced: u32,
-        /// How many bytes there were.
+        /// The number of bytes available.
         left: usize,
     },
-    /// There are bytes after the last command.
+    /// There are trailing bytes after the last command.
     BytesLeftOver {
-        /// How many.
+        /// The number of trailing bytes.
         count: usize,
     },
     /// The members of a configuration are not in ascending order.
     MembersNotInOrder,
-    /// The offer of a snapshot contains another message.
+    /// A snapshot offer contains a different kind of message.
     NotASnapshot,
 }
 
@@ -181,7 +181,7 @@ impl fmt::Display for FormatError {
             Self::MembersNotInOrder => {
                 write!(f, "a configuration whose members are not in ascending order")
             }
-            Self::NotASnapshot => write!(f, "an offer without a snapshot message"),
+            Self::NotASnapshot => write!(f, "a snapshot offer without a snapshot message"),
         }
     }
 }

@@ -274,33 +274,37 @@ impl Identity {
             return refuse(
                 RefusalCode::Cluster,
                 format!(
-                    "{from} is of cluster {theirs:#x} and {me} of cluster {ours:#x}: start both \
-                     with the same members, or correct the address"
+                    "{from} belongs to cluster {theirs:#x}, but {me} to cluster {ours:#x}: start \
+                     both with the same members, or correct the address"
                 ),
             );
         }
         if to != me {
             return refuse(
                 RefusalCode::Receiver,
-                format!("{from} called {to}, but this is {me}: correct the address of {to}"),
+                format!(
+                    "{from} tried to reach {to}, but this is {me}: correct the address of {to}"
+                ),
             );
         }
         if from == me {
             return refuse(
                 RefusalCode::Sender,
-                format!("the caller and the called node are both {me}: give each its own id"),
+                format!("both ends of the connection are {me}: give each node its own id"),
             );
         }
         let Some(peer) = peer else {
             return refuse(
                 RefusalCode::Sender,
-                format!("{from} is not among the peers of {me}: add it there, or correct its id"),
+                format!("{from} is not a peer of {me}: add it there, or correct its id"),
             );
         };
         if !is_address(&hello.client_address) {
             return refuse(
                 RefusalCode::Malformed,
-                format!("the client address of {from} is too long or has white space: correct it"),
+                format!(
+                    "the client address of {from} is too long or contains whitespace: correct it"
+                ),
             );
         }
         Ok(peer)
@@ -341,8 +345,8 @@ pub(crate) fn read_hello(
         let refusal = Refusal {
             code: RefusalCode::Version,
             sentence: format!(
-                "the caller speaks version {version} of the Raft protocol, this node version \
-                 {VERSION}: run the same release on both"
+                "the connecting node speaks version {version} of the Raft protocol, but this node \
+                 version {VERSION}: run the same release on both"
             ),
         };
         return Ok((Protocol::newest(purpose), Err(refusal)));
@@ -369,7 +373,7 @@ pub(crate) fn read_hello(
 pub(crate) fn read_answer(protocol: Protocol, body: &[u8]) -> Result<Answer, HandshakeError> {
     let (purpose, version, rest) = read_preamble(body)?;
     if purpose != protocol.purpose {
-        return Err(malformed(&"an answer to another question"));
+        return Err(malformed(&"a reply to a different request"));
     }
     let (reply, rest) = codec::decode(rest).map_err(|error| malformed(&error))?;
     match reply {
@@ -382,7 +386,7 @@ pub(crate) fn read_answer(protocol: Protocol, body: &[u8]) -> Result<Answer, Han
             Ok(Answer::Refused(refusal))
         }
         Reply::Accepted { .. } if version != protocol.version => {
-            Err(malformed(&"an acceptance in another version of the protocol"))
+            Err(malformed(&"a reply in a different protocol version"))
         }
         Reply::Accepted { client_address } if is_address(&client_address) => {
             let (claim, profile, details) =
@@ -394,13 +398,13 @@ pub(crate) fn read_answer(protocol: Protocol, body: &[u8]) -> Result<Answer, Han
                 details,
             }))
         }
-        Reply::Accepted { .. } => Err(malformed(&"a client address that cannot be one")),
+        Reply::Accepted { .. } => Err(malformed(&"an invalid client address")),
     }
 }
 
 fn read_refusal(code: u32, sentence: String, rest: &[u8]) -> Result<Refusal, HandshakeError> {
     if sentence.len() > MAX_REASON_BYTES || !rest.is_empty() {
-        return Err(malformed(&"a refusal that is too long"));
+        return Err(malformed(&"an oversized rejection message"));
     }
     Ok(Refusal { code: RefusalCode::from(code), sentence })
 }
@@ -432,7 +436,7 @@ pub(crate) fn read_message<T: DeserializeOwned>(
 ) -> Result<T, HandshakeError> {
     let (found, _, rest) = read_preamble(body)?;
     if found != purpose {
-        return Err(malformed(&"an answer to another question"));
+        return Err(malformed(&"a reply to a different request"));
     }
     codec::decode(rest).map(|(message, _)| message).map_err(|error| malformed(&error))
 }
@@ -501,7 +505,7 @@ impl fmt::Display for HandshakeError {
         match self {
             Self::Io(error) => error.fmt(f),
             Self::Closed => write!(f, "it closed the connection during the handshake"),
-            Self::TooSlow(timeout) => write!(f, "the handshake took longer than {timeout:?}"),
+            Self::TooSlow(timeout) => write!(f, "the handshake timed out after {timeout:?}"),
             Self::NotOurs(what) => write!(f, "it does not speak the Raft protocol: {what}"),
         }
     }

@@ -49,7 +49,8 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
             Err(error) => {
                 if shared.may_log(None, Problem::System) {
                     log::warn!(
-                        "cannot accept a connection: {error}; raise the limits on files and threads"
+                        "cannot accept a connection: {error}; raise the limits on open files and \
+                         threads"
                     );
                 }
                 if !shared.is_stopped() {
@@ -96,7 +97,8 @@ fn refuse_surplus(shared: &Shared) {
     shared.connections_refused.add(1);
     if shared.may_log(None, Problem::Crowd) {
         log::warn!(
-            "more than {MAX_UNIDENTIFIED} connections are in their handshake: closing the oldest"
+            "more than {MAX_UNIDENTIFIED} handshakes are in progress: closing the oldest \
+             connection"
         );
     }
 }
@@ -183,7 +185,7 @@ fn accept_requests(
     let details = member.and_then(|peer| shared.details(peer));
     let acceptance = shared.me.acceptance(protocol, shared.known_peers.profile(), details);
     if let Err(error) = requests::hand_over(shared, member, stream, &acceptance) {
-        log::debug!("could not accept the connection for requests from {remote}: {error}");
+        log::debug!("could not accept a request connection from {remote}: {error}");
     }
 }
 
@@ -238,7 +240,7 @@ fn accept_caller(
     let (profile, details) = (shared.known_peers.profile(), shared.details(peer));
     let acceptance = shared.me.acceptance(protocol, profile, details);
     if let Err(error) = stream.write_all(&acceptance) {
-        log::debug!("could not answer the handshake of {peer} from {remote}: {error}");
+        log::debug!("could not reply to the handshake of {peer} from {remote}: {error}");
         return None;
     }
     log::debug!("{peer} connected from {remote}, for {:?}", protocol.purpose);
@@ -262,9 +264,9 @@ fn report_duplicate(
         && shared.may_log(Some(peer), Problem::Duplicate)
     {
         log::error!(
-            "two processes run as {peer}, one at {one}, the other at {other}: one of them uses a \
-             copy of the other's data directory, and acknowledged writes can be lost; stop the \
-             one with the copy"
+            "two processes are running as {peer}, at {one} and at {other}: one uses a copy of the \
+             other's data directory, so acknowledged writes can be lost; stop the one with the \
+             copy"
         );
     }
 }
@@ -365,7 +367,7 @@ fn deliver_all(
             }
             Packet::Ping => pinged = true,
             Packet::Pong => {
-                return Err(CloseReason::Garbage("an answer without a question".into()));
+                return Err(CloseReason::Garbage("an unsolicited reply".into()));
             }
         }
     }
@@ -382,7 +384,8 @@ fn deliver(shared: &Shared, link: &Link, message: Message) {
     link.counters.dropped_spoofed.add(1);
     if shared.may_log(Some(link.peer), Problem::Spoofed) {
         log::warn!(
-            "{} sent a message from {from} to {to}: dropped, it may send only its own to this node",
+            "dropped a message from {from} to {to} that {} sent: a peer may send only its own \
+             messages to this node",
             link.peer
         );
     }
@@ -391,12 +394,12 @@ fn deliver(shared: &Shared, link: &Link, message: Message) {
 fn report(shared: &Shared, peer: NodeId, remote: SocketAddr, reason: &CloseReason) {
     match reason {
         CloseReason::Garbage(_) if shared.may_log(Some(peer), Problem::Garbage) => {
-            log::warn!("closed the connection of {peer} from {remote}: {reason}");
+            log::warn!("closed the connection from {peer} at {remote}: {reason}");
         }
         CloseReason::Silent(_) if shared.may_log(Some(peer), Problem::Lost) => {
-            log::warn!("closed the connection of {peer} from {remote}: {reason}");
+            log::warn!("closed the connection from {peer} at {remote}: {reason}");
         }
-        _ => log::debug!("the connection of {peer} from {remote} is over: {reason}"),
+        _ => log::debug!("the connection from {peer} at {remote} was closed: {reason}"),
     }
 }
 
@@ -429,7 +432,7 @@ impl fmt::Display for CloseReason {
         match self {
             Self::Io(error) => error.fmt(f),
             Self::Closed => write!(f, "it was closed"),
-            Self::Silent(wait) => write!(f, "nothing arrived for {wait:?}"),
+            Self::Silent(wait) => write!(f, "nothing was received for {wait:?}"),
             Self::Garbage(what) => write!(f, "the peer sent an invalid message: {what}"),
         }
     }

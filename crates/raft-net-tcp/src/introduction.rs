@@ -10,11 +10,11 @@ use crate::compression;
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Introduction {
-    /// The features that the node's program supports, as a number with a meaning that the program
-    /// defines. Zero for a node of a release that sends none.
+    /// The features that the node supports, as a number whose meaning the application defines. Zero
+    /// for a release that does not send one.
     pub feature_level: u32,
-    /// The history that the node follows, if it knows. Clusters that were restored from the same
-    /// backup have the same members and the same cluster id; only their timelines differ.
+    /// The history that the node follows, if known. Clusters restored from the same backup have the
+    /// same members and cluster id; only their timelines differ.
     pub timeline: Option<u64>,
 }
 

@@ -182,7 +182,7 @@ impl KnownPeers {
                     directories.recorded.insert(peer, before);
                     let (level, what) = match before {
                         Some(_) => (log::Level::Info, "rejoins"),
-                        None => (log::Level::Debug, "is met for the first time"),
+                        None => (log::Level::Debug, "connected for the first time"),
                     };
                     log::log!(level, "{peer} {what}, with the data directory {shown}");
                 }
@@ -273,8 +273,7 @@ fn removed(peer: NodeId) -> Refusal {
     Refusal {
         code: RefusalCode::Sender,
         sentence: format!(
-            "{peer} was just removed from the peers of the called node: add it there again, or \
-             stop it"
+            "{peer} was just removed from the other node's peers: add it there again, or stop it"
         ),
     }
 }
@@ -284,8 +283,8 @@ fn level_too_low(peer: NodeId, theirs: u32, required: u32) -> Refusal {
         code: RefusalCode::Version,
         sentence: format!(
             "{peer} runs an earlier release (feature level {theirs}), which cannot read what this \
-             cluster writes since all of its nodes were upgraded (feature level {required}): run \
-             the release of the other nodes"
+             cluster has written since all of its nodes were upgraded (feature level {required}): \
+             upgrade it to the release of the other nodes"
         ),
     }
 }
@@ -294,9 +293,9 @@ fn another_timeline(peer: NodeId, theirs: u64, own: u64) -> Refusal {
     Refusal {
         code: RefusalCode::Cluster,
         sentence: format!(
-            "{peer} belongs to another founding of the cluster, or to another restore of the same \
-             backup (timeline {theirs:016x}), than the node that it met ({own:016x}): stop the \
-             nodes of the one that is not wanted, or correct the addresses"
+            "{peer} (timeline {theirs:016x}) and the node that it contacted ({own:016x}) come from \
+             different bootstraps of the cluster, or different restores of a backup: stop the \
+             nodes of the unwanted one, or correct the addresses"
         ),
     }
 }
@@ -305,8 +304,8 @@ fn another_directory(peer: NodeId) -> Refusal {
     Refusal {
         code: RefusalCode::Directory,
         sentence: format!(
-            "{peer} was met with another data directory than the one it has now, and may have \
-             acknowledged there what is not here: give it that directory back, or let it rejoin"
+            "{peer} is known with another data directory than the one it has now, and may have \
+             lost writes that it acknowledged: restore that directory, or let it rejoin"
         ),
     }
 }
@@ -315,7 +314,7 @@ fn cannot_record(peer: NodeId, error: &io::Error) -> Refusal {
     Refusal {
         code: RefusalCode::NotNoted,
         sentence: format!(
-            "the called node cannot write down that it met {peer}: {error}; see to its disk"
+            "the other node cannot record the data directory of {peer}: {error}; check its disk"
         ),
     }
 }
@@ -329,7 +328,7 @@ impl PeerDirectories {
             None => peers.met.remove(&peer),
         };
         if peers.met.len() > MAX_PEERS {
-            let why = format!("there are {MAX_PEERS} peers in {FILE}, which is the most");
+            let why = format!("{FILE} already holds the maximum of {MAX_PEERS} peers");
             return Err(io::Error::other(why));
         }
         // The file first: if it cannot be written, the peer is not admitted.
@@ -344,8 +343,8 @@ impl PeerDirectories {
         let before = self.recorded.remove(&peer).flatten();
         if let Err(error) = self.record(peer, before) {
             log::error!(
-                "cannot forget the data directory of {peer}, which is of another restore: {error}; \
-                 see to the disk, and start this node again"
+                "cannot forget the data directory of {peer}, which is from a different restore: \
+                 {error}; check the disk, and restart this node"
             );
         }
     }

@@ -1,67 +1,64 @@
-//! Moves Raft messages between the nodes of a cluster over TCP: threads, blocking sockets, bounded
-//! queues.
+//! A TCP transport for Raft messages, built on threads, blocking sockets and bounded queues.
 //!
 //! ```text
-//! Network::send --> Outbox (one a peer, bounded) -> writer thread --TCP--> reader thread -> event
-//!                                                   connects, writes,      delivers messages,
-//!                                                   pings                  answers pings
+//! Network::send --> Outbox (per peer, bounded) -> writer thread --TCP--> reader thread -> event
+//!                                                 connects, writes,      delivers messages,
+//!                                                 pings                  replies to pings
 //! ```
 //!
 //! Each node opens a connection to each of its peers and sends its messages on it. So a pair of
-//! nodes shares two connections, and each connection has one writer and one reader: the nodes need
-//! not agree on which of them dials. A snapshot has a connection of its own, so that no message
-//! waits behind it.
+//! nodes has two connections, each with one writer and one reader, and the nodes need not agree on
+//! which of them dials. Snapshots use separate connections, so they never block messages.
 //!
-//! # What holds
+//! # Guarantees
 //!
-//! 1. [`Network::send`] never blocks. A peer that is slow, dead or hostile costs a bounded queue.
-//! 2. Messages to one peer arrive in the order they were sent, or not at all. Losses are counted.
-//!    After a loss that Raft would otherwise wait for, the owner gets [`NetEvent::Unreachable`].
-//! 3. A message is delivered only if it names the peer of its connection as the sender and this
-//!    node as the receiver.
-//! 4. Received bytes never make a thread panic, and memory is allocated only for bytes that have
-//!    arrived. Frames, entries, connections and handshakes have limits.
+//! 1. [`Network::send`] never blocks. A slow, dead or hostile peer costs only a bounded queue.
+//! 2. Messages to one peer arrive in order, or not at all. Losses are counted. After a loss that
+//!    would otherwise stall Raft, the application gets [`NetEvent::Unreachable`].
+//! 3. A message is delivered only if it names the connection's peer as the sender and this node as
+//!    the receiver.
+//! 4. No input can cause a panic, and memory is allocated only for bytes that have arrived. Frames,
+//!    entries, connections and handshakes have limits.
 //! 5. No event is delivered after [`Network::shutdown`] has returned.
-//! 6. If [`Config::directory`] is set, a peer that shows another data directory than before is
-//!    refused, unless it declares that it rejoins.
-//! 7. Nodes that know that they follow different timelines ([`Introduction::timeline`]) refuse each
+//! 6. If [`Config::directory`] is set, a peer whose data directory has changed is rejected, unless
+//!    it declares that it is rejoining.
+//! 7. Nodes that know they are on different timelines ([`Introduction::timeline`]) reject each
 //!    other.
-//! 8. Peers can be added, moved and removed while the network runs ([`Network::set_peer`],
-//!    [`Network::remove_peer`]). Connections with other peers are not affected. A removed peer
-//!    leaves no thread, socket, message or snapshot behind.
+//! 8. Peers can be added, moved and removed at runtime ([`Network::set_peer`],
+//!    [`Network::remove_peer`]) without affecting other connections. A removed peer leaves no
+//!    thread, socket, message or snapshot behind.
 //! 9. With [discovery](Network::start_discovering), nodes find each other after any change of
 //!    members and addresses, as long as each knows one running member or is known by one.
 //!
-//! A host name is looked up again for every new connection.
+//! Host names are resolved again for every new connection.
 //!
 //! # Detecting dead peers
 //!
-//! A connection whose other end lost its power looks like an idle one. The writer therefore sends a
-//! keepalive every [`Timing::keepalive_interval`], even between messages: a ping, or an empty frame
-//! while a ping is not answered yet. The reader answers each ping.
+//! A connection whose other end has lost power looks idle. The writer therefore sends a keepalive
+//! every [`Timing::keepalive_interval`], even between messages: a ping, or an empty frame while a
+//! ping is outstanding. The reader replies to each ping.
 //!
-//! The reader closes a connection on which nothing arrived for [`Timing::silence_timeout`]. The
-//! writer closes one where no answer came for as many intervals as fit into that time. Both allow a
-//! distant peer two round trips more, because a link that answers late is not a dead one.
+//! The reader closes a connection on which nothing has arrived for [`Timing::silence_timeout`]. The
+//! writer closes it after as many intervals without a reply as fit into that time. Both allow a
+//! distant peer two extra round trips, because a slow link is not a dead one.
 //!
-//! The process itself answers, rather than `TCP_USER_TIMEOUT`, because the kernel of a stopped or
-//! hung process goes on acknowledging bytes that the process will never read. The writer counts
-//! intervals rather than time, so that it does not mistake a pause of its own process for the
-//! silence of the other one.
+//! Pings are used instead of `TCP_USER_TIMEOUT` because the kernel keeps acknowledging bytes for a
+//! stopped or hung process that will never read them. The writer counts intervals rather than time,
+//! so that it does not mistake a pause of its own process for a silent peer.
 //!
 //! # Reading order
 //!
 //! - `config`, `directory`, `introduction`, `event` and `stats` are the interface.
 //! - `format` and `wire_types` encode messages, `handshake` the first frames of a connection.
-//!   `compression` makes large frames smaller.
+//!   `compression` compresses large frames.
 //! - `outbox` queues the messages for one peer; `direct_write` bypasses the queue when it is empty.
 //! - `outgoing` is the writer thread, with `dial` to connect and `pings` to detect a dead peer.
 //! - `incoming` is the reader thread. `inbound_connections` limits how many there are, and
 //!   `duplicates` detects two processes that run as the same peer.
 //! - `known_peers` checks that a peer still has the data directory it had, and `peers_file` is the
 //!   file in which that is stored.
-//! - `snapshot` sends and receives snapshots, and `requests` has connections for the owner's own
-//!   protocol.
+//! - `snapshot` sends and receives snapshots, and `requests` has connections for the application's
+//!   own protocol.
 //! - `discovery` finds members that have joined or moved, with the `roster` of other nodes and the
 //!   `routes` to each peer.
 //! - `network` starts and stops the threads; `link` is the state that they share, and `links` the
@@ -69,8 +66,8 @@
 //!
 //! # What it does not do
 //!
-//! It neither encrypts nor authenticates: the handshake protects against mistakes, not against an
-//! attacker who can write to the port. The content of a snapshot's pieces is opaque to this crate.
+//! There is no encryption or authentication: the handshake protects against misconfiguration, not
+//! against an attacker who can reach the port. Snapshot contents are opaque to this crate.
 
 pub mod compression;
 mod config;

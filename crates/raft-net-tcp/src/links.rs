@@ -63,13 +63,13 @@ impl Shared {
         }
         let mut threads = lock(&self.threads);
         let Some(link) = self.links.get(peer) else {
-            log::debug!("{peer} at {address} is a peer from now on");
+            log::debug!("added peer {peer} at {address}");
             return self.add_link(&mut threads, peer, address, None);
         };
         *lock(&link.guest) = None;
         if link.set_address(address, self.discoverer.is_some()) {
             self.forget_problems(peer);
-            log::info!("{peer} is at {address} now");
+            log::info!("{peer} moved to {address}");
         }
         Ok(())
     }
@@ -81,7 +81,7 @@ impl Shared {
         if peer == self.me.node_id || self.links.get(peer).is_some() || guests >= MAX_GUESTS {
             return;
         }
-        log::info!("{peer} at {address} knows of later changes of the members: connecting to it");
+        log::info!("{peer} at {address} has a newer membership: connecting to it");
         if let Err(error) = self.add_link(&mut threads, peer, address, Some(guest)) {
             log::warn!("cannot connect to {peer}: {error}");
         }
@@ -124,7 +124,7 @@ impl Shared {
         let is_unwanted = self.links.get(peer).is_some_and(|link| unwanted(&link));
         if is_unwanted {
             self.unlink(peer);
-            log::debug!("{peer} is not a peer any more");
+            log::debug!("removed peer {peer}");
         }
         is_unwanted
     }

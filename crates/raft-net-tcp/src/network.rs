@@ -26,7 +26,7 @@ use crate::{handshake, incoming, outgoing};
 
 /// The connections of one node with its peers.
 ///
-/// Dropping it does what [`shutdown`](Self::shutdown) does.
+/// Dropping it is equivalent to [`shutdown`](Self::shutdown).
 pub struct Network {
     shared: Arc<Shared>,
     listener: TcpListener,
@@ -38,7 +38,7 @@ pub struct Network {
 pub struct StatsReader(Arc<Shared>);
 
 impl StatsReader {
-    /// Returns the current counters. They are read one after the other, not at one moment.
+    /// Returns the current counters. They are not read atomically as a set.
     pub fn stats(&self) -> NetStats {
         let of_link = |link: &Arc<Link>| {
             let (messages, bytes) = link.outbox.waiting();
@@ -61,19 +61,19 @@ impl fmt::Debug for StatsReader {
 }
 
 impl Network {
-    /// Listens, and begins to connect to every peer. The peers need not run yet, and may
+    /// Starts listening and connecting to every peer. The peers need not be running yet, and may
     /// [change](Self::set_peer) later.
     ///
-    /// `on_event` is called from the network's threads, at the same time for different connections.
-    /// It should return quickly: until then, nothing more is read from that peer, which takes this
-    /// node for dead after [`Timing::silence_timeout`](crate::Timing::silence_timeout). It must not
-    /// call [`shutdown`](Self::shutdown), which would wait for it.
+    /// `on_event` is called on the network's threads, concurrently for different connections. It
+    /// should return quickly: meanwhile nothing is read from that peer, which considers this node
+    /// dead after [`Timing::silence_timeout`](crate::Timing::silence_timeout). It must not call
+    /// [`shutdown`](Self::shutdown), which would deadlock.
     ///
     /// # Errors
     ///
-    /// If the configuration is invalid, the file of peers in the data directory is damaged or
-    /// belongs to another directory, the address cannot be listened on, or a thread cannot be
-    /// started. No thread keeps running then.
+    /// If the configuration is invalid, the peers file is corrupt or belongs to another data
+    /// directory, the address cannot be bound, or a thread cannot be spawned. No threads are left
+    /// running in that case.
     pub fn start(
         config: Config,
         on_event: impl Fn(NetEvent) + Send + Sync + 'static,
@@ -85,13 +85,12 @@ impl Network {
         Self::start_on(listener, config, on_event)
     }
 
-    /// Does the same as [`start`](Self::start) with an existing listener, and ignores
-    /// `config.listen`. This is for tests that need to know the port first, and for sockets that a
-    /// supervisor passes on.
+    /// Like [`start`](Self::start), but uses an existing listener and ignores `config.listen`.
+    /// Useful for tests that need the port in advance, and for socket activation.
     ///
     /// # Errors
     ///
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub fn start_on(
         listener: TcpListener,
         config: Config,
@@ -100,12 +99,12 @@ impl Network {
         Self::start_introduced(listener, config, Introduction::default(), on_event)
     }
 
-    /// Does the same as [`start_on`](Self::start_on) with another introduction than the default
-    /// one. Peers get it from [`introduction`](Self::introduction).
+    /// Like [`start_on`](Self::start_on), but with a custom introduction. Peers read it with
+    /// [`introduction`](Self::introduction).
     ///
     /// # Errors
     ///
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub fn start_introduced(
         listener: TcpListener,
         config: Config,
@@ -115,21 +114,21 @@ impl Network {
         Self::start_with(listener, config, introduction, None, Box::new(on_event))
     }
 
-    /// Does the same as [`start_introduced`](Self::start_introduced), and finds members whose
-    /// addresses or membership have changed without this node:
+    /// Like [`start_introduced`](Self::start_introduced), but also discovers members that joined or
+    /// moved without this node's knowledge:
     ///
     /// - A peer is tried at every address that it, another node or `discovery` has named. Its
-    ///   configured address may be empty, and a change of it does not end a working connection.
-    /// - A node of the same cluster and timeline that is no peer may exchange messages and
-    ///   snapshots with this one while it [knows more](crate::is_ahead).
-    /// - The node responds to [inquiries](crate::inquire) and takes [`Requests`].
+    ///   configured address may be empty, and changing it does not close a working connection.
+    /// - A node of the same cluster and timeline that is not a peer may exchange messages and
+    ///   snapshots with this one while it [is ahead](crate::is_ahead).
+    /// - The node responds to [inquiries](crate::inquire) and accepts [`Requests`].
     ///
-    /// The owner must report its [`progress`](Self::progress). `on_finding` is called from the
+    /// The caller must report its [`progress`](Self::progress). `on_finding` is called on the
     /// network's threads.
     ///
     /// # Errors
     ///
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub fn start_discovering(
         listener: TcpListener,
         config: Config,
@@ -180,18 +179,17 @@ impl Network {
         Ok(network)
     }
 
-    /// Adds a peer at `address` (`host:port`), or changes the address of one. Does nothing if the
-    /// peer is at this address already, so the owner can call it for all members whenever one of
-    /// them changes.
+    /// Adds a peer at `address` (`host:port`), or changes its address. This is idempotent, so it
+    /// can be called for all members whenever one of them changes.
     ///
-    /// A new peer may have called before, and was refused then. It is accepted from now on, and
-    /// calls again at once when this node connects to it.
+    /// A new peer may have tried to connect earlier and been refused. It is accepted from now on,
+    /// and retries immediately when this node connects to it.
     ///
-    /// If the address changes, the connection to the earlier one ends, and messages in its queue
-    /// are lost. A snapshot that is being sent to the peer continues at the new address. The peer's
+    /// If the address changes, the connection to the old one is closed, and its queued messages are
+    /// lost. A snapshot that is being sent to the peer continues at the new address. The peer's
     /// connections to this node are not affected.
     ///
-    /// It waits neither for the peer nor for a disk.
+    /// This never blocks on the peer or the disk.
     ///
     /// # Errors
     ///
@@ -200,36 +198,36 @@ impl Network {
         self.shared.set_peer(peer, &address.into())
     }
 
-    /// Removes a peer. Its connections, its queued messages and the snapshots in either direction
-    /// end; it is refused when it calls again. Returns whether it was a peer.
+    /// Removes a peer: closes its connections, drops its queued messages, cancels snapshots in both
+    /// directions, and refuses it from now on. Returns whether it was a peer.
     ///
-    /// Events of the peer whose delivery has begun may still arrive. Later ones do not, except for
-    /// the outcome of a snapshot that was being sent to it. The threads of the peer end soon after:
-    /// this call does not wait for them. It may drop the [`SnapshotSink`] of a snapshot whose
-    /// connection is interrupted.
+    /// Events from the peer that are already being delivered may still arrive. Later ones do not,
+    /// except for the outcome of a snapshot that was being sent to it. The peer's threads exit
+    /// shortly afterwards; this call does not wait for them. It may drop the [`SnapshotSink`] of an
+    /// interrupted snapshot transfer.
     ///
-    /// Raft needs a removed member for a moment longer: a leader that removes itself must still
-    /// replicate the entry that says so. So call this only when that entry is committed.
+    /// Call this only once the removal is committed. Until then Raft still needs the member: a
+    /// leader that removes itself must replicate that entry.
     ///
-    /// The peer's data directory stays on record, because a removal that is not committed may be
-    /// taken back: see [`forget_directory`](Self::forget_directory).
+    /// The peer's data directory stays on record, because an uncommitted removal may be rolled
+    /// back: see [`forget_directory`](Self::forget_directory).
     pub fn remove_peer(&self, peer: NodeId) -> bool {
         self.shared.remove_link(peer, |_| true)
     }
 
     /// Removes the record of the data directory that `peer` had ([`Config::directory`]). The next
-    /// directory that the peer shows is accepted and recorded, even if it is a new, empty one.
+    /// directory that the peer presents is accepted and recorded, even if it is a new, empty one.
     ///
     /// Call it for a member whose removal is committed: it may then return with an empty disk, as a
     /// new member. For a member that was *not* removed, this gives up the protection against lost
-    /// votes and entries. The file of peers has room for 1024 records, so forget those that never
+    /// votes and entries. The peers file holds at most 1024 records, so forget those that never
     /// return.
     ///
-    /// It replaces the file of peers, and so waits for the disk.
+    /// It rewrites the peers file, so it blocks on the disk.
     ///
     /// # Errors
     ///
-    /// If the file of peers cannot be replaced. The directory is still on record then.
+    /// If the peers file cannot be replaced. The directory then stays on record.
     pub fn forget_directory(&self, peer: NodeId) -> io::Result<()> {
         self.shared.known_peers.forget_directory(peer)
     }
@@ -238,7 +236,7 @@ impl Network {
     ///
     /// Raft tolerates the loss of any message, so there is nothing to return: a message is dropped
     /// and counted if the queue is full, while there is no connection, or if it can never be sent
-    /// (its sender is not this node, its receiver no peer, or it is larger than a frame may be).
+    /// (its sender is not this node, its receiver is not a peer, or it exceeds the frame limit).
     pub fn send(&self, message: Message) {
         let is_mine = message.from == self.shared.me.node_id;
         let Some(link) = self.shared.links.get(message.to).filter(|_| is_mine) else {
@@ -251,7 +249,7 @@ impl Network {
         let limit = self.shared.limits.max_frame_bytes;
         if bytes.saturating_add(FRAME_OVERHEAD_BYTES) > limit {
             link.counters.dropped_unsendable.add(1);
-            let why = format!("it has {bytes} bytes, above what a frame of {limit} bytes holds");
+            let why = format!("it has {bytes} bytes, too many for a frame of {limit} bytes");
             outgoing::log_unsendable(&self.shared, &link, &why);
             return;
         }
@@ -278,8 +276,8 @@ impl Network {
     }
 
     /// Sets the receiver for snapshots that peers offer. It is called with the message that belongs
-    /// to the snapshot, and returns a sink for it, or the reason for refusing it. Without a
-    /// receiver, all snapshots are refused. Only the first call has an effect.
+    /// to the snapshot, and returns a sink for it, or the reason for rejecting it. Without a
+    /// receiver, all snapshots are rejected. Only the first call has an effect.
     pub fn receive_snapshots(
         &self,
         receiver: impl Fn(Message) -> Result<Box<dyn SnapshotSink>, String> + Send + Sync + 'static,
@@ -288,9 +286,9 @@ impl Network {
         let _ = self.shared.receiver.set(Box::new(receiver));
     }
 
-    /// Sets a callback for peers whose round trip is longer than `longest`. It gets the approximate
-    /// round trip, at most once a minute for each peer. The owner knows what its timing tolerates,
-    /// and what to advise. Only the first call has an effect.
+    /// Sets a callback for peers whose round-trip time exceeds `longest`. It is passed the
+    /// approximate round-trip time, at most once a minute per peer; the application knows what its
+    /// timing tolerates and what to advise. Only the first call has an effect.
     ///
     /// The time is measured with pings, and rounded up to whole
     /// [`keepalive_interval`](crate::Timing::keepalive_interval)s.
@@ -303,8 +301,8 @@ impl Network {
         let _ = self.shared.distant.set(Distant { longest, tell: Box::new(tell) });
     }
 
-    /// Returns where clients reach this peer, as of its latest connection. Returns `None` if there
-    /// was no connection, or if the peer has no such address.
+    /// Returns the peer's client address as of its latest connection, or `None` if it has never
+    /// connected or has no such address.
     pub fn client_address(&self, peer: NodeId) -> Option<String> {
         let link = self.shared.links.get(peer)?;
         lock(&link.client_address).clone()
@@ -319,7 +317,7 @@ impl Network {
 
     /// Sets a callback for the introductions of peers. It is called for each connection, whichever
     /// node opened it, before [`NetEvent::Connected`] and before the peer's messages. Earlier
-    /// introductions are passed to it at once. A later call replaces the callback.
+    /// introductions are passed to it immediately. A later call replaces the callback.
     ///
     /// It is called from the network's threads, one call at a time, and must not call
     /// [`shutdown`](Self::shutdown) or this method.
@@ -327,7 +325,7 @@ impl Network {
         self.shared.set_on_introduction(Box::new(on_introduction));
     }
 
-    /// Refuses peers below this feature level from now on, and ends their connections. The refusal
+    /// Refuses peers below this feature level from now on, and closes their connections. The error
     /// tells their operator what to do.
     pub fn require_feature_level(&self, level: u32) {
         for peer in self.shared.known_peers.require_level(level) {
@@ -339,10 +337,10 @@ impl Network {
         }
     }
 
-    /// Sets the timeline of this node. Connections with peers of another timeline end. The data
-    /// directories that were recorded for them since this network started are removed from the
-    /// record, so that the right nodes can take their place. Peers without a timeline must connect
-    /// again, in case they follow another one.
+    /// Sets this node's timeline, and closes connections to peers on another timeline. The data
+    /// directories recorded for them since this network started are forgotten, so that the right
+    /// nodes can take their place. Peers without a timeline must reconnect, in case they are on a
+    /// different one.
     pub fn set_timeline(&self, id: u64) {
         let shared = &self.shared;
         let peers = shared.links.all();
@@ -358,12 +356,12 @@ impl Network {
         });
     }
 
-    /// Returns the address at which this node listens.
+    /// Returns the address on which this node listens.
     pub fn local_address(&self) -> SocketAddr {
         self.local_address
     }
 
-    /// Returns the current counters. They are read one after the other, not at one moment.
+    /// Returns the current counters. They are not read atomically as a set.
     pub fn stats(&self) -> NetStats {
         self.stats_reader().stats()
     }
@@ -373,13 +371,12 @@ impl Network {
         StatsReader(Arc::clone(&self.shared))
     }
 
-    /// Closes all connections, drops the queued messages, and waits for all threads to end. No
+    /// Closes all connections, drops the queued messages, and waits for all threads to exit. No
     /// event is delivered after it has returned.
     ///
-    /// It waits for running calls of the owner's code: `on_event`, a
-    /// [`SnapshotSource`](crate::SnapshotSource), a [`SnapshotSink`](crate::SnapshotSink). Attempts
-    /// to connect are aborted. Only a thread that looks up a host name may go on, until the name
-    /// server answers or the system gives up.
+    /// It waits for running callbacks: `on_event`, a [`SnapshotSource`](crate::SnapshotSource), a
+    /// [`SnapshotSink`](crate::SnapshotSink). Connection attempts are aborted. Only a thread that
+    /// is resolving a host name may continue, until DNS responds or times out.
     pub fn shutdown(self) {
         drop(self);
     }
@@ -398,7 +395,7 @@ impl Network {
             IpAddr::V4(_) | IpAddr::V6(_) => {}
         }
         if let Err(error) = TcpStream::connect_timeout(&address, Duration::from_secs(1)) {
-            log::debug!("could not wake the thread that accepts on {address}: {error}");
+            log::debug!("could not wake the listener thread on {address}: {error}");
         }
     }
 }

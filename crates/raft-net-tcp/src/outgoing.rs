@@ -256,7 +256,7 @@ fn report(shared: &Shared, link: &Link, address: &str, end: &AttemptEnd) {
             log::warn!("refused to connect to {peer} at {address}: {why}; still trying");
         }
         AttemptEnd::Lost { why, .. } if shared.may_log(Some(peer), Problem::Lost) => {
-            log::warn!("lost the connection to {peer} at {address}: {why}; connecting again");
+            log::warn!("lost the connection to {peer} at {address}: {why}; reconnecting");
         }
         _ => {}
     }
@@ -273,7 +273,7 @@ fn report_refusal(shared: &Shared, link: &Link, address: &str, refusal: &Refusal
     let may_stop = refusal.code == RefusalCode::Directory;
     if is_due {
         let outlook = if may_stop { "" } else { "; still trying" };
-        log::warn!("{peer} at {address} refused this node: {refusal}{outlook}");
+        log::warn!("{peer} at {address} rejected this node: {refusal}{outlook}");
     }
     if is_due || may_stop {
         let refusal = refusal.clone();
@@ -357,7 +357,9 @@ impl<'a> Writer<'a> {
     fn report_lost_entries(&self) {
         let peer = self.link.peer;
         if self.shared.may_log(Some(peer), Problem::QueueFull) {
-            log::warn!("{peer} reads too slowly: its queue is full, messages to it are dropped");
+            log::warn!(
+                "{peer} is reading too slowly: its queue is full, and messages to it are dropped"
+            );
         }
         self.shared.emit_of(self.link, NetEvent::Unreachable(peer));
     }
@@ -443,7 +445,7 @@ impl<'a> Writer<'a> {
                 match format::decode(body)? {
                     Packet::Pong => answered = true,
                     Packet::Ping | Packet::Messages(_) => {
-                        return Err(CloseReason::Garbage("another kind of frame".into()));
+                        return Err(CloseReason::Garbage("an unexpected frame type".into()));
                     }
                 }
             }
@@ -462,7 +464,7 @@ impl<'a> Writer<'a> {
 /// network.
 pub(crate) fn log_unsendable(shared: &Shared, link: &Link, why: &dyn fmt::Display) {
     if shared.may_log(Some(link.peer), Problem::Unsendable) {
-        log::error!("a message to {} cannot be sent and is dropped: {why}", link.peer);
+        log::error!("dropped a message to {} that cannot be sent: {why}", link.peer);
     }
 }
 
@@ -490,9 +492,9 @@ impl fmt::Display for CloseReason {
             Self::Io(error) => error.fmt(f),
             Self::Closed => write!(f, "the peer closed it"),
             Self::NotReading(wait) => write!(f, "the peer read nothing for {wait:?}"),
-            Self::Silent(wait) => write!(f, "no answer to a ping for {wait:?}"),
-            Self::Garbage(what) => write!(f, "the peer sent an invalid answer to a ping: {what}"),
-            Self::Stopped => write!(f, "this node stops"),
+            Self::Silent(wait) => write!(f, "no reply to a ping for {wait:?}"),
+            Self::Garbage(what) => write!(f, "the peer sent an invalid reply to a ping: {what}"),
+            Self::Stopped => write!(f, "this node is shutting down"),
         }
     }
 }

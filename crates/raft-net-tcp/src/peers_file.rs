@@ -20,10 +20,10 @@ use raft_core::NodeId;
 
 use crate::directory::DirectoryId;
 
-/// The most peers that are recorded, including former ones.
+/// The maximum number of recorded peers, including former ones.
 pub const MAX_PEERS: usize = 1024;
 
-/// The largest file, in bytes.
+/// The maximum file size, in bytes.
 pub const MAX_FILE_BYTES: usize = FIXED_BYTES + MAX_PEERS * PEER_BYTES + CHECKSUM_BYTES;
 
 const MAGIC: [u8; 8] = *b"RAFTPEER";
@@ -42,17 +42,17 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// The content before any peer was met.
+    /// Returns the contents before any peer has connected.
     pub fn of(own: DirectoryId) -> Self {
         Self { own, met: BTreeMap::new() }
     }
 }
 
-/// Why [`decode`] refuses a file.
+/// Why [`decode`] rejects a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeersFault {
-    /// The file is damaged.
+    /// The file is corrupt.
     Damaged(&'static str),
     /// This release does not know the file's version.
     OtherVersion(u32),
@@ -62,12 +62,12 @@ impl fmt::Display for PeersFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Damaged(rule) => f.write_str(rule),
-            Self::OtherVersion(version) => write!(f, "it is of version {version}"),
+            Self::OtherVersion(version) => write!(f, "it has version {version}"),
         }
     }
 }
 
-/// Encodes the file. [`decode`] refuses a file with more than [`MAX_PEERS`] peers.
+/// Encodes the file. [`decode`] rejects a file with more than [`MAX_PEERS`] peers.
 pub fn encode(peers: &Peers) -> Vec<u8> {
     let mut out = Vec::with_capacity(FIXED_BYTES + peers.met.len() * PEER_BYTES + CHECKSUM_BYTES);
     out.extend(MAGIC);
@@ -87,13 +87,13 @@ pub fn encode(peers: &Peers) -> Vec<u8> {
 ///
 /// # Errors
 ///
-/// If the file is damaged or of another version.
+/// If the file is corrupt or has another version.
 pub fn decode(bytes: &[u8]) -> Result<Peers, PeersFault> {
     let damaged = PeersFault::Damaged;
     let (checked, rest) = bytes.split_at_checked(12).ok_or(damaged("it is too short"))?;
     let (checksum, rest) = take_u32(rest).ok_or(damaged("it is too short"))?;
     if checked[..8] != MAGIC || checksum != wire::checksum(checked) {
-        return Err(damaged("its beginning does not match its checksum"));
+        return Err(damaged("its header does not match its checksum"));
     }
     match take_u32(&checked[8..]) {
         Some((VERSION, _)) => {}
@@ -108,7 +108,7 @@ pub fn decode(bytes: &[u8]) -> Result<Peers, PeersFault> {
     let (count, mut rest) = take_u32(rest).ok_or(damaged("it is too short"))?;
     let count = count as usize;
     if count > MAX_PEERS || rest.len() != count * PEER_BYTES + CHECKSUM_BYTES {
-        return Err(damaged("it has not as many peers as it says"));
+        return Err(damaged("its peer count does not match its length"));
     }
     let mut peers = Peers::of(DirectoryId::new(own));
     for _ in 0..count {
@@ -201,7 +201,7 @@ mod tests {
     fn as_many_peers_as_it_says_in_their_order_and_no_more_than_fit() {
         let mut wrong_count = encode(&peers());
         wrong_count[24..28].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert!(damage(&summed(wrong_count)).contains("as many"));
+        assert!(damage(&summed(wrong_count)).contains("peer count"));
         let mut twice = encode(&peers());
         twice[44] = 2;
         assert!(damage(&summed(twice)).contains("order"));

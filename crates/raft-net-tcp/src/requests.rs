@@ -18,22 +18,22 @@ use crate::roster::{self, RequestsError};
 /// Takes a connection, with the id of its caller if that is a member.
 pub(crate) type Acceptor = dyn Fn(Option<NodeId>, TcpStream) + Send + Sync;
 
-/// Opens and accepts connections for the owner's own protocol between nodes: forwarded requests,
-/// for example. They pass the same handshake as those for Raft messages, so both ends know that the
-/// other is the right node of the right cluster. After that, the bytes are the owner's, and the
-/// caller sends the first ones.
+/// Opens and accepts connections for the application's own node-to-node protocol, such as forwarded
+/// requests. They use the same handshake as Raft connections, so each end knows that the other is
+/// the right node of the right cluster. After that, the stream belongs to the application, and the
+/// connecting side sends first.
 ///
 /// It needs a network with [discovery](crate::Network::start_discovering).
 #[derive(Clone)]
 pub struct Requests(pub(crate) Arc<Shared>);
 
 impl Requests {
-    /// Opens a connection to a peer. Blocks for at most the timeouts for connecting and for the
-    /// handshake, and the time to look up a host name.
+    /// Opens a connection to a peer. Blocks for at most the connect and handshake timeouts, plus
+    /// the time to resolve a host name.
     ///
     /// # Errors
     ///
-    /// If the peer is unknown, cannot be reached, or runs an earlier release.
+    /// If the peer is unknown, cannot be reached, or runs an older release.
     pub fn connect(&self, peer: NodeId) -> Result<TcpStream, RequestsError> {
         let failed = |why: &dyn fmt::Display| RequestsError::Failed(format!("{peer}: {why}"));
         let link = self.0.links.get(peer).ok_or_else(|| failed(&"not a peer of this node"))?;
@@ -49,16 +49,16 @@ impl Requests {
         }
     }
 
-    /// Sets the function that takes the connections of other nodes. It gets the id of a member, or
-    /// `None` for a node that [wants to join](connect_to_join). It is called from the network's
-    /// threads, and should return quickly. Only the first call has an effect.
+    /// Sets the handler for incoming connections. It is passed the id of a member, or `None` for a
+    /// node that [wants to join](connect_to_join). It is called on the network's threads, and
+    /// should return quickly. Only the first call has an effect.
     pub fn accept(&self, acceptor: impl Fn(Option<NodeId>, TcpStream) + Send + Sync + 'static) {
         // A second one is dropped.
         let _ = self.0.acceptor.set(Box::new(acceptor));
     }
 
     /// Returns whether this node is still a peer. The network cannot close the connections that it
-    /// has handed over, so the owner must stop serving those of a removed member.
+    /// has handed over, so the application must stop serving those of a removed member.
     pub fn is_member(&self, peer: NodeId) -> bool {
         self.0.links.get(peer).is_some_and(|link| !link.is_guest())
     }
@@ -70,12 +70,12 @@ impl fmt::Debug for Requests {
     }
 }
 
-/// Opens a connection for [requests](Requests) to a member of this cluster, from a node that is no
-/// member yet. Each step may take `timeout`.
+/// Opens a connection for [requests](Requests) to a member of this cluster, from a node that is not
+/// a member yet. Each step may take `timeout`.
 ///
 /// # Errors
 ///
-/// If no node responds at `address`, or one of another cluster or an earlier release.
+/// If no node responds at `address`, or it belongs to another cluster or runs an older release.
 pub fn connect_to_join(
     address: &str,
     cluster_id: u64,
@@ -99,9 +99,9 @@ pub(crate) fn check(shared: &Shared, hello: &Hello, member: Option<NodeId>) -> R
     let (code, sentence) = if hello.cluster_id != shared.me.cluster_id {
         (RefusalCode::Cluster, format!("{me} belongs to another cluster"))
     } else if member.and_then(|id| shared.links.get(id)).is_some_and(|link| link.is_guest()) {
-        (RefusalCode::Sender, format!("{me} does not know the caller as a member yet"))
+        (RefusalCode::Sender, format!("{me} does not know the connecting node as a member yet"))
     } else if shared.acceptor.get().is_none() {
-        (RefusalCode::Receiver, format!("{me} takes no requests"))
+        (RefusalCode::Receiver, format!("{me} does not accept requests"))
     } else {
         return Ok(());
     };

@@ -24,13 +24,13 @@ const MAX_ROSTER_BYTES: usize = 256 << 10;
 /// The pause between two checks for a caller.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
 
-/// What a node knows of its cluster.
+/// A node's view of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Roster {
     /// The node.
     pub node_id: NodeId,
-    /// The address at which it was asked.
+    /// The address at which it was queried.
     pub address: String,
     /// Its cluster.
     pub cluster_id: u64,
@@ -48,11 +48,11 @@ pub struct Roster {
 pub struct RosterPeer {
     /// Its id.
     pub id: NodeId,
-    /// Where it may be. If it is connected, it is at the first address.
+    /// Its candidate addresses. If it is connected, the first is the one in use.
     pub addresses: Vec<String>,
-    /// A data directory of it is on record, so it may have voted or acknowledged entries.
+    /// Whether its data directory is on record, so that it may have voted or acknowledged entries.
     pub was_met: bool,
-    /// The node has a connection to it.
+    /// Whether the node is connected to it.
     pub is_connected: bool,
 }
 
@@ -83,9 +83,9 @@ struct WireRoster {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RequestsError {
-    /// It runs an earlier release, which has only connections for Raft messages and snapshots.
+    /// It runs an older release, which has only connections for Raft messages and snapshots.
     Unsupported,
-    /// It was not reached, or rejected this node, for this reason.
+    /// It was unreachable or rejected this node, for this reason.
     Failed(String),
 }
 
@@ -104,7 +104,7 @@ impl std::error::Error for RequestsError {}
 ///
 /// # Errors
 ///
-/// If no node responds there, or one of an earlier release.
+/// If no node responds there, or it runs an older release.
 pub fn inquire(address: &str, timeout: Duration) -> Result<Roster, RequestsError> {
     ask(address, timeout, &SocketShutdown::default()).map_err(|why| explain(address, timeout, &why))
 }
@@ -193,11 +193,11 @@ pub(crate) fn respond(shared: &Shared, mut stream: &dyn Transport) -> io::Result
     stream.write_all(&handshake::encode(Protocol::newest(Purpose::Inquiry), &roster))
 }
 
-/// Listens for up to `timeout` for a node that calls this one as its peer `own`. Returns the
-/// caller's address, which is empty if it runs a release that does not tell. Accepts no connection.
+/// Listens for up to `timeout` for a node that connects to this one as its peer `own`. Returns that
+/// node's address, which is empty if its release does not send one. No connection is accepted.
 ///
-/// A node that starts alone with an empty data directory learns in this way that it is a member of
-/// a cluster, and must not found another one.
+/// This is how a node that starts alone with an empty data directory learns that it is already a
+/// member of a cluster, and must not bootstrap another.
 ///
 /// # Errors
 ///

@@ -3,14 +3,14 @@
 /// The maximum number of addresses of one peer, besides the configured one.
 const MAX_SUGGESTED: usize = 4;
 
-/// The addresses at which a peer may be, and the one to try next.
+/// The candidate addresses of a peer, and the one to try next.
 ///
 /// The configured address can be outdated, and no rule tells which of several sources is right:
-/// after a move of all nodes, the stored addresses cannot be corrected before the nodes reach each
+/// after all nodes have moved, the stored addresses cannot be corrected before the nodes reach each
 /// other. So every address is tried in turn. That is safe, because the handshake checks who
 /// responds.
 ///
-/// It has no I/O, so that simulations can use it.
+/// It does no I/O, so simulations can use it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Routes {
@@ -24,7 +24,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Starts with the address that the owner has configured, which is empty if it knows none.
+    /// Starts with the configured address, which is empty if it is unknown.
     pub fn new(configured: impl Into<String>) -> Self {
         let configured = configured.into();
         Self { current: configured.clone(), configured, suggested: Vec::new() }
@@ -74,7 +74,7 @@ impl Routes {
         true
     }
 
-    /// Continues with the next address, because the peer was not reached at `address`.
+    /// Moves on to the next address, because the peer was unreachable at `address`.
     pub fn fail(&mut self, address: &str) {
         // Otherwise another address has become the current one during the attempt.
         if self.current == address {

@@ -16,21 +16,21 @@ use crate::peers_file::PeersFault;
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The address cannot be listened on.
+    /// The address cannot be bound.
     Listen {
         /// The address.
         address: SocketAddr,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A thread could not be started.
     Thread {
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A peer is configured twice.
     PeerTwice {
-        /// Which one.
+        /// The peer.
         peer: NodeId,
     },
     /// A peer is this node itself.
@@ -40,20 +40,20 @@ pub enum StartError {
     },
     /// A peer has an empty address.
     NoAddress {
-        /// Which one.
+        /// The peer.
         peer: NodeId,
     },
-    /// The address for clients does not fit into the handshake.
+    /// The client address cannot be sent in the handshake.
     ClientAddress {
         /// The address.
         address: String,
     },
-    /// A value that must be above zero is not.
+    /// A value that must be positive is zero.
     Zero {
         /// The field of [`Timing`](crate::Timing) or [`Limits`](crate::Limits).
         name: &'static str,
     },
-    /// A duration is below the one that it must exceed.
+    /// A duration is below its lower limit.
     TooShort {
         /// The field of [`Timing`](crate::Timing).
         name: &'static str,
@@ -71,31 +71,31 @@ pub enum StartError {
         /// Its value.
         value: Duration,
     },
-    /// The limit on frames leaves no room for the smallest messages, or is above 1 GiB.
+    /// The frame limit is too small for the smallest messages, or above 1 GiB.
     FrameLimit {
-        /// The limit given.
+        /// The configured limit.
         value_bytes: usize,
     },
-    /// The limit on pieces of snapshots is above 1 GiB.
+    /// The limit for snapshot pieces is above 1 GiB.
     PieceLimit {
-        /// The limit given.
+        /// The configured limit.
         value_bytes: usize,
     },
-    /// The file with the data directories of the peers cannot be read.
+    /// The peers file, which records the peers' data directories, cannot be read.
     PeersUnreadable {
         /// The file.
         file: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// That file is damaged, or of a later version.
+    /// The peers file is corrupt or has a newer version.
     PeersDamaged {
         /// The file.
         file: PathBuf,
         /// What is wrong with it.
         fault: PeersFault,
     },
-    /// That file belongs to another data directory than this one, which is lost or was replaced.
+    /// The peers file belongs to a different data directory, which was lost or replaced.
     PeersOfAnother {
         /// The file.
         file: PathBuf,
@@ -115,45 +115,48 @@ impl fmt::Display for StartError {
             }
             Self::PeerIsSelf { peer } => write!(
                 f,
-                "{peer} is this node, and also one of its peers: name only the other nodes"
+                "{peer} is this node, but is also listed as a peer: list only the other nodes"
             ),
             Self::NoAddress { peer } => {
-                write!(f, "peer {peer} has no address: give it one as host:port")
+                write!(f, "peer {peer} has no address: specify one as host:port")
             }
             Self::ClientAddress { address } => write!(
                 f,
-                "the client address {address:?} cannot be told to the peers: give at most \
-                 {MAX_CLIENT_ADDRESS_BYTES} bytes without white space"
+                "invalid client address {address:?}: use at most {MAX_CLIENT_ADDRESS_BYTES} bytes \
+                 without whitespace"
             ),
-            Self::Zero { name } => write!(f, "{name} is zero: give it a value above zero"),
-            Self::TooShort { name, value, least_name, least } => write!(
-                f,
-                "{name} ({value:?}) is below {least_name} ({least:?}): give it at least that"
-            ),
+            Self::Zero { name } => write!(f, "{name} must be greater than zero"),
+            Self::TooShort { name, value, least_name, least } => {
+                write!(f, "{name} ({value:?}) must be at least {least_name} ({least:?})")
+            }
             Self::TooLong { name, value } => {
-                write!(f, "{name} ({value:?}) is above a day: give it at most {MAX_WAIT:?}")
+                write!(f, "{name} ({value:?}) must be at most one day ({MAX_WAIT:?})")
             }
             Self::FrameLimit { value_bytes } => {
-                write!(f, "max_frame_bytes is {value_bytes}: give it between 1 KiB and 1 GiB")
+                write!(f, "max_frame_bytes is {value_bytes}, but must be between 1 KiB and 1 GiB")
             }
             Self::PieceLimit { value_bytes } => {
-                write!(f, "snapshots.max_piece_bytes is {value_bytes}: give it at most 1 GiB")
+                write!(f, "snapshots.max_piece_bytes is {value_bytes}, but must be at most 1 GiB")
             }
             Self::PeersUnreadable { file, source } => {
-                write!(f, "cannot read {}: {source}; let this process read it", file.display())
+                write!(
+                    f,
+                    "cannot read {}: {source}; grant this process read access",
+                    file.display()
+                )
             }
             Self::PeersDamaged { file, fault } => write!(
                 f,
-                "{} is damaged ({fault}), so this node cannot know whether a peer lost its data: \
-                 restore the file; or, if no peer lost its data directory, remove it: this node \
-                 then creates a new one",
+                "{} is damaged ({fault}), so this node cannot tell whether a peer lost its data: \
+                 restore the file or, if no peer has lost its data directory, remove it and this \
+                 node will create a new one",
                 file.display()
             ),
             Self::PeersOfAnother { file } => write!(
                 f,
-                "{} belongs to another data directory: the files beside it are lost or were \
-                 replaced, and this node may have acknowledged their content; restore that \
-                 directory, or let this node rejoin with an empty one",
+                "{} belongs to another data directory: the files beside it were lost or replaced, \
+                 and may have held acknowledged writes; restore that directory, or let this node \
+                 rejoin with an empty one",
                 file.display()
             ),
         }
@@ -168,13 +171,13 @@ fn listen_sentence(
     match source.kind() {
         io::ErrorKind::AddrInUse => write!(
             f,
-            "cannot listen on {address}: another process uses this address; stop it or choose \
-             another port"
+            "cannot listen on {address}: the address is in use by another process; stop it or \
+             choose another port"
         ),
         io::ErrorKind::AddrNotAvailable => write!(
             f,
-            "cannot listen on {address}: this machine does not have that address; choose one that \
-             it has"
+            "cannot listen on {address}: this machine does not have that address; choose a local \
+             one"
         ),
         io::ErrorKind::PermissionDenied => {
             write!(f, "cannot listen on {address}: permission denied; choose a port above 1023")

@@ -11,7 +11,7 @@ use raft_core::NodeId;
 pub struct NetStats {
     /// The counters of each peer.
     pub peers: BTreeMap<NodeId, PeerStats>,
-    /// Connections to this node that it refused, or whose handshake failed or took too long.
+    /// Inbound connections that were refused, or whose handshake failed or timed out.
     pub connections_refused: u64,
     /// Messages given to [`send`](crate::Network::send) whose sender is not this node or whose
     /// receiver is not a peer.
@@ -23,9 +23,9 @@ pub struct NetStats {
 pub struct PeerStats {
     /// Whether this node can send to the peer now.
     pub connected: bool,
-    /// How often this node connected to the peer.
+    /// The number of times this node connected to the peer.
     pub connects: u64,
-    /// Messages that wait to be written.
+    /// Messages waiting to be written.
     pub queued_messages: usize,
     /// The size of these messages in bytes.
     pub queued_bytes: usize,
@@ -35,7 +35,7 @@ pub struct PeerStats {
     pub sent_bytes: u64,
     /// Writes to the socket. One write may contain many messages.
     pub sent_writes: u64,
-    /// Messages received and delivered to the owner.
+    /// Messages received and delivered to the application.
     pub received_messages: u64,
     /// Bytes received from the peer.
     pub received_bytes: u64,

@@ -94,7 +94,7 @@ fn of_a_removed_peer_nothing_is_left() {
     caller.write(&hello(CLUSTER, PEER, 1));
     let (code, sentence) = refusal_in(&caller.read_frame().expect("an answer"));
     assert_eq!(RefusalCode::from(code), RefusalCode::Sender);
-    assert!(sentence.contains("n70707 is not among the peers of n1"), "{sentence}");
+    assert!(sentence.contains("n70707 is not a peer of n1"), "{sentence}");
     one.network.send(heartbeat(1, PEER, 1));
     assert_eq!(one.network.stats().messages_misaddressed, 1);
 }

@@ -111,7 +111,7 @@ fn a_node_of_the_first_release_gets_the_bytes_that_it_always_got() {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
     let (mut refusing, _) = Stranger::answer(&played);
-    refusing.write(&refusal(2, 1, "the caller speaks version 3"));
+    refusing.write(&refusal(2, 1, "the connecting node speaks version 3"));
     let (mut released, hello) = Stranger::answer(&played);
     let directory = (None::<u64>, false);
     let greeting = (*b"raft-tcp", 2_u32, CLUSTER, 1_u64, 2_u64, "client-1:1", directory);

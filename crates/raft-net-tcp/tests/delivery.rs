@@ -223,8 +223,8 @@ fn the_error_for_an_address_in_use_names_it_and_the_remedy() {
     let error = Network::start(config, |_| {}).expect_err("it is in use");
     assert!(matches!(error, StartError::Listen { .. }));
     let expected = format!(
-        "cannot listen on {address}: another process uses this address; stop it or choose another \
-         port"
+        "cannot listen on {address}: the address is in use by another process; stop it or choose \
+         another port"
     );
     assert_eq!(error.to_string(), expected);
 }

@@ -55,8 +55,8 @@ fn turned_away(one: &Node, magic: [u8; 8], directory: u64) {
     let (answer, mut caller) = call(one, magic, directory, false);
     let (code, sentence) = refusal_in(&answer);
     assert_eq!(code, 6);
-    let expected = "n2 was met with another data directory than the one it has now, and may have \
-                    acknowledged there what is not here: give it that directory back, or let it \
+    let expected = "n2 is known with another data directory than the one it has now, and may \
+                    have lost writes that it acknowledged: restore that directory, or let it \
                     rejoin";
     assert_eq!(sentence, expected);
     caller.wait_closed();
@@ -260,7 +260,7 @@ fn a_peer_is_refused_if_its_directory_cannot_be_saved() {
     let (answer, _) = call(&one, MESSAGES, FIRST, false);
     let (code, sentence) = refusal_in(&answer);
     assert_eq!(code, 7);
-    assert!(sentence.contains("cannot write down that it met n2"), "{sentence}");
+    assert!(sentence.contains("cannot record the data directory of n2"), "{sentence}");
     std::fs::rename(&moved, folder.path()).unwrap();
     let _caller = let_in(&one, MESSAGES, SECOND, false);
     assert_eq!(noted(folder.path()), peers(&[(2, SECOND)]), "it never met the first");

@@ -25,8 +25,8 @@ fn refused(hello: &[u8]) -> (u32, String) {
 fn a_node_of_another_cluster_is_refused() {
     let (code, sentence) = refused(&hello(0xBAD, 2, 1));
     assert_eq!(code, 2);
-    let expected = "n2 is of cluster 0xbad and n1 of cluster 0xc1: start both with the same \
-                    members, or correct the address";
+    let expected = "n2 belongs to cluster 0xbad, but n1 to cluster 0xc1: start both with the \
+                    same members, or correct the address";
     assert_eq!(sentence, expected);
 }
 
@@ -34,7 +34,7 @@ fn a_node_of_another_cluster_is_refused() {
 fn a_call_for_another_node_is_refused() {
     let (code, sentence) = refused(&hello(CLUSTER, 2, 3));
     assert_eq!(code, 3);
-    let expected = "n2 called n3, but this is n1: correct the address of n3";
+    let expected = "n2 tried to reach n3, but this is n1: correct the address of n3";
     assert_eq!(sentence, expected);
 }
 
@@ -42,7 +42,7 @@ fn a_call_for_another_node_is_refused() {
 fn an_unknown_node_is_refused() {
     let (code, sentence) = refused(&hello(CLUSTER, 7, 1));
     assert_eq!(code, 4);
-    let expected = "n7 is not among the peers of n1: add it there, or correct its id";
+    let expected = "n7 is not a peer of n1: add it there, or correct its id";
     assert_eq!(sentence, expected);
 }
 
@@ -50,7 +50,7 @@ fn an_unknown_node_is_refused() {
 fn a_node_with_the_same_id_is_refused() {
     let (code, sentence) = refused(&hello(CLUSTER, 1, 1));
     assert_eq!(code, 4);
-    let expected = "the caller and the called node are both n1: give each its own id";
+    let expected = "both ends of the connection are n1: give each node its own id";
     assert_eq!(sentence, expected);
 }
 
@@ -58,8 +58,8 @@ fn a_node_with_the_same_id_is_refused() {
 fn an_unknown_version_is_refused_even_if_its_greeting_cannot_be_read() {
     let (code, sentence) = refused(&frame((*b"raft-tcp", 4_u32, "who knows")));
     assert_eq!(code, 1);
-    let expected = "the caller speaks version 4 of the Raft protocol, this node version 3: run \
-                    the same release on both";
+    let expected = "the connecting node speaks version 4 of the Raft protocol, but this \
+                    node version 3: run the same release on both";
     assert_eq!(sentence, expected);
 }
 
@@ -136,7 +136,7 @@ fn a_node_of_an_earlier_version_is_dialled_again_in_that_version() {
     let one = Node::start(config(1, &[(2, address)]));
     let (mut old, hello) = Stranger::answer(&played);
     assert_eq!(hello[8..12], [3, 0, 0, 0], "the newest first");
-    old.write(&refusal(1, 1, "the caller speaks version 3"));
+    old.write(&refusal(1, 1, "the connecting node speaks version 3"));
     let (mut old, hello) = Stranger::answer(&played);
     let said = wire::codec::decode_all(&hello).expect("a greeting of version 1");
     assert_eq!((*b"raft-tcp", 1_u32, CLUSTER, 1_u64, 2_u64, "client-1:1".to_owned()), said);

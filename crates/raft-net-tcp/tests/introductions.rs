@@ -109,7 +109,7 @@ fn a_peer_below_the_required_feature_level_is_refused_with_the_reason() {
     let (answer, _) = call(&one, 0xB1, (1, None, 0x70, 3));
     let (code, sentence) = refusal_in(&answer);
     assert_eq!(RefusalCode::from(code), RefusalCode::Version);
-    assert!(sentence.contains("run the release of the other nodes"), "{sentence}");
+    assert!(sentence.contains("upgrade it to the release of the other nodes"), "{sentence}");
     let mut released = Stranger::call(one.address());
     released.write(&common::old_hello(2, 1));
     assert_eq!(released.read_frame().expect("an answer")[12..16], [0, 0, 0, 0], "refused");
@@ -143,10 +143,10 @@ fn a_node_of_another_timeline_is_refused_and_not_saved() {
     let (answer, mut caller) = call(&one, 0xB1, (1, Some(THEIRS), 0x70, 3));
     let (code, sentence) = refusal_in(&answer);
     assert_eq!(code, 2);
-    let expected = "n2 belongs to another founding of the cluster, or to another restore of the \
-                    same backup (timeline 0000000000000072), than the node that it met \
-                    (0000000000000071): stop the nodes of the one that is not wanted, or correct \
-                    the addresses";
+    let expected = "n2 (timeline 0000000000000072) and the node that it contacted \
+                    (0000000000000071) come from different bootstraps of the cluster, or \
+                    different restores of a backup: stop the nodes of the unwanted one, or \
+                    correct the addresses";
     assert_eq!(sentence, expected);
     caller.wait_closed();
     assert_eq!(noted(folder.path()), None);

@@ -45,6 +45,8 @@ fn a_peer_that_stops_reading_during_a_large_write_is_disconnected() {
     let one = Node::start(config);
     let _stuck = Stranger::accept(&played);
     one.wait_connected(id(2));
+    // On a slow machine the connection times out first. The messages must not wait for another.
+    drop(played);
     for index in 1..=3 {
         one.network.send(append(1, 2, index, vec![0; 7 << 20]));
     }

@@ -67,11 +67,11 @@ fn a_refusal_is_logged_once_on_each_side() {
     one.network.shutdown();
     two.network.shutdown();
 
-    let why = "n1 is of cluster 0xc1 and n2 of cluster 0xbad: start both with the same members, \
-               or correct the address";
+    let why = "n1 belongs to cluster 0xc1, but n2 to cluster 0xbad: start both with the same \
+               members, or correct the address";
     let lines = lines();
     assert_eq!(lines.len(), 2, "{lines:?}");
-    assert_eq!(lines[0], format!("n2 at {at_2} refused this node: {why}; still trying"));
+    assert_eq!(lines[0], format!("n2 at {at_2} rejected this node: {why}; still trying"));
     assert!(lines[1].starts_with("refused a connection from 127.0.0.1:"));
     assert!(lines[1].ends_with(why));
 }
@@ -89,7 +89,7 @@ fn a_refusal_because_of_the_directory_announces_no_other_attempt() {
         one.wait("a refusal", |event| matches!(event, NetEvent::PeerRefused { .. }).then_some(()));
     }
     one.network.shutdown();
-    assert_eq!(lines(), [format!("n2 at {address} refused this node: {why}")]);
+    assert_eq!(lines(), [format!("n2 at {address} rejected this node: {why}")]);
 }
 
 /// Nothing else reveals a running copy of a node: both are accepted in turns.
@@ -110,7 +110,7 @@ fn a_copy_of_a_running_node_is_reported_with_both_addresses() {
     }
     one.network.shutdown();
     let lines = lines();
-    let said: Vec<_> = lines.iter().filter(|line| line.contains("run as n2")).collect();
+    let said: Vec<_> = lines.iter().filter(|line| line.contains("running as n2")).collect();
     assert_eq!(said.len(), 1, "{lines:?}");
     assert!(said[0].contains("(clients: original:9080)"), "{said:?}");
     assert!(said[0].contains("(clients: copy:9080)"), "{said:?}");

@@ -114,7 +114,7 @@ where
     fn finish(&mut self, number: usize, outcome: impl Fn() -> String) -> Checked {
         self.note(|| format!("#{number} {}", outcome()));
         let is_answered = std::mem::replace(&mut self.asked[number].is_answered, true);
-        check(!is_answered, "a request is answered once", || format!("#{number} {}", outcome()))?;
+        check(!is_answered, "a request gets one response", || format!("#{number} {}", outcome()))?;
         self.give_up(number);
         Ok(())
     }

@@ -166,7 +166,7 @@ where
             self.now = at;
             self.happen(happening)?;
             let is_late = self.calm_since.is_some_and(|since| at.since(since) > RECOVERY_TIME);
-            check(!is_late, "a cluster goes on when all faults are over", || {
+            check(!is_late, "the cluster makes progress once the faults stop", || {
                 let applied = self.nodes.iter().map(Node::applied).collect::<Vec<_>>();
                 format!("the nodes have applied {applied:?} of {}", self.ledger.last())
             })?;
@@ -238,7 +238,7 @@ where
     }
 
     fn calm_down(&mut self) -> Checked {
-        self.note(|| "all faults are over".to_owned());
+        self.note(|| "the faults stop".to_owned());
         self.calm_since = Some(self.now);
         self.network.calm_down();
         self.network.lose_nothing();
@@ -397,7 +397,7 @@ where
                 LogEvent::Room(_) | LogEvent::Failed(_) => {}
             });
             served.map_err(|error| Violation {
-                rule: "a log takes every write",
+                rule: "the log accepts every write",
                 detail: error.to_string(),
             })?;
         }
@@ -463,9 +463,11 @@ where
         let commands = entries.iter().filter_map(|entry| Some((entry.at.index, command(entry)?.1)));
         let (indexes, commands): (Vec<Index>, Vec<&[u8]>) = commands.unzip();
         let answers = process.state.apply_batch(&commands);
-        check(answers.len() == commands.len(), "`apply_batch` returns all answers", || {
-            format!("it returns {} to {} commands", answers.len(), commands.len())
-        })?;
+        check(
+            answers.len() == commands.len(),
+            "`apply_batch` returns a result for every command",
+            || format!("it returns {} results for {} commands", answers.len(), commands.len()),
+        )?;
         if let Some(last) = entries.last_position() {
             process.at.at = last;
             self.ledger.check_state(at, last.index, &process.state)?;

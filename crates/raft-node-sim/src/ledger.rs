@@ -84,7 +84,7 @@ where
         let mut answer = None;
         if let Some((number, command)) = command(entry) {
             let is_new = self.applied.insert(number, entry.at.index).is_none();
-            check(is_new, "a command is applied once", || format!("#{number} is not"))?;
+            check(is_new, "a command is applied once", || format!("#{number} was applied twice"))?;
             self.check_refused(number)?;
             answer = Some(self.copy.apply(command));
         }
@@ -100,13 +100,13 @@ where
     /// A node has answered the command at this index.
     pub(crate) fn check_answer(&self, node: usize, at: Index, answer: &S::Answer) -> Checked {
         let known = self.answers.get(place(at)).and_then(Option::as_ref);
-        check(known == Some(answer), "a command has one answer", || {
+        check(known == Some(answer), "a command has the same result on every node", || {
             let command = self.entries.get(place(at)).and_then(command);
             let command = command.map_or(&[][..], |(_, command)| command).escape_ascii();
             let known = known.map_or_else(|| "nothing".to_owned(), |known| format!("{known:?}"));
             format!(
-                "node {} answers \"{command}\" with {answer:?}, and another copy of the state with \
-                 {known}. {ADVICE}",
+                "node {} returns {answer:?} for \"{command}\", but another copy of the state \
+                 returned {known}. {ADVICE}",
                 node + 1
             )
         })
@@ -118,8 +118,8 @@ where
         let found = digest(&save(state)?);
         check(known == Some(&found), "the same commands lead to the same state", || {
             format!(
-                "the state of node {} after {at} entries is saved as other bytes than that of \
-                 another copy. {ADVICE}",
+                "the saved state of node {} after {at} entries differs from that of another copy. \
+                 {ADVICE}",
                 node + 1
             )
         })
@@ -133,14 +133,14 @@ where
 
     fn check_refused(&self, number: usize) -> Checked {
         let is_sound = !(self.refused.contains(&number) && self.applied.contains_key(&number));
-        check(is_sound, "a refused command has no effect", || format!("#{number} has one"))
+        check(is_sound, "a rejected command has no effect", || format!("#{number} was applied"))
     }
 }
 
 /// What to look for when two copies of the state differ.
-const ADVICE: &str = "`apply` must depend on nothing but the state and the command: no clock, no \
-                      random numbers, no order of a `HashMap`. `save` must write all of the state, \
-                      and equal states as equal bytes";
+const ADVICE: &str = "`apply` must be deterministic: no clock, no random numbers, no iteration \
+                      order of a `HashMap`. `save` must write the whole state, and equal states \
+                      as equal bytes";
 
 /// Returns the place of an entry in the lists.
 fn place(index: Index) -> usize {

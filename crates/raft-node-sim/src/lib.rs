@@ -1,5 +1,5 @@
-//! Tests your own [`StateMachine`] in simulated clusters: the replicas of [`raft_node`], with their
-//! logs, on one thread, with every fault.
+//! Deterministic simulation testing for your [`StateMachine`]: runs the replicas of [`raft_node`]
+//! and their logs on one thread, with fault injection.
 //!
 //! ```
 //! use std::collections::BTreeMap;
@@ -38,36 +38,36 @@
 //! });
 //! ```
 //!
-//! A seed decides everything: how many nodes there are, what the clients ask, and what goes wrong.
-//! Messages are lost, repeated, late and overtaken; links are cut; processes are killed, and power
-//! fails; disks are slow. States are saved and logs cut all the time, so that nodes restart from a
-//! saved state, or get one from another node.
+//! The seed determines everything: the number of nodes, the client requests and the faults.
+//! Messages are lost, duplicated, delayed and reordered; the network is partitioned; processes are
+//! killed and power fails; disks are slow. Snapshots and log compaction are frequent, so nodes
+//! restart from a snapshot or receive one from a peer.
 //!
-//! In half of the seeds, an operator also adds, promotes, replaces and removes members, even while
-//! another one is down, and restarts one node or all of them at new addresses. The founders of such
-//! a cluster begin with a few commands that are not in the log, and new members with an empty
+//! For half of the seeds, an operator also adds, promotes, replaces and removes members, even while
+//! another one is down, and restarts one or all nodes at new addresses. The initial members of such
+//! a cluster start with a few commands that are not in the log, and new members with an empty
 //! state.
 //!
 //! # What is checked
 //!
-//! 1. Nodes that have applied the same commands have equal states, by the bytes of
-//!    [`save`](StateMachine::save), and have given equal answers. So a state machine is found that
-//!    reads a clock, draws random numbers, or depends on the order of a `HashMap`. A clock that
-//!    shows only seconds may not be found: a run takes less.
-//! 2. [`restore`](StateMachine::restore) returns the state that was saved: it is saved as the same
-//!    bytes, and goes on in the same way.
-//! 3. [`apply_batch`](StateMachine::apply_batch) does the same as [`apply`](StateMachine::apply).
-//! 4. Every acknowledged command was applied once, in an order that the clients cannot contradict,
-//!    and every read sees all of them that were acknowledged before it: the history is
-//!    linearizable.
-//! 5. When all faults are over, the cluster goes on, the operator's last change completes, and all
-//!    members come to the same state.
+//! 1. Nodes that have applied the same commands have equal states, compared by the output of
+//!    [`save`](StateMachine::save), and have returned equal results. This catches a state machine
+//!    that reads a clock, draws random numbers, or depends on the order of a `HashMap`. A clock
+//!    with a resolution of seconds may go unnoticed, because a run takes less.
+//! 2. [`restore`](StateMachine::restore) returns the state that was saved: it saves to the same
+//!    bytes, and behaves the same way afterwards.
+//! 3. [`apply_batch`](StateMachine::apply_batch) is equivalent to [`apply`](StateMachine::apply).
+//! 4. The history is linearizable: every acknowledged command was applied once, in an order
+//!    consistent with what the clients saw, and every read sees all commands acknowledged before
+//!    it.
+//! 5. Once the faults stop, the cluster makes progress, the operator's last change completes, and
+//!    all members converge to the same state.
 //! 6. A member is only recorded at an address that it has had.
 //!
 //! `save` is called after every command, so small states are tested fastest.
 //!
-//! Not simulated: threads, sockets, full disks and damaged files. They do not reach a state
-//! machine, and this repository simulates them for `raft-node` itself, with the same [`parts`].
+//! Threads, sockets, full disks and corrupt files are not simulated, because they do not affect a
+//! state machine. Quorate simulates them for `raft-node` itself, with the same [`parts`].
 
 mod clients;
 mod cluster;
@@ -91,15 +91,15 @@ pub use parts::violation::Violation;
 use cluster::Cluster;
 use parts::violation::catch_panics;
 
-/// Runs one cluster for each seed. `empty` returns the state of a new cluster, and `command` draws
-/// the next command of a client.
+/// Runs one cluster for each seed. `empty` returns the state of a new cluster, and `command`
+/// generates the next client command.
 ///
-/// Returns how often the runs have reached what is worth reaching, such as restarts.
+/// Returns coverage counts: how often the runs reached interesting situations, such as restarts.
 ///
 /// # Panics
 ///
-/// If a seed breaks a rule. The message has the call that repeats it. A call with a single seed
-/// prints everything that happens.
+/// If a seed violates an invariant. The message shows the call that reproduces it. A call with a
+/// single seed prints a full trace.
 #[track_caller]
 pub fn check<S>(
     seeds: Range<u64>,
@@ -123,8 +123,8 @@ where
         if let Err(violation) = result {
             let next = seed + 1;
             panic!(
-                "seed {seed} breaks a rule: {violation}\n\
-                 To repeat it and see what happens: raft_node_sim::check({seed}..{next}, ...)"
+                "seed {seed} violates an invariant: {violation}\nTo reproduce it with a trace: \
+                 raft_node_sim::check({seed}..{next}, ...)"
             );
         }
     }

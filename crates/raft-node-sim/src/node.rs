@@ -138,7 +138,8 @@ impl<S: StateMachine> Node<S> {
         now: Time,
         first_state: impl Fn() -> S,
     ) -> Result<(), Violation> {
-        let broken = |detail: String| Violation { rule: "a node starts with what it has", detail };
+        let broken =
+            |detail: String| Violation { rule: "a node restarts from its stored state", detail };
         self.disk.restart();
         let options = Options {
             segment_bytes: 16 << 10,
@@ -225,7 +226,7 @@ impl<S: StateMachine> Node<S> {
 pub(crate) fn save<S: StateMachine>(state: &S) -> Result<Vec<u8>, Violation> {
     let mut bytes = Vec::new();
     state.save(&mut bytes).map_err(|error| Violation {
-        rule: "`save` fails only if its file does",
+        rule: "`save` fails only on I/O errors",
         detail: error.to_string(),
     })?;
     Ok(bytes)

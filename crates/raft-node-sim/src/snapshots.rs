@@ -33,9 +33,9 @@ where
         let restored: S = restore(&bytes)?;
         check(save(&restored)? == bytes, "`restore` returns the state that was saved", || {
             format!(
-                "the state of node {} after {} entries is saved as other bytes when it was \
-                 restored: `save` must write all of it, and equal states as equal bytes (a \
-                 `HashMap` has another order each time)",
+                "the state of node {} after {} entries saves to different bytes after a restore: \
+                 `save` must write the whole state, and equal states as equal bytes (the order of \
+                 a `HashMap` varies)",
                 at + 1,
                 process.at.at.index
             )

@@ -140,7 +140,7 @@ impl StateMachine for Unordered {
 #[test]
 fn the_order_of_a_hash_map_is_found() {
     let message = found(Unordered::default);
-    assert!(message.contains("a command has one answer"), "{message}");
+    assert!(message.contains("a command has the same result on every node"), "{message}");
 }
 
 /// Saves equal states as different bytes.
@@ -197,5 +197,5 @@ impl StateMachine for Forgetful {
 #[test]
 fn a_field_that_is_not_saved_is_found() {
     let message = found(Forgetful::default);
-    assert!(message.contains("a command has one answer"), "{message}");
+    assert!(message.contains("a command has the same result on every node"), "{message}");
 }

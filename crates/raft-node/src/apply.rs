@@ -66,7 +66,7 @@ impl<B: Backend> Applier<B> {
     pub(crate) fn stop(self) {
         drop(self.queue);
         if self.thread.join().is_err() {
-            error!("the apply thread had panicked");
+            error!("the apply thread panicked");
         }
     }
 }
@@ -171,7 +171,7 @@ impl<B: Backend> Worker<B> {
                 self.surroundings.snapshots.send(request.message(snapshot), source);
             }
             Err(why) => {
-                error!("cannot send {} a snapshot: {why}", request.to);
+                error!("cannot send a snapshot to {}: {why}", request.to);
                 self.notify(Event::SnapshotSent { to: request.to, arrived: None });
             }
         }
@@ -188,7 +188,7 @@ impl<B: Backend> Worker<B> {
         self.surroundings.problems.or_halt(installed);
         self.unreported = Some(at);
         self.reports.replaced(self.backend.stored());
-        info!("this node has installed a snapshot: the state is that at {}", at.index);
+        info!("this node has installed a snapshot up to {}", at.index);
         self.notify(Event::SnapshotInstalled(Some(at.index)));
         outcome.report(Ok(()));
     }
@@ -201,7 +201,7 @@ struct HaltOnPanic(ProblemHandler);
 impl Drop for HaltOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.halt(&Problem::StateFailed("the state machine has panicked".to_owned()));
+            self.0.halt(&Problem::StateFailed("the state machine panicked".to_owned()));
         }
     }
 }

@@ -34,30 +34,30 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 const QUIET_TIME: Duration = Duration::from_secs(2);
 const REMINDER_PAUSE: Duration = Duration::from_secs(30);
 
-/// Returns the timing of the network for nodes with this heartbeat interval. A peer that is down is
-/// called often enough for an [`Arrival`] to notice it.
+/// Returns the network timing for this heartbeat interval. A peer that is down is redialled often
+/// enough for an [`Arrival`] to notice it.
 pub fn network_timing(heartbeat_interval: Duration) -> Timing {
     let timing = Timing::for_heartbeat(heartbeat_interval);
     let backoff_max = timing.silence_timeout.min(MAX_REDIAL);
     Timing { backoff_min: timing.backoff_min.min(backoff_max), backoff_max, ..timing }
 }
 
-/// A node with an empty data directory.
+/// A node that starts with an empty data directory.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Arrival {
     /// The id of the node.
     pub id: NodeId,
-    /// The id of its cluster, as far as it knows.
+    /// The cluster id, as far as the node knows it.
     pub cluster_id: u64,
-    /// The node's own address, if `cluster_id` is only a guess. Then a cluster that has a member
-    /// with this id at this address counts too, and its id is adopted.
+    /// The node's own address, if `cluster_id` is only a guess. The node then also accepts a
+    /// cluster that has a member with its id at this address, and adopts that cluster's id.
     pub adopts_at: Option<String>,
-    /// The other members, as far as it knows.
+    /// The other members, as far as the node knows them.
     pub peers: BTreeMap<NodeId, String>,
     /// Addresses of members whose ids are unknown.
     pub contacts: BTreeSet<String>,
-    /// The node that has named `peers`, if one has.
+    /// The node that reported `peers`, if any.
     pub source: Option<Roster>,
     /// A peer that has responded last time for another cluster, and the id of that.
     foreign: Option<(NodeId, u64)>,
@@ -65,7 +65,7 @@ pub struct Arrival {
 }
 
 impl Arrival {
-    /// Starts with the settings of the node.
+    /// Creates an `Arrival` from the node's settings.
     pub fn new(
         id: NodeId,
         cluster_id: u64,
@@ -77,12 +77,12 @@ impl Arrival {
         Self { id, cluster_id, adopts_at, peers, contacts, source, foreign, timing }
     }
 
-    /// Returns true if a running cluster has had this node as a member, so that it must
-    /// [rejoin](crate::Rejoin). It takes a moment, and waits for no node that is down.
+    /// Returns true if this node was a member of a running cluster and must therefore
+    /// [rejoin](crate::Rejoin). Blocks briefly, but does not wait for nodes that are down.
     ///
     /// # Errors
     ///
-    /// If the node is alone in its settings, and cannot `listen` at its own address.
+    /// If the settings list only this node and it cannot `listen` on its own address.
     pub fn was_member(
         &mut self,
         listen: impl FnOnce() -> io::Result<TcpListener>,
@@ -115,13 +115,13 @@ impl Arrival {
         Ok(listings.any(|own| own.was_met || is_alone))
     }
 
-    /// Waits until every other member responds, and none is connected to another process with this
-    /// id. Without a `timeout`, it waits for ever, and logs why. After that,
-    /// [`peers`](Self::peers) has the current members, unless all run an earlier release.
+    /// Waits until every other member responds and none is connected to another process with this
+    /// id. Without a `timeout`, it waits indefinitely and logs why. Afterwards
+    /// [`peers`](Self::peers) holds the current members, unless all run an older release.
     ///
     /// # Errors
     ///
-    /// If the timeout has passed, or the node is no member.
+    /// If the timeout expires or the node is not a member.
     pub fn await_members(&mut self, timeout: Option<Duration>) -> Result<(), RejoinError> {
         let (begun, mut reminders) = (Instant::now(), LogThrottle::new(REMINDER_PAUSE));
         loop {
@@ -160,7 +160,10 @@ impl Arrival {
                 return Err(obstacle);
             }
             if is_late && reminders.is_due((), Instant::now()) {
-                warn!("{} has lost its data directory, and waits to rejoin: {obstacle}", self.id);
+                warn!(
+                    "{} has lost its data directory and is waiting to rejoin: {obstacle}",
+                    self.id
+                );
             }
             thread::sleep(ROUND_PAUSE);
         }
@@ -212,7 +215,7 @@ impl Arrival {
     fn other_cluster(&self, peer: NodeId, theirs: u64) -> RejoinError {
         let Self { id, cluster_id, .. } = self;
         let sentence =
-            format!("{id} is of cluster {cluster_id:#x} and {peer} of cluster {theirs:#x}");
+            format!("{id} belongs to cluster {cluster_id:#x}, but {peer} to cluster {theirs:#x}");
         RejoinError::Refused { peer, refusal: Refusal { code: RefusalCode::Cluster, sentence } }
     }
 

@@ -11,63 +11,63 @@ use raft_net_tcp::SnapshotSource;
 use crate::problem::Problem;
 use crate::replica::{Application, ClusterVersion, PendingQuery};
 
-/// A replicated state with everything in its own hands: its files, its answers, its threads. A
-/// program whose state fits into memory is simpler with [`StateMachine`](crate::StateMachine).
+/// A replicated state machine that manages its own files, responses and threads. If your state fits
+/// in memory, [`StateMachine`](crate::StateMachine) is simpler.
 ///
-/// One thread calls all methods, in the order in which the event loop gave the work. This order
-/// makes queries linearizable: a query stands behind every entry that it must see. An error ends
-/// the process; nothing is lost, because the log has all entries.
+/// A single thread calls all methods, in the order in which the event loop queued the work. This
+/// makes queries linearizable: a query is queued behind every entry that it must see. Any error
+/// terminates the process; nothing is lost, because the log has all entries.
 pub trait Backend: Send + 'static {
-    /// The part of the program in the event loop.
+    /// The part of the program that runs in the event loop.
     type Application: Application;
-    /// Takes in snapshots from other nodes.
+    /// Receives snapshots from other nodes.
     type SnapshotFiles: SnapshotFiles;
-    /// The pieces of a snapshot for another node.
+    /// The pieces of an outgoing snapshot.
     type Pieces: SnapshotSource + 'static;
 
-    /// Applies entries, and answers the clients that wait for them: `waiters` has the order of the
-    /// indexes. Answers can be kept back until [`flush`](Self::flush).
+    /// Applies entries and responds to the clients waiting for them. `waiters` is sorted by index.
+    /// Responses may be buffered until [`flush`](Self::flush).
     ///
     /// # Errors
     ///
-    /// If the state cannot go on.
+    /// If the state machine has failed permanently.
     fn apply(
         &mut self,
         entries: &Entries,
         waiters: Vec<(Index, <Self::Application as Application>::Waiter)>,
     ) -> Result<(), Problem>;
 
-    /// Answers a query from the current state, or fixes its answer for another thread.
+    /// Serves a query from the current state, or pins its result for another thread to read.
     ///
     /// # Errors
     ///
-    /// If the state cannot go on.
+    /// If the state machine has failed permanently.
     fn query(&mut self, query: PendingQuery<Self::Application>) -> Result<(), Problem>;
 
-    /// Returns true if the waiting answers should go out before more work is done.
+    /// Returns true if buffered responses should be sent before more work is done.
     fn must_flush(&self) -> bool {
         false
     }
 
-    /// Sends the answers that wait. Called when there is no more work, too.
+    /// Sends the buffered responses. Also called when the work queue is empty.
     ///
     /// # Errors
     ///
-    /// If the state cannot go on.
+    /// If the state machine has failed permanently.
     fn flush(&mut self) -> Result<(), Problem> {
         Ok(())
     }
 
-    /// Returns how long there may be no work until [`check`](Self::check) is due.
+    /// Returns how long the backend may be idle before [`check`](Self::check) is due.
     fn next_check_in(&self) -> Duration {
         Duration::MAX
     }
 
-    /// Checks the files of the state while there is no work.
+    /// Checks the state files while the backend is idle.
     ///
     /// # Errors
     ///
-    /// If the state cannot go on.
+    /// If the state machine has failed permanently.
     fn check(&mut self) -> Result<(), Problem> {
         Ok(())
     }
@@ -75,38 +75,38 @@ pub trait Backend: Send + 'static {
     /// Returns the last applied index.
     fn applied(&self) -> Index;
 
-    /// Returns the index up to which the state is durable. The log is never cut beyond it.
+    /// Returns the index up to which the state is durable. The log is never compacted beyond it.
     fn stored(&self) -> Index;
 
-    /// Returns true if what was applied becomes durable by itself, without more work.
+    /// Returns true if applied entries are being made durable in the background.
     fn is_storing(&self) -> bool {
         false
     }
 
-    /// Returns what the members must agree on, as applied entries have set it.
+    /// Returns the cluster version set by the applied entries.
     fn version(&self) -> ClusterVersion {
         ClusterVersion::default()
     }
 
-    /// Returns the durable state for another node: where it ends, and its pieces.
+    /// Returns a snapshot of the durable state for another node: its metadata and its pieces.
     ///
     /// # Errors
     ///
-    /// A sentence, if there is none that reaches [`SendSnapshot::at_least`].
+    /// A message, if no snapshot reaches [`SendSnapshot::at_least`].
     fn snapshot(&mut self, request: &SendSnapshot) -> Result<(Snapshot, Self::Pieces), String>;
 
-    /// Replaces the state with a snapshot that has arrived. A crash must leave the old state or the
-    /// new one, and on return the new one is durable.
+    /// Replaces the state with a received snapshot. This must be atomic: a crash leaves either the
+    /// old state or the new one. The new state must be durable on return.
     ///
     /// # Errors
     ///
-    /// If the state cannot go on.
+    /// If the state machine has failed permanently.
     fn install(
         &mut self,
         complete: <Self::SnapshotFiles as SnapshotFiles>::Complete,
     ) -> Result<(), Problem>;
 
-    /// Ends the threads of the state. There is no more work; all answers have been sent.
+    /// Stops the backend's threads. No work remains, and all responses have been sent.
     fn stop(self)
     where
         Self: Sized,
@@ -114,58 +114,57 @@ pub trait Backend: Send + 'static {
     }
 }
 
-/// Takes in snapshots from other nodes, beside the state. Threads of the network call it.
+/// Receives snapshots from other nodes, separately from the state. Called on network threads.
 pub trait SnapshotFiles: Send + Sync + 'static {
-    /// A snapshot of which pieces are arriving.
+    /// A snapshot that is still being received.
     type Partial: Send + 'static;
     /// A snapshot that can be installed.
     type Complete: Send + 'static;
 
-    /// Begins a new snapshot, in place of one that was begun before.
+    /// Begins a new snapshot, replacing any unfinished one.
     ///
     /// # Errors
     ///
-    /// If there is no space for it, or it cannot be written.
+    /// If the disk is full or a write fails.
     fn begin(&self) -> Result<Self::Partial, SnapshotError>;
 
-    /// Adds the next piece. Returns the number of the one after it.
+    /// Appends a piece and returns the number of the next one.
     ///
     /// # Errors
     ///
-    /// If the piece is damaged, there is no space for it, or it cannot be written.
+    /// If the piece is corrupt, the disk is full or a write fails.
     fn take(&self, partial: &mut Self::Partial, piece: &[u8]) -> Result<u64, SnapshotError>;
 
-    /// Verifies a snapshot of which all pieces have arrived, and makes it durable. It must be the
-    /// one that was announced.
+    /// Verifies that a fully received snapshot is the announced one, and makes it durable.
     ///
     /// # Errors
     ///
-    /// If it is damaged, incomplete or another one, or cannot be written.
+    /// If it is corrupt, incomplete or not the announced snapshot, or a write fails.
     fn finish(
         &self,
         partial: Self::Partial,
         announced: &Snapshot,
     ) -> Result<Self::Complete, SnapshotError>;
 
-    /// Removes what is left of a snapshot that was not installed.
+    /// Removes the files of a snapshot that was not installed.
     ///
     /// # Errors
     ///
-    /// A sentence, if the disk fails.
+    /// A message, if the disk fails.
     fn remove_partial(&self) -> Result<(), String>;
 }
 
-/// Why a snapshot was not taken in.
+/// The reason why an incoming snapshot was not accepted.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// The disk has no space for it. Another one is let in after a pause.
+    /// The disk is full. The next snapshot is accepted after a backoff.
     NoRoom {
         /// The file that could not grow.
         file: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// A sentence for the logs of both nodes.
+    /// Any other reason, as a message that both nodes log.
     Refused(String),
 }

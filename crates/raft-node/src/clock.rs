@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use raft_core::Time;
 
-/// The clock of the core: nanoseconds since the node started.
+/// The core's clock: nanoseconds since the node started.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: Instant,
@@ -21,7 +21,7 @@ impl Clock {
         Time::ZERO + self.origin.elapsed()
     }
 
-    /// Converts a time of the core into one of the system.
+    /// Converts a core time to an `Instant`.
     pub fn instant(&self, time: Time) -> Instant {
         self.origin + time.since(Time::ZERO)
     }

@@ -32,9 +32,9 @@ use crate::timed_log::TimedLog;
 /// Answers requests that have failed.
 type Fail<A> = Box<dyn Fn(Vec<(<A as Application>::Waiter, <A as Application>::Error)>) + Send>;
 
-/// The parts of a node that are ready to run.
+/// The components from which an [`Engine`] is started.
 pub struct Parts<B: Backend> {
-    /// The replica, with the state that the log and the state file had.
+    /// The replica, restored from the log and the state file.
     pub replica: Replica<B::Application>,
     /// The clock of the replica.
     pub clock: Clock,
@@ -42,13 +42,13 @@ pub struct Parts<B: Backend> {
     pub log: Log<FileDisk>,
     /// The connections to the other nodes.
     pub peers: PeerSettings,
-    /// What the members of the cluster agree on, as the state has it.
+    /// The cluster version stored in the state.
     pub cluster: ClusterVersion,
-    /// Takes in snapshots from other nodes.
+    /// Receives snapshots from other nodes.
     pub snapshot_files: B::SnapshotFiles,
-    /// Answers requests that have failed.
+    /// Sends error responses for failed requests.
     pub fail: Fail<B::Application>,
-    /// Tells the operator of problems.
+    /// Reports problems to the operator.
     pub problems: ProblemHandler,
 }
 
@@ -58,7 +58,7 @@ impl<B: Backend> fmt::Debug for Parts<B> {
     }
 }
 
-/// The running parts of a node.
+/// The running threads of a node.
 #[derive(Debug)]
 pub struct Engine<B: Backend> {
     the_loop: JoinHandle<(Inbox<B::Application>, Threads<B>)>,
@@ -68,7 +68,7 @@ pub struct Engine<B: Backend> {
     requests: Requests,
 }
 
-/// What the threads of a node measure. Reading it makes none of them wait.
+/// Metrics collected by a node's threads. Reading them never blocks those threads.
 #[derive(Clone, Debug)]
 pub struct Meters {
     /// The counters of the connections to the other nodes.
@@ -139,7 +139,7 @@ impl<B: Backend> Runtime<B::Application> for Threads<B> {
         }
         for (id, address) in &peers {
             if let Err(error) = self.network.set_peer(*id, address.clone()) {
-                error!("there is no connection to {id} at {address}: {error}");
+                error!("cannot connect to {id} at {address}: {error}");
             }
         }
         *known = peers.into_keys().collect();
@@ -170,12 +170,12 @@ fn request(log: &Sender<LogRequest>, work: LogRequest) {
 }
 
 impl<B: Backend> Engine<B> {
-    /// Starts all threads of a node. `backend` creates the state. It gets the sender of snapshots,
-    /// which knows their progress, and the times of the log.
+    /// Starts all threads of a node. `backend` creates the state machine; it is passed the snapshot
+    /// sender, which tracks transfer progress, and the log's sync times.
     ///
     /// # Errors
     ///
-    /// If the peers' file in the data directory is damaged, or the system refuses a thread.
+    /// If the peers file in the data directory is corrupt, or a thread cannot be spawned.
     pub fn start(
         parts: Parts<B>,
         senders: EventSenders<B::Application>,
@@ -185,12 +185,12 @@ impl<B: Backend> Engine<B> {
         Self::start_discovering(parts, Discovery::default(), senders, inbox, backend)
     }
 
-    /// Does the same as [`start`](Self::start), with what the settings and the state say about the
-    /// addresses of this node and the others. [`Discovery::last`] is taken from the replica.
+    /// Like [`start`](Self::start), but also takes the addresses of this node and its peers from
+    /// the settings and the state. [`Discovery::last`] is taken from the replica.
     ///
     /// # Errors
     ///
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub fn start_discovering(
         parts: Parts<B>,
         mut discovery: Discovery,
@@ -254,44 +254,43 @@ impl<B: Backend> Engine<B> {
         Ok(Self { the_loop, inside, raft_address, meters, requests })
     }
 
-    /// Returns the address at which the node listens for the others.
+    /// Returns the address on which the node listens for peers.
     pub fn raft_address(&self) -> SocketAddr {
         self.raft_address
     }
 
-    /// Returns what the threads measure.
+    /// Returns the node's metrics.
     pub fn meters(&self) -> &Meters {
         &self.meters
     }
 
-    /// Returns the connections on the Raft port for the program's own protocol between nodes.
+    /// Returns the Raft port connections that carry the application's own node-to-node protocol.
     pub fn requests(&self) -> Requests {
         self.requests.clone()
     }
 
-    /// Returns the queue for events of this process's own threads.
+    /// Returns the queue for events from this process's own threads.
     pub fn events(&self) -> &Sender<Event<B::Application>> {
         &self.inside
     }
 
-    /// Waits until the node is stopped by [`Event::Stop`] and all its threads have ended in order:
-    /// first the loop, so that no new work begins; then the log and the state, so that accepted
-    /// work is finished. Requests that still arrive go to `refuse`. `close` must drop every sender
-    /// of requests, or this waits for ever.
+    /// Waits until [`Event::Stop`] has shut the node down. The event loop exits first, so that no
+    /// new work begins; then the log and state threads finish the accepted work. Late requests go
+    /// to `refuse`. `close` must drop every request sender, or this blocks forever.
     pub fn wait(self, close: impl FnOnce(), refuse: impl Fn(Vec<Request<B::Application>>)) {
         let Self { the_loop, inside, .. } = self;
         let ended = the_loop.join();
         drop(inside);
         close();
         let Ok((inbox, threads)) = ended else {
-            return error!("the event loop had panicked");
+            return error!("the event loop panicked");
         };
         inbox.refuse_all(refuse);
         let Threads { log, applier, network, .. } = threads;
         network.shutdown();
         applier.stop();
         if log.finish().is_none() {
-            error!("the log thread had panicked");
+            error!("the log thread panicked");
         }
     }
 }

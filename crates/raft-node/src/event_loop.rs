@@ -35,9 +35,9 @@ const WARNING_PAUSE: Duration = Duration::from_secs(1);
 /// How often the loop runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoopTiming {
-    /// The longest wait without an event.
+    /// The maximum time to wait for an event.
     pub idle_wait: Duration,
-    /// Handle messages of peers only at that interval, so that a person can follow them.
+    /// Handle peer messages only at that interval, to slow the protocol down for demos.
     pub is_paced: bool,
 }
 
@@ -47,18 +47,18 @@ impl Default for LoopTiming {
     }
 }
 
-/// The senders of events, one for each kind of caller.
+/// The event senders, one for each kind of caller.
 #[derive(Debug)]
 pub struct EventSenders<A: Application> {
     /// For the threads of this process; never blocks.
     pub inside: Sender<Event<A>>,
-    /// For requests of clients; blocks while the loop is behind.
+    /// For client requests; blocks while the loop is behind (backpressure).
     pub clients: Sender<Event<A>>,
-    /// For messages of peers; blocks while the loop is behind.
+    /// For peer messages; blocks while the loop is behind (backpressure).
     pub peers: Sender<Event<A>>,
 }
 
-/// The receivers of the queues. They belong to the thread of the loop.
+/// The receiving ends of the queues, owned by the event loop thread.
 #[derive(Debug)]
 pub struct Inbox<A: Application> {
     parker: Parker,
@@ -115,8 +115,8 @@ impl<A: Application> Inbox<A> {
         self.parker.wait_until(until);
     }
 
-    /// Passes the requests that clients still send after the loop has ended to `refuse`. Returns
-    /// when every [`EventSenders::clients`] is dropped.
+    /// Passes client requests that arrive after the loop has exited to `refuse`. Returns once every
+    /// [`EventSenders::clients`] has been dropped.
     pub fn refuse_all(self, refuse: impl Fn(Vec<crate::replica::Request<A>>)) {
         for event in self.clients {
             if let Event::Requests(requests) = event {
@@ -126,7 +126,7 @@ impl<A: Application> Inbox<A> {
     }
 }
 
-/// The state of the loop.
+/// The event loop of a node.
 #[derive(Debug)]
 pub struct EventLoop<A: Application, R> {
     own: NodeId,
@@ -141,7 +141,7 @@ pub struct EventLoop<A: Application, R> {
 }
 
 impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
-    /// Creates the loop of `replica`.
+    /// Creates the event loop for `replica`.
     pub fn new(
         replica: Replica<A>,
         inbox: Inbox<A>,
@@ -161,8 +161,8 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         }
     }
 
-    /// Runs until the replica has stopped. Returns the inbox, because requests of clients may still
-    /// arrive there ([`Inbox::refuse_all`]), and the runtime, whose work is to be finished.
+    /// Runs until the replica stops. Returns the inbox, where client requests may still arrive
+    /// ([`Inbox::refuse_all`]), and the runtime, whose pending work the caller must finish.
     pub fn run(mut self) -> (Inbox<A>, R) {
         let mut events = Vec::new();
         loop {
@@ -195,9 +195,9 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 Some(Pace::Exempt(bytes)) => sender.exempt_from_rate(to, bytes),
                 Some(Pace::Abandon(log_bytes)) => {
                     warn!(
-                        "{} abandons the snapshot for {to}: the log grew by {log_bytes} bytes \
-                         while {} were sent; check the network and the disks, reduce the writes, \
-                         or keep more of the log",
+                        "{} aborts the snapshot for {to}: the log grew by {log_bytes} bytes while \
+                         {} were sent; check the network and the disks, reduce the write load, or \
+                         retain more of the log",
                         self.own, sent.bytes
                     );
                     sender.cancel(to);

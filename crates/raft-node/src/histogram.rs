@@ -10,8 +10,7 @@ const FIRST_NANOS: u64 = 62_500;
 /// The number of limits: up to 8.192 seconds.
 const LIMITS: usize = 18;
 
-/// The number of durations between each two limits. Any thread can add one, without waiting and
-/// without allocating.
+/// A histogram of durations. Any thread can record one, without blocking or allocating.
 #[derive(Debug, Default)]
 pub struct Histogram {
     /// The last one counts what is beyond all limits.
@@ -20,7 +19,7 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// Adds a duration.
+    /// Records a duration.
     pub fn add(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         // The number of doublings that reach the duration. A limit counts as reached.
@@ -29,8 +28,8 @@ impl Histogram {
         self.total_nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
-    /// Returns each limit in seconds with the number of durations up to it and above the one
-    /// before. The last limit is infinite.
+    /// Returns each bucket's upper bound in seconds and its count (not cumulative). The last bound
+    /// is infinite.
     pub fn counts(&self) -> Vec<(f64, u64)> {
         let limits =
             (0..LIMITS).map(|step| Duration::from_nanos(FIRST_NANOS << step).as_secs_f64());

@@ -72,14 +72,13 @@ pub(crate) enum Query {
     Transferred,
 }
 
-/// How a node is.
+/// The status of a node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Status {
-    /// The state of the consensus core, and of the disk. `node.raft.cluster` says which members
-    /// vote.
+    /// The state of the consensus core and the disk. `node.raft.cluster` lists the voters.
     pub node: NodeStatus,
-    /// The members with their addresses and contexts, up to the last applied index.
+    /// The members with their addresses and contexts, as of the last applied index.
     pub members: BTreeMap<NodeId, Member>,
     /// The last applied index.
     pub applied: Index,
@@ -221,7 +220,9 @@ impl<S: StateMachine> InMemory<S> {
         if waits != self.waits_for_room {
             self.waits_for_room = waits;
             if waits {
-                warn!("there is no space to save the state: commands are refused until there is");
+                warn!(
+                    "no disk space to save the state: commands are rejected until space is freed"
+                );
             }
             // An error means that the loop has stopped; then the event is not needed.
             let _ = self.events.send(Event::StateRoom(waits));
@@ -336,7 +337,7 @@ impl<S: StateMachine> Backend for InMemory<S> {
             self.save().map_err(|problem| problem.to_string())?;
         }
         let saved = self.file.pieces().map_err(|error| error.to_string())?;
-        saved.ok_or_else(|| "no state is saved yet".to_owned())
+        saved.ok_or_else(|| "no state has been saved yet".to_owned())
     }
 
     fn install(&mut self, (): ()) -> Result<(), Problem> {
@@ -347,14 +348,14 @@ impl<S: StateMachine> Backend for InMemory<S> {
         (self.state, self.saved, self.at, self.records) = (state, at.at.index, at, records);
         (self.saved_bytes, self.unsaved_bytes) = (length_bytes, 0);
         self.report_peers();
-        info!("the state is that of another node, up to {}", self.at.at);
+        info!("installed a snapshot from another node, up to {}", self.at.at);
         Ok(())
     }
 }
 
 /// Every entry was written by a node of this cluster.
 fn decode(command: &[u8]) -> Result<NodeCommand<'_>, Problem> {
-    let failed = |why| Problem::StateFailed(format!("a command cannot be read: {why}"));
+    let failed = |why| Problem::StateFailed(format!("cannot decode a command: {why}"));
     NodeCommand::decode(command).map_err(failed)
 }
 

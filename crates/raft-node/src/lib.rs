@@ -1,15 +1,15 @@
-//! A Raft node ready to use, round your state.
+//! A ready-to-use Raft node that replicates your state machine.
 //!
 #![doc = include_str!("../README.md")]
 //!
 //! # More control
 //!
-//! A state that keeps its own files, or answers its clients by itself, implements [`Backend`], and
-//! [`Application`] for its part in the event loop. `kv-server` does. [`Engine`] runs both.
-//! [`replica::Replica`] is all of it that decides, without I/O, for simulations.
+//! A state machine that manages its own files or responses, like `kv-server`, implements
+//! [`Backend`], and [`Application`] for its part in the event loop. [`Engine`] runs both.
+//! [`replica::Replica`] holds all decision logic and does no I/O, so it can be simulated.
 //!
-//! Not in this crate: the rules of Raft (`raft-core`), the log (`raft-storage`), and the network
-//! (`raft-net-tcp`). A program that wants another log or network takes `raft-core` alone.
+//! Other crates provide the Raft algorithm (`raft-core`), the log (`raft-storage`) and the network
+//! (`raft-net-tcp`). To use a different log or network, build on `raft-core` directly.
 
 mod admission;
 mod apply;
@@ -63,7 +63,7 @@ pub use state_machine::StateMachine;
 pub use superseded::Superseded;
 pub use sync_times::SyncTimes;
 
-/// The decisions about members and addresses, for `raft-node-sim`. Not a stable interface.
+/// The membership and address logic, for `raft-node-sim`. Not a stable API.
 #[doc(hidden)]
 pub mod simulation {
     pub use raft_net_tcp::{Routes, is_ahead};

@@ -23,9 +23,9 @@ pub(crate) fn cluster(cluster: &ClusterVersion) -> String {
 pub(crate) fn role(change: &RoleChange, own: NodeId) -> String {
     let term = change.term;
     match (change.role, change.leader) {
-        (RoleKind::Leader, _) => format!("leads term {term}"),
+        (RoleKind::Leader, _) => format!("is the leader in term {term}"),
         (RoleKind::Candidate, _) => format!("is a candidate in term {term}"),
-        (RoleKind::PreCandidate, _) => format!("asks for pre-votes in term {term}"),
+        (RoleKind::PreCandidate, _) => format!("requests pre-votes in term {term}"),
         (RoleKind::Follower, Some(leader)) if leader != own => {
             format!("follows {leader} in term {term}")
         }
@@ -38,7 +38,7 @@ pub(crate) fn event(event: &Event) -> String {
     match event {
         Event::ElectionTimeout { next_term } => {
             format!(
-                "has not heard from a leader for an election timeout, and asks for pre-votes for \
+                "has not heard from a leader for an election timeout, and requests pre-votes for \
                  term {next_term}"
             )
         }
@@ -49,24 +49,22 @@ pub(crate) fn event(event: &Event) -> String {
         }
         Event::Elected { term } => format!("won the election of term {term}"),
         Event::QuorumLost { term } => {
-            format!("does not hear from a majority, and gives up the leadership of term {term}")
+            format!("lost contact with a majority, and steps down as leader of term {term}")
         }
         Event::AskedToLead { by } => {
-            format!("was asked by {by} to take over the leadership, and starts an election")
+            format!("was asked by {by} to take over as leader, and starts an election")
         }
         Event::DiskStalled { term } => {
-            format!("waits for its disk, and gives up the leadership of term {term}")
+            format!("has a stalled disk, and steps down as leader of term {term}")
         }
         Event::LeftOut { term } => {
-            format!("is no longer a voter, and gives up the leadership of term {term}")
+            format!("is no longer a voter, and steps down as leader of term {term}")
         }
         Event::Truncated { from } => {
-            format!("removes its entries from index {from} on, because those of the leader differ")
+            format!("truncates its log from index {from}, because it conflicts with the leader's")
         }
         Event::Backtracked { peer, next } => {
-            format!(
-                "finds that the log of {peer} differs, and sends it entries from index {next} on"
-            )
+            format!("finds that the log of {peer} diverges, and resends entries from index {next}")
         }
         Event::SnapshotNeeded { peer, next } => {
             format!("no longer has entry {next}, which {peer} needs, and sends a snapshot instead")
@@ -76,7 +74,7 @@ pub(crate) fn event(event: &Event) -> String {
         }
         Event::Recovered { last } => {
             format!(
-                "has received all entries that its log had lost, up to index {}: votes again",
+                "has recovered the entries that its log had lost, up to index {}, and votes again",
                 last.index
             )
         }
@@ -90,9 +88,9 @@ fn reason(answer: VoteAnswer) -> &'static str {
     match answer {
         VoteAnswer::Granted => "yes",
         VoteAnswer::LogBehind => "no, the candidate's log is behind",
-        VoteAnswer::AlreadyVoted => "no, it has voted for another",
-        VoteAnswer::LeaderAlive => "no, it hears from a leader",
-        VoteAnswer::OldTerm => "no, that term is over",
+        VoteAnswer::AlreadyVoted => "no, it has voted for another candidate",
+        VoteAnswer::LeaderAlive => "no, it is in contact with a leader",
+        VoteAnswer::OldTerm => "no, the term is stale",
         VoteAnswer::Recovering => "no, its own log has lost entries and is still recovering them",
     }
 }

@@ -15,15 +15,15 @@ use crate::replica::RequestError;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// The address at which it listens for the other nodes (`host:port`).
+    /// The address on which it listens for peers (`host:port`).
     pub address: String,
-    /// Anything that your program wants to know of it on every node: the address for its clients,
-    /// for example. The node does not look into it.
+    /// Application data about this member, replicated to every node: its client address, for
+    /// example. Opaque to this crate.
     pub context: Vec<u8>,
 }
 
 impl Member {
-    /// A member at this address (`host:port`), without a context.
+    /// Creates a member with this address (`host:port`) and an empty context.
     pub fn new(address: impl Into<String>) -> Self {
         Self { address: address.into(), context: Vec::new() }
     }
@@ -134,7 +134,8 @@ impl<'a> NodeCommand<'a> {
                 let member = Member { address, context };
                 Ok(Self::Record { id: NodeId::new(id), member, is_new })
             }
-            _ => Err("its kind is unknown: another version of this program wrote it".to_owned()),
+            _ => Err("unknown command type: it was written by another version of this program"
+                .to_owned()),
         }
     }
 }

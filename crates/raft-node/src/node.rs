@@ -38,8 +38,8 @@ const ROUND_TRIPS_PER_ELECTION: u32 = 3;
 /// How long to wait before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A member of a cluster that replicates `S`. Threads can share it. It stops in order when it is
-/// dropped.
+/// A cluster member that replicates the state machine `S`. It can be shared between threads, and
+/// shuts down gracefully when dropped.
 pub struct Node<S: StateMachine> {
     /// `None` when it has stopped.
     running: Option<Running<S>>,
@@ -54,9 +54,9 @@ struct Running<S: StateMachine> {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Starts the node. `empty` is the state of a new cluster; a node that was there before goes on
-    /// with what it had, and a node that joins gets the state of the others. A member that has lost
-    /// its data directory rejoins, for which all other members must run.
+    /// Starts the node. `empty` is the initial state of a new cluster; a restarted node resumes
+    /// from its own state, and a joining node receives the state from its peers. A member that has
+    /// lost its data directory rejoins, which requires all other members to be running.
     ///
     /// # Errors
     ///
@@ -81,7 +81,7 @@ impl<S: StateMachine> Node<S> {
         let disk = FileDisk::create(&settings.dir).map_err(OpenLogError::Open)?;
         let opened = open_log(&disk, &log_options, !peers.is_empty())?;
         if let Some(repaired) = &opened.repaired {
-            error!("{}: this node gets what is lost from the others", repaired.damage);
+            error!("{}: this node will recover the lost entries from its peers", repaired.damage);
         }
         if saved.at.at.index < opened.recovered.start.index {
             return Err(StartError::StateMissing { file: file.path().to_owned() });
@@ -140,17 +140,17 @@ impl<S: StateMachine> Node<S> {
         self.id
     }
 
-    /// Returns the address at which the node listens for the others.
+    /// Returns the address on which the node listens for peers.
     pub fn raft_address(&self) -> SocketAddr {
         self.raft_address
     }
 
-    /// Proposes a command, and waits for its answer. Only the leader can do that:
-    /// [`RequestError::leader`] names it. While there is none, this waits for one.
+    /// Proposes a command and waits for its result. Only the leader accepts proposals; on other
+    /// nodes, [`RequestError::leader`] names it. If there is no leader yet, this waits for one.
     ///
     /// # Errors
     ///
-    /// If the command is refused, or its outcome is unknown: see [`RequestError::may_be_applied`].
+    /// If the command is rejected or its outcome is unknown: see [`RequestError::may_be_applied`].
     pub fn propose(&self, command: impl Into<Command>) -> Result<S::Answer, RequestError> {
         let command = command.into();
         self.repeat(|| {
@@ -176,9 +176,9 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Proposes a command, and calls `done` with its answer, on a thread of the node: it must not
-    /// wait there. So an asynchronous program can wait without a thread, as in `examples/tokio.rs`.
-    /// Unlike [`propose`](Self::propose), this does not wait for a leader.
+    /// Proposes a command and calls `done` with the result. `done` runs on one of the node's
+    /// threads and must not block. This lets async programs wait without a thread: see
+    /// `examples/tokio.rs`. Unlike [`propose`](Self::propose), it does not wait for a leader.
     pub fn propose_then(
         &self,
         command: impl Into<Command>,
@@ -193,12 +193,12 @@ impl<S: StateMachine> Node<S> {
         self.submit(waiter, Call::Write(command));
     }
 
-    /// Reads the state with everything that was answered before this call, on any node. `read` runs
-    /// on a thread of the node, and commands wait for it.
+    /// Performs a linearizable read, on any node: it sees every command that completed before this
+    /// call. `read` runs on one of the node's threads, and delays commands while it runs.
     ///
     /// # Errors
     ///
-    /// If there is no leader, or it takes too long.
+    /// If there is no leader or the request times out.
     pub fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S) -> T + Send + 'static,
@@ -217,8 +217,8 @@ impl<S: StateMachine> Node<S> {
         })
     }
 
-    /// Reads the state like [`read`](Self::read), and calls `done` with the result, on a thread of
-    /// the node: it must not wait there. This does not wait for a leader.
+    /// Like [`read`](Self::read), but calls `done` with the result. `done` runs on one of the
+    /// node's threads and must not block. This does not wait for a leader.
     pub fn read_then<T>(
         &self,
         read: impl FnOnce(&S) -> T + Send + 'static,
@@ -227,11 +227,11 @@ impl<S: StateMachine> Node<S> {
         self.submit(reader(read, done), Call::Read(Query::Read));
     }
 
-    /// Reads the state of this node as it is: it may be behind.
+    /// Reads this node's local state, which may be stale.
     ///
     /// # Errors
     ///
-    /// If the node stops.
+    /// If the node is shutting down.
     pub fn read_local<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S) -> T + Send + 'static,
@@ -242,11 +242,11 @@ impl<S: StateMachine> Node<S> {
         received(&outcome)
     }
 
-    /// Returns how the node is: its role, the leader, its log, and its peers.
+    /// Returns the node's status: its role, the leader, its log and its peers.
     ///
     /// # Errors
     ///
-    /// If the node stops.
+    /// If the node is shutting down.
     pub fn status(&self) -> Result<Status, RequestError> {
         let (sender, outcome) = sync_channel(1);
         let waiter = Waiter::new(move |outcome: Outcome<'_, S>| {
@@ -260,15 +260,14 @@ impl<S: StateMachine> Node<S> {
         received(&outcome)
     }
 
-    /// Adds a new node: it gets all data, and has no vote yet. Start it with [`Settings::joins`],
-    /// before or after this call. Give it an id that no node of this cluster ever had.
+    /// Adds a learner: a node that receives all data but does not vote. Start it with
+    /// [`Settings::joins`], before or after this call. Its id must be new to this cluster.
     ///
-    /// Like all changes of the members, only the leader can do this, and it can be repeated after
-    /// an error.
+    /// Like all membership changes, this works only on the leader and is safe to retry.
     ///
     /// # Errors
     ///
-    /// If the change is refused, or its outcome is unknown. [`RequestError::IdInUse`] if a voter at
+    /// If the change is rejected or its outcome is unknown. [`RequestError::IdInUse`] if a voter at
     /// another address has this id.
     pub fn add_learner(&self, id: NodeId, member: impl Into<Member>) -> Result<(), RequestError> {
         // A node that has just started, or has just become the leader, may lack the latest members.
@@ -281,42 +280,41 @@ impl<S: StateMachine> Node<S> {
         self.change(&Call::ChangeMembers(MemberChange::AddLearner(id)))
     }
 
-    /// Gives a learner a vote, as soon as it has caught up.
+    /// Promotes a learner to a voter as soon as it has caught up.
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner), and if the node is still behind after
-    /// [`Settings::timeout`]: then repeat this later.
+    /// See [`add_learner`](Self::add_learner). Also fails if the learner is still behind after
+    /// [`Settings::timeout`]; retry later in that case.
     pub fn promote(&self, id: NodeId) -> Result<(), RequestError> {
         self.change(&Call::ChangeMembers(MemberChange::Promote(id)))
     }
 
-    /// Lets the learner `new` take over the vote of `old`, which leaves the cluster. This is the
-    /// way to replace a node that is down: there is never one voter more, of which another one
-    /// could fail.
+    /// Promotes the learner `new` and removes the voter `old` in one step. Use this to replace a
+    /// node that is down: the number of voters, and with it the quorum, never grows.
     ///
     /// # Errors
     ///
-    /// As [`promote`](Self::promote).
+    /// See [`promote`](Self::promote).
     pub fn replace(&self, old: NodeId, new: NodeId) -> Result<(), RequestError> {
         self.change(&Call::ChangeMembers(MemberChange::Replace { old, new }))
     }
 
-    /// Removes a member. Stop it then: a node that notices that it was removed ends its process
-    /// ([`Problem::Removed`](crate::Problem::Removed)).
+    /// Removes a member. Stop that node afterwards: once it notices its removal, it terminates its
+    /// process ([`Problem::Removed`](crate::Problem::Removed)).
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner), and if the other voters that run are no majority.
+    /// See [`add_learner`](Self::add_learner). Also fails if the cluster would lose its quorum.
     pub fn remove(&self, id: NodeId) -> Result<(), RequestError> {
         self.change(&Call::ChangeMembers(MemberChange::Remove(id)))
     }
 
-    /// Records where a member is now, or another context of it. All nodes connect to it there.
+    /// Updates a member's address or context. All nodes reconnect to the new address.
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner), and if it is no member.
+    /// See [`add_learner`](Self::add_learner). Also fails if the node is not a member.
     pub fn set_member(&self, id: NodeId, member: impl Into<Member>) -> Result<(), RequestError> {
         if !self.is_member(id)? {
             return Err(RequestError::Rejected(Rejection::UnknownMember { node: id }));
@@ -324,12 +322,12 @@ impl<S: StateMachine> Node<S> {
         self.record(id, &member.into(), false)
     }
 
-    /// Transfers leadership from this node to another voter: to the one that has most of the log if
-    /// none is given.
+    /// Transfers leadership from this node to the given voter, or by default to the most up-to-date
+    /// one.
     ///
     /// # Errors
     ///
-    /// If this node does not lead, or the other one does not take over in time.
+    /// If this node is not the leader, or the target does not take over in time.
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), RequestError> {
         self.change(&Call::TransferLeadership(to, Query::Transferred))
     }
@@ -377,7 +375,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Finishes the requests under way, hands leadership to another node, and stops.
+    /// Shuts down gracefully: finishes in-flight requests, transfers leadership, and stops.
     pub fn stop(self) {
         drop(self);
     }

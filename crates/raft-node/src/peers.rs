@@ -21,16 +21,16 @@ use crate::superseded::Superseded;
 /// The shortest time between two warnings that a peer refuses this node although it continues.
 const REFUSAL_PAUSE: Duration = Duration::from_mins(10);
 
-/// How a node connects to the others.
+/// Settings for the connections to peers.
 #[derive(Debug)]
 pub struct PeerSettings {
-    /// The listener for the other nodes.
+    /// The listener for connections from peers.
     pub listener: TcpListener,
-    /// The settings of the network.
+    /// The network configuration.
     pub network: raft_net_tcp::Config,
-    /// The feature level that this program knows: 0 for none.
+    /// The highest feature level that this program supports, or 0 for none.
     pub feature_level: u32,
-    /// The longest round trip for which the timeouts are suitable.
+    /// The maximum round-trip time that the timeouts allow for.
     pub longest_round_trip: Duration,
 }
 
@@ -152,7 +152,7 @@ impl AdmissionMonitor {
             }
         };
         if let Err(error) = thread::Builder::new().name("removed".into()).spawn(check) {
-            log::warn!("this node may not be a member any more, and cannot find out: {error}");
+            log::warn!("this node may no longer be a member, but cannot verify that: {error}");
         }
     }
 

@@ -7,62 +7,62 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_storage::thread::LogFailure;
 
-/// Something that an operator has to know. Its text is a sentence.
+/// A condition that the operator must know about. It displays as a full sentence.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Problem {
-    /// The log of the leader contradicts what this node knows to be committed: committed entries
-    /// are lost on some node.
+    /// The leader's log conflicts with entries that this node knows to be committed, so some node
+    /// has lost committed entries.
     Contradiction {
         /// The leader.
         leader: NodeId,
     },
-    /// The log cannot be written or read. Its content is unknown from here on.
+    /// The log cannot be written or read. Its contents are now unknown.
     LogFailed(LogFailure),
     /// The state cannot be stored or read.
     StateFailed(String),
     /// This file was removed, moved or replaced while it was in use.
     FileMissing(String),
-    /// Other nodes know this one with another data directory, so it may have lost what it
-    /// acknowledged there.
+    /// Other nodes know this node by a different data directory, so it may have lost writes that it
+    /// acknowledged.
     RefusedByMajority {
-        /// The node that refused this one last.
+        /// The last node to reject this one.
         peer: NodeId,
     },
-    /// This node has lost its data directory, and has founded a second cluster with the same id.
-    /// Its directory is [`Superseded`](crate::Superseded).
+    /// This node lost its data directory and bootstrapped a second cluster with the same id. Its
+    /// directory is [`Superseded`](crate::Superseded).
     EarlierFounding {
         /// A member of the first cluster.
         peer: NodeId,
     },
     /// This node was removed from the cluster.
     Removed {
-        /// The node that refused this one last.
+        /// The last node to reject this one.
         peer: NodeId,
     },
-    /// One node knows this one with another data directory; a majority knows this one.
+    /// One node knows this node by a different data directory, but a majority accepts it.
     RefusedByOne {
-        /// The node that refuses this one.
+        /// The node that rejects this one.
         peer: NodeId,
     },
-    /// This node is new, and another one belongs to another cluster.
+    /// This node is new, and a peer belongs to a different cluster.
     OtherCluster {
         /// The other node.
         peer: NodeId,
     },
-    /// A round trip to another node is so long that elections may never succeed.
+    /// The round-trip time to a peer is so long that elections may never succeed.
     DistantPeer {
         /// The other node.
         peer: NodeId,
-        /// The round trip that was measured.
+        /// The measured round-trip time.
         round_trip: Duration,
-        /// The longest one for which the timeouts of this node are suitable.
+        /// The maximum that this node's timeouts allow for.
         longest: Duration,
     },
 }
 
 impl Problem {
-    /// Returns true if the process ends: after this, every answer could be wrong.
+    /// Returns true if the process must exit, because any further response could be wrong.
     pub fn is_fatal(&self) -> bool {
         match self {
             Self::Contradiction { .. }
@@ -84,46 +84,45 @@ impl fmt::Display for Problem {
         match self {
             Self::Contradiction { leader } => write!(
                 f,
-                "the log of the leader, {leader}, contradicts what this node knows to be \
-                 committed: some node was started on lost or older data"
+                "the log of the leader, {leader}, conflicts with entries that this node knows to \
+                 be committed: some node was started with lost or outdated data"
             ),
             Self::LogFailed(failure) => write!(f, "the log failed: {failure}"),
-            Self::StateFailed(why) => write!(f, "the state cannot be kept: {why}"),
+            Self::StateFailed(why) => write!(f, "the state cannot be stored: {why}"),
             Self::FileMissing(file) => {
-                write!(f, "{file} was removed, moved or replaced while this node ran")
+                write!(f, "{file} was removed, moved or replaced while this node was running")
             }
             Self::RefusedByMajority { peer } => write!(
                 f,
-                "{peer} refuses this node, because it met it with another data directory: this \
-                 node may have acknowledged there what is missing here"
+                "{peer} rejects this node, because it knows it with another data directory: this \
+                 node may have lost writes that it acknowledged"
             ),
             Self::EarlierFounding { peer } => write!(
                 f,
-                "{peer} knows this node from an earlier founding of the cluster: this node has \
-                 lost its data directory, and founded a second cluster. Start it again to rejoin \
-                 the first one"
+                "{peer} knows this node from an earlier cluster: this node lost its data directory \
+                 and bootstrapped a second cluster. Restart it to rejoin the first one"
             ),
             Self::Removed { peer } => {
-                write!(f, "this node is no member any more, {peer} says")
+                write!(f, "this node is no longer a member, according to {peer}")
             }
             Self::RefusedByOne { peer } => write!(
                 f,
-                "{peer} refuses this node, because it met it with another data directory; a \
-                 majority knows this one"
+                "{peer} rejects this node, because it knows it with another data directory; a \
+                 majority accepts this one"
             ),
             Self::OtherCluster { peer } => {
-                write!(f, "{peer} belongs to another cluster than this new node")
+                write!(f, "{peer} belongs to a different cluster than this new node")
             }
             Self::DistantPeer { peer, round_trip, longest } => write!(
                 f,
-                "the round trip to {peer} takes up to {round_trip:?}, but the timeouts of this \
-                 node are suitable for {longest:?}: elections may never succeed"
+                "the round trip to {peer} takes up to {round_trip:?}, but this node's timeouts \
+                 allow for only {longest:?}: elections may never succeed"
             ),
         }
     }
 }
 
-/// Tells the operator of problems, and ends the process after a fatal one.
+/// Reports problems to the operator, and terminates the process after a fatal one.
 #[derive(Clone)]
 pub struct ProblemHandler(Arc<dyn Fn(&Problem) + Send + Sync>);
 
@@ -159,10 +158,10 @@ impl Default for ProblemHandler {
     fn default() -> Self {
         Self::new(|problem| {
             if problem.is_fatal() {
-                log::error!("{problem}; this process ends at once");
+                log::error!("{problem}; exiting immediately");
                 // Without a logger, the process would end without a word.
                 if !log::log_enabled!(log::Level::Error) {
-                    eprintln!("{problem}; this process ends at once");
+                    eprintln!("{problem}; exiting immediately");
                 }
             } else {
                 log::warn!("{problem}");

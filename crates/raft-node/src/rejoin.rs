@@ -57,7 +57,7 @@ const MOST_QUESTIONS: u32 = 240;
 /// new one.
 pub(crate) const FIRST_BOOTS: u64 = 1 << 19;
 
-/// A member that returns without its data directory.
+/// Restores a member that has lost its data directory.
 #[derive(Debug)]
 pub struct Rejoin {
     dir: PathBuf,
@@ -67,13 +67,12 @@ pub struct Rejoin {
 }
 
 impl Rejoin {
-    /// Begins the return of a member if it `is_wanted` and there is no log yet, or if an earlier
-    /// one was interrupted. Returns `None` if there is nothing to do. `state_file` must not exist
-    /// without a log.
+    /// Begins a rejoin if it `is_wanted` and there is no log yet, or resumes an interrupted one.
+    /// Returns `None` if there is nothing to do. `state_file` must not exist without a log.
     ///
     /// # Errors
     ///
-    /// If there is no other member, the directory holds a state without a log, or the disk fails.
+    /// If there is no other member, the directory has a state file but no log, or the disk fails.
     pub fn begin(
         dir: &Path,
         state_file: &Path,
@@ -86,7 +85,7 @@ impl Rejoin {
         }
         let disk = FileDisk::create(dir)?;
         if !is_under_way && raft_storage::identity(&disk)?.is_some() {
-            info!("{} holds a log: there is nothing to rejoin for", dir.display());
+            info!("{} already contains a log: no need to rejoin", dir.display());
             return Ok(None);
         }
         if !has_peers {
@@ -102,35 +101,35 @@ impl Rejoin {
         Ok(Some(Self { dir: dir.to_owned(), disk, address: String::new() }))
     }
 
-    /// Returns true if an earlier return was interrupted.
+    /// Returns true if an earlier rejoin was interrupted.
     pub fn is_unfinished(dir: &Path) -> bool {
         // If the marker cannot be checked, the normal start fails for the same reason and reports
         // it.
         dir.join(MARKER).exists()
     }
 
-    /// Sets the address at which the other members reach this node, which may be a new one.
+    /// Sets the address at which the other members reach this node. It may have changed.
     #[must_use]
     pub fn reached_at(self, address: impl Into<String>) -> Self {
         Self { address: address.into(), ..self }
     }
 
-    /// Returns the disk, which has no log yet, or that of an attempt which was interrupted late.
+    /// Returns the disk. It has no log yet, unless an earlier attempt was interrupted near the end.
     pub fn disk(&self) -> &FileDisk {
         &self.disk
     }
 
-    /// Asks all other members, and creates the log of a node that recovers. They have
-    /// `answer_timeout` to answer. `network` has the settings of the network, whose data directory
-    /// is added, and `feature_level` is the one that this program knows.
+    /// Contacts all other members and creates a log in the recovering state. They must respond
+    /// within `answer_timeout`. `network` is the network configuration, to which the data directory
+    /// is added, and `feature_level` is the highest level that this program supports.
     ///
-    /// The members may have changed since `network` was configured. `later_peers` gets the client
-    /// address of each member that is reached. If it learns more there than before, it returns all
-    /// other members with their addresses, and those have to answer.
+    /// The membership may have changed since `network` was configured. `later_peers` is called with
+    /// the client address of each member reached. If it finds a newer membership there, it returns
+    /// all other members with their addresses, and those must respond.
     ///
     /// # Errors
     ///
-    /// If a member refuses this node, or does not answer in time, or the disk fails.
+    /// If a member rejects this node or does not respond in time, or the disk fails.
     pub fn finish(
         self,
         options: &raft_storage::Options,
@@ -153,7 +152,7 @@ impl Rejoin {
         durable_fs::sync_directory(&dir)?;
         warn!(
             "this node rejoins in term {term}: it gets all data from the other members, and does \
-             not vote until it has everything"
+             not vote until it has caught up"
         );
         Ok(())
     }
@@ -315,22 +314,22 @@ impl Answers {
     }
 }
 
-/// Why a member cannot return.
+/// The reason why a member cannot rejoin.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum RejoinError {
-    /// The directory has a state without a log.
+    /// The directory has a state file but no log.
     StateIsThere {
-        /// The file of the state.
+        /// The state file.
         file: PathBuf,
     },
     /// The cluster has no other member from which the node could get its data.
     Alone,
-    /// Some members did not answer.
+    /// Some members did not respond.
     Unanswered {
-        /// The members without an answer.
+        /// The members that did not respond.
         silent: Vec<NodeId>,
-        /// How long they had.
+        /// How long this node waited.
         timeout: Duration,
     },
     /// A member is connected to another process with the id of this node.
@@ -338,12 +337,12 @@ pub enum RejoinError {
         /// The member.
         peer: NodeId,
     },
-    /// This node is not among the members.
+    /// This node is not a member.
     NoMember {
-        /// The member that knows it.
+        /// The member that reported this.
         peer: NodeId,
     },
-    /// A member refused this node.
+    /// A member rejected this node.
     Refused {
         /// The member.
         peer: NodeId,
@@ -354,7 +353,7 @@ pub enum RejoinError {
     Log(OpenError),
     /// The network cannot be started.
     Network(StartError),
-    /// A system call has failed.
+    /// A system call failed.
     Io(io::Error),
 }
 
@@ -381,8 +380,7 @@ impl fmt::Display for RejoinError {
         match self {
             Self::StateIsThere { file } => write!(
                 f,
-                "a member that returns needs an empty data directory, but it contains {} without \
-                 a log",
+                "rejoining requires an empty data directory, but it contains {} without a log",
                 file.display()
             ),
             Self::Alone => write!(f, "there is no other member to get the data from"),
@@ -391,20 +389,20 @@ impl fmt::Display for RejoinError {
                 let silent = silent.join(", ");
                 write!(
                     f,
-                    "a member returns only with an answer from every other one, but {silent} did \
-                     not answer within {timeout:?}"
+                    "rejoining requires a response from every other member, but {silent} did not \
+                     respond within {timeout:?}"
                 )
             }
             Self::InUse { peer } => write!(
                 f,
-                "{peer} is connected to another process with this node id: stop that one, or give \
-                 this node its own id"
+                "{peer} is connected to another process with this node id: stop that process, or \
+                 give this node its own id"
             ),
             Self::NoMember { peer } => write!(
                 f,
-                "{peer} does not have this node among the members: it can only join with a new id"
+                "{peer} does not list this node as a member: it can only join with a new id"
             ),
-            Self::Refused { peer, refusal } => write!(f, "{peer} refused this node: {refusal}"),
+            Self::Refused { peer, refusal } => write!(f, "{peer} rejected this node: {refusal}"),
             Self::Log(error) => error.fmt(f),
             Self::Network(error) => error.fmt(f),
             Self::Io(error) => write!(f, "a system call failed: {error}"),

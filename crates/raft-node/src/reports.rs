@@ -4,7 +4,8 @@ use raft_core::Index;
 
 use crate::replica::ClusterVersion;
 
-/// What the event loop knows of the state. It gets reports of larger steps, not of every entry.
+/// Tracks what the event loop has been told about the state. Progress is reported in steps, not for
+/// every entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Reports {
     stored: Index,
@@ -12,7 +13,7 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// Starts with a state whose version the loop knows.
+    /// Creates a tracker for a state whose version the event loop already knows.
     pub fn new(version: ClusterVersion) -> Self {
         Self { stored: Index::ZERO, version }
     }
@@ -34,7 +35,7 @@ impl Reports {
         })
     }
 
-    /// A snapshot has replaced the state, and the loop knows where it ends.
+    /// Records that a snapshot replaced the state, and that the event loop knows its last index.
     pub fn replaced(&mut self, stored: Index) {
         self.stored = stored;
     }

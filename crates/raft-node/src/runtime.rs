@@ -8,8 +8,8 @@ use raft_net_tcp::SnapshotSender;
 
 use crate::replica::{Application, ApplyWork, ClusterVersion};
 
-/// Carries out the effects of the replica. The thread of the event loop calls it, so no method may
-/// wait for a disk or a socket.
+/// Executes the replica's effects. It is called on the event loop thread, so no method may block on
+/// a disk or a socket.
 pub trait Runtime<A: Application>: Debug + Send {
     /// Sends a message to another node.
     fn send(&self, message: Message);
@@ -21,7 +21,7 @@ pub trait Runtime<A: Application>: Debug + Send {
     fn compact(&self, upto: Index);
     /// Deletes the files that the log keeps for reuse, to free disk space.
     fn free_log_room(&self);
-    /// Discards the snapshot that has arrived.
+    /// Discards the received snapshot.
     fn discard_snapshot(&self);
     /// Sets the feature level and timeline that connections to other nodes must agree on.
     fn follow_cluster(&self, cluster: ClusterVersion);
@@ -29,10 +29,10 @@ pub trait Runtime<A: Application>: Debug + Send {
     fn follow_peers(&self, peers: BTreeMap<NodeId, String>);
     /// Queues work for the apply thread.
     fn apply(&self, work: ApplyWork<A>);
-    /// Answers requests that have failed.
+    /// Sends error responses for failed requests.
     fn fail(&self, failures: Vec<(A::Waiter, A::Error)>);
-    /// Returns the sender of snapshots, so that the loop can follow their progress. Without one,
-    /// their rate does not adapt to writes, and the core's time limit for them applies.
+    /// Returns the snapshot sender, so that the loop can track transfers. Without one, the transfer
+    /// rate does not adapt to the write load, and the core's timeout for snapshots applies.
     fn snapshot_sender(&self) -> Option<SnapshotSender> {
         None
     }

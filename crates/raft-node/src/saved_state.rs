@@ -219,7 +219,9 @@ impl StateReader {
         let (header, _): (Header, _) = codec::decode(&header).map_err(invalid)?;
         let (version, term, index, voters, outgoing, learners, records) = header;
         if version != VERSION {
-            return Err(invalid(format!("it has format {version}, and this program reads 1")));
+            return Err(invalid(format!(
+                "it has format {version}, but this program supports only format 1"
+            )));
         }
         let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
         let cluster = ClusterConfig {
@@ -257,7 +259,7 @@ impl StateReader {
             (END, length) => {
                 let length: u64 = codec::decode_all(length).map_err(invalid)?;
                 if length != self.length_bytes {
-                    return Err(invalid("a part of it is missing"));
+                    return Err(invalid("part of it is missing"));
                 }
                 self.is_over = true;
             }
@@ -286,7 +288,7 @@ fn next_frame(frames: &mut FrameReader, file: &mut impl Read) -> io::Result<Vec<
     while frame.is_none() {
         frame = frames.next_frame().map_err(invalid)?.map(<[u8]>::to_vec);
         if frame.is_none() && frames.fill(file)? == 0 {
-            return Err(invalid("it ends early"));
+            return Err(invalid("it is truncated"));
         }
     }
     Ok(frame.unwrap_or_default())
@@ -369,7 +371,7 @@ impl StateFile {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 SnapshotError::NoRoom { file: self.incoming(), source: Arc::new(error) }
             }
-            _ => SnapshotError::Refused(format!("the snapshot cannot be taken in: {error}")),
+            _ => SnapshotError::Refused(format!("the snapshot cannot be received: {error}")),
         }
     }
 }

@@ -17,47 +17,47 @@ use crate::startup::seed;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The name of the cluster, the same on every node: nodes of other clusters are refused.
+    /// The cluster name. It must be the same on every node; nodes of other clusters are rejected.
     pub cluster: String,
-    /// The id of this node, which is one of the members.
+    /// The id of this node, which must be one of the members.
     pub id: NodeId,
-    /// All members with their addresses (`host:port`). The first start of a cluster decides who
-    /// belongs to it, so every node needs the same ones. Later, [`Node`](crate::Node) changes them.
-    /// An address here is tried besides the recorded one, so nodes can start at new addresses: each
-    /// needs its own, and that of one running member.
+    /// All members with their addresses (`host:port`). The first start of a cluster sets its
+    /// membership, so every node needs the same list. Later changes go through
+    /// [`Node`](crate::Node). These addresses are tried in addition to the recorded ones, so nodes
+    /// can move: each needs its own address and that of one running member.
     pub members: BTreeMap<NodeId, Member>,
     /// The data directory. It is created if it does not exist.
     pub dir: PathBuf,
-    /// The listener for the other nodes. Without one, the node listens at its own address. A node
-    /// that [rejoins](Self::rejoins) closes it, and listens at the same address again.
+    /// The listener for peers. By default, the node listens on its own address. A node that
+    /// [rejoins](Self::rejoins) closes the listener and binds the same address again.
     pub listener: Option<TcpListener>,
-    /// This node is new in a cluster that runs: another one adds it with
-    /// [`add_learner`](crate::Node::add_learner). At later starts, this has no effect.
+    /// Whether this node joins a running cluster, where the leader adds it with
+    /// [`add_learner`](crate::Node::add_learner). Ignored on later starts.
     pub joins: bool,
-    /// This node has lost its data directory, and gets everything from the others: see
-    /// [`Rejoin`](crate::Rejoin). If there is a log, this has no effect. A node finds that out by
-    /// itself if another member runs.
+    /// Whether this node has lost its data directory and must recover from its peers: see
+    /// [`Rejoin`](crate::Rejoin). Ignored if there is a log. A node detects this automatically if
+    /// another member is running.
     pub rejoins: bool,
-    /// How long a request waits for its outcome: 5 seconds.
+    /// The request timeout. Default: 5 seconds.
     pub timeout: Duration,
-    /// The time between two heartbeats of a leader: 50 milliseconds.
+    /// The interval between a leader's heartbeats. Default: 50 milliseconds.
     pub heartbeat_interval: Duration,
-    /// The shortest and the longest wait without a leader before an election: 150 and 300
-    /// milliseconds. Nodes that are far from each other need more.
+    /// The minimum and maximum election timeout. Default: 150 and 300 milliseconds. Increase it if
+    /// the latency between nodes is high.
     pub election_timeout: (Duration, Duration),
-    /// How much of the log is kept for nodes that are behind: 10 000 commands, or 1 GiB.
+    /// How much of the log is kept for lagging nodes. Default: 10 000 commands, or 1 GiB.
     pub log_retention: LogRetention,
-    /// The state is saved when the commands since the last time take more than this, and more than
-    /// the state itself: 16 MiB.
+    /// A snapshot is saved once the commands since the last one exceed both this size and the size
+    /// of the state. Default: 16 MiB.
     pub save_after_bytes: u64,
-    /// Tells the operator of problems: in the log of the process. After a
-    /// [fatal](crate::Problem::is_fatal) one, the process ends.
+    /// Reports problems to the operator, by default in the process's log. After a
+    /// [fatal](crate::Problem::is_fatal) problem, the process exits.
     pub problems: ProblemHandler,
 }
 
 impl Settings {
-    /// Returns the default settings of node `id`, which has its data in `dir`. The members have
-    /// their addresses, or a [`Member`].
+    /// Returns the default settings for node `id`, with its data in `dir`. Each member is given as
+    /// an address or a [`Member`].
     pub fn new<M: Into<Member>>(
         cluster: impl Into<String>,
         id: u64,

@@ -9,46 +9,46 @@ use raft_core::{BootError, NodeId};
 use crate::rejoin::RejoinError;
 use crate::startup::OpenLogError;
 
-/// Why a node does not start.
+/// The reason why a node failed to start.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The node is not among the members.
+    /// The node is not in the member list.
     NoMember(NodeId),
-    /// It cannot listen at its address.
+    /// The node cannot listen on its address.
     Listen {
         /// The address.
         address: String,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The log cannot be used.
     Log(OpenLogError),
     /// The saved state cannot be read.
     State {
-        /// Its file.
+        /// The state file.
         file: PathBuf,
-        /// What is wrong.
+        /// The underlying error.
         source: io::Error,
     },
-    /// There is no saved state up to the beginning of the log.
+    /// No saved state reaches the beginning of the log.
     StateMissing {
-        /// Its file.
+        /// The state file.
         file: PathBuf,
     },
-    /// The node cannot return without its data directory.
+    /// The node cannot rejoin after losing its data directory.
     Rejoin(RejoinError),
-    /// The node has founded a second cluster after it lost its data directory, and clients have
-    /// written to that: see [`Superseded`](crate::Superseded).
+    /// The node bootstrapped a second cluster after it lost its data directory, and clients have
+    /// written to that cluster: see [`Superseded`](crate::Superseded).
     Superseded {
         /// The file that marks the directory.
         marker: PathBuf,
     },
-    /// The core refuses the settings, or what the log holds.
+    /// The core rejects the settings or the contents of the log.
     Core(BootError),
-    /// The network cannot be started, or the system refuses a thread.
+    /// The network cannot be started, or a thread cannot be spawned.
     Network(raft_net_tcp::StartError),
-    /// Another system call has failed.
+    /// Another system call failed.
     Io(io::Error),
 }
 
@@ -56,30 +56,30 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoMember(id) => {
-                write!(f, "{id} is not among the members: add it to them, with its address")
+                write!(f, "{id} is not in the member list: add it, with its address")
             }
-            Self::Listen { address, source } => write!(f, "cannot listen at {address}: {source}"),
+            Self::Listen { address, source } => write!(f, "cannot listen on {address}: {source}"),
             Self::Log(error) => error.fmt(f),
             Self::State { file, source } => {
                 write!(f, "the state in {} cannot be read: {source}", file.display())
             }
             Self::StateMissing { file } => write!(
                 f,
-                "{} does not hold the state up to the beginning of the log: put the right file \
-                 back; or, if all other nodes run, let this node rejoin with an empty directory",
+                "{} does not reach the beginning of the log: restore the right file or, if all \
+                 other nodes are running, let this node rejoin with an empty directory",
                 file.display()
             ),
             Self::Rejoin(error) => error.fmt(f),
             Self::Superseded { marker } => write!(
                 f,
-                "this data directory belongs to a second founding of the cluster, and holds \
-                 writes that the first one lacks: move it away to rejoin the first cluster; or \
-                 stop that cluster for good, and remove {}",
+                "this data directory belongs to a second cluster with the same id, and holds \
+                 writes that the first one lacks: move it away to rejoin the first cluster, or \
+                 stop that cluster permanently and remove {}",
                 marker.display()
             ),
             Self::Core(error) => error.fmt(f),
             Self::Network(error) => error.fmt(f),
-            Self::Io(error) => write!(f, "a system call failed at the start: {error}"),
+            Self::Io(error) => write!(f, "a system call failed during startup: {error}"),
         }
     }
 }

@@ -5,23 +5,23 @@ use std::fmt;
 use raft_core::{Boot, ClusterConfig, HardState, NodeId, Position};
 use raft_storage::{Damage, FileDisk, Log, OpenError, Options, Recovered, RepairError, Repaired};
 
-/// A log that was opened.
+/// An open log.
 #[derive(Debug)]
 pub struct OpenedLog {
     /// The log.
     pub log: Log<FileDisk>,
-    /// What it holds.
+    /// The state recovered from it.
     pub recovered: Recovered,
-    /// What was done to it, if it was damaged.
+    /// The repair that was made, if the log was corrupt.
     pub repaired: Option<Repaired>,
 }
 
-/// Opens the log. Repairs a damaged log if the cluster has other members: they send the lost
+/// Opens the log. Repairs a corrupt log if the cluster has other members: they resend the lost
 /// entries, and this node does not vote until it has them.
 ///
 /// # Errors
 ///
-/// If the log is damaged and there is no other member, or it cannot be opened.
+/// If the log cannot be opened, or is corrupt and there is no other member.
 pub fn open_log(
     disk: &FileDisk,
     options: &Options,
@@ -41,8 +41,8 @@ pub fn open_log(
     Ok(OpenedLog { log, recovered, repaired })
 }
 
-/// Returns the initial state of the core, from a log, and from a state that holds everything up to
-/// `applied`, with these members.
+/// Returns the core's initial state, given a recovered log and a state machine that has applied
+/// everything up to `applied` and has these members.
 pub fn boot(recovered: &Recovered, members: ClusterConfig, applied: Position) -> Boot {
     let mut boot = recovered.boot(members, applied);
     // The node may have installed a snapshot right after the first message of a new leader, and
@@ -61,11 +61,11 @@ pub fn seed(node: NodeId) -> u64 {
     RandomState::new().hash_one(node.get())
 }
 
-/// Why a log cannot be opened.
+/// The reason why a log cannot be opened.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum OpenLogError {
-    /// It is damaged, and there is no other member to get the lost entries from.
+    /// It is corrupt, and there is no other member to recover the lost entries from.
     Damaged(Damage),
     /// It cannot be opened.
     Open(OpenError),

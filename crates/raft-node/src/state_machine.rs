@@ -2,37 +2,37 @@
 
 use std::io::{self, Read, Write};
 
-/// A state that is kept in memory, and is the same on every node: each applies the same commands in
-/// the same order.
+/// An in-memory state machine. It is identical on every node, because each applies the same
+/// commands in the same order.
 ///
-/// So [`apply`](Self::apply) must depend on nothing but the state and the command: no clock, no
-/// random numbers, no order of a `HashMap`. The proposer of a command puts such values into it.
-/// Applying may happen again after a restart, to a state that was saved earlier.
+/// [`apply`](Self::apply) must therefore be deterministic: it may not depend on a clock, random
+/// numbers or the iteration order of a `HashMap`. The proposer puts such values into the command.
+/// After a restart, commands may be replayed on top of the last saved state.
 pub trait StateMachine: Sized + Send + 'static {
-    /// The answer to a command.
+    /// The result of a command.
     type Answer: Send + 'static;
 
-    /// Applies a committed command. Its proposer gets the answer.
+    /// Applies a committed command. The result is returned to the proposer.
     fn apply(&mut self, command: &[u8]) -> Self::Answer;
 
-    /// Applies several commands, and returns their answers in the same order. Implement it to share
+    /// Applies several commands, and returns their results in the same order. Implement it to share
     /// work between them.
     fn apply_batch(&mut self, commands: &[&[u8]]) -> Vec<Self::Answer> {
         commands.iter().map(|command| self.apply(command)).collect()
     }
 
-    /// Writes the whole state. Commands wait meanwhile. The node calls it when the log since the
-    /// last time has become as large as the state, so that the log can be cut.
+    /// Writes a snapshot of the whole state. Commands wait until it returns. The node calls it when
+    /// the log since the last snapshot has grown as large as the state, to allow compaction.
     ///
     /// # Errors
     ///
-    /// Those of `file`.
+    /// If writing to `file` fails.
     fn save(&self, file: &mut impl Write) -> io::Result<()>;
 
-    /// Reads the state that [`save`](Self::save) has written, on this node or on another one.
+    /// Reads a snapshot that [`save`](Self::save) wrote, on this node or another.
     ///
     /// # Errors
     ///
-    /// Those of `file`, and if it has another content.
+    /// If reading from `file` fails or its contents are invalid.
     fn restore(file: &mut impl Read) -> io::Result<Self>;
 }

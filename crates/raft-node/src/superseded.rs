@@ -21,12 +21,12 @@ const MARKER: &str = "superseded";
 /// The size of one read of the log.
 const READ_BYTES: usize = 1 << 20;
 
-/// A data directory that was created for a member of a cluster which existed before.
+/// A data directory that was bootstrapped although its node belonged to an existing cluster.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Superseded {
-    /// The file that marks the directory. An operator who wants to keep the later cluster stops the
-    /// earlier one, and removes this file.
+    /// The file that marks the directory. To keep the later cluster, the operator stops the earlier
+    /// one and removes this file.
     pub marker: PathBuf,
     /// The address of a member of the earlier cluster, if it is known.
     pub contact: Option<String>,
@@ -63,8 +63,9 @@ impl Superseded {
         Ok(Some(Self { marker, contact, dir: dir.to_owned() }))
     }
 
-    /// Removes the log and `state_file`, unless the log holds a command that `is_of_client`, or may
-    /// have held one. Returns whether the directory is now ready for a [`Rejoin`](crate::Rejoin).
+    /// Removes the log and `state_file`, unless the log holds or may have held a command for which
+    /// `is_of_client` is true. Returns whether the directory is now ready for a
+    /// [`Rejoin`](crate::Rejoin).
     ///
     /// # Errors
     ///

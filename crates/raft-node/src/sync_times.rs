@@ -10,7 +10,7 @@ use raft_core::Index;
 /// The number of batches that are remembered: those of about a second at full speed.
 const MAX_BATCHES: usize = 4096;
 
-/// The latest batches of the log, each with the time to write and sync it.
+/// The most recent log batches, each with the time it took to write and sync.
 #[derive(Debug, Default)]
 pub struct SyncTimes(Mutex<VecDeque<(RangeInclusive<Index>, Duration)>>);
 
@@ -23,7 +23,7 @@ impl SyncTimes {
         batches.push_back((entries, took));
     }
 
-    /// Returns the time of the batch with this entry, if it is among the latest ones.
+    /// Returns the sync time of the batch that contains this entry, if it is recent enough.
     pub fn of(&self, index: Index) -> Option<Duration> {
         let batches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // From the end, because a later leader may have replaced the entry.

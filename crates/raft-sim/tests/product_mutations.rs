@@ -131,7 +131,7 @@ fn mistakes_with_members_and_addresses_are_noticed() {
         let rule = match name {
             "joiner-replays-log" => "the same commands lead to the same state",
             "voter-id-reused" => "a member is recorded at its own address",
-            _ => "a cluster goes on when all faults are over",
+            _ => "the cluster makes progress once the faults stop",
         };
         mutations::select(Some(name));
         // Without a mistake, the tests of `raft-node-sim` pass these seeds.

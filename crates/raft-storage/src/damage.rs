@@ -4,51 +4,51 @@ use std::fmt;
 
 pub use crate::sector::BadSector;
 
-/// A part of the log that no crash explains: the medium, or another program, changed it.
+/// Log corruption that a crash cannot explain: the storage medium or another program changed it.
 ///
 /// Entries that this node has acknowledged may be lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// The file, with its directory.
+    /// The path of the file.
     pub file: String,
-    /// The offset of the damage, in bytes.
+    /// The byte offset of the corruption.
     pub offset_bytes: u64,
-    /// The fault at that place.
+    /// What is wrong at that offset.
     pub fault: Fault,
 }
 
-/// The fault at a place of the log.
+/// A kind of log corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A sector that is neither unwritten nor as it was written.
+    /// A sector that is neither unwritten nor intact.
     Sector(BadSector),
-    /// Intact sectors that are not a valid record at this place.
+    /// Intact sectors that do not form a valid record at this offset.
     Record {
-        /// Which rule is broken.
+        /// The violated rule.
         rule: &'static str,
     },
-    /// An intact first sector that is not a valid beginning of this segment.
+    /// An intact first sector that is not a valid header for this segment.
     Segment {
-        /// Which rule is broken.
+        /// The violated rule.
         rule: &'static str,
     },
-    /// A record is missing that was durable, as a later record shows.
+    /// A record is missing, although a later record shows that it was durable.
     Lost {
         /// The number of the missing record.
         record: u64,
         /// The number of the later record.
         witness: u64,
     },
-    /// The log ends too early: the `witness` file names a later record as durable.
+    /// The log is truncated: the `witness` file names a later record as durable.
     CutShort {
-        /// The last record that is left.
+        /// The last remaining record.
         last: u64,
         /// The record that was durable.
         durable: u64,
     },
-    /// A written sector after the end of the log, where nothing can have been written.
+    /// A written sector beyond the end of the log, where nothing can have been written.
     BehindTheEnd,
-    /// The file has a size that no segment of this log has.
+    /// The file's size is not valid for a segment of this log.
     WrongSize {
         /// Its size in bytes.
         size_bytes: u64,
@@ -61,21 +61,21 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sector(bad) => bad.fmt(f),
-            Self::Record { rule } => write!(f, "the record here cannot be ours: {rule}"),
-            Self::Segment { rule } => write!(f, "the segment here cannot be ours: {rule}"),
+            Self::Record { rule } => write!(f, "invalid record: {rule}"),
+            Self::Segment { rule } => write!(f, "invalid segment: {rule}"),
             Self::Lost { record, witness } => write!(
                 f,
-                "record {record} was durable and is gone; record {witness}, written later, is \
-                 still there"
+                "record {record} was durable but is missing; the later record {witness} is still \
+                 there"
             ),
             Self::CutShort { last, durable } => write!(
                 f,
-                "the log ends after record {last}, and the witness file says that record \
-                 {durable} was durable"
+                "the log ends after record {last}, but the witness file says that record {durable} \
+                 was durable"
             ),
-            Self::BehindTheEnd => write!(f, "something was written behind the end of the log"),
+            Self::BehindTheEnd => write!(f, "data was written beyond the end of the log"),
             Self::WrongSize { size_bytes } => {
-                write!(f, "a size of {size_bytes} bytes, which no segment of this log has")
+                write!(f, "invalid segment size of {size_bytes} bytes")
             }
             Self::MissingFile => write!(f, "the file is missing"),
         }

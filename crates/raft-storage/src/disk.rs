@@ -46,8 +46,8 @@ pub trait Disk: Clone + Debug + Send + 'static {
     /// If the directory or the file cannot be written.
     fn create(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Whether a file of this name exists and, if `open` is given, is the same file. The default,
-    /// for a disk that cannot check this, returns true.
+    /// Returns true if a file with this name exists and, if `open` is given, is that same file. The
+    /// default implementation, for disks that cannot check, returns true.
     ///
     /// # Errors
     ///
@@ -56,7 +56,7 @@ pub trait Disk: Clone + Debug + Send + 'static {
         Ok(true)
     }
 
-    /// Renames a file, and replaces an existing one of the new name.
+    /// Renames a file, replacing any existing file with the new name.
     ///
     /// # Errors
     ///
@@ -70,14 +70,14 @@ pub trait Disk: Clone + Debug + Send + 'static {
     /// If there is no such file, or the directory cannot be written.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes all names durable.
+    /// Syncs the directory, making all file names durable.
     ///
     /// # Errors
     ///
-    /// If the disk refuses.
+    /// If an I/O error occurs.
     fn sync_directory(&self) -> io::Result<()>;
 
-    /// Takes the lock of this name for this process.
+    /// Acquires the named lock for this process.
     ///
     /// # Errors
     ///
@@ -85,11 +85,11 @@ pub trait Disk: Clone + Debug + Send + 'static {
     /// cannot be created.
     fn lock(&self, name: &str) -> io::Result<Self::Lock>;
 
-    /// Returns a random number. It distinguishes a log from an earlier one whose sectors may still
-    /// be on the same medium.
+    /// Returns a random number. It distinguishes a log from an earlier one whose stale sectors may
+    /// still be on the same medium.
     fn unique_number(&self) -> u64;
 
-    /// Returns the name of a file with its directory, for messages.
+    /// Returns the path of a file, for messages.
     fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.directory())
     }
@@ -98,7 +98,7 @@ pub trait Disk: Clone + Debug + Send + 'static {
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Reading only, as for inspection.
+    /// Read-only, for inspection.
     Read,
     /// Reading and writing.
     Write,
@@ -110,27 +110,27 @@ pub trait DiskFile: Debug + Send + 'static {
     ///
     /// # Errors
     ///
-    /// If the disk refuses.
+    /// If an I/O error occurs.
     fn size_bytes(&self) -> io::Result<u64>;
 
     /// Fills `bytes` with the contents at `offset_bytes`.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::UnexpectedEof`] if the file ends before; others if the disk refuses.
+    /// [`io::ErrorKind::UnexpectedEof`] if the file is too short, or any other I/O error.
     fn read_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()>;
 
     /// Writes all of `bytes` at `offset_bytes`. The file grows if necessary.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::StorageFull`] or [`io::ErrorKind::QuotaExceeded`] if there is no space.
-    /// Then any of the sectors may be written, and nothing else has changed. Other errors if the
-    /// disk refuses.
+    /// [`io::ErrorKind::StorageFull`] or [`io::ErrorKind::QuotaExceeded`] if the disk is full; any
+    /// of the sectors may then have been written, but nothing else has changed. Or any other I/O
+    /// error.
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()>;
 
-    /// Reserves space for this many bytes, if the file system can do that without writing them. A
-    /// later write may fail all the same.
+    /// Preallocates this many bytes, if the file system can do so without writing them. A later
+    /// write may still fail.
     ///
     /// # Errors
     ///
@@ -139,9 +139,9 @@ pub trait DiskFile: Debug + Send + 'static {
         Ok(())
     }
 
-    /// Gives the file blocks of its own, so that overwriting it needs no more space. Blocks that it
-    /// shares with other files, as after `cp` on XFS, are copied. Returns `false` if the file
-    /// system copies every overwritten block, and may find no space for that.
+    /// Gives the file its own blocks, so that overwriting it needs no more space. Blocks shared
+    /// with other files, as after `cp` on XFS, are copied. Returns `false` on a copy-on-write file
+    /// system, where any overwrite may run out of space.
     ///
     /// # Errors
     ///
@@ -154,6 +154,6 @@ pub trait DiskFile: Debug + Send + 'static {
     ///
     /// # Errors
     ///
-    /// If the disk refuses. The data may then be lost, even if a later call succeeds.
+    /// If an I/O error occurs. The data may then be lost, even if a later call succeeds.
     fn sync(&self) -> io::Result<()>;
 }

@@ -11,14 +11,14 @@ use crate::damage::Damage;
 /// Why a log could not be opened. Nothing was changed.
 #[derive(Debug)]
 pub enum OpenError {
-    /// The operating system refused.
+    /// An I/O error occurred.
     Io(IoError),
     /// Another process has the log open.
     Locked {
         /// The directory.
         directory: String,
     },
-    /// The directory is that of another node.
+    /// The directory belongs to another node.
     OtherNode {
         /// The directory.
         directory: String,
@@ -31,23 +31,23 @@ pub enum OpenError {
     OtherCluster {
         /// The directory.
         directory: String,
-        /// The description of that cluster when it was founded.
+        /// The description with which that cluster was created.
         founded_as: String,
         /// The current description of the cluster.
         cluster: String,
     },
-    /// The directory was written by another version of the format.
+    /// The directory was written with another format version.
     OtherVersion {
         /// The file that names the version.
         file: String,
         /// The version it names.
         version: u32,
     },
-    /// The `meta` file, which names the owner, is damaged.
+    /// The `meta` file, which names the owner, is corrupt.
     DamagedMeta {
         /// The file.
         file: String,
-        /// The rule that it breaks.
+        /// The violated rule.
         rule: &'static str,
     },
     /// There is a log, but its `meta` file is missing.
@@ -55,9 +55,9 @@ pub enum OpenError {
         /// The file.
         file: String,
     },
-    /// [`Options`](crate::Options) that no log can have.
+    /// The [`Options`](crate::Options) are invalid.
     BadOption {
-        /// The wrong value, and the allowed ones.
+        /// A message with the invalid value and the allowed range.
         sentence: String,
     },
 }
@@ -80,35 +80,34 @@ impl fmt::Display for OpenError {
             Self::Io(error) => error.fmt(f),
             Self::Locked { directory } => write!(
                 f,
-                "{directory} is in use by another process: stop that one, or give this node a \
-                 directory of its own"
+                "{directory} is in use by another process: stop that process, or give this node \
+                 its own directory"
             ),
             Self::OtherNode { directory, owner, node } => write!(
                 f,
                 "{directory} belongs to node {owner}, not to node {node}: start it as {owner}, or \
-                 give {node} a directory of its own"
+                 give {node} its own directory"
             ),
             Self::OtherCluster { directory, founded_as, cluster } => write!(
                 f,
-                "{directory} belongs to the cluster founded as '{founded_as}', not to '{cluster}': \
-                 start with the members it was founded with, or give this node a directory of its \
-                 own"
+                "{directory} belongs to the cluster created as '{founded_as}', not to '{cluster}': \
+                 start with the original members, or give this node its own directory"
             ),
             Self::OtherVersion { file, version } => write!(
                 f,
-                "{file} is of format version {version}, and this program reads version {}: start \
-                 the program that wrote it",
+                "{file} has format version {version}, but this program supports version {}: use \
+                 the release that wrote it",
                 crate::segment::VERSION
             ),
             Self::DamagedMeta { file, rule } => write!(
                 f,
-                "{file} is damaged ({rule}), so it cannot be told whose log this is: restore that \
-                 file from a copy, or replace this node by a new one with another id"
+                "{file} is damaged ({rule}), so the owner of this log is unknown: restore that \
+                 file from a copy, or replace this node with a new one that has a new id"
             ),
             Self::MissingMeta { file } => write!(
                 f,
-                "{file} is missing, but there are log files beside it: restore that file from a \
-                 copy, or replace this node by a new one with another id"
+                "{file} is missing, but the directory contains log files: restore that file from a \
+                 copy, or replace this node with a new one that has a new id"
             ),
             Self::BadOption { sentence } => write!(f, "{sentence}"),
         }
@@ -124,14 +123,14 @@ impl std::error::Error for OpenError {
     }
 }
 
-/// An operation that the operating system refused.
+/// A failed I/O operation.
 #[derive(Clone, Debug)]
 pub struct IoError {
-    /// The operation, to follow "cannot".
+    /// The operation, phrased to follow "cannot".
     pub action: &'static str,
     /// The file or directory.
     pub object: String,
-    /// The error of the operating system.
+    /// The underlying I/O error.
     pub source: Arc<io::Error>,
 }
 
@@ -156,18 +155,18 @@ impl IoError {
     fn advice(&self) -> &'static str {
         match self.source.kind() {
             io::ErrorKind::PermissionDenied => {
-                ": let this user write there, or choose another place"
+                ": grant this user write access, or choose another location"
             }
-            io::ErrorKind::ReadOnlyFilesystem => ": choose a place that can be written",
+            io::ErrorKind::ReadOnlyFilesystem => ": choose a writable location",
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                ": make room on this disk, then start again"
+                ": free some disk space, then restart"
             }
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
-                ": name a directory, not a file"
+                ": specify a directory, not a file"
             }
-            io::ErrorKind::NotFound => ": check the name",
-            io::ErrorKind::StaleNetworkFileHandle => ": put the right file back, then start again",
-            _ => ": check the disk, then start again",
+            io::ErrorKind::NotFound => ": check the path",
+            io::ErrorKind::StaleNetworkFileHandle => ": restore the right file, then restart",
+            _ => ": check the disk, then restart",
         }
     }
 }
@@ -184,37 +183,37 @@ impl std::error::Error for IoError {
     }
 }
 
-/// Why a write failed. Every error except [`WriteError::NoSpace`] is final: the log takes no more
-/// writes, and every call returns the first error. Data that a failed sync has lost is not written
-/// by any later sync.
+/// Why a write failed. Every error except [`WriteError::NoSpace`] is permanent: the log accepts no
+/// more writes, and every call returns the first error, because a later sync does not write the
+/// data that a failed one lost.
 #[derive(Clone, Debug)]
 pub enum WriteError {
-    /// The operating system refused.
+    /// An I/O error occurred.
     Io(IoError),
-    /// The write does not fit the log: a mistake of the caller. Nothing of its batch is
-    /// acknowledged.
+    /// The write does not follow from the log, which is a bug in the caller. Nothing in its batch
+    /// is acknowledged.
     Malformed {
-        /// Which rule it breaks.
+        /// The violated rule.
         rule: &'static str,
     },
-    /// The write is larger than the largest record.
+    /// The write exceeds the maximum record size.
     TooLarge {
-        /// How large, in bytes.
+        /// Its size in bytes.
         bytes: usize,
         /// The limit, in bytes.
         limit: usize,
     },
-    /// The disk has no room for another segment, or, where files are copied on write, none to write
-    /// over this one. This alone is not final: nothing is lost, and what was not written may be
-    /// appended again.
+    /// There is no disk space for another segment or, on a copy-on-write file system, for
+    /// overwriting this one. This is the only transient error: nothing is lost, and the remaining
+    /// writes may be retried.
     NoSpace {
-        /// How many of the writes are durable, from the first on. The log holds none of the others;
-        /// after a crash some may be there, as after any write that was cut short.
+        /// The number of leading writes that are durable. The log holds none of the others, but
+        /// some may reappear after a crash, as with any torn write.
         written: usize,
-        /// What the operating system said.
+        /// The underlying I/O error.
         error: IoError,
     },
-    /// The log was damaged when it was opened; it can be read, not written.
+    /// The log was corrupt when it was opened, and is read-only.
     Damaged(Damage),
 }
 
@@ -228,9 +227,9 @@ impl fmt::Display for WriteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(error) | Self::NoSpace { error, .. } => error.fmt(f),
-            Self::Malformed { rule } => write!(f, "a write that does not fit the log: {rule}"),
+            Self::Malformed { rule } => write!(f, "invalid log write: {rule}"),
             Self::TooLarge { bytes, limit } => {
-                write!(f, "a write of {bytes} bytes, above the limit of {limit}: split it")
+                write!(f, "a write of {bytes} bytes exceeds the limit of {limit}: split it")
             }
             Self::Damaged(damage) => damage.fmt(f),
         }
@@ -252,16 +251,16 @@ impl std::error::Error for WriteError {
 pub enum ReadError {
     /// The log does not have the first requested entry.
     NotInLog {
-        /// The first index asked for.
+        /// The first index requested.
         first: Index,
         /// The log begins right after this index.
         start: Index,
         /// The last index of the log.
         last: Index,
     },
-    /// The operating system refused.
+    /// An I/O error occurred.
     Io(IoError),
-    /// The entries are no longer as they were written.
+    /// The entries are corrupt.
     Damaged(Damage),
     /// An earlier write failed.
     Failed(WriteError),
@@ -278,11 +277,12 @@ impl fmt::Display for ReadError {
         match self {
             Self::NotInLog { first, start, last } => write!(
                 f,
-                "entry {first} is not in the log, which has those after {start} up to {last}"
+                "entry {first} is not in the log, which holds the entries after {start} up to \
+                 {last}"
             ),
             Self::Io(error) => error.fmt(f),
             Self::Damaged(damage) => damage.fmt(f),
-            Self::Failed(error) => write!(f, "the log stopped when a write failed: {error}"),
+            Self::Failed(error) => write!(f, "the log stopped after a failed write: {error}"),
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::error::OpenError;
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// A directory of the file system. Only its user can read the files that the log creates.
+/// A directory in the file system. The files that the log creates are readable only by their owner.
 #[derive(Clone, Debug)]
 pub struct FileDisk {
     directory: Arc<PathBuf>,
@@ -22,14 +22,14 @@ pub struct FileDisk {
 
 impl FileDisk {
     /// Opens the directory at `path`. Creates it durably if necessary, with its parents. On btrfs,
-    /// new files in it are overwritten in place, not copied on write.
+    /// new files in it are overwritten in place, without copy-on-write.
     ///
     /// # Errors
     ///
-    /// If it cannot be created, or the name belongs to something else.
+    /// If it cannot be created, or the path is not a directory.
     pub fn create(path: impl Into<PathBuf>) -> Result<Self, OpenError> {
         let path = path.into();
-        let failed = |error| OpenError::io("make the directory", &path.display(), error);
+        let failed = |error| OpenError::io("create the directory", &path.display(), error);
         create_durably(&path).map_err(failed)?;
         #[cfg(target_os = "linux")]
         write_in_place(&path);

@@ -1,4 +1,4 @@
-//! Prints a log for people, record by record. It only reads, and needs no lock.
+//! Prints a log in human-readable form, record by record. It only reads, and needs no lock.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ use crate::scan::{ScanResult, Visitor, examine, segment_numbers};
 use crate::sector::Place;
 use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name};
 
-/// Prints the log in `disk` to `out`: one line for each record, the damage with the readable
+/// Prints the log in `disk` to `out`: one line for each record, any corruption with the readable
 /// records after it, and a summary. Returns the result that opening the log would return.
 ///
 /// # Errors
@@ -25,7 +25,7 @@ pub fn inspect<D: Disk>(disk: &D, out: &mut dyn Write) -> Result<Recovered, Insp
     let meta = Meta::read(disk)?.ok_or_else(|| InspectError::NoLog { file: disk.path(FILE) })?;
     writeln!(
         out,
-        "log of node {} in cluster {:016x}, founded as '{}'",
+        "log of node {} in cluster {:016x}, created as '{}'",
         meta.identity.node, meta.identity.cluster, meta.description
     )?;
     let mut printer = Printer { collector: Collector::default(), out, records: 0, failed: None };
@@ -38,7 +38,7 @@ pub fn inspect<D: Disk>(disk: &D, out: &mut dyn Write) -> Result<Recovered, Insp
     if let Some(torn) = &recovered.torn {
         writeln!(
             out,
-            "{:>10}  a write that was cut short, {} bytes of room; nobody was told of it",
+            "{:>10}  torn write, occupying {} bytes; it was never acknowledged",
             torn.offset_bytes, torn.length_bytes
         )?;
     }
@@ -86,7 +86,7 @@ impl fmt::Display for InspectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoLog { file } => {
-                write!(f, "there is no log: {file} does not exist; name the directory of a log")
+                write!(f, "there is no log: {file} does not exist; specify a log directory")
             }
             Self::Open(error) => error.fmt(f),
             Self::Output(error) => write!(f, "cannot print the log: {error}"),
@@ -137,7 +137,7 @@ fn print_segment(header: &SegmentHeader, out: &mut dyn Write) -> io::Result<()> 
     let size_bytes = Place::new(0, header.sectors).offset_bytes();
     writeln!(
         out,
-        "\n{}: {size_bytes} bytes, begun after record {} and entry {}",
+        "\n{}: {size_bytes} bytes, starts after record {} and entry {}",
         file_name(header.number),
         header.tail.sequence,
         header.tail.last
@@ -163,7 +163,7 @@ fn print_record(
     };
     let HardState { term, vote, recovering, .. } = header.hard_state;
     let recovering = if recovering { "  recovering" } else { "" };
-    let anew = format!("  log begins anew after {}", header.prev);
+    let anew = format!("  log restarts after {}", header.prev);
     let reset = if header.is_reset { &anew } else { "" };
     writeln!(
         out,
@@ -202,7 +202,7 @@ fn print_after_damage<D: Disk>(
             let found = reader.record(at, &mut payload).map_err(failed)?;
             at += match found {
                 ReadOutcome::Record { header, sectors, .. } => {
-                    let remark = format!("  intact, behind the damage, {}", file_name(number));
+                    let remark = format!("  intact, after the damage, {}", file_name(number));
                     print_record(Place::new(number, at), &header, &remark, out)?;
                     sectors
                 }
@@ -220,7 +220,7 @@ fn print_summary(recovered: &Recovered, records: u64, out: &mut dyn Write) -> io
     let recovering = if hard_state.recovering { ", recovering from damage" } else { "" };
     let verdict = match &recovered.damage {
         None => "sound".to_owned(),
-        Some(Damage { .. }) => "DAMAGED; the figures are those before the damage".to_owned(),
+        Some(Damage { .. }) => "DAMAGED; the figures cover the part before the damage".to_owned(),
     };
     writeln!(
         out,

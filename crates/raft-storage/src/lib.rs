@@ -1,32 +1,32 @@
-//! A write-ahead log for Raft on files, and its recovery.
+//! A file-based write-ahead log for Raft, with crash recovery.
 //!
-//! One promise: **everything that the log has acknowledged survives any crash, and if the storage
-//! medium loses it all the same, the log reports that.** The log never takes damage for a write
-//! that a crash cut short, because it checks sector by sector:
+//! It makes one guarantee: **everything that the log has acknowledged survives any crash, and if
+//! the storage medium loses it anyway, the log reports that.** It never mistakes corruption for a
+//! torn write, because it checks each sector:
 //!
-//! * Every sector of 512 bytes has a checksum of its own. It is good, unwritten or bad. A crash
-//!   leaves good and unwritten sectors; a bad one is damage.
-//! * Batches are synced one after the other, and every record names the last one that was durable
-//!   when it was written. A missing record that a later one calls durable is damage.
-//! * Opening a damaged log does not write to it, truncate it or clean it up. [`Recovered::damage`]
-//!   describes the damage and its place in one sentence. The node decides how to go on. If it can
-//!   get the lost entries from its peers, [`repair()`] sets the damaged files aside and lets the
-//!   node start as a recovering one ([`HardState::recovering`](raft_core::HardState)).
-//! * Term and vote are stored twice, in the log and in a file of their own, because no other node
+//! - Every 512-byte sector has its own checksum, and is good, unwritten or bad. A crash leaves good
+//!   and unwritten sectors; a bad one is corruption.
+//! - Batches are synced in order, and every record names the last one that was durable when it was
+//!   written. A missing record that a later one calls durable is corruption.
+//! - Opening a corrupt log does not modify, truncate or clean it up. [`Recovered::damage`] says
+//!   what is wrong and where, and the node decides how to proceed. If it can get the lost entries
+//!   from its peers, [`repair()`] sets the corrupt files aside and marks the node as recovering
+//!   ([`HardState::recovering`](raft_core::HardState)).
+//! - The term and vote are stored twice, in the log and in a separate file, because no other node
 //!   could restore them.
-//! * A full disk is not a failed write. The log notices it before it acknowledges anything: when it
+//! - A full disk is not a failed write. The log detects it before acknowledging anything: when it
 //!   creates the next file or, on a copy-on-write file system, when it overwrites one. It reports
-//!   that ([`Log::room`]), goes on with a reserve, and waits.
+//!   the condition ([`Log::room`]), continues with reserved space, and waits.
 //!
-//! The modules, from the bytes up: `sector` (the unit that a disk writes whole), `record` (one
+//! The modules, from the bytes up: `sector` (the unit that a disk writes atomically), `record` (one
 //! [`Write`](raft_core::Write)), `segment` (one file), `log_tail` (the state that the next record
-//! has to continue), `scan` (where the log ends, and whether it is damaged), `open` (cleaning up
-//! after a crash), `hard_state_copy` (the second copy of term and vote), `repair` (setting damage
-//! aside), `writer` (batches), `preallocation` and `preallocated_segments` (files created ahead of
-//! use), `room` (space on a full disk), `index` and `log` (reading back). `queue` orders requests,
-//! `work` carries them out, and [`thread`] does so on a thread of its own, with one sync for all
-//! queued writes. [`inspect`](mod@inspect) prints a log for people, [`verify()`] only checks it,
-//! and [`MemoryLog`] is for tests. `docs/format.md` describes every byte.
+//! has to continue), `scan` (where the log ends, and whether it is corrupt), `open` (cleaning up
+//! after a crash), `hard_state_copy` (the second copy of term and vote), `repair` (setting corrupt
+//! files aside), `writer` (batches), `preallocation` and `preallocated_segments` (files created
+//! ahead of use), `room` (space on a full disk), `index` and `log` (reading back). `queue` orders
+//! requests, `work` executes them, and [`thread`] does so on a dedicated thread, with group commit.
+//! [`inspect`](mod@inspect) prints a log, [`verify()`] only checks it, and [`MemoryLog`] is for
+//! tests. `docs/format.md` describes every byte.
 //!
 //! ```
 //! use raft_core::{Entries, Entry, HardState, Index, NodeId, Payload, PersistId, Position, Term};
@@ -52,8 +52,8 @@
 //! # }
 //! ```
 //!
-//! Not in this crate: it does not restore lost entries (peers do), stores no snapshots, cannot tell
-//! an emptied disk from a new one, and knows no state machine.
+//! This crate does not restore lost entries (peers do), store snapshots, distinguish a wiped disk
+//! from a new one, or know about state machines.
 
 mod damage;
 mod disk;

@@ -20,11 +20,11 @@ use crate::writer::Writer;
 /// A Raft log on a disk.
 ///
 /// Guarantees:
-/// 1. After [`Log::append`] returns `Ok`, all its writes survive a loss of power.
-/// 2. A write is either whole or absent, and never present without the writes before it.
+/// 1. After [`Log::append`] returns `Ok`, all its writes survive a power loss.
+/// 2. A write is atomic, and is never present without the writes before it.
 /// 3. A batch is written only after the batch before it was synced.
 /// 4. After a failure, nothing more is written, and every call returns that failure. A full disk is
-///    not a failure: a refused write was not acknowledged, and may be appended again.
+///    not a failure: a rejected write was not acknowledged, and may be retried.
 /// 5. [`Log::read`] returns the entries that were appended, or an error.
 #[derive(Debug)]
 pub struct Log<D: Disk> {
@@ -41,8 +41,8 @@ impl<D: Disk> Log<D> {
     /// Opens the log in `disk`, or creates one if there is none. Returns it with a summary of its
     /// contents.
     ///
-    /// A damaged log is left unchanged. [`Recovered::damage`] describes the damage, and only the
-    /// intact entries can be read.
+    /// A corrupt log is left unchanged. [`Recovered::damage`] describes the corruption, and only
+    /// the intact entries can be read.
     ///
     /// # Errors
     ///
@@ -52,8 +52,8 @@ impl<D: Disk> Log<D> {
         open::open(disk, options)
     }
 
-    /// Returns the id of this log, a random number that is chosen when the log is created. It is
-    /// lost together with the log. So a node that lost its log has another id than before.
+    /// Returns the id of this log, a random number chosen when the log is created. A node that has
+    /// lost its log therefore has a different id afterwards.
     pub fn id(&self) -> u64 {
         self.meta.identity.log
     }
@@ -63,9 +63,9 @@ impl<D: Disk> Log<D> {
     ///
     /// # Errors
     ///
-    /// [`WriteError::NoSpace`] says how many of the writes are durable; the others may be appended
-    /// again. Any other error is final. After a restart, some of the writes may be there, and the
-    /// log takes no more of them. The process should end.
+    /// [`WriteError::NoSpace`] says how many of the writes are durable; the others may be retried.
+    /// Any other error is permanent: the log accepts no more writes, and the process should exit.
+    /// Some of the writes may be present after a restart.
     pub fn append(&mut self, writes: &[Write]) -> Result<(), WriteError> {
         let end = self.writer.as_mut().map_err(|error| error.clone())?;
         let appended = end.append(&mut self.index, writes);
@@ -87,13 +87,14 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Returns how much more the log can take. A log that takes no writes reports ample room.
+    /// Returns how much disk space the log has left. A log that accepts no writes reports ample
+    /// space.
     pub fn room(&self) -> Room {
         self.writer.as_ref().map_or(Room::Ample, Writer::room)
     }
 
-    /// Tries again to create the files for which there was no space. Call it regularly while the
-    /// [room](Log::room) is not ample; otherwise it does nothing.
+    /// Retries creating the files for which there was no disk space. Call it regularly while
+    /// [`Log::room`] is not ample; otherwise it does nothing.
     pub fn look_for_room(&mut self) {
         if let Ok(writer) = &mut self.writer {
             writer.preallocated.look_for_room();
@@ -106,8 +107,8 @@ impl<D: Disk> Log<D> {
     ///
     /// # Errors
     ///
-    /// If the log does not have the entry at `first`, if the operating system refuses, if the
-    /// entries are damaged, or after a failed write.
+    /// If the entry at `first` is not in the log, an I/O error occurs, the entries are corrupt, or
+    /// an earlier write failed.
     pub fn read(
         &mut self,
         first: Index,
@@ -159,7 +160,7 @@ impl<D: Disk> Log<D> {
             ReadOutcome::Record { header, .. } => header,
             ReadOutcome::Bad(sector, fault) => return Err(damaged(sector, fault)),
             ReadOutcome::Nothing | ReadOutcome::Torn => {
-                let rule = "sectors of it have gone back to unwritten";
+                let rule = "some of its sectors have reverted to unwritten";
                 return Err(damaged(place.sector, Fault::Record { rule }));
             }
         };
@@ -187,14 +188,14 @@ impl<D: Disk> Log<D> {
     /// committed and no longer needed. Up to four of the segments are recycled, the others are
     /// deleted.
     ///
-    /// Safe against a crash at any moment. The `meta` file first names the new first segment, then
-    /// the earlier ones are removed, and the next start removes any that a crash left. If the disk
-    /// has no space for a new `meta` file, the reserve is removed to make some. If there is no
-    /// reserve either, nothing is removed this time.
+    /// This is crash-safe. The `meta` file first names the new first segment, then the earlier ones
+    /// are removed, and the next start removes any that a crash left. If the disk has no space for
+    /// a new `meta` file, the reserve is removed to make some. If there is no reserve either,
+    /// nothing is removed this time.
     ///
     /// # Errors
     ///
-    /// Like [`Log::append`]; an error is final.
+    /// See [`Log::append`]; an error is permanent.
     pub fn compact(&mut self, upto: Index) -> Result<(), WriteError> {
         self.writer.as_ref().map_err(Clone::clone)?;
         let first = self.meta.first_segment;
@@ -220,31 +221,31 @@ impl<D: Disk> Log<D> {
             return Ok(true);
         }
         let released = preallocated.release_reserve();
-        if released.map_err(|error| IoError::new("tidy up", &self.disk.directory(), error))? {
+        if released.map_err(|error| IoError::new("clean up", &self.disk.directory(), error))? {
             return Ok(open::remove_before(&self.disk, &mut self.meta, segment, preallocated)?);
         }
         Ok(false)
     }
 
-    /// Deletes the segments that wait to be recycled, to free their space for other files. Segments
-    /// that are cut off later are recycled again.
+    /// Deletes the segments waiting to be recycled, to free disk space for other files. Segments
+    /// that are compacted later are recycled again.
     ///
     /// # Errors
     ///
-    /// If the operating system refuses; an error is final.
+    /// If an I/O error occurs; the error is permanent.
     pub fn free_room(&mut self) -> Result<(), WriteError> {
         let writer = self.writer.as_mut().map_err(|error| error.clone())?;
         let freed = writer.preallocated.remove_recycled();
-        let freed = freed.map_err(|error| IoError::new("tidy up", &self.disk.directory(), error));
+        let freed = freed.map_err(|error| IoError::new("clean up", &self.disk.directory(), error));
         self.stop_on_error(freed)
     }
 
     /// Checks that the files of the log still exist. A write to a deleted file succeeds, but the
-    /// data is lost when the process ends. Call it every few seconds; it reads no data.
+    /// data is lost when the process exits. Call it every few seconds; it reads no data.
     ///
     /// # Errors
     ///
-    /// If a file was removed, moved or replaced. The log then takes no more writes.
+    /// If a file was removed, moved or replaced. The log then accepts no more writes.
     pub fn check_files(&mut self) -> Result<(), WriteError> {
         let writer = self.writer.as_ref().map_err(Clone::clone)?;
         let current = (file_name(writer.segment.number), Some(&writer.segment.file));

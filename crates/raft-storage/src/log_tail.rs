@@ -45,17 +45,20 @@ impl LogTail {
             (header.durable < header.sequence, "it claims that later records were durable"),
             (
                 header.is_reset || header.prev.index <= self.last.index,
-                "entries are missing before its first one",
+                "there is a gap before its first entry",
             ),
             (header.prev.index >= self.commit, "it replaces committed entries"),
             (
                 header.is_reset || header.entries > 0 || header.prev == self.last,
-                "it names another last entry",
+                "its last entry does not match",
             ),
-            (header.last().term >= header.prev.term, "its terms go down"),
-            (vote_continues(self.hard_state, header.hard_state), "it takes back a term or a vote"),
-            (header.last().term <= header.hard_state.term, "its entries are of a later term"),
-            (header.hard_state.boots >= self.hard_state.boots, "it takes back a start of the node"),
+            (header.last().term >= header.prev.term, "its terms decrease"),
+            (vote_continues(self.hard_state, header.hard_state), "it reverts a term or a vote"),
+            (
+                header.last().term <= header.hard_state.term,
+                "its entries have a higher term than its hard state",
+            ),
+            (header.hard_state.boots >= self.hard_state.boots, "it decreases the boot count"),
             (header.commit <= header.last().index, "it commits entries that do not exist"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {

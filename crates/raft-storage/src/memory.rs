@@ -5,7 +5,7 @@ use raft_core::{Entries, Entry, HardState, Index, Position, Write};
 use crate::error::{ReadError, WriteError};
 use crate::recovery::Recovered;
 
-/// A log in memory, which is lost when it is dropped.
+/// An in-memory log, which is lost when it is dropped.
 ///
 /// To simulate a restart, call [`MemoryLog::recovered`] and continue with the same log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl MemoryLog {
     ///
     /// # Errors
     ///
-    /// If a write does not fit the log. The writes before it are appended.
+    /// If a write does not follow from the log. The writes before it are appended.
     pub fn append(&mut self, writes: &[Write]) -> Result<(), WriteError> {
         for write in writes {
             if let Some(start) = write.reset {
@@ -63,7 +63,7 @@ impl MemoryLog {
     }
 
     fn replace_from(&mut self, first: Index, entries: &Entries) -> Result<(), WriteError> {
-        let outside = WriteError::Malformed { rule: "its first entry is outside of the log" };
+        let outside = WriteError::Malformed { rule: "its first entry is outside the log" };
         let kept = first.prev().get().checked_sub(self.start.index.get());
         let kept = kept.and_then(|kept| usize::try_from(kept).ok()).ok_or(outside.clone())?;
         let prev = match kept.checked_sub(1) {
@@ -71,7 +71,7 @@ impl MemoryLog {
             Some(last) => self.entries.get(last).ok_or(outside)?.at,
         };
         if !entries.follows(prev) {
-            return Err(WriteError::Malformed { rule: "its entries do not follow each other" });
+            return Err(WriteError::Malformed { rule: "its entries are not consecutive" });
         }
         self.entries.truncate(kept);
         self.entries.extend_from_slice(entries);
@@ -112,7 +112,7 @@ impl MemoryLog {
     ///
     /// # Errors
     ///
-    /// None; the result type is that of [`Log::compact`](crate::Log::compact).
+    /// Never; the signature matches [`Log::compact`](crate::Log::compact).
     pub fn compact(&mut self, upto: Index) -> Result<(), WriteError> {
         let gone = self.entries.partition_point(|entry| entry.at.index <= upto);
         if let Some(last) = self.entries.drain(..gone).next_back() {

@@ -78,7 +78,7 @@ impl Meta {
             return damaged("it is too short");
         }
         if u64_at(bytes, 0) != MAGIC || wire::checksum(&bytes[..12]) != u32_at(bytes, 12) {
-            return damaged("its beginning does not match its checksum");
+            return damaged("its header does not match its checksum");
         }
         match u32_at(bytes, 8) {
             VERSION => {}
@@ -99,7 +99,7 @@ impl Meta {
                 first_segment: u32_at(bytes, 40),
                 description: description.to_owned(),
             }),
-            _ => damaged("its text is not what it says"),
+            _ => damaged("its description is invalid"),
         }
     }
 

@@ -76,13 +76,13 @@ fn writer<D: Disk>(
         // Only a copy-on-write file system needs space to overwrite a file. The reserve is large
         // enough for this, and is created again later.
         let freed = remove_reserve(disk);
-        freed.map_err(|error| OpenError::io("tidy up", &disk.directory(), error))?;
+        freed.map_err(|error| OpenError::io("clean up", &disk.directory(), error))?;
         rewritten = rewrite_tail(&segment.file, scanned);
     }
     rewritten.map_err(|error| OpenError::io("sync", &disk.path(&name), error))?;
     let hard_state_copy = open_hard_state_copy(disk, meta, scanned, copy)?;
     let (segment_sectors, reserve_sectors) = (options.segment_sectors(), options.reserve_sectors());
-    let failed = |error| OpenError::io("tidy up", &disk.directory(), error);
+    let failed = |error| OpenError::io("clean up", &disk.directory(), error);
     let ready = remove_leftovers(disk, meta, scanned).map_err(failed)?;
     let found =
         ExistingFiles { ready, reserve: find_reserve(disk, reserve_sectors).map_err(failed)? };
@@ -94,7 +94,7 @@ fn writer<D: Disk>(
         found,
         in_background,
     )
-    .map_err(|error| OpenError::io("make files ahead of use in", &disk.directory(), error))?;
+    .map_err(|error| OpenError::io("preallocate files in", &disk.directory(), error))?;
     Ok(Writer {
         disk: disk.clone(),
         identity: meta.identity,
@@ -122,7 +122,7 @@ fn open_hard_state_copy<D: Disk>(
         return HardStateCopyWriter::open(disk, log_id, copy);
     }
     let path = disk.path(hard_state_copy::FILE);
-    log::warn!("{path} was missing or damaged and is made again; the log itself is sound");
+    log::warn!("{path} was missing or damaged and has been recreated; the log itself is intact");
     let (segment, hard_state) = (scanned.end.segment, tail.hard_state);
     let copy =
         HardStateCopy { durable: tail.sequence, segment, hard_state, ..HardStateCopy::default() };
@@ -169,7 +169,7 @@ pub(crate) fn check_identity<D: Disk>(
 /// copy of the hard state. Anything else belongs to a log that has lost its `meta` file, and must
 /// not be overwritten.
 fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
-    let failed = |error| OpenError::io("make a log in", &disk.directory(), error);
+    let failed = |error| OpenError::io("create a log in", &disk.directory(), error);
     let first = file_name(FIRST_SEGMENT);
     if hard_state_copy::shows_earlier_use(disk).map_err(failed)? {
         return Err(OpenError::MissingMeta { file: disk.path(meta::FILE) });

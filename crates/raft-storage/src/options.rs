@@ -13,8 +13,9 @@ pub struct Options {
     pub node_id: NodeId,
     /// The cluster that the node belongs to.
     pub cluster_id: u64,
-    /// The cluster in words, as its founding members. It is stored when the log is created, and
-    /// shown when another cluster tries to open the log. At most [`MAX_DESCRIPTION_BYTES`].
+    /// A human-readable description of the cluster, such as its initial members. It is stored when
+    /// the log is created, and shown when another cluster tries to open the log. At most
+    /// [`MAX_DESCRIPTION_BYTES`].
     pub description: String,
     /// The size of a segment in bytes: a multiple of 512, from [`Options::MIN_SEGMENT_BYTES`] to
     /// [`Options::MAX_SEGMENT_BYTES`]. A larger record gets a larger segment.
@@ -23,15 +24,15 @@ pub struct Options {
     /// a multiple of 512 from [`Options::MIN_SEGMENT_BYTES`] to [`Options::MAX_SEGMENT_BYTES`], or
     /// 0 for none.
     pub reserve_bytes: u64,
-    /// Whether a thread creates segments ahead of use. Without it they are created when they are
-    /// needed, which keeps tests deterministic.
+    /// Whether a background thread preallocates segments. Otherwise they are created on demand,
+    /// which keeps tests deterministic.
     pub background: bool,
 }
 
 impl Options {
-    /// The smallest segment: 1 KiB.
+    /// The minimum segment size: 1 KiB.
     pub const MIN_SEGMENT_BYTES: u64 = 1 << 10;
-    /// The largest segment: 1 GiB.
+    /// The maximum segment size: 1 GiB.
     pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
     /// The default size of a segment: 16 MiB.
     pub const DEFAULT_SEGMENT_BYTES: u64 = 16 << 20;
@@ -59,22 +60,21 @@ impl Options {
         let size = self.segment_bytes;
         if !is_possible(size) {
             return bad(format!(
-                "a segment of {size} bytes is not possible: choose a multiple of 512 from {min} \
-                 to {max}"
+                "invalid segment size of {size} bytes: choose a multiple of 512 from {min} to \
+                 {max}"
             ));
         }
         let size = self.reserve_bytes;
         if size != 0 && !is_possible(size) {
             return bad(format!(
-                "a reserve of {size} bytes is not possible: choose a multiple of 512 from {min} \
-                 to {max}, or 0 for none"
+                "invalid reserve size of {size} bytes: choose a multiple of 512 from {min} to \
+                 {max}, or 0 for none"
             ));
         }
         let length = self.description.len();
         if length > MAX_DESCRIPTION_BYTES {
             return bad(format!(
-                "the description of the cluster has {length} bytes: shorten it to \
-                 {MAX_DESCRIPTION_BYTES}"
+                "the cluster description has {length} bytes: shorten it to {MAX_DESCRIPTION_BYTES}"
             ));
         }
         Ok(())

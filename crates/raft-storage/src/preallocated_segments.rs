@@ -413,7 +413,7 @@ fn warn_unless_full<D: Disk>(disk: &D, job: Job, error: &io::Error) {
     };
     // The log reports a full disk itself, once.
     if !is_full(error) {
-        log::warn!("cannot make {path} ahead of use: {error}; will try when it is needed");
+        log::warn!("cannot preallocate {path}: {error}; will retry when it is needed");
     }
 }
 

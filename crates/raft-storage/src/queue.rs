@@ -10,11 +10,11 @@ use raft_core::{ReadLog, Write};
 
 use crate::thread::LogRequest;
 
-/// Requests that wait for a log.
+/// A queue of log requests.
 ///
-/// 1. Requests leave the queue in the order in which they came, except for reads that overtake.
-/// 2. A read overtakes if no waiting write changes anything up to its last entry. So it returns the
-///    same entries as in its regular place.
+/// 1. Requests leave the queue in arrival order, except that reads may overtake writes.
+/// 2. A read overtakes only if no queued write changes anything up to its last entry, so its result
+///    is the same either way.
 #[derive(Debug, Default)]
 pub struct LogQueue {
     in_turn: VecDeque<LogRequest>,

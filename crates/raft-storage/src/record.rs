@@ -41,7 +41,7 @@ use crate::sector::{self, Place, SECTOR_BYTES};
 /// The size of a record's header.
 pub(crate) const HEADER_BYTES: usize = 96;
 
-/// The largest payload of one record: 256 MiB. With the default limits of raft-core, a node writes
+/// The maximum payload of one record: 256 MiB. With the default limits of raft-core, a node writes
 /// less than a third of it.
 pub const MAX_PAYLOAD_BYTES: usize = 256 << 20;
 
@@ -100,10 +100,7 @@ impl Header {
         };
         let rules = [
             (u32_at(content, 0) == MAGIC, "no record begins here"),
-            (
-                flags & !(HARD_STATE_FLAGS | IS_RESET) == 0,
-                "it has flags that this version does not know",
-            ),
+            (flags & !(HARD_STATE_FLAGS | IS_RESET) == 0, "it has unknown flags"),
             (header.payload_bytes as usize <= MAX_PAYLOAD_BYTES, "its payload is too large"),
             (header.prev.index.get() < u64::MAX - u64::from(u32::MAX), "its index is too large"),
             (header.entries > 0 || header.payload_bytes == 0, "it has a payload without entries"),
@@ -315,7 +312,7 @@ pub(crate) fn decode_metas<'p>(
         let (meta, behind) =
             codec::decode::<EntryMeta>(rest).map_err(|_| "its entries cannot be decoded")?;
         if meta.term < term {
-            return Err("the terms of its entries go down");
+            return Err("the terms of its entries decrease");
         }
         term = meta.term;
         commands_bytes += meta.command_bytes();
@@ -323,10 +320,10 @@ pub(crate) fn decode_metas<'p>(
         rest = behind;
     }
     if term != header.last_term.get() {
-        return Err("its last entry is of another term than it says");
+        return Err("the term of its last entry does not match its header");
     }
     if commands_bytes != rest.len() {
-        return Err("its commands are longer or shorter than it says");
+        return Err("the length of its commands does not match its metadata");
     }
     Ok((metas, rest))
 }

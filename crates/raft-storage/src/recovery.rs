@@ -13,10 +13,10 @@ use crate::scan::{ScanResult, Visitor};
 use crate::sector::{Place, offset_bytes};
 use crate::segment::{SegmentHeader, file_name};
 
-/// The contents of a log when it was opened. All of it is durable, unless the log is damaged.
+/// The contents of a log when it was opened. All of it is durable, unless the log is corrupt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// The latest durable term, vote and count of starts.
+    /// The latest durable term, vote and boot count.
     pub hard_state: HardState,
     /// The position before the first entry.
     pub start: Position,
@@ -28,29 +28,28 @@ pub struct Recovered {
     pub configs: Vec<(Index, Arc<ClusterConfig>)>,
     /// An index that is known to be committed; at least `start`.
     pub commit: Index,
-    /// A write that a crash cut short, and that was removed from the end. It had not been
-    /// acknowledged.
+    /// A torn write that was removed from the end of the log. It had not been acknowledged.
     pub torn: Option<Torn>,
-    /// The damage to the log. The other fields then describe the part before it, and entries that
-    /// this node had acknowledged may be missing. [`repair`](crate::repair()) makes the log
-    /// writable again, for a node that can get those entries from others.
+    /// The corruption found in the log. The other fields then describe the part before it, and
+    /// entries that this node had acknowledged may be missing. [`repair`](crate::repair()) makes
+    /// the log writable again, for a node that can get those entries from its peers.
     pub damage: Option<Damage>,
 }
 
-/// A write that was not finished.
+/// A write that was interrupted by a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Torn {
-    /// The file, with its directory.
+    /// The path of the file.
     pub file: String,
-    /// The offset of its beginning, in bytes.
+    /// The byte offset at which it starts.
     pub offset_bytes: u64,
     /// Its length in bytes.
     pub length_bytes: u64,
 }
 
 impl Recovered {
-    /// Returns the input of the core for a start from an undamaged log. `cluster` has the members
-    /// as of `start`, and the state machine holds everything up to `applied`.
+    /// Returns the core's initial state for an intact log. `cluster` is the membership as of
+    /// `start`, and the state machine has applied everything up to `applied`.
     pub fn boot(&self, cluster: ClusterConfig, applied: Position) -> Boot {
         Boot {
             cluster,
@@ -94,7 +93,7 @@ impl Visitor for Collector {
         // The log tail has checked the end of the log only. This record may replace entries in the
         // middle, and has to match the term there.
         } else if !self.index.continues(header.prev) {
-            return Err("the entry before its first one is of another term");
+            return Err("the entry before its first one has a different term");
         }
         if metas.is_empty() {
             return Ok(());
@@ -196,7 +195,7 @@ mod tests {
         record(&mut collector, position(2, 3), &[3]).expect("it replaces entry 4");
         let refused =
             record(&mut collector, position(1, 3), &[3]).expect_err("entry 3 is of term 2");
-        assert_eq!(refused, "the entry before its first one is of another term");
+        assert_eq!(refused, "the entry before its first one has a different term");
         record(&mut collector, position(2, 2), &[2]).expect_err("entry 2 is of term 1");
         record(&mut collector, position(3, 5), &[3]).expect_err("there is no entry 5");
         assert_eq!(collector.index.last(), position(3, 4), "nothing was taken in");

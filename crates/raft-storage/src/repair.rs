@@ -39,23 +39,23 @@ const COPY_BYTES: usize = 1 << 20;
 /// The result of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repaired {
-    /// The damage that was found.
+    /// The corruption that was found.
     pub damage: Damage,
-    /// The last position that is left. Later entries have to come from other nodes.
+    /// The last remaining position. Later entries must come from other nodes.
     pub kept: Position,
-    /// The files, with their directory, that hold the damaged segment and the segments after it.
+    /// The paths to which the corrupt segment and all later ones were moved.
     pub set_aside: Vec<String>,
 }
 
-/// Why a log was not repaired. The caller may try again.
+/// Why a log was not repaired. The caller may retry.
 #[derive(Debug)]
 pub enum RepairError {
     /// The log cannot be opened, read or written.
     Open(OpenError),
-    /// The `witness` file is missing or damaged as well: the latest term and vote of the node are
+    /// The `witness` file is missing or corrupt as well: the latest term and vote of the node are
     /// lost, and no other node can restore them.
     HardStateLost {
-        /// The damage to the log.
+        /// The corruption in the log.
         damage: Damage,
         /// The `witness` file.
         file: String,
@@ -74,9 +74,9 @@ impl fmt::Display for RepairError {
             Self::Open(error) => error.fmt(f),
             Self::HardStateLost { damage, file } => write!(
                 f,
-                "{damage}; and {file} is missing or damaged too, so this node no longer knows whom \
-                 it voted for, and must not start again: keep the directory for inspection, and \
-                 replace this node by a new one with another id"
+                "{damage}; {file} is missing or damaged too, so this node has lost its vote and \
+                 must not start again: keep the directory for inspection, and replace this node \
+                 with a new one that has a new id"
             ),
         }
     }
@@ -84,15 +84,15 @@ impl fmt::Display for RepairError {
 
 impl std::error::Error for RepairError {}
 
-/// Repairs the log in `disk` if it is damaged: keeps its intact beginning, sets the rest aside, and
-/// marks the node as recovering. Returns `None` if the log is sound.
+/// Repairs the log in `disk` if it is corrupt: keeps the intact prefix, sets the rest aside, and
+/// marks the node as recovering. Returns `None` if the log is intact.
 ///
-/// Only for a node whose cluster has other members: the part set aside may hold entries that this
+/// Use this only if the cluster has other members: the part set aside may hold entries that this
 /// node has acknowledged.
 ///
 /// # Errors
 ///
-/// If the log cannot be opened, read or written, or if the `witness` file is damaged as well.
+/// If the log cannot be opened, read or written, or if the `witness` file is corrupt as well.
 pub fn repair<D: Disk>(disk: &D, options: &Options) -> Result<Option<Repaired>, RepairError> {
     options.validate()?;
     let _lock = lock(disk)?;

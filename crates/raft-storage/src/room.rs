@@ -5,12 +5,11 @@ use std::io;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{IoError, WriteError};
 
-/// How much more a log can take before its disk is full.
+/// How much disk space a log has left.
 ///
-/// A full disk breaks no promise of the log. It goes on with the rest of its segment, and with a
-/// reserve that was created long before
-/// ([`Options::reserve_bytes`](crate::Options::reserve_bytes)). The node should keep that space for
-/// writes that it cannot do without.
+/// A full disk breaks none of the log's guarantees. It continues with the rest of its segment, and
+/// with a preallocated reserve ([`Options::reserve_bytes`](crate::Options::reserve_bytes)). The
+/// node should keep that space for essential writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Room {
     /// The next segment is ready, or can be created as far as is known.
@@ -18,8 +17,8 @@ pub enum Room {
     /// The disk is full. The remaining space is for requests in progress: the node should accept no
     /// new ones.
     Low,
-    /// The disk is full, and less than half a reserve is left. That is for terms and votes, and for
-    /// the few entries without which no node could lead.
+    /// The disk is full, and less than half of the reserve is left. It is kept for terms and votes,
+    /// and for the few entries that a new leader needs.
     Scarce,
 }
 

@@ -247,7 +247,7 @@ impl<D: Disk> Scan<'_, D> {
         let header = match reader.sector(0)? {
             // Compaction removes earlier segments only after the header of this one is durable.
             Sector::Unwritten if is_first && place.segment > 1 => {
-                return Err(damage(Fault::Segment { rule: "its beginning is gone" }));
+                return Err(damage(Fault::Segment { rule: "its header is missing" }));
             }
             Sector::Unwritten => return Ok(false),
             Sector::Bad(bad) => return Err(damage(Fault::Sector(bad))),

@@ -78,12 +78,12 @@ pub(crate) struct Good<'a> {
     pub(crate) checksum: u32,
 }
 
-/// The fault of a sector.
+/// The way in which a sector is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadSector {
     /// Its checksum does not match. It was changed, or comes from another log.
     Checksum,
-    /// It is intact, but belongs to another place. The disk wrote or read the wrong sector.
+    /// It is intact, but belongs elsewhere: a misdirected read or write.
     Misplaced {
         /// The segment that it was written for.
         segment: u32,

@@ -125,12 +125,12 @@ impl SegmentHeader {
         let is_possible = sectors >= MIN_SECTORS && u64::from(sectors) <= MAX_SECTORS;
         let rules = [
             (u64_at(content, 0) == MAGIC, "no segment begins here"),
-            (u32_at(content, 8) == VERSION, "it is of a version of the format other than 1"),
-            (flags & !HARD_STATE_FLAGS == 0, "it has flags that this version does not know"),
+            (u32_at(content, 8) == VERSION, "its format version is not 1"),
+            (flags & !HARD_STATE_FLAGS == 0, "it has unknown flags"),
             (is_ours, "it belongs to another log"),
             // A repair creates the file again in the size that the header names, so a wrong size
             // must not pass.
-            (is_possible, "it says that it is of a size that no segment has"),
+            (is_possible, "its header has an invalid size"),
         ];
         if let Some((_, broken)) = rules.iter().find(|(holds, _)| !holds) {
             return Err(Fault::Segment { rule: broken });

@@ -1,14 +1,14 @@
-//! [`LogThread`]: a log on a thread of its own, with one sync for all queued writes.
+//! [`LogThread`]: runs a log on a dedicated thread, with one sync for all queued writes.
 //!
-//! Requests are carried out in the order in which they were sent. Only in a queue without a limit,
-//! reads overtake the writes that do not concern them ([`LogQueue`]). While one batch is being
-//! synced, the next one fills up. So a busier log has larger batches, and the caller waits for the
+//! Requests are executed in the order in which they were sent. With an unbounded queue, reads
+//! overtake the writes that do not affect them ([`LogQueue`]). While one batch is being synced, the
+//! next one fills up (group commit). So batches grow with the load, and the caller waits for the
 //! disk only if the queue is full.
 //!
-//! On a full disk, writes wait until there is space. None is refused, and none is acknowledged.
-//! Reads and removals are carried out meanwhile; if a whole batch is waiting, only in a queue
-//! without a limit. A node that accepts no new work after [`LogEvent::Room`] reports low room does
-//! not get into that state.
+//! On a full disk, writes wait until there is space; they are neither rejected nor acknowledged.
+//! Reads and compactions continue meanwhile, although only with an unbounded queue once a whole
+//! batch is waiting. A node avoids that state by accepting no new work after [`LogEvent::Room`]
+//! reports low disk space.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -34,27 +34,27 @@ const CHECK_FILES_AFTER: Duration = Duration::from_secs(3);
 /// A request to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogRequest {
-    /// Make this durable; answered by [`LogEvent::Persisted`].
+    /// Make this durable; acknowledged with [`LogEvent::Persisted`].
     Write(Write),
-    /// Read entries back; answered by [`LogEvent::Read`].
+    /// Read entries; the response is [`LogEvent::Read`].
     Read(ReadLog),
-    /// Remove the entries up to this index, which are no longer needed; not answered.
+    /// Remove the entries up to this index, which are no longer needed. There is no response.
     Compact(Index),
-    /// Delete the files that wait to be recycled; not answered.
+    /// Delete the files waiting to be recycled. There is no response.
     FreeRoom,
 }
 
-/// A result, or news of the log.
+/// A result or notification from the log.
 #[derive(Clone, Debug)]
 pub enum LogEvent {
     /// Every write up to this one is durable.
     Persisted(PersistId),
-    /// The answer to a read. It has no entries if the log no longer has the first one.
+    /// The result of a read. It is empty if the log no longer has the first entry.
     Read(LogRead),
-    /// There is more or less room than before. At first there is ample room.
+    /// The available disk space has changed. It is initially ample.
     Room(Room),
     /// The log has stopped; this is the last event. Writes that were not reported as durable may be
-    /// lost. The process should end.
+    /// lost. The process should exit.
     Failed(LogFailure),
 }
 
@@ -89,34 +89,34 @@ impl std::fmt::Display for LogFailure {
 
 impl std::error::Error for LogFailure {}
 
-/// The functions of a log that a [`LogThread`] needs.
+/// The log operations that a [`LogThread`] needs.
 pub trait LogStore: Send + 'static {
     /// See [`Log::append`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as for that method.
     fn append(&mut self, writes: &[Write]) -> Result<(), WriteError>;
 
     /// See [`Log::read`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as for that method.
     fn read(&mut self, first: Index, last: Index, max_bytes: usize) -> Result<Entries, ReadError>;
 
     /// See [`Log::compact`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as for that method.
     fn compact(&mut self, upto: Index) -> Result<(), WriteError>;
 
     /// See [`Log::free_room`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as for that method.
     fn free_room(&mut self) -> Result<(), WriteError> {
         Ok(())
     }
@@ -133,7 +133,7 @@ pub trait LogStore: Send + 'static {
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as for that method.
     fn check_files(&mut self) -> Result<(), WriteError> {
         Ok(())
     }
@@ -183,7 +183,7 @@ impl LogStore for MemoryLog {
     }
 }
 
-/// A log on a thread of its own.
+/// A log running on a dedicated thread.
 #[derive(Debug)]
 pub struct LogThread<S> {
     requests: Sender<LogRequest>,
@@ -191,9 +191,8 @@ pub struct LogThread<S> {
 }
 
 impl<S: LogStore> LogThread<S> {
-    /// Starts the thread. Its queue holds `queue_requests`, or has no limit. `done` is called on
-    /// the thread. If the queue has a limit, `done` must not send to it: the thread would wait for
-    /// itself.
+    /// Starts the thread. Its queue holds `queue_requests`, or is unbounded. `done` is called on
+    /// the log thread, and must not send to a bounded queue: that could deadlock.
     ///
     /// # Errors
     ///
@@ -221,7 +220,7 @@ impl<S: LogStore> LogThread<S> {
         &self.requests
     }
 
-    /// Carries out the queued requests, then returns the log; `None` if the thread panicked. Waits
+    /// Executes the queued requests, then returns the log; `None` if the thread panicked. Waits
     /// until all clones of the sender are dropped.
     pub fn finish(self) -> Option<S> {
         drop(self.requests);

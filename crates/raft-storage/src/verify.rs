@@ -20,7 +20,7 @@ pub struct LogIdentity {
     pub node_id: NodeId,
     /// The cluster that the node belongs to.
     pub cluster_id: u64,
-    /// The cluster in words, as its founding members.
+    /// A human-readable description of the cluster, such as its initial members.
     pub description: String,
 }
 
@@ -31,7 +31,7 @@ pub struct Verified {
     pub identity: LogIdentity,
     /// The number of files that hold records.
     pub segments: u64,
-    /// The number of whole records. In a damaged log, only those before the damage.
+    /// The number of intact records. In a corrupt log, only those before the corruption.
     pub records: u64,
     /// The result that opening the log would return.
     pub recovered: Recovered,
@@ -41,7 +41,7 @@ pub struct Verified {
 ///
 /// # Errors
 ///
-/// If the `meta` file cannot be read, is damaged, or has another version.
+/// If the `meta` file cannot be read, is corrupt, or has another version.
 pub fn identity<D: Disk>(disk: &D) -> Result<Option<LogIdentity>, OpenError> {
     Ok(Meta::read(disk)?.map(LogIdentity::from))
 }
@@ -57,7 +57,7 @@ impl From<Meta> for LogIdentity {
 ///
 /// # Errors
 ///
-/// If there is no log, or it cannot be read. Damage is a result, not an error: see
+/// If there is no log, or it cannot be read. Corruption is a result, not an error: see
 /// [`Recovered::damage`].
 pub fn verify<D: Disk>(disk: &D) -> Result<Verified, InspectError> {
     let meta = Meta::read(disk)?.ok_or_else(|| InspectError::NoLog { file: disk.path(FILE) })?;

@@ -14,11 +14,11 @@ const MAX_BATCH_WRITES: usize = 4096;
 /// A batch of this many bytes takes no more writes: 8 MiB.
 const MAX_BATCH_BYTES: usize = 8 << 20;
 
-/// Carries out requests in order, and reports the results.
+/// Executes log requests in order and reports the results.
 ///
 /// 1. Writes that arrive together are synced together, up to 4096 of them or 8 MiB.
-/// 2. Writes for which there is no space wait, and so do all later writes. Reads and removals are
-///    carried out meanwhile.
+/// 2. Writes for which there is no space wait, and so do all later writes. Reads and compactions
+///    continue meanwhile.
 /// 3. After a failure, it must not be used any more.
 #[derive(Debug)]
 pub struct LogWork<S> {
@@ -55,23 +55,23 @@ impl Batch {
 }
 
 impl<S: LogStore> LogWork<S> {
-    /// Wraps `log`, which is assumed to have ample room.
+    /// Wraps `log`, which is assumed to have ample disk space.
     pub fn new(log: S) -> Self {
         Self { log, batch: Batch::default(), reported_room: Room::Ample }
     }
 
-    /// Returns the last reported room.
+    /// Returns the most recently reported state of the disk space.
     pub fn reported_room(&self) -> Room {
         self.reported_room
     }
 
-    /// The earlier name of [`LogWork::reported_room`].
+    /// The former name of [`LogWork::reported_room`].
     #[deprecated(note = "renamed to reported_room")]
     pub fn told(&self) -> Room {
         self.reported_room
     }
 
-    /// Whether the batch takes no more writes.
+    /// Returns true if the batch is full.
     pub fn is_batch_full(&self) -> bool {
         self.batch.is_full()
     }
@@ -81,8 +81,8 @@ impl<S: LogStore> LogWork<S> {
         self.batch.push(write);
     }
 
-    /// Carries out `first`. Writes that `next` returns right after it are synced together with it,
-    /// up to the limits.
+    /// Executes `first`. Writes that `next` returns right after it are synced together with it, up
+    /// to the batch limits.
     ///
     /// # Errors
     ///
@@ -116,8 +116,8 @@ impl<S: LogStore> LogWork<S> {
         self.write(done)
     }
 
-    /// Checks whether a full disk has space again. Call it regularly while the [reported
-    /// room](Self::reported_room) is not ample.
+    /// Checks whether a full disk has space again. Call it regularly while
+    /// [`reported_room`](Self::reported_room) is not ample.
     ///
     /// # Errors
     ///
@@ -136,8 +136,7 @@ impl<S: LogStore> LogWork<S> {
         self.log.check_files().map_err(LogFailure::Write)
     }
 
-    /// Reports how much room there is, if that has changed. Call it after each of the other
-    /// functions.
+    /// Reports the available disk space if it has changed. Call it after each of the other methods.
     pub fn report_room(&mut self, done: &mut impl FnMut(LogEvent)) {
         // The log itself may still report more room: space for small writes, but not for this
         // batch.
@@ -149,7 +148,7 @@ impl<S: LogStore> LogWork<S> {
         }
     }
 
-    /// The earlier name of [`LogWork::report_room`].
+    /// The former name of [`LogWork::report_room`].
     #[deprecated(note = "renamed to report_room")]
     pub fn tell_room(&mut self, done: &mut impl FnMut(LogEvent)) {
         self.report_room(done);

@@ -199,7 +199,7 @@ impl<D: Disk> Writer<D> {
     /// nothing to remove.
     fn release_space(&mut self) -> Result<bool, IoError> {
         let made = self.preallocated.release_space();
-        made.map_err(|error| IoError::new("tidy up", &self.disk.directory(), error))
+        made.map_err(|error| IoError::new("clean up", &self.disk.directory(), error))
     }
 
     /// Ensures that a record of this size fits after the batch. If it does not, flushes the batch
@@ -215,7 +215,7 @@ impl<D: Disk> Writer<D> {
         // A segment that was not begun is replaced by a larger one of the same number. Leaving it
         // behind would make a gap.
         let step = u32::from(self.next > 0);
-        let rule = "the log has as many segments as can be numbered";
+        let rule = "the log has run out of segment numbers";
         let number = self.segment.number.checked_add(step).ok_or(WriteError::Malformed { rule })?;
         let taken = self.preallocated.take(number, record_sectors.saturating_add(1));
         let path = || self.disk.path(&file_name(number));
@@ -242,7 +242,7 @@ fn position_before(index: &LogIndex, write: &Write) -> Result<Position, WriteErr
     };
     match prev {
         Some(prev) if write.entries.follows(prev) => Ok(prev),
-        Some(_) => Err(WriteError::Malformed { rule: "its entries do not follow each other" }),
-        None => Err(WriteError::Malformed { rule: "its first entry is outside of the log" }),
+        Some(_) => Err(WriteError::Malformed { rule: "its entries are not consecutive" }),
+        None => Err(WriteError::Malformed { rule: "its first entry is outside the log" }),
     }
 }

@@ -336,14 +336,14 @@ fn the_directory_of_another_node_or_cluster_is_refused_with_the_reason() {
     let refused = Log::open(disk.clone(), &other_node).expect_err("another node");
     assert_eq!(
         refused.to_string(),
-        "data belongs to node n1, not to node n2: start it as n1, or give n2 a directory of its own"
+        "data belongs to node n1, not to node n2: start it as n1, or give n2 its own directory"
     );
     let other_cluster = Options { cluster_id: 78, description: "1=z:1".into(), ..mine.clone() };
     let refused = Log::open(disk.clone(), &other_cluster).expect_err("another cluster");
     assert_eq!(
         refused.to_string(),
-        "data belongs to the cluster founded as '1=a:1,2=b:2,3=c:3', not to '1=z:1': start with \
-         the members it was founded with, or give this node a directory of its own"
+        "data belongs to the cluster created as '1=a:1,2=b:2,3=c:3', not to '1=z:1': start with \
+         the original members, or give this node its own directory"
     );
     let (_log, _) = open(&disk, &mine);
     let refused = Log::open(disk.clone(), &mine).expect_err("it is open");

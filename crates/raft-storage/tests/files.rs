@@ -45,7 +45,7 @@ fn ends_after(what: &str, remove: impl Fn(&Path)) {
     remove(folder.path());
     let error = log.check_files().expect_err(what).to_string();
     assert!(error.contains(folder.path().to_str().unwrap()), "{what}: {error}");
-    assert!(error.contains("put the right file back"), "{what}: {error}");
+    assert!(error.contains("restore the right file"), "{what}: {error}");
     log.append(&[batch(201)]).expect_err(what);
 }
 

@@ -228,7 +228,7 @@ fn an_existing_log_opens_on_a_full_disk_and_a_new_one_does_not() {
     disk.set_capacity(Some(3 * SECTOR));
     let refused = Log::open(disk, &options).expect_err("no room for a log");
     assert!(matches!(refused, OpenError::Io(_)));
-    assert!(refused.to_string().contains("make room on this disk"), "{refused}");
+    assert!(refused.to_string().contains("free some disk space"), "{refused}");
 }
 
 #[test]

@@ -24,9 +24,9 @@ fn print(disk: &SimDisk) -> String {
 #[test]
 fn an_intact_log_is_shown_with_one_line_for_each_record_and_a_summary() {
     let expected = "\
-log of node n1 in cluster 000000000000004d, founded as '1=a:1,2=b:2,3=c:3'
+log of node n1 in cluster 000000000000004d, created as '1=a:1,2=b:2,3=c:3'
 
-00000001.log: 3072 bytes, begun after record 0 and entry 0/0
+00000001.log: 3072 bytes, starts after record 0 and entry 0/0
       byte    record   durable            entries   terms    term    vote    commit    bytes
        512         1         0                  1     0>1       1      n1         0       12
       1024         2         0                  2       1       1      n1         0       19
@@ -61,9 +61,13 @@ fn damage_is_shown_with_the_readable_rest() {
          match its contents"
     );
     assert!(lines[6].starts_with("      1536         3         2"), "{}", lines[6]);
-    assert!(lines[6].ends_with("intact, behind the damage, 00000001.log"), "{}", lines[6]);
+    assert!(lines[6].ends_with("intact, after the damage, 00000001.log"), "{}", lines[6]);
     assert!(lines[7].starts_with("      2048         4"), "{}", lines[7]);
-    assert!(lines[9].ends_with("DAMAGED; the figures are those before the damage"), "{}", lines[9]);
+    assert!(
+        lines[9].ends_with("DAMAGED; the figures cover the part before the damage"),
+        "{}",
+        lines[9]
+    );
     disk.tamper("00000001.log", |bytes| bytes[1500] ^= 4);
     assert_eq!(disk.snapshot(), before, "inspecting changes nothing");
 }
@@ -73,7 +77,7 @@ fn an_interrupted_write_is_shown_as_such() {
     let disk = disk();
     disk.tamper("00000001.log", |bytes| bytes[2560..].fill(0));
     let printed = print(&disk);
-    assert!(printed.contains("\n      2048  a write that was cut short, 512 bytes"), "{printed}");
+    assert!(printed.contains("\n      2048  torn write, occupying 512 bytes"), "{printed}");
     assert!(printed.ends_with(": sound\n"), "{printed}");
 }
 
@@ -81,7 +85,7 @@ fn an_interrupted_write_is_shown_as_such() {
 fn the_error_names_a_directory_without_a_log() {
     let refused = inspect(&SimDisk::new(), &mut Vec::new()).expect_err("nothing there");
     assert!(matches!(refused, InspectError::NoLog { .. }));
-    let expected = "there is no log: data/meta does not exist; name the directory of a log";
+    let expected = "there is no log: data/meta does not exist; specify a log directory";
     assert_eq!(refused.to_string(), expected);
 }
 
@@ -98,7 +102,7 @@ fn verify_counts_the_same_records_and_changes_nothing() {
     assert_eq!(disk.snapshot(), before);
     disk.tamper("00000001.log", |bytes| bytes[1500] ^= 4);
     let damaged = verify(&disk).expect("it can be read");
-    assert_eq!(damaged.records, 1, "those before the damage");
+    assert_eq!(damaged.records, 1, "the part before the damage");
     let damage = damaged.recovered.damage.expect("it is found").to_string();
     assert!(damage.contains("00000001.log is damaged at byte 1024"), "{damage}");
 }

@@ -80,7 +80,7 @@ fn a_second_process_cannot_open_the_log_until_the_first_closes_it() {
     let (log, _) = Log::open(disk.clone(), &file_options()).expect("a new log");
     let refused = Log::open(disk.clone(), &file_options()).expect_err("it is open");
     assert!(matches!(refused, OpenError::Locked { .. }), "{refused}");
-    assert!(refused.to_string().contains("is in use by another process: stop that one"));
+    assert!(refused.to_string().contains("is in use by another process: stop that process"));
     drop(log);
     Log::open(disk, &file_options()).expect("it was let go");
 }
@@ -92,11 +92,11 @@ fn a_file_instead_of_the_directory_is_refused_with_the_reason() {
     std::fs::write(&path, b"mine").expect("written");
     for path in [path.clone(), path.join("below")] {
         let refused = FileDisk::create(&path).expect_err("not a directory").to_string();
-        assert!(refused.starts_with("cannot make the directory"), "{refused}");
-        assert!(refused.ends_with("name a directory, not a file"), "{refused}");
+        assert!(refused.starts_with("cannot create the directory"), "{refused}");
+        assert!(refused.ends_with("specify a directory, not a file"), "{refused}");
     }
     let refused = FileDisk::existing(directory.path().join("none")).expect_err("not there");
-    assert!(refused.to_string().ends_with("check the name"), "{refused}");
+    assert!(refused.to_string().ends_with("check the path"), "{refused}");
 }
 
 #[test]
@@ -344,16 +344,16 @@ fn a_failed_write_or_sync_is_final() {
 #[test]
 fn writes_that_do_not_follow_the_log_are_refused_and_stop_it() {
     let misfits: [(&str, Write); 9] = [
-        ("its first entry is outside of the log", write(3, 0, vec![noop(3, 6)])),
-        ("its entries do not follow each other", write(3, 0, vec![noop(3, 0)])),
-        ("its entries do not follow each other", write(3, 0, vec![noop(3, 5), noop(3, 7)])),
-        ("its entries do not follow each other", write(3, 0, vec![noop(1, 5)])),
+        ("its first entry is outside the log", write(3, 0, vec![noop(3, 6)])),
+        ("its entries are not consecutive", write(3, 0, vec![noop(3, 0)])),
+        ("its entries are not consecutive", write(3, 0, vec![noop(3, 5), noop(3, 7)])),
+        ("its entries are not consecutive", write(3, 0, vec![noop(1, 5)])),
         ("it replaces committed entries", write(3, 0, vec![noop(3, 2)])),
-        ("its entries are of a later term", write(3, 0, vec![noop(4, 5)])),
-        ("it takes back a term or a vote", write(1, 0, vec![])),
+        ("its entries have a higher term than its hard state", write(3, 0, vec![noop(4, 5)])),
+        ("it reverts a term or a vote", write(1, 0, vec![])),
         ("it commits entries that do not exist", write(3, 5, vec![])),
         (
-            "it takes back a term or a vote",
+            "it reverts a term or a vote",
             Write {
                 hard_state: HardState {
                     term: Term::new(2),
@@ -371,7 +371,7 @@ fn writes_that_do_not_follow_the_log_are_refused_and_stop_it() {
         let good = [write(2, 2, (1..=4).map(|index| noop(2, index)).collect())];
         log.append(&good).expect("written");
         let refused = log.append(&[misfit]).expect_err(rule);
-        assert_eq!(refused.to_string(), format!("a write that does not fit the log: {rule}"));
+        assert_eq!(refused.to_string(), format!("invalid log write: {rule}"));
         log.append(&[]).expect_err("the log has ended");
         drop(log);
         let (_, recovered) = open(&disk, &options(16));

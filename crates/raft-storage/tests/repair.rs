@@ -125,7 +125,7 @@ fn a_log_is_not_repaired_if_the_vote_may_be_lost_too() {
         let before = disk.snapshot();
         let refused = repair(&disk, &options).expect_err("the vote is lost");
         assert!(matches!(refused, RepairError::HardStateLost { .. }));
-        assert!(refused.to_string().contains("replace this node by a new one"), "{refused}");
+        assert!(refused.to_string().contains("replace this node with a new one"), "{refused}");
         assert_eq!(disk.snapshot(), before, "nothing was changed");
     }
 }

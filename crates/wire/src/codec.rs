@@ -22,8 +22,8 @@ const CONFIG: Configuration<LittleEndian, Fixint, Limit<MAX_METADATA_BYTES>> =
 ///
 /// # Errors
 ///
-/// If the value would take more than [`MAX_METADATA_BYTES`], or its type refuses to be serialised.
-/// `out` may then end with a part of it.
+/// If the value would take more than [`MAX_METADATA_BYTES`], or cannot be serialised. `out` may
+/// then end with a partial value.
 pub fn encode(out: &mut Vec<u8>, value: &impl Serialize) -> Result<(), CodecError> {
     let start = out.len();
     encode_into_std_write(value, out, CONFIG).map_err(|error| CodecError(error.to_string()))?;
@@ -37,7 +37,7 @@ pub fn encode(out: &mut Vec<u8>, value: &impl Serialize) -> Result<(), CodecErro
 ///
 /// # Errors
 ///
-/// If `bytes` ends early, or is not such a value. An announced length allocates at most
+/// If `bytes` is truncated or invalid. An announced length allocates at most
 /// [`MAX_METADATA_BYTES`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), CodecError> {
     let (value, used) =
@@ -45,7 +45,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), CodecErro
     Ok((value, &bytes[used..]))
 }
 
-/// Decodes a value that takes all of `bytes`.
+/// Decodes a value that spans all of `bytes`.
 ///
 /// # Errors
 ///

@@ -8,8 +8,8 @@
 //!     12     n  body: metadata (see `codec`), then raw bytes
 //! ```
 //!
-//! The length has a checksum of its own, so a damaged or foreign one is rejected at once; without
-//! it, the reader would wait for bytes that never come. A limit keeps a hostile length from
+//! The length has its own checksum, so a corrupt or foreign header is rejected immediately;
+//! otherwise the reader would wait for bytes that never come. A limit keeps a hostile length from
 //! allocating memory.
 
 use std::fmt;
@@ -78,8 +78,8 @@ fn header(length: u32, body_checksum: u32) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// Reads frames from a stream. One buffer serves a connection for its whole life. It grows with the
-/// bytes that have arrived, not with an announced length, and shrinks after a large frame.
+/// Reads frames from a stream. One buffer is reused for the lifetime of a connection. It grows with
+/// the bytes that have arrived, not with an announced length, and shrinks after a large frame.
 #[derive(Debug)]
 pub struct FrameReader {
     max_body_bytes: usize,
@@ -158,13 +158,13 @@ impl FrameReader {
         Ok(Some(body))
     }
 
-    /// Returns the bytes that have arrived and that no frame has returned. The first ones tell
-    /// whether a stranger speaks this protocol at all.
+    /// Returns the buffered bytes that have not been returned as a frame. The first few show
+    /// whether the other side speaks this protocol at all.
     pub fn unread(&self) -> &[u8] {
         self.arrived()
     }
 
-    /// Whether a part of a frame has arrived.
+    /// Returns true if a partial frame is buffered.
     pub fn has_partial(&self) -> bool {
         self.start < self.end
     }
@@ -198,7 +198,7 @@ impl FrameReader {
 /// Why bytes on a stream are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
-    /// The length does not match its checksum: another protocol, or damage.
+    /// The length does not match its checksum: another protocol, or corruption.
     NotAFrame,
     /// The frame exceeds the limit.
     TooLarge {
@@ -216,9 +216,9 @@ impl fmt::Display for FrameError {
         match self {
             Self::NotAFrame => write!(f, "not a frame of this protocol"),
             Self::TooLarge { announced, limit } => {
-                write!(f, "a frame of {announced} bytes, above the limit of {limit}")
+                write!(f, "a frame of {announced} bytes exceeds the limit of {limit}")
             }
-            Self::BadChecksum => write!(f, "a frame whose checksum does not match"),
+            Self::BadChecksum => write!(f, "frame checksum mismatch"),
         }
     }
 }

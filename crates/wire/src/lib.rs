@@ -1,30 +1,27 @@
-//! Frames, checksums and a bounded codec. Everything that this project writes to disks and sockets
-//! as bytes, or reads from there, goes through them.
+//! Framing, checksums and a bounded codec. Quorate's on-disk and network formats are built on them.
 //!
-//! * [`codec`] encodes and decodes small metadata, with a limit that is enforced before any
+//! - [`codec`] encodes and decodes small metadata, with a limit that is enforced before any
 //!   allocation. It is the only user of `bincode` in the project.
-//! * [`frame`] puts a checksummed header before a body, and reads frames from a stream whose every
-//!   byte may be wrong.
-//! * [`transport`] is the connection below: plain TCP.
+//! - [`frame`] prefixes a body with a checksummed header, and reads frames from an untrusted
+//!   stream.
+//! - [`transport`] is the underlying connection: plain TCP.
 //!
 //! Every format built on it follows one rule: **metadata goes through the codec, keys and values
 //! follow it as raw bytes.** No serializer processes a large value byte by byte, and an announced
 //! length allocates memory only as the bytes arrive.
 //!
-//! Not in this crate: it knows no message of the project, opens no file and no connection, and does
-//! not compress.
+//! This crate defines no messages, opens no files or connections, and does not compress.
 
 pub mod codec;
 pub mod frame;
 pub mod transport;
 
-/// Returns the CRC-32C (Castagnoli) of `bytes`. Uses the instruction of the processor if there is
-/// one.
+/// Returns the CRC-32C (Castagnoli) of `bytes`. Uses hardware acceleration if available.
 pub fn checksum(bytes: &[u8]) -> u32 {
     crc32c::crc32c(bytes)
 }
 
-/// Returns the checksum of the data behind `so_far`, followed by `bytes`.
+/// Extends the checksum `so_far` with `bytes`.
 pub fn checksum_append(so_far: u32, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(so_far, bytes)
 }

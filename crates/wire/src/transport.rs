@@ -4,15 +4,14 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
-/// A connection with another process, whose bytes may change on their way to the socket, for
-/// example when they are encrypted.
+/// A connection to another process, which may transform the bytes, for example by encrypting them.
 ///
-/// Code that speaks with the other process sees only this trait, and uses the socket for its
-/// timeouts and to shut it. So another transport is a matter of where connections are opened and
-/// accepted. `&dyn Transport` implements [`Read`] and [`Write`].
+/// Protocol code sees only this trait, and uses the socket only for timeouts and shutdown. So
+/// adding a transport only changes the code that opens and accepts connections. `&dyn Transport`
+/// implements [`Read`] and [`Write`].
 ///
-/// Several threads may use a connection at the same time, like a [`TcpStream`]. One [`TcpStream`]
-/// is a transport itself: it sends the bytes as they are.
+/// Several threads may use a connection concurrently, like a [`TcpStream`]. A [`TcpStream`] is
+/// itself a transport that sends the bytes unchanged.
 pub trait Transport: fmt::Debug + Send + Sync {
     /// Returns the socket. Its timeouts and its blocking mode apply to [`receive`](Self::receive)
     /// and [`send`](Self::send).
@@ -22,23 +21,23 @@ pub trait Transport: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of the socket, and those of the transport if the other side violates its rules.
+    /// If the socket fails, or the other side violates the transport's protocol.
     fn receive(&self, buffer: &mut [u8]) -> io::Result<usize>;
 
     /// Writes once, like [`Write::write`].
     ///
     /// # Errors
     ///
-    /// As [`receive`](Self::receive).
+    /// See [`receive`](Self::receive).
     fn send(&self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// Writes as many bytes as the system takes without blocking, whatever the blocking mode of the
-    /// socket. Returns how many it took.
+    /// Writes as many bytes as possible without blocking, regardless of the socket's blocking mode.
+    /// Returns the number written.
     ///
     /// # Errors
     ///
-    /// As [`receive`](Self::receive); `WouldBlock` if the system takes none, and `Unsupported` if
-    /// it has no such call.
+    /// See [`receive`](Self::receive). Also `WouldBlock` if nothing can be written, and
+    /// `Unsupported` if the system has no such call.
     fn send_now(&self, bytes: &[u8]) -> io::Result<usize>;
 }
 

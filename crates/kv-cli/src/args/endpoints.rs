@@ -54,12 +54,12 @@ mod tests {
         assert_eq!(of_endpoints("http://a:1,http://b:2/"), of_endpoints("a:1,b:2"));
         assert_eq!(of_cluster("1=http://a:8080", 1000), of_cluster("a:8080", 1000));
         let error = of_endpoints("https://a:1").expect_err("no encryption");
-        assert!(error.contains("https://a:1") && error.contains("write HOST:PORT"), "{error}");
+        assert!(error.contains("https://a:1") && error.contains("use HOST:PORT"), "{error}");
     }
 
     #[test]
     fn invalid_addresses_are_refused_with_the_flag() {
-        for (list, part) in [("", "no member"), ("a", "\"a\""), ("a:64536", "exceeds 65535")] {
+        for (list, part) in [("", "list is empty"), ("a", "\"a\""), ("a:64536", "exceeds 65535")] {
             let error = of_cluster(list, 1000).expect_err(list);
             assert!(error.contains(part), "{list}: {error}");
         }

@@ -46,7 +46,7 @@ fn writes_that_an_emptied_node_had_acknowledged_are_not_lost() {
     wait_for("the emptied node to wait", || {
         let found = is_there(&mut client, 0);
         assert_ne!(found, Some(false), "an acknowledged write is gone");
-        cluster.said(2).contains("waits to rejoin").then_some(())
+        cluster.said(2).contains("is waiting to rejoin").then_some(())
     });
     cluster.restart(1);
     wait_until_equal(&cluster, 3);
@@ -146,7 +146,7 @@ fn a_single_emptied_node_serves_no_requests_until_it_is_detected() {
     let mut client = cluster.client_with_timeout(Duration::from_secs(1));
     assert_eq!(is_there(&mut client, 0), None);
     cluster.restart(1);
-    wait_for("it to wait", || cluster.said(2).contains("waits to rejoin").then_some(()));
+    wait_for("it to wait", || cluster.said(2).contains("is waiting to rejoin").then_some(()));
     cluster.restart(3);
     wait_until_equal(&cluster, 3);
     assert_there(&cluster, 0..WRITES);
@@ -164,7 +164,7 @@ fn a_refused_rejoin_does_not_prevent_the_next_one() {
     mistaken.args(["--rejoin", "--cluster-id", "bad"]).stderr(Stdio::piped());
     let (code, said) = refused(&mut mistaken);
     assert_eq!(code, Some(1));
-    assert!(said.contains("is of cluster 0xbad"), "{said}");
+    assert!(said.contains("belongs to cluster 0xbad"), "{said}");
     cluster.restart_with(2, &["--rejoin"]);
     wait_until_equal(&cluster, 3);
 }

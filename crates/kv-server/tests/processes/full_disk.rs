@@ -236,7 +236,7 @@ fn leadership_moves_to_a_node_with_free_space() {
 
 /// Counts the messages of a node about a snapshot without space.
 fn snapshots_without_space(cluster: &Cluster, id: usize) -> usize {
-    cluster.said(id).matches("there is no room for it in").count()
+    cluster.said(id).matches("not enough disk space for it in").count()
 }
 
 #[test]

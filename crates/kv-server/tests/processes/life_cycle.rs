@@ -283,7 +283,7 @@ fn an_emptied_founder_waits_for_every_other_member() {
     machines.kill(3);
     machines.empty(2);
     machines.start(2);
-    machines.wait_for_output(2, "waits to rejoin");
+    machines.wait_for_output(2, "is waiting to rejoin");
     assert_eq!(machines.ready_as(2), None);
     machines.start(3);
     assert_is_back(&mut machines, 2, 2);
@@ -300,7 +300,7 @@ fn two_volumes_that_were_not_mounted_can_return() {
         machines.start(2);
         machines.start(3);
         for at in [2, 3] {
-            machines.wait_for_output(at, "waits to rejoin");
+            machines.wait_for_output(at, "is waiting to rejoin");
         }
         for at in [2, 3] {
             assert_eq!(machines.ready_as(at), None);
@@ -325,7 +325,7 @@ fn a_node_waits_while_another_process_has_its_id() {
     let address = machines.raft_address(2).to_owned();
     let twin = machines.add(&["--node-id", "2", "--cluster", &list, "--advertise", &address]);
     machines.start(twin);
-    machines.wait_for_output(twin, "waits to rejoin");
+    machines.wait_for_output(twin, "is waiting to rejoin");
     assert_eq!(machines.ready_as(twin), None);
     machines.kill(twin);
     // The others still accept the directory of the first process.

@@ -20,7 +20,9 @@ fn the_default_log_has_one_line_for_each_change_and_none_for_requests() {
     };
     let mut client = cluster.client();
     wait_for("node 1 to lead", || client.transfer_leadership(Some(1)).ok());
-    wait_for("the new leader", || cluster.said(1).contains("n1 leads term").then_some(()));
+    wait_for("the new leader", || {
+        cluster.said(1).contains("n1 is the leader in term").then_some(())
+    });
     client.put(b"key", b"value").unwrap();
 
     client.change_settings([(Setting::KeepTime, Some(90_000))].into_iter().collect()).unwrap();

@@ -92,7 +92,7 @@ impl Growing {
             let mut node = self.nodes.remove(id).expect("it runs");
             let status =
                 wait_for(&format!("node {id} to end"), || node.process.try_wait().unwrap());
-            assert!(!status.success() && self.said(*id).contains("any more"));
+            assert!(!status.success() && self.said(*id).contains("no longer a member"));
         }
         self.wait_for_running_members();
     }

@@ -189,7 +189,7 @@ fn a_damaged_state_file_is_refused_and_can_be_created_again_from_the_log() {
     });
     let said = used.refusal();
     assert!(said.contains("state.redb is damaged"), "{said}");
-    assert!(said.contains("move it away and start again"), "{said}");
+    assert!(said.contains("move it away and restart"), "{said}");
 
     let state = used.data().join("state.redb");
     fs::rename(&state, state.with_extension("damaged")).unwrap();

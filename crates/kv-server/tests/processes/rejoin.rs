@@ -47,7 +47,7 @@ fn a_wiped_node_does_not_start_before_all_other_nodes_have_answered() {
     assert!(said.contains(&silent) && said.contains("start the others first"), "{said}");
     // Without the flag, it waits for that node.
     cluster.spawn(wiped);
-    wait_for("it to wait", || cluster.said(wiped).contains("waits to rejoin").then_some(()));
+    wait_for("it to wait", || cluster.said(wiped).contains("is waiting to rejoin").then_some(()));
     cluster.restart(away);
     wait_until_equal(&cluster, 3);
     assert_there(&cluster, 0..50);

@@ -265,7 +265,7 @@ fn a_node_of_an_earlier_restore_does_not_stop_those_of_the_later_one() {
     client.put(b"b", b"on Tuesday").unwrap();
     cluster.spawn(3);
     for id in 1..=2 {
-        wait_for("a refusal", || cluster.said(id).contains("refused this node").then_some(()));
+        wait_for("a refusal", || cluster.said(id).contains("rejected this node").then_some(()));
     }
     client.put(b"b", b"still").unwrap();
     assert_eq!(client.get(b"a").unwrap().reply.map(|kv| kv.value.to_vec()), Some(b"1".to_vec()));

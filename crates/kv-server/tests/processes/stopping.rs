@@ -79,7 +79,7 @@ fn a_node_that_does_not_serve_yet_stops_at_once() {
     let mut cluster = Cluster::unstarted(3).with_flags(&["--rejoin", "--timing-mode", "demo"]);
     // It waits for the others longer than this test does.
     cluster.spawn(1);
-    wait_for("the node to wait", || cluster.said(1).contains("waits to rejoin").then_some(()));
+    wait_for("the node to wait", || cluster.said(1).contains("is waiting to rejoin").then_some(()));
     cluster.stop(1);
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct Part {
 impl RecordSink for Part {
     fn take(&mut self, state: &State, seq: u64, record: &Record<'_>) -> Result<(), &'static str> {
         if record.modified <= Revision::FRESH || record.modified > state.checkpoint.revision {
-            return Err("is of a revision that the state does not have");
+            return Err("has a revision that the state does not have");
         }
         if record.modified >= state.checkpoint.compacted {
             self.recent.push((seq, record.modified));
@@ -164,7 +164,7 @@ impl Builder {
             return Ok(());
         }
         let seq = self.histories[id.place()].latest.as_ref().map_or(0, |version| version.seq);
-        Err((seq, "deletes what is not there"))
+        Err((seq, "deletes a key that does not exist"))
     }
 
     /// A later version of the key whose place is `home`; it stands at `id`, which is not needed.
@@ -182,7 +182,7 @@ impl Builder {
             return Err((seq, "is older than the one before it"));
         }
         if !old.is_live() && !is_live {
-            return Err((seq, "deletes what is not there"));
+            return Err((seq, "deletes a key that does not exist"));
         }
         if !is_live {
             self.deletions.push((seq, key.clone()));

@@ -72,10 +72,10 @@ impl Checker {
         let damaged = |what| SnapshotError::Damaged { due: self.due, what };
         let mut taken = Taken::Nothing;
         match (Piece::decode(self.due, bytes)?, &self.state) {
-            _ if self.is_done => return Err(damaged("something follows the end")),
+            _ if self.is_done => return Err(damaged("there is data after the end")),
             (Piece::Header(state), None) => {
                 let cluster = state.tables.cluster();
-                let cluster = cluster.ok_or(damaged("its table of the cluster makes no sense"))?;
+                let cluster = cluster.ok_or(damaged("its cluster table is invalid"))?;
                 if cluster.feature_level > FEATURE_LEVEL {
                     return Err(SnapshotError::NeedsLevel(cluster.feature_level));
                 }
@@ -96,11 +96,11 @@ impl Checker {
             }
             (Piece::End(totals), Some(_)) => {
                 if totals != self.content.totals() {
-                    return Err(damaged("what came does not amount to what was sent"));
+                    return Err(damaged("the received totals do not match those sent"));
                 }
                 self.is_done = true;
             }
-            _ => return Err(damaged("it is not of the kind that is due")),
+            _ => return Err(damaged("it has an unexpected type")),
         }
         self.due += 1;
         Ok(taken)
@@ -126,13 +126,13 @@ impl Checker {
         let (mut next_seq, mut content) = (self.next_seq, self.content);
         let mut cursor = Cursor(chunk);
         while !cursor.is_empty() {
-            let (seq, bytes) = take_record(&mut cursor).ok_or(damaged("a record is cut short"))?;
+            let (seq, bytes) = take_record(&mut cursor).ok_or(damaged("a record is truncated"))?;
             if seq < next_seq || seq >= state.checkpoint.next_seq {
                 return Err(damaged("its records are not in order"));
             }
             let record = Record::decode(bytes).ok_or(damaged("a record cannot be read"))?;
             if record.modified > state.checkpoint.revision {
-                return Err(damaged("a record is of a later revision than the state"));
+                return Err(damaged("a record has a later revision than the state"));
             }
             next_seq = seq + 1;
             content.add_record(seq, bytes);

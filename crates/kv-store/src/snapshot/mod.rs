@@ -104,26 +104,31 @@ impl fmt::Display for SnapshotError {
             Self::OutOfOrder { due, came } => {
                 write!(
                     f,
-                    "piece {came} of the snapshot came where piece {due} was due: go on there"
+                    "expected piece {due} of the snapshot, but received piece {came}: resume from \
+                     the expected piece"
                 )
             }
             Self::Unfinished { due } => {
-                write!(f, "the snapshot ended before piece {due}: it is not whole, go on there")
+                write!(
+                    f,
+                    "the snapshot is incomplete: it ends before piece {due}; resume from that \
+                     piece"
+                )
             }
             Self::TooNew { found, known } => write!(
                 f,
-                "the snapshot has format {found}, and this program reads formats up to {known}: \
-                 use the program that made it, or a newer one"
+                "the snapshot has format {found}, but this program supports formats up to {known}: \
+                 use the release that created it, or a newer one"
             ),
             Self::NeedsLevel(level) => write!(
                 f,
-                "the snapshot is of a cluster of feature level {level}, and this release knows \
-                 levels up to {FEATURE_LEVEL}: use the release that its cluster runs"
+                "the snapshot has feature level {level}, but this release supports levels up to \
+                 {FEATURE_LEVEL}: use the release that its cluster runs"
             ),
             Self::Source(error) => write!(f, "the snapshot cannot be read: {error}"),
             Self::NoRoom { file, source } => write!(
                 f,
-                "there is no room for the snapshot in {}: {source}; make some and try again, \
+                "not enough disk space for the snapshot in {}: {source}; free some and try again; \
                  nothing was replaced",
                 file.display()
             ),

@@ -149,15 +149,17 @@ impl Piece {
         }
         match kind {
             Some(HEADER) => decode_header(due, cursor),
-            Some(CHUNK) => unpack(cursor.0).map(Self::Chunk).ok_or(damaged("it does not unpack")),
+            Some(CHUNK) => {
+                unpack(cursor.0).map(Self::Chunk).ok_or(damaged("it cannot be decompressed"))
+            }
             Some(JOURNAL) => {
-                unpack(cursor.0).map(Self::Journal).ok_or(damaged("it does not unpack"))
+                unpack(cursor.0).map(Self::Journal).ok_or(damaged("it cannot be decompressed"))
             }
             Some(END) => {
-                let totals = decode_totals(cursor).ok_or(damaged("its totals are cut short"))?;
+                let totals = decode_totals(cursor).ok_or(damaged("its totals are truncated"))?;
                 Ok(Self::End(totals))
             }
-            _ => Err(damaged("it is of an unknown kind")),
+            _ => Err(damaged("it has an unknown type")),
         }
     }
 }
@@ -165,10 +167,10 @@ impl Piece {
 fn decode_header(due: u64, mut cursor: Cursor<'_>) -> Result<Piece, SnapshotError> {
     let damaged = |what| SnapshotError::Damaged { due, what };
     if cursor.array() != Some(MAGIC) {
-        return Err(damaged("this is no snapshot"));
+        return Err(damaged("this is not a snapshot"));
     }
     match cursor.array().map(u16::from_le_bytes) {
-        None => return Err(damaged("its header is cut short")),
+        None => return Err(damaged("its header is truncated")),
         Some(found) if found > FORMAT => {
             return Err(SnapshotError::TooNew { found, known: FORMAT });
         }
@@ -210,7 +212,7 @@ pub fn read_piece(from: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
     let [.., l0, l1, l2, l3] = *front;
     let rest = u32::from_le_bytes([l0, l1, l2, l3]);
     if rest as usize > MAX_PIECE_BYTES - FRONT_BYTES {
-        let what = format!("a piece of {rest} bytes is announced, and none is that long");
+        let what = format!("it announces a piece of {rest} bytes, which exceeds the maximum");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
     // The buffer grows with the data that arrives. The announced length may be wrong.

@@ -42,7 +42,7 @@ pub struct Restore {
 
 /// A complete, checked and durable state file that has yet to replace the old one.
 #[derive(Debug)]
-#[must_use = "it is not in its place yet"]
+#[must_use = "it has not been moved into place yet"]
 pub struct Restored {
     path: PathBuf,
     partial: PathBuf,
@@ -268,7 +268,7 @@ fn compare(
 ) -> Result<(), StoreError> {
     let found = Content { journal: loaded.journal.digest, ..sum.content };
     if loaded.state != *state || found != content {
-        return Err(StoreError::damaged(partial, "it does not hold what was written to it"));
+        return Err(StoreError::damaged(partial, "its contents differ from what was written"));
     }
     Ok(())
 }

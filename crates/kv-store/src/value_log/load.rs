@@ -62,7 +62,7 @@ pub(crate) fn open<T: RecordSink>(
         let file = StateFile::open_on(storage, path, page_cache_bytes, Check::Done)?;
         return match file.state(&file.view()?)? {
             Some(state) if state == loaded.state => Ok((file, loaded, sinks)),
-            _ => Err(file.damaged("it changed while it was opened")),
+            _ => Err(file.damaged("it changed while it was being opened")),
         };
     }
     let file = StateFile::open_on(storage, path, page_cache_bytes, Check::ByDatabase)?;
@@ -169,7 +169,9 @@ pub(super) fn read_tables(
     // A bit for a record that does not exist yet would make that record garbage from the start.
     if let Some(seq) = bitmaps.last().filter(|seq| *seq >= state.checkpoint.next_seq) {
         let next_seq = state.checkpoint.next_seq;
-        let what = format!("record {seq} is marked as dead, and the next one will be {next_seq}");
+        let what = format!(
+            "record {seq} is marked as dead, but the next record number is only {next_seq}"
+        );
         return Err(file.damaged(what));
     }
     let mut loader = BlockLoader::new(&state, &bitmaps, sink);
@@ -207,7 +209,7 @@ impl<'a, T: RecordSink> BlockLoader<'a, T> {
         let mut segment = self.segments.load_block(first);
         for (seq, bytes) in block.iter() {
             if seq < self.next_seq || seq >= self.state.checkpoint.next_seq {
-                return Err(format!("record {seq} is not where it belongs"));
+                return Err(format!("record {seq} is out of place"));
             }
             self.next_seq = seq + 1;
             let bad = |why| format!("record {seq} {why}");
@@ -255,7 +257,7 @@ mod tests {
             file.close().expect("the disk works");
             let error = open().err().map(|error| error.to_string());
             assert_eq!(error.is_some(), is_refused, "{seq}: {error:?}");
-            let says = "record 10 is marked as dead, and the next one will be 10";
+            let says = "record 10 is marked as dead, but the next record number is only 10";
             assert!(error.is_none_or(|error| error.contains(says)));
         }
     }

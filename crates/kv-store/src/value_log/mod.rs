@@ -269,7 +269,7 @@ impl Drop for ReportsPanic<'_> {
     fn drop(&mut self) {
         self.steps.iter().for_each(Steps::release);
         if std::thread::panicking() {
-            self.queue.fail(StoreError::damaged(&self.path, "the thread that writes it panicked"));
+            self.queue.fail(StoreError::damaged(&self.path, "its writer thread panicked"));
         }
     }
 }

@@ -52,12 +52,12 @@ pub(crate) const MAX_UNCONFIRMED: u64 = 4;
 /// Provides the pieces of a snapshot. They are read on a thread of the network, no faster than they
 /// are sent.
 pub trait SnapshotSource: Send {
-    /// Returns the piece with this number; `None` after the last one. The first piece has number 0.
-    /// The numbers rise by one, or return to an earlier piece, which must be unchanged.
+    /// Returns the piece with this number, starting at 0, or `None` after the last one. Pieces are
+    /// requested in order, but an earlier one may be requested again and must be unchanged.
     ///
     /// # Errors
     ///
-    /// If the piece cannot be read: a sentence for the log. The transfer is then abandoned.
+    /// A message for the log, if the piece cannot be read. The transfer is then aborted.
     fn piece(&mut self, number: u64) -> Result<Option<Vec<u8>>, String>;
 }
 
@@ -66,28 +66,26 @@ pub trait SnapshotSink: Send {
     /// Returns the number of the next missing piece.
     fn next_piece(&self) -> u64;
 
-    /// Takes the next missing piece. It may wait for a disk: the sender then waits as well.
+    /// Receives the next missing piece. It may block on the disk, which slows the sender down.
     ///
     /// # Errors
     ///
-    /// If the piece is invalid or cannot be stored: a sentence for the logs of both nodes. The
-    /// transfer is then abandoned.
+    /// A message for both nodes' logs, if the piece is invalid or cannot be stored. The transfer is
+    /// then aborted.
     fn take(&mut self, piece: &[u8]) -> Result<(), String>;
 
     /// Verifies the complete snapshot, and returns when it is installed. The sender waits that
     /// long.
     ///
-    /// Shutting the network down waits for this call. If it waits for another thread, which may
-    /// have ended by then, it must check `is_stopping` from time to time, and return if that is
-    /// true.
+    /// Network shutdown waits for this call. If it waits for another thread, which may have exited
+    /// by then, it must poll `is_stopping` and return once that is true.
     ///
     /// # Errors
     ///
-    /// If the snapshot was not installed: a sentence for the logs of both nodes.
+    /// A message for both nodes' logs, if the snapshot was not installed.
     fn finish(self: Box<Self>, is_stopping: &(dyn Fn() -> bool + Sync)) -> Result<(), String>;
 }
 
 /// Creates a sink for the snapshot that is offered with this message, whose body is
-/// [`Body::Snapshot`](raft_core::Body::Snapshot). An error is a sentence for the logs of both
-/// nodes.
+/// [`Body::Snapshot`](raft_core::Body::Snapshot). An error is a message for both nodes' logs.
 pub type SnapshotReceiver = dyn Fn(Message) -> Result<Box<dyn SnapshotSink>, String> + Send + Sync;

@@ -102,7 +102,7 @@ fn begin(shared: &Arc<Shared>, message: Message, source: Box<dyn SnapshotSource>
         (Some(link), Some(at)) if message.from == shared.me.node_id => {
             start(shared, &link, message, at, source)
         }
-        _ => Err("it is not of this node, not for a peer, or no snapshot".to_owned()),
+        _ => Err("it is not a snapshot from this node to a peer".to_owned()),
     };
     if let Err(why) = refused
         && !shared.is_stopped()
@@ -158,17 +158,18 @@ impl SnapshotSender {
         Self(shared)
     }
 
-    /// Begins to send a snapshot, and never blocks. `message` is what
-    /// [`SendSnapshot::message`](raft_core::SendSnapshot::message) makes; its sender is this node.
-    /// The outcome comes as [`NetEvent::SnapshotSent`], unless the network is shut down before.
+    /// Starts sending a snapshot, without blocking. `message` comes from
+    /// [`SendSnapshot::message`](raft_core::SendSnapshot::message), with this node as its sender.
+    /// The outcome is delivered as [`NetEvent::SnapshotSent`], unless the network is shut down
+    /// first.
     ///
     /// An earlier transfer to the same peer is cancelled; its outcome comes first.
     pub fn send(&self, message: Message, source: impl SnapshotSource + 'static) {
         begin(&self.0, message, Box::new(source));
     }
 
-    /// Sets the most bytes per second for each snapshot, also for those under way. `None` stands
-    /// for no limit.
+    /// Sets the rate limit for each snapshot in bytes per second, including transfers in progress.
+    /// `None` means no limit.
     pub fn limit_rate(&self, max_bytes_per_second: Option<NonZeroU64>) {
         let rate = max_bytes_per_second.map_or(0, NonZeroU64::get);
         self.0.snapshot_rate.store(rate, Ordering::Relaxed);
@@ -192,7 +193,7 @@ impl SnapshotSender {
         }
     }
 
-    /// Cancels all transfers, because this node does not lead any more. Their outcomes are still
+    /// Cancels all transfers, because this node is no longer the leader. Their outcomes are still
     /// delivered.
     pub fn cancel_all(&self) {
         for link in self.0.links.all() {

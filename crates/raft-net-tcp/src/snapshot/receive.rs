@@ -26,13 +26,13 @@ pub(crate) fn receive(
 ) {
     let peer = link.peer;
     match (ReceiveSession { shared, link, stream, frames }).run() {
-        Ok(()) => log::debug!("took in what {peer} had to send"),
+        Ok(()) => log::debug!("finished receiving from {peer}"),
         Err(end @ (CloseReason::Garbage(_) | CloseReason::NotTaken(_)))
             if shared.may_log(Some(peer), Problem::SnapshotReceived) =>
         {
-            log::warn!("the snapshot that {peer} sends is not taken: {end}");
+            log::warn!("the snapshot from {peer} was not accepted: {end}");
         }
-        Err(end) => log::debug!("the snapshot that {peer} sends is interrupted: {end}"),
+        Err(end) => log::debug!("the snapshot from {peer} was interrupted: {end}"),
     }
 }
 
@@ -63,7 +63,7 @@ impl ReceiveSession<'_> {
         let Some((guard, saved)) =
             link.inbound_snapshot.acquire(id, self.shared.timing.handshake_timeout)
         else {
-            return Err(CloseReason::Broken("the connection before is still busy".to_owned()));
+            return Err(CloseReason::Broken("the previous connection is still busy".to_owned()));
         };
         let mut sink = match saved {
             Some(SavedProgress::Done) => {
@@ -95,7 +95,7 @@ impl ReceiveSession<'_> {
                 Ok((id, message))
             }
             _ => Err(CloseReason::Garbage(
-                "it does not begin with an offer in its own name".to_owned(),
+                "it does not begin with an offer from that peer".to_owned(),
             )),
         }
     }
@@ -103,7 +103,7 @@ impl ReceiveSession<'_> {
     fn open(&mut self, message: Message) -> Result<Box<dyn SnapshotSink>, CloseReason> {
         let opened = match self.shared.receiver.get() {
             Some(receiver) => receiver(message),
-            None => Err("this node takes no snapshots".to_owned()),
+            None => Err("this node does not accept snapshots".to_owned()),
         };
         opened.map_err(|sentence| self.refuse(sentence))
     }
@@ -120,7 +120,7 @@ impl ReceiveSession<'_> {
                 }
                 SenderFrame::End { pieces } if pieces == due => return Ok(()),
                 SenderFrame::Piece { number, .. } | SenderFrame::End { pieces: number } => {
-                    let what = format!("piece {due} is due, and {number} came");
+                    let what = format!("expected piece {due}, but received {number}");
                     return Err(CloseReason::Garbage(what));
                 }
                 SenderFrame::Offer { .. } => {
@@ -149,13 +149,13 @@ impl ReceiveSession<'_> {
             };
             let name = "raft-net-snap".to_owned();
             if let Err(error) = thread::Builder::new().name(name).spawn_scoped(scope, work) {
-                return Err(format!("the system starts no thread: {error}"));
+                return Err(format!("cannot spawn a thread: {error}"));
             }
             loop {
                 match outcome.recv_timeout(asks_again) {
                     Ok(outcome) => return outcome,
                     Err(RecvTimeoutError::Disconnected) => {
-                        return Err("the snapshot could not be taken in".to_owned());
+                        return Err("the snapshot could not be received".to_owned());
                     }
                     // If the connection is broken, the sender asks again on the next one.
                     Err(RecvTimeoutError::Timeout) => drop(self.answer(&patience)),
@@ -199,7 +199,7 @@ impl ReceiveSession<'_> {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if handshake::is_interruption(&error) => {
                     let wait = self.shared.snapshots.patience;
-                    return Err(CloseReason::Broken(format!("nothing came for {wait:?}")));
+                    return Err(CloseReason::Broken(format!("nothing was received for {wait:?}")));
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -32,19 +32,21 @@ pub(super) fn send_snapshot(
 ) {
     let to = message.to;
     let started = Instant::now();
-    log::info!("sends {to} a snapshot that ends at index {}", at.index);
+    log::info!("sending {to} a snapshot that ends at index {}", at.index);
     let outcome = SendSession::new(shared, link, transfer, message, source).run();
     let (pieces, bytes, took) = (transfer.pieces.get(), transfer.bytes.get(), started.elapsed());
     let amount = format!("{pieces} pieces, {bytes} bytes, in {took:.1?}");
     match &outcome {
-        Ok(()) => log::info!("{to} has the snapshot that ends at index {}: {amount}", at.index),
+        Ok(()) => {
+            log::info!("{to} received the snapshot that ends at index {}: {amount}", at.index);
+        }
         Err(Failure::Cancelled) => {
-            log::info!("the snapshot for {to} is cancelled, after {amount}");
+            log::info!("the snapshot for {to} was cancelled after {amount}");
         }
         Err(failure) if shared.may_log(Some(to), Problem::SnapshotSent) => {
             log::warn!(
-                "{to} does not have the snapshot that ends at index {}, after {amount}: {failure}; \
-                 another is sent if it needs one",
+                "failed to send {to} the snapshot that ends at index {}, after {amount}: \
+                 {failure}; will retry if needed",
                 at.index
             );
         }
@@ -146,7 +148,7 @@ impl<'a> SendSession<'a> {
             if self.last_progress.elapsed() >= self.shared.snapshots.patience {
                 return Err(Failure::Broken(why));
             }
-            log::debug!("the snapshot for {} is interrupted: {why}; going on", self.link.peer);
+            log::debug!("the snapshot for {} was interrupted: {why}; resuming", self.link.peer);
             if !self.transfer.pause(backoff.next_wait()) {
                 return Err(Failure::Cancelled);
             }
@@ -176,7 +178,7 @@ impl<'a> SendSession<'a> {
         self.write(connection, &buffer)?;
         let Some(mut confirmed) = self.next_answer(connection)? else { return Ok(()) };
         if confirmed > self.known {
-            return Err(Failure::Final(format!("it asks for piece {confirmed}, out of order")));
+            return Err(Failure::Final(format!("it requested piece {confirmed} out of order")));
         }
         let mut next = confirmed;
         loop {
@@ -250,9 +252,10 @@ fn connect_failure(why: ConnectError) -> Failure {
         ConnectError::Refused(refusal) | ConnectError::NotWanted(refusal) => {
             Failure::Final(refusal.sentence)
         }
-        ConnectError::NotReached(HandshakeError::Closed) => {
-            broken("it closed the connection in the handshake: does its release know snapshots?")
-        }
+        ConnectError::NotReached(HandshakeError::Closed) => broken(
+            "it closed the connection during the handshake: its release may not support \
+                 snapshots",
+        ),
         ConnectError::NotReached(error) => broken(error),
     }
 }
@@ -265,8 +268,8 @@ fn final_(error: impl fmt::Display) -> Failure {
 fn in_order(answer: Option<u64>, confirmed: u64, next: u64) -> Result<u64, Failure> {
     match answer {
         Some(piece) if (confirmed..=next).contains(&piece) => Ok(piece),
-        Some(piece) => Err(Failure::Broken(format!("it asks for piece {piece}, out of order"))),
-        None => Err(Failure::Broken("it says to be done before the end".to_owned())),
+        Some(piece) => Err(Failure::Broken(format!("it requested piece {piece} out of order"))),
+        None => Err(Failure::Broken("it reported completion before the last piece".to_owned())),
     }
 }
 
@@ -280,7 +283,7 @@ struct SnapshotConnection<'a> {
 impl SnapshotConnection<'_> {
     fn broke(&self, error: &std::io::Error) -> Failure {
         if handshake::is_interruption(error) {
-            return Failure::Broken(format!("it stood still for {:?}", self.timeout));
+            return Failure::Broken(format!("it stalled for {:?}", self.timeout));
         }
         broken(error)
     }

@@ -1,7 +1,7 @@
-//! [`SimDisk`]: a directory in memory that may lose whatever was not synced, sector by sector.
+//! [`SimDisk`]: an in-memory directory that may lose unsynced data, sector by sector.
 //!
-//! It keeps what is written, and beside it what every unsynced sector held before: a sync forgets
-//! the past, a loss of power goes back to it wherever the generator says so.
+//! It keeps the previous contents of every unsynced sector. A sync discards them; a power loss
+//! reverts randomly chosen sectors to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,18 +13,18 @@ use raft_storage::{Access, Disk, DiskFile};
 
 use super::rng::Rng;
 
-/// What a loss of power leaves as a whole, or not at all.
+/// The unit that a power loss keeps or loses atomically.
 pub const SECTOR_BYTES: usize = 512;
 
 /// What a file is given at once, on a disk that may be full.
 const BLOCK_BYTES: usize = 4096;
 
-/// Sectors of a file, by its number.
+/// A range of sectors in a file, which is identified by its number.
 pub type Extent = (usize, Range<usize>);
 
 type Names = BTreeMap<String, usize>;
 
-/// One disk. Clones are the same one.
+/// A simulated disk. Clones refer to the same disk.
 #[derive(Clone)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
@@ -201,13 +201,13 @@ fn told(is_told: bool) -> io::Result<()> {
 }
 
 impl SimDisk {
-    /// An empty disk; `number` tells the logs made on it from those of other disks.
+    /// Creates an empty disk. `number` distinguishes its logs from those of other disks.
     pub fn new(number: u64) -> Self {
         let state = State { next_number: number, ..State::default() };
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// A disk whose blocks are counted.
+    /// Creates a disk that tracks its block usage.
     pub fn counting(number: u64) -> Self {
         let disk = Self::new(number);
         disk.set_room(None);
@@ -225,26 +225,26 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes it not sync files, or directories, whatever it says: mistakes to be noticed.
+    /// Injects a bug: syncs of files or directories report success but do nothing.
     pub fn omit_syncs(&self, files: bool, directories: bool) {
         let mut state = self.state();
         (state.omits_files, state.omits_directories) = (files, directories);
     }
 
-    /// The process ends with its `changes`th change from now. That change is made, but not synced.
+    /// Crashes the process at its `changes`th change from now. That change is made but not synced.
     pub fn stop_after(&self, changes: u64) {
         self.state().changes_left = Some(changes);
     }
 
-    /// The process has ended: nothing is locked, and another may begin.
+    /// Simulates a process exit: all locks are released, and a new process may start.
     pub fn restart(&self) {
         let mut state = self.state();
         state.is_locked = false;
         state.changes_left = None;
     }
 
-    /// The power goes: of every unsynced sector the old or the new content stays, and of the
-    /// changes of names as many as the generator says.
+    /// Simulates a power loss: each unsynced sector keeps its old or its new contents, and a random
+    /// number of the unsynced directory changes survives.
     pub fn lose_power(&self, rng: &mut Rng) {
         let mut state = self.state();
         for file in &mut state.files {
@@ -254,24 +254,24 @@ impl SimDisk {
         state.restore_names(kept);
     }
 
-    /// How many files there are.
+    /// Returns the number of files.
     pub fn file_count(&self) -> usize {
         self.state().names.len()
     }
 
-    /// The sectors that were written, with anything but zeros, since this was last called.
+    /// Returns the sectors written with non-zero data since the last call.
     pub fn take_written(&self) -> Vec<Extent> {
         std::mem::take(&mut self.state().written)
     }
 
-    /// The names and numbers of the files whose names end so.
+    /// Returns the names and numbers of the files with this suffix.
     pub fn files(&self, end: &str) -> Vec<(String, usize)> {
         let state = self.state();
         let files = state.names.iter().filter(|(name, _)| name.ends_with(end));
         files.map(|(name, file)| (name.clone(), *file)).collect()
     }
 
-    /// Changes what a file holds, and what it would hold after a loss of power: not by a process.
+    /// Corrupts a file: changes both its current and its durable contents, bypassing the process.
     pub fn tamper<T>(&self, file: usize, change: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let file = &mut self.state().files[file];
         let changed = change(&mut file.bytes);
@@ -279,19 +279,19 @@ impl SimDisk {
         changed
     }
 
-    /// Looks at what a file holds.
+    /// Inspects the contents of a file.
     pub fn look<T>(&self, file: usize, at: impl FnOnce(&[u8]) -> T) -> T {
         at(&self.state().files[file].bytes)
     }
 
-    /// The names of all files, and what they hold.
+    /// Returns the names and contents of all files.
     pub fn content(&self) -> BTreeMap<String, Vec<u8>> {
         let state = self.state();
         let files = state.names.iter();
         files.map(|(name, file)| (name.clone(), state.files[*file].bytes.clone())).collect()
     }
 
-    /// People put a file of this name there, for good.
+    /// Durably creates a file from outside the process.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         self.lose(name);
         let state = &mut *self.state();
@@ -300,7 +300,7 @@ impl SimDisk {
         state.files.push(File { bytes, synced_len, ..File::default() });
     }
 
-    /// The file of this name is gone, and no loss of power brings it back.
+    /// Durably removes a file from outside the process.
     pub fn lose(&self, name: &str) {
         let state = &mut *self.state();
         state.names.remove(name);
@@ -316,7 +316,7 @@ impl fmt::Debug for SimDisk {
     }
 }
 
-/// Nothing else opens the log while this is there.
+/// A lock that keeps others from opening the log until it is dropped.
 #[derive(Debug)]
 pub struct SimLock(SimDisk);
 
@@ -396,11 +396,11 @@ pub struct SimFile {
 }
 
 impl SimFile {
-    /// Makes it longer, by what takes no block, or shorter.
+    /// Truncates the file, or extends it without allocating blocks.
     ///
     /// # Errors
     ///
-    /// If the process has ended.
+    /// If the process has crashed.
     pub fn set_len(&self, len_bytes: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         let is_told = state.change()?;

@@ -1,5 +1,5 @@
-//! The parts of a simulation, for simulations of other programs: a disk that loses what was not
-//! synced, a network that loses, repeats and delays messages, and random numbers from a seed.
+//! Building blocks for simulating other programs: a disk that loses unsynced data, a network that
+//! loses, duplicates and delays messages, and a seeded random number generator.
 
 pub mod disk;
 pub mod network;

@@ -6,7 +6,7 @@ use raft_core::Time;
 
 use super::rng::Rng;
 
-/// The most nodes that a cluster can have here.
+/// The maximum number of nodes in a simulated cluster.
 pub const MAX_NODES: usize = 8;
 
 /// The number of directed links, those from a node to itself included.
@@ -28,7 +28,7 @@ const fn place(from: usize, to: usize) -> usize {
 pub struct Links(u64);
 
 impl Links {
-    /// The links from each node that `from` accepts to each other one that `to` accepts.
+    /// Returns the links from each node matching `from` to each other node matching `to`.
     pub fn between(from: impl Fn(usize) -> bool, to: impl Fn(usize) -> bool) -> Self {
         let mut links = 0;
         for a in (0..MAX_NODES).filter(|a| from(*a)) {
@@ -39,8 +39,8 @@ impl Links {
         Self(links)
     }
 
-    /// Draws some links of a node: those from it, those to it, all of them, or those between two
-    /// halves of the cluster.
+    /// Picks random links: those from a node, those to it, both, or those between two halves of the
+    /// cluster.
     pub fn around(at: usize, rng: &mut Rng) -> Self {
         let is_it = |node: usize| node == at;
         let from = Self::between(is_it, |_| true);
@@ -56,7 +56,7 @@ impl Links {
         }
     }
 
-    /// The links of both sets.
+    /// Returns the union of both sets.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -66,38 +66,38 @@ impl Links {
         (0..LINKS).filter(move |place| self.0 >> place & 1 == 1)
     }
 
-    /// How many of them lead from one of the first `nodes` nodes to another.
+    /// Returns the number of links among the first `nodes` nodes.
     pub fn within(self, nodes: usize) -> impl Iterator<Item = (usize, usize)> {
         let ends = self.places().map(|place| (place / MAX_NODES, place % MAX_NODES));
         ends.filter(move |(from, to)| *from < nodes && *to < nodes)
     }
 }
 
-/// How much longer the links of one node take for a while.
+/// Temporary extra latency on the links of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {
     /// The node.
     pub node: usize,
-    /// What comes to it, from everybody.
+    /// The extra latency of all inbound messages.
     pub inward: Duration,
-    /// What it sends, to everybody but one.
+    /// The extra latency of outbound messages, to all peers but one.
     pub outward: Duration,
-    /// What it sends to that one.
+    /// The extra latency of messages to that one peer.
     pub to_one: (usize, Duration),
 }
 
 /// How the network behaves.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkTraits {
-    /// The shortest way.
+    /// The minimum latency.
     pub delay_min: Duration,
-    /// The longest way, apart from late messages.
+    /// The maximum latency, except for late messages.
     pub delay_max: Duration,
-    /// Messages lost, in a thousand.
+    /// Lost messages, per thousand.
     pub loss_per_mille: u64,
-    /// Messages that arrive twice, in a thousand.
+    /// Duplicated messages, per thousand.
     pub duplication_per_mille: u64,
-    /// Messages that come late, in a thousand.
+    /// Late messages, per thousand.
     pub late_per_mille: u64,
 }
 
@@ -110,15 +110,15 @@ pub enum Fate {
     Duplicated,
     /// It takes much longer than others.
     Late,
-    /// Another one that was sent later arrives first.
+    /// A message that was sent later arrives first.
     Overtaken,
-    /// It could not be delivered, and comes later.
+    /// It could not be delivered, and arrives later.
     HeldBack,
 }
 
 /// Counts what happens to messages.
 pub trait Observer {
-    /// This has happened to a message.
+    /// Records what happened to a message.
     fn see(&mut self, fate: Fate);
 }
 
@@ -127,7 +127,7 @@ impl Observer for () {
     fn see(&mut self, _: Fate) {}
 }
 
-/// Everything between the nodes.
+/// The simulated network between the nodes.
 #[derive(Debug)]
 pub struct Network {
     rng: Rng,
@@ -151,8 +151,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network with these traits. On an ordered one, no message overtakes another. A late message
-    /// is late by about `lateness`.
+    /// Creates a network with these traits. An ordered network never reorders messages. A late
+    /// message is delayed by about `lateness`.
     pub fn new(seed: u64, traits: NetworkTraits, is_ordered: bool, lateness: Duration) -> Self {
         Self {
             rng: Rng::new(seed, "network"),
@@ -171,7 +171,7 @@ impl Network {
         }
     }
 
-    /// When a message that is sent now arrives: never, once, or twice.
+    /// Returns the arrival times of a message sent now: none, one or two.
     pub fn send(
         &mut self,
         (from, to): (usize, usize),
@@ -212,14 +212,14 @@ impl Network {
         at
     }
 
-    /// Whether a message that was sent at that time still arrives.
+    /// Returns whether a message sent at that time is still delivered.
     pub fn delivers(&self, (from, to): (usize, usize), sent: Time) -> bool {
         let link = place(from, to);
         self.cuts[link] == 0 && sent >= self.broken_at[link]
     }
 
-    /// How much longer a message stays in the network that cannot be delivered now; none if it is
-    /// lost. So a node that was down hears late answers to what it asked before.
+    /// Returns how much longer an undeliverable message stays in the network, or `None` if it is
+    /// lost. This way, a restarted node receives late replies to its earlier requests.
     pub fn hold_back(&mut self, observer: &mut impl Observer) -> Option<Duration> {
         if self.late_per_mille == 0 || !self.rng.chance(HELD_BACK_PER_MILLE) {
             return None;
@@ -228,37 +228,37 @@ impl Network {
         Some(self.rng.between(Duration::ZERO, self.lateness))
     }
 
-    /// Returns the generator for repeated messages, where messages arrive twice.
+    /// Returns the generator for duplicated messages, if this network duplicates any.
     pub fn repeats(&mut self) -> Option<&mut Rng> {
         (self.duplication_per_mille > 0).then_some(&mut self.replay_rng)
     }
 
-    /// Whether an old answer overtakes the one to what is asked now.
+    /// Returns whether a stale reply overtakes the reply to the current request.
     pub fn replays_now(&mut self) -> bool {
         self.replay_rng.chance(REPLAY_PER_MILLE)
     }
 
-    /// How long after the start of a node something comes that it heard before.
+    /// Returns how long after a node's start an old message is replayed to it.
     pub fn replays_after(&mut self, longest: Duration) -> Duration {
         self.replay_rng.between(Duration::ZERO, longest)
     }
 
-    /// Loses what is under way on this link.
+    /// Drops the messages in flight on this link.
     pub fn lose_under_way(&mut self, (from, to): (usize, usize), now: Time) {
         self.broken_at[place(from, to)] = now;
     }
 
-    /// Cuts these links, once more if they are cut.
+    /// Cuts these links. Cuts nest: each must be healed separately.
     pub fn cut(&mut self, links: Links) {
         links.places().for_each(|place| self.cuts[place] = self.cuts[place].saturating_add(1));
     }
 
-    /// Ends one cut of each of these links.
+    /// Heals one cut of each of these links.
     pub fn heal(&mut self, links: Links) {
         links.places().for_each(|place| self.cuts[place] = self.cuts[place].saturating_sub(1));
     }
 
-    /// From now on, the links of this node take so much longer. An earlier lag of theirs is over.
+    /// Adds latency to this node's links, replacing any earlier lag.
     pub fn lag(&mut self, Lag { node, inward, outward, to_one }: Lag) {
         for other in 0..MAX_NODES {
             self.lags[place(other, node)] = inward;
@@ -266,13 +266,13 @@ impl Network {
         }
     }
 
-    /// The links of this node take their usual time again.
+    /// Restores the normal latency of this node's links.
     pub fn catch_up(&mut self, node: usize) {
         let usual = Duration::ZERO;
         self.lag(Lag { node, inward: usual, outward: usual, to_one: (node, usual) });
     }
 
-    /// Ends all cuts and lags, and everything that happens to single messages but a little loss.
+    /// Heals all cuts and lags, and stops all message faults except for a little loss.
     pub fn calm_down(&mut self) {
         self.cuts = [0; LINKS];
         self.lags = [Duration::ZERO; LINKS];
@@ -281,7 +281,7 @@ impl Network {
         self.late_per_mille = 0;
     }
 
-    /// Loses nothing any more but what is cut.
+    /// Stops losing messages, except on cut links.
     pub fn lose_nothing(&mut self) {
         self.loss_per_mille = 0;
     }

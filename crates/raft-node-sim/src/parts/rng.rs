@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Random numbers (SplitMix64) that depend on a seed only. Every topic has its own generator, so
-/// that a change in one does not change what is drawn for the others.
+/// A seeded random number generator (SplitMix64). Every topic has its own generator, so that a
+/// change in one does not affect the numbers drawn for the others.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
@@ -27,7 +27,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// Returns a number from 0 to `end`, without `end` itself. Returns 0 if `end` is 0.
+    /// Returns a number in `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
         let product = u128::from(self.next()) * u128::from(end);
         u64::try_from(product >> 64).unwrap_or(0)
@@ -38,7 +38,7 @@ impl Rng {
         usize::try_from(self.below(length as u64)).unwrap_or(0)
     }
 
-    /// Returns true this many times in a thousand.
+    /// Returns true with this probability, in thousandths.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
@@ -52,7 +52,7 @@ impl Rng {
     ///
     /// # Panics
     ///
-    /// If there is none.
+    /// If there are no choices.
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.place(choices.len())]
     }
@@ -62,13 +62,13 @@ impl Rng {
         min + Duration::from_nanos(self.below(nanos(max.saturating_sub(min))))
     }
 
-    /// Returns a duration that is `mean` on average: from nothing to twice as much.
+    /// Returns a duration between zero and twice `mean`.
     pub fn around(&mut self, mean: Duration) -> Duration {
         self.between(Duration::ZERO, 2 * mean)
     }
 }
 
-/// A duration in nanoseconds; the longest that can be told if it is longer.
+/// Returns a duration in nanoseconds, saturating on overflow.
 pub fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -1,10 +1,10 @@
-//! [`Schedule`]: what will happen, and when. The only thing that makes time pass.
+//! [`Schedule`]: the queue of future events, which alone advances simulated time.
 
 use std::collections::BTreeMap;
 
 use raft_core::Time;
 
-/// Events in the order of time, and of one time in the order in which they were added.
+/// Events ordered by time, and by insertion order for equal times.
 #[derive(Debug)]
 pub struct Schedule<E> {
     due: BTreeMap<(Time, u64), E>,

@@ -1,24 +1,24 @@
-//! [`Tally`]: how often a run reached what is worth reaching.
+//! [`Tally`]: coverage counters for the interesting situations in a run.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// How often each thing was reached.
+/// The number of times each situation was reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally(BTreeMap<&'static str, u64>);
 
 impl Tally {
-    /// Counts that this was reached.
+    /// Records that a situation was reached.
     pub fn reach(&mut self, what: &'static str) {
         *self.0.entry(what).or_default() += 1;
     }
 
-    /// How often this was reached.
+    /// Returns the number of times a situation was reached.
     pub fn count(&self, what: &str) -> u64 {
         self.0.get(what).copied().unwrap_or(0)
     }
 
-    /// Adds what another run reached.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (what, count) in &other.0 {
             *self.0.entry(what).or_default() += count;

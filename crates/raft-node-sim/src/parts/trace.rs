@@ -1,4 +1,4 @@
-//! [`Trace`]: what happened, line by line, for a person.
+//! [`Trace`]: a human-readable record of a run.
 
 use std::collections::VecDeque;
 
@@ -7,14 +7,14 @@ use raft_core::Time;
 /// More lines than this are forgotten, oldest first.
 const MAX_LINES: usize = 200_000;
 
-/// The lines of a run. Without a reader there are none, and they cost nothing.
+/// The trace of a run. A disabled trace records nothing and costs nothing.
 #[derive(Debug, Default)]
 pub struct Trace {
     lines: Option<VecDeque<String>>,
 }
 
 impl Trace {
-    /// Starts a trace, which keeps lines only if they are wanted.
+    /// Creates a trace, which records lines only if it is enabled.
     pub fn new(is_wanted: bool) -> Self {
         Self { lines: is_wanted.then(VecDeque::new) }
     }

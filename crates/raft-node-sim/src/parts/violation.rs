@@ -1,14 +1,14 @@
-//! [`Violation`]: a rule that did not hold.
+//! [`Violation`]: an invariant that did not hold.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Something that must never happen, and did.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The rule that is broken: the same for every seed that breaks it.
+    /// The invariant. The text is the same for every seed that violates it.
     pub rule: &'static str,
-    /// Who broke it, with what.
+    /// The nodes and values involved.
     pub detail: String,
 }
 
@@ -21,10 +21,10 @@ impl fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// Whether everything still holds.
+/// The result of checking invariants.
 pub type Checked = Result<(), Violation>;
 
-/// Fails with this rule unless it holds.
+/// Returns a violation of this invariant unless it holds.
 ///
 /// # Errors
 ///
@@ -33,16 +33,16 @@ pub fn check(holds: bool, rule: &'static str, detail: impl FnOnce() -> String) -
     if holds { Ok(()) } else { Err(Violation { rule, detail: detail() }) }
 }
 
-/// What `run` says. A panic in what is tested is a broken rule like any other.
+/// Returns the result of `run`. A panic in the code under test becomes a violation.
 ///
 /// # Errors
 ///
-/// Those of `run`, and a panic.
+/// If `run` fails or panics.
 pub fn catch_panics(run: impl FnOnce() -> Checked) -> Checked {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        let detail = text.unwrap_or("it does not say why").to_owned();
+        let detail = text.unwrap_or("no panic message").to_owned();
         Err(Violation { rule: "nothing panics", detail })
     })
 }

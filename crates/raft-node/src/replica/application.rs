@@ -7,30 +7,29 @@ use raft_core::{ClusterConfig, Command, ConfigChange, Index, NodeId, Rejection, 
 
 use super::{Call, LogRetention, NodeStatus, Stage};
 
-/// The part of a program that runs in the event loop of its node: which requests it refuses, and
-/// what it proposes by itself. Every method has a default that does nothing.
+/// The part of a program that runs in the node's event loop: it decides which requests to reject
+/// and which commands to propose on its own. Every method does nothing by default.
 ///
-/// It is pure: it must not wait, and must do the same for the same calls, so that a simulation can
-/// run it.
+/// Implementations must be deterministic and must not block, so that a simulator can run them.
 pub trait Application: Debug + Send + 'static {
-    /// Identifies the client that waits for the answer to a request: an id, or a channel.
+    /// Identifies the client waiting for a response, such as an id or a channel.
     type Waiter: Debug + Send + 'static;
     /// A request that reads the state.
     type Query: Debug + Send + 'static;
-    /// The answer to a request that has failed.
+    /// The response to a failed request.
     type Error: Debug + Send + 'static;
-    /// News for the application from its own threads.
+    /// A notification from the application's own threads.
     type Notice: Debug + Send + 'static;
 
-    /// Returns the answer for a request that has failed.
+    /// Converts a request error to the application's error type.
     fn explain(&self, why: RequestError) -> Self::Error;
 
-    /// Checks whether this node may carry out a request, and may complete its command before that
-    /// enters the log. `status` returns what the event loop knows of the node.
+    /// Checks whether this node may execute a request, and may amend its command before it is
+    /// appended to the log. `status` returns the node's current status.
     ///
     /// # Errors
     ///
-    /// The answer, if the request is refused.
+    /// The error response, if the request is rejected.
     fn check(
         &mut self,
         _call: &mut Call<Self::Query>,
@@ -39,60 +38,58 @@ pub trait Application: Debug + Send + 'static {
         Ok(())
     }
 
-    /// Completes a query with what the event loop knows of this node, when it goes to the state.
+    /// Adds the node's status to a query before it is passed to the state machine.
     fn complete(&self, _query: &mut Self::Query, _status: &dyn Fn() -> NodeStatus) {}
 
-    /// Completes the query of a [`Call::Trace`] with the index and the stages of its write.
+    /// Adds the index and the stages of its write to the query of a [`Call::Trace`].
     fn traced(&self, _query: &mut Self::Query, _index: Index, _stages: Vec<Stage>) {}
 
-    /// Returns how much of the log stays for nodes that are behind, if the application has set it
-    /// since the start.
+    /// Returns how much of the log to retain for lagging nodes, if the application has changed that
+    /// since startup.
     fn log_retention(&self) -> Option<LogRetention> {
         None
     }
 
-    /// Returns true if a node with an empty log must get a snapshot, because the log alone does not
-    /// produce the state. The first entry is then cut off as soon as the state is stored.
+    /// Returns true if a node with an empty log needs a snapshot, because replaying the log does
+    /// not reproduce the state. The first entry is then compacted as soon as the state is durable.
     fn needs_snapshots(&self) -> bool {
         false
     }
 
-    /// Takes news from the application's own threads.
+    /// Handles a notification from the application's own threads.
     fn notice(&mut self, _notice: Self::Notice) {}
 
-    /// A connection to another node was established. `address` is the one at which that node serves
-    /// clients, if it sent one.
+    /// Called when a connection to a peer is established. `address` is the peer's client address,
+    /// if it sent one.
     fn connected(&mut self, _peer: NodeId, _address: Option<String>) {}
 
-    /// Another node sent the feature level that it knows: 0 if it does not know of levels.
+    /// Called when a peer reports its highest feature level, or 0 if it predates feature levels.
     fn introduced(&mut self, _peer: NodeId, _feature_level: u32) {}
 
-    /// An applied entry has changed the feature level or the timeline of the cluster.
+    /// Called when an applied entry has changed the cluster's feature level or timeline.
     fn cluster_changed(&mut self, _cluster: ClusterVersion) {}
 
-    /// This node has become the leader of a cluster that is being founded: its log was empty at the
-    /// start, and holds no command yet. [`leads`](Self::leads) follows.
+    /// Called when this node becomes the leader of a new cluster: its log was empty at startup and
+    /// holds no command yet. [`leads`](Self::leads) is called next.
     fn founds(&mut self) {}
 
-    /// This node has become the leader.
+    /// Called when this node becomes the leader.
     fn leads(&mut self) {}
 
-    /// Returns a command that the leader must propose by itself now, in front of the writes of its
-    /// clients. It is called in every iteration of the event loop until it returns `None`; the
-    /// outcome of the command is not reported.
+    /// Returns a command for the leader to propose on its own, ahead of client writes. Called in
+    /// every event loop iteration until it returns `None`. The command's outcome is not reported.
     fn due_command(&mut self, _now: Time, _members: &ClusterConfig) -> Option<Command> {
         None
     }
 
-    /// Returns the next step in changing the members of the cluster, if this node leads and one is
-    /// due. It is called in every iteration of the event loop. The outcome is not reported: a step
-    /// that was refused, because the one before is under way or a new member is still behind, has
-    /// to be returned again later.
+    /// Returns the next membership change, if this node is the leader and one is due. Called in
+    /// every event loop iteration. The outcome is not reported: a change that is rejected, because
+    /// the previous one is in progress or a new member is still behind, must be returned again.
     fn due_change(&mut self, _now: Time, _members: &ClusterConfig) -> Option<ConfigChange> {
         None
     }
 
-    /// Returns true if this node must try now to transfer its leadership, which it has.
+    /// Returns true if this node, as the leader, should try to transfer leadership now.
     fn must_transfer_leadership(&mut self, _now: Time) -> bool {
         false
     }
@@ -101,55 +98,55 @@ pub trait Application: Debug + Send + 'static {
 /// What all members of a cluster must agree on to work together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterVersion {
-    /// The feature level: what may be in the log. Nodes that know less are refused.
+    /// The feature level, which determines what the log may contain. Nodes that do not support it
+    /// are rejected.
     pub feature_level: u32,
-    /// The name of the cluster's history, once a leader has chosen one. Two foundings of a cluster,
-    /// or two restores of a backup, have different names.
+    /// Identifies the cluster's history, once a leader has chosen an id. Bootstrapping a cluster
+    /// twice, or restoring a backup twice, gives different timelines.
     pub timeline: Option<u64>,
 }
 
-/// Why a request has no result.
+/// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// The core has refused it: usually because another node leads.
+    /// The core rejected the request, usually because another node is the leader.
     Rejected(Rejection),
-    /// Another node leads: ask that one.
+    /// Another node is the leader; send the request there.
     Elsewhere(NodeId),
-    /// Too many requests wait.
+    /// Too many requests are pending.
     Busy,
-    /// The disk of this node is full.
+    /// This node's disk is full.
     NoSpace,
-    /// The node stops.
+    /// The node is shutting down.
     ShuttingDown,
-    /// Without this member, the voters that run would be no majority, and the cluster would stop.
+    /// Removing this member would leave the running voters without a quorum.
     NoMajority {
-        /// The member that was to leave.
+        /// The member to be removed.
         without: NodeId,
-        /// How many of the other voters run.
+        /// The number of other voters that are running.
         running: usize,
-        /// How many other voters there are.
+        /// The total number of other voters.
         others: usize,
     },
-    /// A voter has this id, at another address.
+    /// A voter at a different address already has this id.
     IdInUse(NodeId),
-    /// Another leader has replaced the command in the log: it was not applied.
+    /// Another leader overwrote the command in the log. It was not applied.
     Overwritten,
-    /// This node has lost its leadership before it knew the outcome. The command may be applied
-    /// yet.
+    /// This node lost leadership before it knew the outcome. The command may still be applied.
     LeadershipLost,
-    /// It took too long.
+    /// The request timed out.
     TimedOut {
-        /// How long the client has waited.
+        /// How long the client waited.
         waited: Duration,
-        /// The command may be applied yet. Otherwise it was not, and never will be.
+        /// Whether the command may still be applied. If false, it was not and never will be.
         may_be_applied: bool,
     },
 }
 
 impl RequestError {
-    /// Returns true if the command may have been applied, or may be applied yet. Otherwise it was
-    /// not, never will be, and can be proposed again.
+    /// Returns true if the command may have been applied or may still be. If false, it was not and
+    /// never will be, so it is safe to retry.
     pub fn may_be_applied(&self) -> bool {
         match self {
             Self::LeadershipLost => true,
@@ -158,7 +155,7 @@ impl RequestError {
         }
     }
 
-    /// Returns the node that leads, if another one does: ask that one.
+    /// Returns the leader, if it is another node. Send the request there.
     pub fn leader(&self) -> Option<NodeId> {
         match self {
             Self::Elsewhere(leader) => Some(*leader),
@@ -176,32 +173,34 @@ impl fmt::Display for RequestError {
             }
             Self::Elsewhere(leader)
             | Self::Rejected(Rejection::NotLeader { leader: Some(leader) }) => {
-                write!(f, "{leader} leads: ask that node")
+                write!(f, "{leader} is the leader: send the request there")
             }
             Self::Rejected(why) => write!(f, "refused: {why}"),
-            Self::Busy => write!(f, "too many requests wait: try again"),
-            Self::NoSpace => write!(f, "the disk of this node is full"),
-            Self::ShuttingDown => write!(f, "the node stops"),
+            Self::Busy => write!(f, "too many pending requests: try again"),
+            Self::NoSpace => write!(f, "this node's disk is full"),
+            Self::ShuttingDown => write!(f, "the node is shutting down"),
             Self::NoMajority { without, others: 0, .. } => {
-                write!(f, "{without} is the only voter: a cluster needs one")
+                write!(f, "{without} is the only voter: a cluster needs at least one")
             }
             Self::NoMajority { without, running, others } => write!(
                 f,
-                "without {without}, only {running} of {others} voters run, which is no majority: \
-                 start the others first, or replace one of them"
+                "without {without}, only {running} of {others} voters are running, which is not a \
+                 majority: start the others first, or replace one of them"
             ),
             Self::IdInUse(id) => {
                 write!(f, "{id} is a voter at another address: give the new node an unused id")
             }
-            Self::Overwritten => write!(f, "another leader has replaced it: it was not applied"),
+            Self::Overwritten => {
+                write!(f, "another leader overwrote the command: it was not applied")
+            }
             Self::LeadershipLost => {
-                write!(f, "the node has lost its leadership: it may have been applied or not")
+                write!(f, "the node lost leadership: the command may or may not have been applied")
             }
             Self::TimedOut { waited, may_be_applied: true } => {
-                write!(f, "no outcome after {waited:.1?}: it may be applied yet")
+                write!(f, "timed out after {waited:.1?}: the command may still be applied")
             }
             Self::TimedOut { waited, may_be_applied: false } => {
-                write!(f, "no answer after {waited:.1?}: it was not carried out")
+                write!(f, "timed out after {waited:.1?}: the request was not executed")
             }
         }
     }

@@ -1,22 +1,21 @@
 //! `DiskHealth`: how a full or slow disk changes the behaviour of this node.
 //!
-//! A node with a full or slow disk is still a good follower: it votes, answers reads, and takes
+//! A node with a full or slow disk is still a useful follower: it votes, serves reads, and takes
 //! part in everything that needs no disk. So it neither stops nor blocks the cluster:
 //!
-//! 1. With a full disk, a leader refuses writes of clients. Its answer says so, and nothing has
-//!    changed.
-//! 2. With a full disk, a leader transfers its leadership: to one voter after the other, and then
-//!    again after pauses that grow. It also declines requests to take over. So leadership moves to
-//!    a node with free space, and stays where it is if there is none.
-//! 3. If the log has hardly any space left, or the state file has none, the node drops commands
-//!    from the leader, and the entries behind them, as if they were lost on the network. It accepts
-//!    only as many as `FullDiskBudget` allows: the remaining space is for votes, and for the
-//!    entries that a new leader needs.
-//! 4. raft-core gives up leadership if the disk stands still for an election timeout, or is slower
-//!    than those of the others for four. For a while afterwards the node declines requests to take
-//!    over. A long queue on a disk that works is no reason.
+//! 1. A leader with a full disk rejects client writes. The error says so, and nothing is changed.
+//! 2. A leader with a full disk transfers leadership: it tries each voter in turn, with backoff
+//!    between rounds. It also declines requests to take over. So leadership moves to a node with
+//!    free space, and stays where it is if there is none.
+//! 3. If the log is nearly out of space, or the state file is, the node drops commands from the
+//!    leader, and the entries after them, as if the network had lost them. It accepts only as many
+//!    as `FullDiskBudget` allows: the remaining space is reserved for votes, and for the entries
+//!    that a new leader needs.
+//! 4. raft-core steps down if the disk stalls for an election timeout, or lags behind the other
+//!    nodes' disks for four. For a while afterwards the node declines requests to take over. A long
+//!    queue on a working disk does not trigger this.
 //!
-//! All of this ends by itself when the disk has space, or is fast, again.
+//! The node recovers automatically once the disk has space or is fast again.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -37,11 +36,11 @@ const DECLINE_TIMEOUTS: u32 = 20;
 /// The shortest time between two warnings about a slow disk.
 const WARNING_PAUSE: Duration = Duration::from_secs(10);
 
-/// How the disk of a node is.
+/// The health of a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DiskState {
-    /// It has space, and is fast enough.
+    /// The disk has space and is fast enough.
     Fine,
     /// It has no space for new commands.
     Full,
@@ -84,16 +83,16 @@ impl Default for TransferAttempts {
     }
 }
 
-/// A change of the disk for the log. Its text is a sentence without its subject, the node.
+/// A change in disk health, for logging. It displays as a sentence without its subject, the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskNotice {
     /// The disk is full.
     Full,
     /// The disk has space again.
     HasRoom,
-    /// The node transfers its leadership to this one.
+    /// The node is transferring leadership to this peer.
     TransfersLeadership(NodeId),
-    /// The node has given up its leadership, because a write has waited this long.
+    /// The node stepped down because a write was pending for this long.
     Stalled(Duration),
     /// A write took this long.
     Slow(Duration),
@@ -104,15 +103,15 @@ impl fmt::Display for DiskNotice {
         match self {
             Self::Full => write!(
                 f,
-                "has no space left on its disk: it refuses writes until some is freed; reads \
+                "has no space left on its disk: it rejects writes until some is freed; reads \
                  continue"
             ),
             Self::HasRoom => write!(f, "has space on its disk again, and accepts writes"),
             Self::TransfersLeadership(target) => {
-                write!(f, "transfers the leadership to {target}, because its own disk is full")
+                write!(f, "transfers leadership to {target}, because its own disk is full")
             }
             Self::Stalled(waited) => {
-                write!(f, "has waited {waited:.0?} for its disk, and gives up the leadership")
+                write!(f, "has waited {waited:.0?} for its disk, and steps down as leader")
             }
             Self::Slow(took) => {
                 write!(

@@ -13,7 +13,7 @@ use super::disk_health::{DiskNotice, DiskState};
 use super::member_change::MemberChange;
 use super::{Application, ClusterVersion, RequestError, SlowWrite};
 
-/// Something that happened to the node.
+/// An input to the replica.
 #[derive(Debug)]
 pub enum Event<A: Application> {
     /// Time has passed. Due no later than [`Replica::deadline`](super::Replica::deadline).
@@ -34,9 +34,9 @@ pub enum Event<A: Application> {
         /// The level; 0 for releases without feature levels.
         feature_level: u32,
     },
-    /// An applied entry has changed the feature level or the timeline of the cluster.
+    /// An applied entry changed the cluster's feature level or timeline.
     ClusterChanged(ClusterVersion),
-    /// An applied entry has changed the other nodes or their addresses.
+    /// An applied entry changed the peers or their addresses.
     PeersChanged(BTreeMap<NodeId, String>),
     /// The connection to another node broke.
     Unreachable(NodeId),
@@ -50,9 +50,9 @@ pub enum Event<A: Application> {
     LogRoom(Room),
     /// The disk has no space for the state (`true`), or has space again.
     StateRoom(bool),
-    /// News for the application.
+    /// A notification for the application.
     Notice(A::Notice),
-    /// The transfer of a snapshot to another node has ended.
+    /// A snapshot transfer to another node has finished or failed.
     SnapshotSent {
         /// The other node.
         to: NodeId,
@@ -62,22 +62,22 @@ pub enum Event<A: Application> {
     },
     /// The disk had no space for a snapshot from the leader.
     SnapshotHasNoRoom,
-    /// A snapshot has arrived completely. This is the message that announced it.
+    /// A snapshot was fully received. This is the message that announced it.
     SnapshotArrived(Message),
     /// A snapshot up to this index has replaced the state; `None` if the state is unchanged.
     SnapshotInstalled(Option<Index>),
-    /// Requests of clients.
+    /// Client requests.
     Requests(Vec<Request<A>>),
-    /// The node must finish the requests under way, and then stop.
+    /// The node must finish in-flight requests and shut down.
     Stop,
 }
 
-/// A request of a client.
+/// A client request.
 #[derive(Debug)]
 pub struct Request<A: Application> {
-    /// The client that waits for the answer.
+    /// The client waiting for the response.
     pub waiter: A::Waiter,
-    /// How long the client waits for the answer.
+    /// How long the client waits for the response.
     pub timeout: Duration,
     /// The operation.
     pub call: Call<A::Query>,
@@ -88,16 +88,16 @@ pub struct Request<A: Application> {
 pub enum Call<Q> {
     /// Apply this command on every node.
     Write(Command),
-    /// Apply this command on every node, and answer with its way through the cluster.
+    /// Apply this command on every node, and respond with a trace of its stages.
     Trace(Command, Q),
-    /// Answer from a state that has every write which was answered before this request.
+    /// A linearizable read: it sees every write that completed before this request.
     Read(Q),
-    /// Answer from the state of this node, whatever it has.
+    /// Read this node's local state, which may be stale.
     Local(Q),
-    /// Change the members. The backend answers when it applies the new configuration.
+    /// Change the membership. The backend responds when it applies the new configuration.
     ChangeMembers(MemberChange),
-    /// Transfer leadership to this voter, or to the one that has most of the log. Then answer from
-    /// the state of this node.
+    /// Transfer leadership to this voter, or by default to the most up-to-date one. Then respond
+    /// from this node's local state.
     TransferLeadership(Option<NodeId>, Q),
 }
 
@@ -116,80 +116,80 @@ pub enum Effect<A: Application> {
     FreeLogRoom,
     /// Add this to the queue of the apply thread.
     Apply(ApplyWork<A>),
-    /// Answer a request with an error.
+    /// Respond to a request with an error.
     Fail(A::Waiter, A::Error),
-    /// Discard the snapshot that has arrived.
+    /// Discard the received snapshot.
     DiscardSnapshot,
     /// Use this feature level and timeline for connections to other nodes.
     FollowCluster(ClusterVersion),
     /// Connect to these nodes, at these addresses, and to no others.
     FollowPeers(BTreeMap<NodeId, String>),
-    /// Log a change of role.
+    /// Log a role change.
     RoleChanged(RoleChange),
-    /// Log an event of the core.
+    /// Log an event from the core.
     Trace(TraceEvent),
-    /// Log a change of the disk.
+    /// Log a change in disk health.
     Disk(DiskNotice),
-    /// Tell the operator of a write that took long.
+    /// Report a slow write to the operator.
     SlowWrite(SlowWrite),
-    /// Stop: every request has its answer.
+    /// Stop: every request has received a response.
     Stop,
 }
 
-/// Work for the apply thread, which carries it out in order.
+/// Work for the apply thread, which executes it in order.
 #[derive(Debug)]
 pub enum ApplyWork<A: Application> {
-    /// Apply these entries, and answer the requests that wait for them.
+    /// Apply these entries, and respond to the requests waiting for them.
     Entries {
         /// The entries.
         entries: Entries,
-        /// The clients that wait for an entry, in the order of the indexes.
+        /// The clients waiting for an entry, sorted by index.
         waiters: Vec<(Index, A::Waiter)>,
     },
-    /// Answer from the current state.
+    /// Serve a query from the current state.
     Query(PendingQuery<A>),
     /// Send a snapshot of the state to another node.
     SendSnapshot(SendSnapshot),
-    /// Cancel all snapshots under way to other nodes.
+    /// Cancel all outgoing snapshot transfers.
     CancelSnapshots,
-    /// Replace the state with the snapshot that has arrived.
+    /// Replace the state with the received snapshot.
     InstallSnapshot(Snapshot),
     /// Request more entries from the log. This goes through the queue of the apply thread so that a
     /// long log is not read faster than it is applied.
     ReadLog(ReadLog),
 }
 
-/// A query that may now be answered from the state.
+/// A query that is ready to be served from the state.
 #[derive(Debug)]
 pub struct PendingQuery<A: Application> {
-    /// The client that waits for the answer.
+    /// The client waiting for the response.
     pub waiter: A::Waiter,
     /// The query.
     pub query: A::Query,
     /// The term of this node.
     pub term: u64,
-    /// The query fails if its turn comes later than this.
+    /// The query fails if it has not started by this deadline.
     pub deadline: Deadline,
 }
 
-/// What the event loop knows of its node.
+/// The node's status, as seen by the event loop.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeStatus {
     /// The state of the consensus core.
     pub raft: Status,
-    /// What the core has done since the start.
+    /// The core's counters since startup.
     pub counters: Counters,
     /// The state of the disk.
     pub disk: DiskState,
 }
 
-/// The time until which a client waits for an answer.
+/// The time until which a client waits for a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
     /// When the request arrived.
     pub asked_at: Time,
-    /// When it stops waiting.
+    /// When the client stops waiting.
     pub expires_at: Time,
 }
 
@@ -199,7 +199,7 @@ impl Deadline {
         Self { asked_at: now, expires_at: now + timeout }
     }
 
-    /// Checks that a query may still be answered.
+    /// Checks that a query has not timed out.
     ///
     /// # Errors
     ///

@@ -31,7 +31,7 @@ impl<A: Application> FirstRead<A> {
 }
 
 impl<A: Application> Replica<A> {
-    /// Passes `query` to the state once, as soon as that has every entry which the cluster had
+    /// Passes `query` to the state machine once, as soon as it has applied every entry that was
     /// committed when this node started. It never times out, and is dropped if the node stops.
     pub fn query_when_caught_up(&mut self, waiter: A::Waiter, query: A::Query) {
         self.first_read = Some(FirstRead { waiter, query, read_at: Some(Time::ZERO) });

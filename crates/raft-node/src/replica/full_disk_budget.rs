@@ -4,13 +4,13 @@
 //! accepts commands within a budget, so that it stays useful to the next leader:
 //!
 //! 1. If only the state file has no space, the log still has some. The node holds such commands in
-//!    memory, so their size is limited: to half of the data that a store may hold unwritten before
-//!    applying, and with it every read, blocks.
+//!    memory, so their size is limited to half of the unwritten data at which a store blocks
+//!    applying, and with it all reads.
 //! 2. Commands of earlier terms have a second budget that does not depend on the free space. A new
 //!    leader with such commands can confirm reads only after a majority has stored them.
-//! 3. A command uses up budget when it is written, and only once. Entries that are repeated because
-//!    the disk is slow, or that do not fit into the log, use up nothing.
-//! 4. The first refused entry ends the accepted part of a message, because a log has no gaps.
+//! 3. A command uses up budget when it is written, and only once. Entries that are retransmitted
+//!    because the disk is slow, or that do not fit into the log, use up nothing.
+//! 4. The first rejected entry ends the accepted part of a message, because a log has no gaps.
 
 use raft_core::{Entries, Entry, Payload, Term};
 
@@ -29,7 +29,7 @@ pub(crate) enum DiskShortage {
     Log,
 }
 
-/// The size of the commands that a node accepts until its disk has space again.
+/// The total size of the commands that a node accepts while its disk is full.
 #[derive(Clone, Copy, Debug)]
 pub struct FullDiskBudget {
     /// The budget while only the state file has no space, in bytes. The default is 8 MiB.

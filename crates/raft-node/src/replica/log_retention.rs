@@ -1,4 +1,4 @@
-//! [`LogRetention`]: how much of the log is kept for nodes that are slow or briefly down. To send
+//! [`LogRetention`]: how much of the log is kept for nodes that are slow or briefly down. Sending
 //! them a snapshot instead would cost more.
 
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ pub struct LogRetention {
     pub entries: u64,
     /// The maximum size of all kept entries. Up to this size, entries are also kept for a follower
     /// that is connected and further behind. Only a member that needs a snapshot gets more, during
-    /// the transfer and while it is gaining afterwards.
+    /// the transfer and while it is catching up afterwards.
     pub bytes: u64,
 }
 

@@ -10,20 +10,20 @@ use super::RequestError;
 /// follower in each heartbeat interval.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// A change of one member.
+/// A change to one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemberChange {
-    /// Let this node follow, without a vote: the first step for every new node.
+    /// Add this node as a learner, which does not vote. This is the first step for every new node.
     AddLearner(NodeId),
-    /// Give this learner a vote. It must have caught up.
+    /// Promote this learner to a voter. It must have caught up.
     Promote(NodeId),
-    /// Take this node out of the cluster.
+    /// Remove this node from the cluster.
     Remove(NodeId),
-    /// Let a learner take over the vote of another node, which leaves. Both happen in one step, so
-    /// there is never one voter less, nor one more.
+    /// Promote a learner and remove another node in one step, so that the number of voters never
+    /// changes.
     Replace {
-        /// The node that leaves.
+        /// The node to remove.
         old: NodeId,
         /// The learner. It must have caught up.
         new: NodeId,
@@ -52,8 +52,8 @@ impl MemberChange {
     }
 }
 
-/// Returns the change in which `new` takes over the vote of `old`. If `old` has left, `new` gets a
-/// vote of its own.
+/// Returns the change that replaces `old` with `new`. If `old` has already been removed, `new` is
+/// simply promoted.
 pub fn replacement(members: &ClusterConfig, old: NodeId, new: NodeId) -> ConfigChange {
     let (mut voters, mut learners) = (members.voters.clone(), members.learners.clone());
     voters.remove(&old);
@@ -62,8 +62,8 @@ pub fn replacement(members: &ClusterConfig, old: NodeId, new: NodeId) -> ConfigC
     ConfigChange::Replace { voters, learners }
 }
 
-/// Checks that a majority of the voters runs after one member has left. `status` is that of the
-/// leader. Without this, removing a member that runs could stop the whole cluster.
+/// Checks that a majority of the voters would be running after one member is removed. `status` is
+/// the leader's. Without this check, removing a running member could stop the cluster.
 ///
 /// # Errors
 ///

@@ -1,31 +1,30 @@
-//! One replica: consensus, and the requests that wait for it, without I/O.
+//! One replica: consensus and the requests waiting for it, without I/O.
 //!
-//! An [`Event`] is everything that happens to a server; an [`Effect`] is everything that it does.
-//! The event loop carries out effects on real threads and sockets, a simulator on simulated ones.
-//! Both run the code in this module.
+//! An [`Event`] is anything that happens to a server; an [`Effect`] is anything that it does. The
+//! event loop executes effects on real threads and sockets, a simulator on simulated ones. Both run
+//! the code in this module.
 //!
 //! The loop handles events in iterations. During an iteration writes are only collected; at its
 //! end, [`Replica::end_iteration`] proposes all of them at once. So a busy server pays for one log
 //! write and one message per iteration, not per request.
 //!
 //! Guarantees to clients:
-//! 1. The apply thread answers a write with its result, after it has applied the write.
-//! 2. A write that is refused, overwritten or never proposed is answered as *not applied*.
-//! 3. A write is answered as *unknown* if its outcome is open when the request times out, an
-//!    election timeout after this node has lost leadership (unless the server stops), or when a
+//! 1. The apply thread responds to a write with its result, after it has applied the write.
+//! 2. A write that is rejected, overwritten or never proposed is reported as *not applied*.
+//! 3. A write is reported as *unknown* if its outcome is still open when the request times out, an
+//!    election timeout after this node lost leadership (unless the server is stopping), or when a
 //!    stopping server gives up. No other request is.
-//! 4. A linearizable read enters the queue of the apply thread behind every entry that it must see.
-//!    A read that times out before its turn gets an error and is not carried out.
-//! 5. Every request is answered exactly once, also by a server that stops: no request waits any
-//!    longer when [`Effect::Stop`] is returned.
-//! 6. A leader that stops first transfers its leadership, if another voter is there.
+//! 4. A linearizable read is queued for the apply thread behind every entry that it must see. A
+//!    read that times out in the queue fails and is not executed.
+//! 5. Every request gets exactly one response, even during shutdown: no request is pending when
+//!    [`Effect::Stop`] is returned.
+//! 6. A leader transfers leadership before it stops, if there is another voter.
 //!
 //! [`disk_health`] describes what changes with a full or a slow disk.
 //!
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
-//! requests, and `member_change` those that change the members; `transfer` moves the leadership;
-//! `application` has the program's own part. `log_retention` and `catch_up` decide how much of the
-//! log is kept.
+//! requests, and `member_change` membership changes; `transfer` transfers leadership; `application`
+//! has the program's own part. `log_retention` and `catch_up` decide how much of the log is kept.
 
 mod application;
 mod catch_up;
@@ -130,8 +129,8 @@ pub struct Replica<A: Application> {
 }
 
 impl<A: Application> Replica<A> {
-    /// Creates a replica around `raft`, whose longest election timeout is `election_timeout_max`.
-    /// `keep` says how much of the log stays for slow nodes.
+    /// Creates a replica around `raft`, whose maximum election timeout is `election_timeout_max`.
+    /// `keep` says how much of the log is retained for slow nodes.
     pub fn new(
         raft: Raft,
         application: A,
@@ -165,7 +164,7 @@ impl<A: Application> Replica<A> {
         }
     }
 
-    /// Lets the node ask for votes before its election timeout when the whole cluster starts: see
+    /// Lets the node campaign before its election timeout when the whole cluster is starting: see
     /// `FirstElection`.
     #[must_use]
     pub fn electing_at_start(mut self, heartbeat_interval: Duration) -> Self {
@@ -174,13 +173,13 @@ impl<A: Application> Replica<A> {
         self
     }
 
-    /// Sets how many commands the node accepts on a full disk: for a simulator, whose disks are
-    /// small.
+    /// Sets how many commands the node accepts on a full disk. Meant for simulators, whose disks
+    /// are small.
     pub fn set_full_disk_budget(&mut self, budget: FullDiskBudget) {
         self.disk = DiskHealth::new(self.election_timeout_max, budget);
     }
 
-    /// Returns the time at which [`Event::Wake`] is due at the latest.
+    /// Returns the deadline for the next [`Event::Wake`].
     pub fn deadline(&self) -> Time {
         let transfer = self.disk.deadline(self.is_active_leader());
         let election = self.first_election.as_ref().and_then(FirstElection::deadline);

@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// A write is followed after this part of the time that makes it slow.
 const FOLLOWED_AFTER_PART: u32 = 4;
 
-/// A write that took long. It prints as a line for the log.
+/// A slow write. It displays as a log message.
 #[derive(Clone, Debug)]
 pub struct SlowWrite {
     index: Index,
@@ -96,6 +96,6 @@ impl fmt::Display for SlowWrite {
             let bound = if *after <= self.followed_after { "within" } else { "after" };
             write!(f, " {bound} {} ms", after.as_millis())?;
         }
-        if self.is_applied() { Ok(()) } else { f.write_str(", and then the leadership was lost") }
+        if self.is_applied() { Ok(()) } else { f.write_str(", and then leadership was lost") }
     }
 }

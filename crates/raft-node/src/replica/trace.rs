@@ -16,12 +16,12 @@ const MAX_TRACES: usize = 16;
 /// When a write that was never applied is forgotten. Its client has its answer by then.
 const FORGET_AFTER: Duration = Duration::from_mins(1);
 
-/// A step of a write.
+/// A stage of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stage {
-    /// What has happened.
+    /// What happened.
     pub event: StageEvent,
-    /// How long after the proposal.
+    /// The time since the proposal.
     pub after: Duration,
 }
 
@@ -32,7 +32,7 @@ pub enum StageEvent {
     Durable(NodeId),
     /// A majority has it on disk.
     Committed,
-    /// The leader passes it on to its state machine.
+    /// The leader passes it to its state machine.
     Applied,
 }
 

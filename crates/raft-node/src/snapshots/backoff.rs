@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// later.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
-/// The current pause and its reason. Each failure in a row doubles the pause.
+/// Exponential backoff for incoming snapshots. Each consecutive failure doubles the delay.
 #[derive(Debug, Default)]
 pub struct SnapshotBackoff(Option<Pause>);
 
@@ -21,19 +21,19 @@ struct Pause {
 }
 
 impl SnapshotBackoff {
-    /// Begins a pause after a snapshot has failed for lack of space. `why` is a sentence.
+    /// Starts a backoff after a snapshot failed for lack of disk space. `why` is the message.
     pub fn failed(&mut self, now: Instant, why: String) {
         let longer = |pause: &Pause| (pause.length * 2).min(PAUSES.1);
         let length = self.0.as_ref().map_or(PAUSES.0, longer);
         self.0 = Some(Pause { until: now + length, length, why });
     }
 
-    /// Ends the pauses after a snapshot had enough space.
+    /// Resets the backoff after a snapshot had enough space.
     pub fn clear(&mut self) {
         self.0 = None;
     }
 
-    /// Returns the reason for refusing a snapshot now, if it must be refused.
+    /// Returns the reason to reject a snapshot now, if any.
     pub fn refusal(&self, now: Instant) -> Option<&str> {
         self.0.as_ref().filter(|pause| now < pause.until).map(|pause| pause.why.as_str())
     }

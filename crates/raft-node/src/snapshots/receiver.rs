@@ -166,7 +166,7 @@ impl<B: Backend> SnapshotReceiver<B> {
 
     fn remove_partial(&self) {
         if let Err(error) = self.files.remove_partial() {
-            warn!("the remains of a snapshot cannot be removed: {error}");
+            warn!("cannot remove a partial snapshot: {error}");
         }
     }
 
@@ -183,8 +183,8 @@ impl<B: Backend> SnapshotReceiver<B> {
             SnapshotError::Refused(why) => return why,
         };
         let why = format!(
-            "there is no room for it in {}: {source}; free some disk space, and the leader sends \
-             it again; the existing state is unchanged",
+            "not enough disk space for it in {}: {source}; free some disk space, and the leader \
+             will retry; the existing state is unchanged",
             file.display()
         );
         state.backoff.failed(Instant::now(), why.clone());
@@ -220,7 +220,7 @@ impl<B: Backend> SnapshotSink for InboundSnapshot<B> {
             Stage::Receiving { partial, .. } if is_current => {
                 self.receiver.files.take(partial, piece)
             }
-            _ => return Err("a later snapshot has taken its place".to_owned()),
+            _ => return Err("a newer snapshot has replaced it".to_owned()),
         };
         self.next_piece = taken.map_err(|error| self.receiver.refuse(state, error))?;
         Ok(())
@@ -249,7 +249,7 @@ impl<B: Backend> InboundSnapshot<B> {
         if state.offer_number != self.offer_number
             || !matches!(state.stage, Stage::Receiving { .. })
         {
-            return Err("a later snapshot has taken its place".to_owned());
+            return Err("a newer snapshot has replaced it".to_owned());
         }
         let before = std::mem::replace(&mut state.stage, Stage::Busy);
         drop(state);

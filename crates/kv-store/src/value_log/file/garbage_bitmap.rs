@@ -96,7 +96,7 @@ pub(crate) fn segment_of_row(number: u64) -> u64 {
 
 /// The error text for a damaged row.
 pub(crate) fn bad_bitmap(number: u64) -> String {
-    format!("row {number} of the marks does not match its checksum")
+    format!("row {number} of the garbage bitmap does not match its checksum")
 }
 
 fn to_row(number: u64, words: [u64; ROW_WORDS]) -> [u8; ROW_BYTES] {

@@ -16,7 +16,7 @@ pub(crate) fn decode(number: u64, row: &[u8]) -> Option<&[u8]> {
 
 /// The error text for a damaged row.
 pub(crate) fn bad_row(number: u64) -> String {
-    format!("row {number} of the journal of leases cannot be read")
+    format!("row {number} of the lease journal cannot be read")
 }
 
 fn checksum(number: u64, changes: &[u8]) -> u32 {

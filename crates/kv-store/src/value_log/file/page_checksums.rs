@@ -71,7 +71,8 @@ impl<B: StorageBackend> Checked<B> {
         let known = &mut sums[pages.first_whole..end];
         for (number, (known, found)) in (pages.first_whole..).zip(known.iter_mut().zip(found)) {
             if *known != found && *known != UNKNOWN {
-                let what = format!("the page at byte {} is not as it was", number * PAGE_BYTES);
+                let what =
+                    format!("the page at byte {} does not match its checksum", number * PAGE_BYTES);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what));
             }
             *known = found;
