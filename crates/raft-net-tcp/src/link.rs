@@ -212,6 +212,8 @@ pub(crate) struct Link {
     pub(crate) client_address: Mutex<Option<String>>,
     /// Ends the connection to the peer, or the attempt to open one.
     pub(crate) socket_shutdown: SocketShutdown,
+    /// This node has closed the current connection to repeat the handshake.
+    pub(crate) is_renewing: AtomicBool,
     pub(crate) distance: Distance,
     /// The snapshot that this node is sending to the peer.
     pub(crate) outbound_snapshot: OutboundSnapshot,
@@ -232,6 +234,7 @@ impl Link {
             counters: Counters::default(),
             client_address: Mutex::default(),
             socket_shutdown: SocketShutdown::default(),
+            is_renewing: AtomicBool::new(false),
             distance: Distance::default(),
             outbound_snapshot: OutboundSnapshot::default(),
             inbound_snapshot: InboundSnapshot::default(),

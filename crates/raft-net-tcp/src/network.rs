@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_core::{Message, NodeId};
@@ -351,6 +352,7 @@ impl Network {
             }
             if let Some(link) = shared.links.get(peer) {
                 link.outbound_snapshot.cancel();
+                link.is_renewing.store(true, Ordering::Release);
                 link.socket_shutdown.end_current();
             }
         });

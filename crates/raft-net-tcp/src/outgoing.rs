@@ -245,9 +245,11 @@ fn report(shared: &Shared, link: &Link, address: &str, end: &AttemptEnd) {
     let peer = link.peer;
     let discarded = link.outbox.discard();
     link.counters.dropped_unreachable.add(discarded);
+    let was_renewed = link.is_renewing.swap(false, Ordering::AcqRel);
     match end {
         // This node ended it, or is about to call elsewhere.
         _ if link.address() != address => {}
+        AttemptEnd::Lost { .. } if was_renewed => {}
         AttemptEnd::NotReached(error) if shared.may_log(Some(peer), Problem::Dial) => {
             log::debug!("cannot connect to {peer} at {address}: {error}; still trying");
         }
