@@ -1,9 +1,12 @@
 //! [`Session`]: the streams of one connection, and their flow control.
 //!
+//! Sections refer to RFC 9113. A `Violation` is a connection error, and a `reset` is a stream error
+//! (section 5.4).
+//!
 //! # Invariants
 //!
 //! 1. A stream is in `streams` from its head to the end of its answer, or to its reset. Later
-//!    frames for it are dropped, because they may have been under way.
+//!    frames for it are dropped, because they may have been in flight (section 5.1).
 //! 2. `memory` has the `request_bytes` and `answer_bytes` of all streams.
 //! 3. A stream with unsent bytes and room in its own window is in `sendable`.
 
@@ -27,7 +30,7 @@ const DEFAULT_WINDOW_BYTES: u32 = 65_535;
 /// The bytes that a client may send on a stream before its request reads it.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
-/// The bytes under way on all streams. They are granted again on arrival, so that a
+/// The bytes in flight on all streams. They are granted again on arrival, so that a
 /// request that does not read holds up no other one.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
@@ -50,7 +53,7 @@ const MAX_EARLY_RESETS: usize = 10_000;
 const MAX_SETTINGS: usize = 32;
 
 /// The reason in the `GOAWAY` of a graceful shutdown.
-pub(super) const STOPPING: &str = "the node stops";
+pub(super) const STOPPING: &str = "the node is shutting down";
 
 const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
 
@@ -242,7 +245,7 @@ impl Session {
         }
     }
 
-    /// Tells the client that later streams are not served, so that it may repeat them elsewhere.
+    /// Tells the client that later streams are not served, so that it may retry them elsewhere.
     pub(super) fn go_away(&mut self, code: Code, reason: &str) {
         // A second one would name a later stream.
         if !std::mem::replace(&mut self.is_going_away, true) {
@@ -333,18 +336,21 @@ impl Session {
 
     fn on_frame(&mut self, frame: Frame<'_>, requests: &mut Requests) -> Result<(), Violation> {
         let Frame { kind, stream, .. } = frame;
-        let out_of_order = Violation(Code::ProtocolError, "a frame comes at a wrong time");
+        let out_of_order = Violation(Code::ProtocolError, "unexpected frame");
         match take(&mut self.expected) {
+            // No other frame may interrupt a field block, not even of another stream (section 4.3).
             Expected::Continuation(block)
                 if kind == frame::CONTINUATION && stream == block.stream =>
             {
                 return self.on_continuation(frame, block, requests);
             }
+            // The client's preface ends with its settings (section 3.4).
             Expected::Settings if kind == frame::SETTINGS => {}
             Expected::AnyFrame if kind != frame::CONTINUATION => {}
             _ => return Err(out_of_order),
         }
         match kind {
+            // Only HEADERS and PRIORITY may refer to an idle stream (section 5.1).
             frame::DATA | frame::RST_STREAM | frame::WINDOW_UPDATE if stream > self.last_stream => {
                 return Err(out_of_order);
             }
@@ -361,9 +367,10 @@ impl Session {
             frame::WINDOW_UPDATE => self.on_window_update(stream, frame.number().into())?,
             frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
             frame::PING if !frame.has(frame::ACK) => self.put(kind, frame::ACK, 0, frame.payload),
+            // The client has seen the first GOAWAY, so the last stream is now known (section 6.8).
             frame::PING if self.is_stop_announced => self.go_away(Code::NoError, STOPPING),
-            // A client that goes away closes the connection when it has its answers. Unknown kinds
-            // must be ignored.
+            // After its GOAWAY, a client closes the connection when it has its responses. Unknown
+            // frame types must be ignored (section 5.5).
             _ => {}
         }
         Ok(())
@@ -377,7 +384,7 @@ impl Session {
     ) -> Result<(), Violation> {
         block.bytes.extend_from_slice(frame.payload);
         block.frames += 1;
-        // Empty frames count too, or they could go on for ever.
+        // Empty frames count too, or a flood of them would never end (section 10.5).
         if block.bytes.len() + block.frames * frame::HEADER_BYTES > MAX_HEAD_BYTES as usize {
             return Err(head::TOO_LARGE);
         }
@@ -396,10 +403,12 @@ impl Session {
         requests: &mut Requests,
     ) -> Result<(), Violation> {
         if id.is_multiple_of(2) {
-            return Err(Violation(Code::ProtocolError, "a stream of the client has an even id"));
+            return Err(Violation(Code::ProtocolError, "even stream ID from a client"));
         }
         let mut head = Head::default();
+        // Even a block that will be discarded changes the HPACK table (section 4.3).
         self.decoder.decode(block, |field| head.add(field))?;
+        // Stream IDs only grow (section 5.1.1), so this cannot be a new request.
         if id <= self.last_stream {
             self.on_trailers(id, is_last);
             return Ok(());
@@ -413,7 +422,9 @@ impl Session {
             self.memory.is_exhausted(memory_bytes).then_some(Exceeded::MemoryBytes(memory_bytes))
         };
         match (head.into_request(), exceeded) {
+            // The GOAWAY has told the client that it may retry this stream elsewhere (section 6.8).
             _ if self.is_going_away => {}
+            // A malformed request costs only its stream (section 8.1.1).
             (None, _) => self.reset(id, Code::ProtocolError),
             (Some(request), Some(exceeded)) => self.refuse(id, &request, exceeded, is_last),
             (Some(request), None) => {
@@ -440,7 +451,7 @@ impl Session {
         let Some(fields) = fields.flatten() else { return self.reset(id, Code::EnhanceYourCalm) };
         self.put_fields(id, Some(StatusCode::OK), &fields, true);
         if !is_whole {
-            // The client need not send the rest.
+            // The response is complete, so the client need not send the rest (section 8.1).
             self.reset(id, Code::NoError);
         }
     }
@@ -448,6 +459,7 @@ impl Session {
     fn on_trailers(&mut self, id: StreamId, is_last: bool) {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.is_request_whole => self.reset(id, Code::StreamClosed),
+            // Trailers must end the stream (section 8.1).
             Some(_) if !is_last => self.reset(id, Code::ProtocolError),
             Some(stream) => {
                 stream.is_request_whole = true;
@@ -459,7 +471,8 @@ impl Session {
 
     fn on_data(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
         let (id, content) = (frame.stream, frame.content()?);
-        // The client counts padding too, and frames of streams that are closed here.
+        // The client's window counts padding too (section 6.1), and frames for streams that are
+        // closed here (section 6.9).
         self.arrived_bytes += frame.payload.len();
         if let Some(more) = extension(&mut self.arrived_bytes, CONNECTION_WINDOW_BYTES) {
             self.put(frame::WINDOW_UPDATE, 0, 0, &more);
@@ -472,7 +485,7 @@ impl Session {
             self.reset(id, Code::FlowControlError);
         } else if !content.is_empty() && self.memory.is_exhausted(self.limits.memory_bytes) {
             // Waiting would not help: incomplete requests may hold all of the memory. An empty
-            // frame only ends a request, which may be carried out already.
+            // frame only ends a request, which may have been executed.
             self.reset(id, Code::EnhanceYourCalm);
         } else {
             stream.unread.extend_from_slice(content);
@@ -486,7 +499,7 @@ impl Session {
 
     fn on_window_update(&mut self, id: StreamId, more_bytes: i64) -> Result<(), Violation> {
         if more_bytes == 0 {
-            return Err(Violation(Code::ProtocolError, "a window is extended by nothing"));
+            return Err(Violation(Code::ProtocolError, "window increment of 0"));
         }
         if id == 0 {
             return extend(&mut self.window_bytes, more_bytes);
@@ -509,12 +522,13 @@ impl Session {
                 }
                 (frame::INITIAL_WINDOW_SIZE, _) => return Err(WINDOW_TOO_LARGE),
                 (frame::ENABLE_PUSH, 2..) | (frame::MAX_FRAME_SIZE, ..0x4000 | 0x100_0000..) => {
-                    return Err(Violation(Code::ProtocolError, "a setting has a wrong value"));
+                    return Err(Violation(Code::ProtocolError, "invalid setting value"));
                 }
                 _ => {}
             }
         }
         if self.initial_window_bytes != before {
+            // The difference applies to open streams too, and may leave a window negative (6.9.2).
             for (id, stream) in &mut self.streams {
                 extend(&mut stream.window_bytes, self.initial_window_bytes - before)?;
                 stream.queue(*id, &mut self.sendable);
@@ -605,7 +619,7 @@ impl Session {
             return true;
         }
         if self.memory.is_exhausted(self.limits.memory_bytes) {
-            // The request was carried out, so the code must not read as a refusal.
+            // The request was executed, so the code must not invite a retry (section 8.7).
             self.reset(id, Code::InternalError);
             return false;
         }
@@ -637,7 +651,7 @@ impl Session {
 
     fn finish(&mut self, id: StreamId) {
         if self.remove(id).is_some_and(|stream| !stream.is_request_whole) {
-            // The client need not send the rest.
+            // The response is complete, so the client need not send the rest (section 8.1).
             self.reset(id, Code::NoError);
         }
     }
