@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use kv_proto::{Call, Consistency, PutReply, RangeReply, Reply, Role};
+use kv_proto::{Consistency, PutReply, RangeReply, Role, Rpc, RpcReply};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -90,7 +90,7 @@ fn each_workload_reads_as_consistently_as_it_says() {
         let (store, asked) = (Mutex::new(Store::default()), Arc::new(Mutex::new(Vec::new())));
         let seen = Arc::clone(&asked);
         let server = Fake::single(move |call| {
-            if let Call::Range(range) = call {
+            if let Rpc::Range(range) = call {
                 let mut seen = seen.lock().expect("no panic");
                 let consistency = range.options.consistency;
                 if !seen.contains(&consistency) {
@@ -112,13 +112,13 @@ fn an_open_loop_counts_the_time_in_which_nobody_could_be_asked() {
     let pause = Duration::from_millis(300);
     let first = AtomicBool::new(true);
     let slow_once = Fake::single(move |call| match call {
-        Call::Write(_) => {
+        Rpc::Write(_) => {
             if first.swap(false, Ordering::SeqCst) {
                 thread::sleep(pause);
             }
-            Play::Reply(Reply::Put(PutReply::default()))
+            Play::Reply(RpcReply::Put(PutReply::default()))
         }
-        _ => Play::Reply(Reply::Range(RangeReply::default())),
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
     let flags = ["--connections=1", "--in-flight=1", "--rate=1000", "--total=200", "-o=json"];
     let report = parsed(&at(&slow_once, &[&["bench"][..], &flags].concat()));
@@ -155,8 +155,8 @@ fn a_bench_can_mix_warm_up_last_for_a_time_and_hold_idle_connections() {
 #[test]
 fn a_bench_tells_for_which_reasons_requests_were_not_done() {
     let torn = Fake::single(|call| match call {
-        Call::Write(_) => Play::Drop,
-        _ => Play::Reply(Reply::Range(RangeReply::default())),
+        Rpc::Write(_) => Play::Drop,
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
     let run = at(&torn, &["bench", "--connections=2", "--in-flight=1", "--total=10"]);
     assert_eq!(run.code, 5, "{run:?}");
@@ -168,8 +168,8 @@ fn a_bench_tells_for_which_reasons_requests_were_not_done() {
 #[test]
 fn a_bench_finds_out_that_acknowledged_writes_are_missing() {
     let forgetful = Fake::single(|call| match call {
-        Call::Write(_) => Play::Reply(Reply::Put(PutReply::default())),
-        _ => Play::Reply(Reply::Range(RangeReply::default())),
+        Rpc::Write(_) => Play::Reply(RpcReply::Put(PutReply::default())),
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
     let run = at(&forgetful, &SMALL_BENCH);
     assert_eq!(run.code, 1, "{run:?}");
@@ -182,7 +182,7 @@ fn a_bench_finds_out_that_acknowledged_writes_are_missing() {
 #[test]
 fn a_bench_counts_what_was_refused_as_errors() {
     let busy = Fake::single(|call| match call {
-        Call::Write(_) => Play::Fail(kv_proto::Error::Busy),
+        Rpc::Write(_) => Play::Fail(kv_proto::Error::Busy),
         _ => Play::Hang,
     });
     // Deleting the keys would fail as well, and would retry until the timeout.
@@ -268,12 +268,12 @@ impl Pair {
 }
 
 impl FakeCluster {
-    fn play(&mut self, id: u64, call: &Call<'_>) -> Play {
+    fn play(&mut self, id: u64, call: &Rpc<'_>) -> Play {
         let [first, second] = self.addresses.get().expect("it was set").clone();
         let is_second_up = self.left == 0 && self.fate != Fate::LeavesNobody;
         match (id, call) {
             (1, _) if self.left == 0 && self.fate != Fate::HandsOver => Play::Drop,
-            (_, Call::Status) => {
+            (_, Rpc::Status) => {
                 let members = [(1, Some(first)), (2, Some(second))];
                 Play::Reply(status(id, self.role(id, is_second_up), &members))
             }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use kv_proto::{Call, Difference, KeyValue, RangeReply, Reply, Revision, Role, Sending};
+use kv_proto::{Difference, KeyValue, RangeReply, Revision, Role, Rpc, RpcReply, Sending};
 use serde_json::{Value, json};
 
 use crate::fake::{Fake, Greeting, Play, nobody, status};
@@ -135,7 +135,7 @@ fn json_without_values_has_none() {
 #[test]
 fn the_past_is_read_at_its_revision() {
     let server = Fake::single(|call| match call {
-        Call::Range(range) if range.options.revision == Some(Revision::new(41)) => {
+        Rpc::Range(range) if range.options.revision == Some(Revision::new(41)) => {
             let revision = Revision::new(40);
             let pair = KeyValue {
                 key: range.key.clone().into(),
@@ -145,13 +145,13 @@ fn the_past_is_read_at_its_revision() {
                 version: 1,
                 lease: None,
             };
-            Play::Reply(Reply::Range(RangeReply {
+            Play::Reply(RpcReply::Range(RangeReply {
                 kvs: vec![pair],
                 count: 1,
                 ..Default::default()
             }))
         }
-        _ => Play::Reply(Reply::Range(RangeReply::default())),
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
     expect(&at(&server, &["get", "k", "--revision", "41"]), 0, "old\n", "");
     expect(&at(&server, &["get", "k"]), 1, "", "not found\n");
@@ -173,8 +173,8 @@ fn lines_are_carried_out_in_order_and_a_failing_one_does_not_stop_the_rest() {
 #[test]
 fn a_key_that_is_not_found_does_not_hide_a_write_whose_outcome_is_unknown() {
     let server = Fake::single(|call| match call {
-        Call::Write(_) => Play::Drop,
-        _ => Play::Reply(Reply::Range(RangeReply::default())),
+        Rpc::Write(_) => Play::Drop,
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
     let run = script(&server, "put k v\nget k\n");
     assert_eq!(run.code, 5, "{run:?}");
@@ -236,7 +236,7 @@ fn an_empty_key_and_a_large_value_are_refused_in_a_sentence() {
         &at(&server, &["put", "", "v"]),
         2,
         "",
-        "kv-cli: the key is empty: give it at least one byte\n",
+        "kv-cli: the key is empty: a key needs at least one byte\n",
     );
     let arguments = ["--endpoints", &server.address, "put", "k", "-"];
     let run = kv_cli(&arguments, &vec![b'v'; (1 << 20) + 1]);
@@ -252,7 +252,7 @@ fn an_empty_key_and_a_large_value_are_refused_in_a_sentence() {
 #[test]
 fn a_write_without_an_answer_ends_with_its_own_code() {
     let server = Fake::start(|call| match call {
-        Call::Write(_) => Play::Drop,
+        Rpc::Write(_) => Play::Drop,
         _ => Play::Hang,
     });
     let run = at(&server, &["put", "k", "v"]);
@@ -301,7 +301,7 @@ fn status_has_a_row_for_every_node_the_dead_ones_too() {
     let members = [(1, None), (2, Some(nobody()))];
     let server = Fake::start_with(1, greeting, move |call| match call {
         // The second node may be healthy and only unreachable from here. A read decides.
-        Call::Range(_) => Play::Reply(Reply::Range(RangeReply::default())),
+        Rpc::Range(_) => Play::Reply(RpcReply::Range(RangeReply::default())),
         _ => Play::Reply(status(1, Role::Leader, &members)),
     });
     let run = at(&server, &["status"]);
@@ -326,7 +326,7 @@ fn status_fails_if_nothing_can_be_read_or_written() {
     ] {
         let members = members.to_vec();
         let server = Fake::start(move |call| match call {
-            Call::Status => Play::Reply(status(1, role, &members)),
+            Rpc::Status => Play::Reply(status(1, role, &members)),
             // Unlike "no leader", this error is not retried.
             _ => Play::Fail(kv_proto::Error::malformed("")),
         });
@@ -370,9 +370,9 @@ fn a_node_whose_state_differs_is_shown_with_a_warning() {
 #[test]
 fn a_snapshot_on_its_way_is_shown_with_how_far_it_is() {
     let server = Fake::start(|call| {
-        let Call::Status = call else { return Play::Drop };
+        let Rpc::Status = call else { return Play::Drop };
         let mut reply = status(1, Role::Leader, &[(1, Some(nobody()))]);
-        if let Reply::Status(status) = &mut reply {
+        if let RpcReply::Status(status) = &mut reply {
             let sending = Sending { to: 3, pieces: 12, bytes: 13 << 20, done: 370, total: 1000 };
             status.node.sending.push(sending);
         }

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use kv_proto::{BackupPiece, Call, Reply};
+use kv_proto::{BackupPiece, Rpc, RpcReply};
 use kv_store::{Options, Position};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tempfile::TempDir;
@@ -47,12 +47,12 @@ fn with_backup() -> Fake {
     let next = || snapshot.next_piece().expect("the disk works");
     let pieces: Vec<_> = std::iter::from_fn(next).collect();
     Fake::single(move |call| {
-        let Call::Backup(asked) = call else { return Play::Drop };
+        let Rpc::Backup(asked) = call else { return Play::Drop };
         let at = usize::try_from(asked.piece).expect("it is small");
         let is_last = at + 1 == pieces.len();
         let (done, total) = (asked.piece + 1, pieces.len() as u64);
         let bytes = pieces[at].as_slice().into();
-        Play::Reply(Reply::Backup(BackupPiece { bytes, is_last, done, total }))
+        Play::Reply(RpcReply::Backup(BackupPiece { bytes, is_last, done, total }))
     })
 }
 
@@ -72,7 +72,7 @@ fn a_save_shows_a_bar_which_is_gone_at_the_end() {
 fn a_bench_shows_how_far_it_is_in_a_line_which_is_gone_at_the_end() {
     let store = Mutex::new(Store::default());
     let server = Fake::single(move |call| {
-        if let Call::Write(_) = call {
+        if let Rpc::Write(_) = call {
             // Makes the whole backup take at least a second and a half.
             thread::sleep(Duration::from_millis(5));
         }

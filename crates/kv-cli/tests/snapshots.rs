@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use kv_proto::{BackupPiece, Call, Command as Write, Put, Reply};
+use kv_proto::{BackupPiece, Command as Write, Put, Rpc, RpcReply};
 use kv_store::{Options, Position, Store, snapshot};
 use tempfile::TempDir;
 
@@ -33,7 +33,7 @@ fn pieces(keys: u64) -> Vec<Vec<u8>> {
 /// Starts a server that sends these pieces.
 fn sends(pieces: Vec<Vec<u8>>) -> Fake {
     Fake::single(move |call| {
-        let Call::Backup(asked) = call else { return Play::Drop };
+        let Rpc::Backup(asked) = call else { return Play::Drop };
         let number = usize::try_from(asked.piece).expect("it is small");
         let Some(bytes) = pieces.get(number) else {
             return Play::Fail(kv_proto::Error::malformed("there is no such piece"));
@@ -41,7 +41,7 @@ fn sends(pieces: Vec<Vec<u8>>) -> Fake {
         let (done, total) = (asked.piece, pieces.len() as u64);
         let is_last = asked.piece + 1 == total;
         let bytes = bytes.as_slice().into();
-        Play::Reply(Reply::Backup(BackupPiece { bytes, is_last, done, total }))
+        Play::Reply(RpcReply::Backup(BackupPiece { bytes, is_last, done, total }))
     })
 }
 

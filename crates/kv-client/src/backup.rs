@@ -4,14 +4,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use kv_proto::{
-    BackupPiece, BackupRequest, Call, Consistency, Header, OLDEST_PROTOCOL_VERSION, Reply, Response,
+    BackupPiece, BackupRequest, Consistency, Header, OLDEST_PROTOCOL_VERSION, Rpc, RpcReply,
+    RpcResponse,
 };
 
+use crate::answer::WRONG_REPLY;
 use crate::client::Client;
-use crate::connection::{Connection, ConnectionError};
+use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::error::{Error, with_hint};
-use crate::pin::Pin;
 
 /// Number of pieces requested in advance: enough to keep the connection busy, few enough to need
 /// little memory.
@@ -63,7 +64,7 @@ impl Client {
             let attempt_deadline = deadline.part(u32::try_from(left).unwrap_or(u32::MAX));
             match Backup::begin(
                 address,
-                &self.pin,
+                &self.connector,
                 self.options().timeout,
                 options,
                 &attempt_deadline,
@@ -86,13 +87,13 @@ impl Client {
 impl Backup {
     fn begin(
         address: &str,
-        pin: &Pin,
+        connector: &Connector,
         timeout: Duration,
         options: BackupOptions,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
-        let mut connection = Connection::open(address, deadline)?;
-        let admitted = pin.admit(connection.welcome().cluster_id, connection.timeline());
+        let mut connection = connector.open(address, deadline)?;
+        let admitted = connector.pin.admit(connection.welcome().cluster_id, connection.timeline());
         admitted.map_err(|mismatch| ConnectionError::Lost(mismatch.to_string()))?;
         let version = connection.welcome().version;
         if version < SINCE_VERSION {
@@ -102,9 +103,9 @@ impl Backup {
             }));
         }
         let consistency = options.consistency;
-        let id = connection.send(request(0, consistency), deadline)?;
+        let id = connection.queue(request(0, consistency), deadline)?;
         connection.flush(deadline)?;
-        let (header, first) = piece(connection.receive(deadline)?, id)?;
+        let (header, first) = piece(connection.next_response(deadline)?, id)?;
         let is_over = first.is_last;
         Ok(Self {
             connection,
@@ -132,12 +133,12 @@ impl Backup {
     fn fetch(&mut self) -> Result<BackupPiece, ConnectionError> {
         let deadline = Deadline::after(self.timeout);
         while self.in_flight.len() < MAX_IN_FLIGHT {
-            let id = self.connection.send(request(self.next, self.consistency), &deadline)?;
+            let id = self.connection.queue(request(self.next, self.consistency), &deadline)?;
             self.in_flight.push_back(id);
             self.next += 1;
         }
         self.connection.flush(&deadline)?;
-        let response = self.connection.receive(&deadline)?;
+        let response = self.connection.next_response(&deadline)?;
         let id = self.in_flight.pop_front().unwrap_or_default();
         let (_, piece) = piece(response, id)?;
         Ok(piece)
@@ -167,19 +168,14 @@ impl Iterator for Backup {
     }
 }
 
-fn request(piece: u64, consistency: Consistency) -> Call<'static> {
-    Call::Backup(BackupRequest { piece, consistency })
+fn request(piece: u64, consistency: Consistency) -> Rpc<'static> {
+    Rpc::Backup(BackupRequest { piece, consistency })
 }
 
 /// Extracts the piece from the answer to request `id`.
-fn piece(response: Response, id: u64) -> Result<(Header, BackupPiece), ConnectionError> {
-    match response {
-        Response::Done { id: done, header, reply: Reply::Backup(piece) } if done == id => {
-            Ok((header, piece))
-        }
-        Response::Failed { error, .. } | Response::Closing { error } => {
-            Err(ConnectionError::Refused(error))
-        }
-        Response::Done { .. } => Err(ConnectionError::Foreign("an answer of another kind".into())),
+fn piece(response: RpcResponse, id: u64) -> Result<(Header, BackupPiece), ConnectionError> {
+    match (response.id(), response.into_result()?) {
+        (done, (header, RpcReply::Backup(piece))) if done == Some(id) => Ok((header, piece)),
+        _ => Err(ConnectionError::Foreign(WRONG_REPLY.into())),
     }
 }

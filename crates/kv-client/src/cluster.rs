@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use kv_proto::admin::Health;
 use kv_proto::{
-    AdminCall, AdminReply, AnyCall, AnyReply, Call, Difference, DigestsReply, Header, Member,
-    NodeStatus, Reply, Response, StatusReply, Welcome,
+    AdminCall, AdminReply, Difference, DigestsReply, Header, Member, NodeStatus, Rpc, RpcReply,
+    StatusReply, Welcome,
 };
 use log::warn;
 
-use crate::client::{Answer, Client};
-use crate::connection::{Connection, ConnectionError};
+use crate::answer::{Answer, WRONG_REPLY};
+use crate::client::Client;
+use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::error::{Error, with_hint};
 use crate::pin::{Mismatch, Pin};
@@ -52,7 +53,7 @@ impl Client {
     /// [`Error::Unavailable`], or [`Error::Server`] if the node refuses to answer.
     pub fn status(&self, address: &str) -> Result<Answer<StatusReply>, Error> {
         let deadline = Deadline::after(self.options().timeout);
-        let answer = ask(address, &deadline).map(|answer| answer.status);
+        let answer = ask(&self.connector, address, &deadline).map(|answer| answer.status);
         answer.map_err(|error| failed(error, address, &deadline))
     }
 
@@ -64,7 +65,8 @@ impl Client {
     pub fn digests(&self, address: &str) -> Result<Answer<DigestsReply>, Error> {
         let deadline = Deadline::after(self.options().timeout);
         let digests = |connection: &mut Connection| digests(connection, &deadline);
-        let answer = Connection::open(address, &deadline).and_then(|mut node| digests(&mut node));
+        let answer =
+            self.connector.open(address, &deadline).and_then(|mut node| digests(&mut node));
         answer.map_err(|error| failed(error, address, &deadline))
     }
 
@@ -77,7 +79,7 @@ impl Client {
     /// As [`status`](Self::status).
     pub fn health(&self, address: &str) -> Result<Answer<Option<Health>>, Error> {
         let deadline = Deadline::after(self.options().timeout);
-        let answer = Connection::open(address, &deadline).and_then(|mut node| {
+        let answer = self.connector.open(address, &deadline).and_then(|mut node| {
             let Welcome { version, cluster_id, node_id, .. } = *node.welcome();
             if version < HEALTH_SINCE_VERSION {
                 let header = Header { cluster_id, node_id, ..Header::default() };
@@ -85,7 +87,7 @@ impl Client {
             }
             match admin(&mut node, AdminCall::Health, &deadline)? {
                 (header, AdminReply::Health(health)) => Ok(Answer { header, reply: Some(health) }),
-                _ => Err(ConnectionError::Foreign("an answer of another kind".into())),
+                _ => Err(wrong_reply()),
             }
         });
         answer.map_err(|error| failed(error, address, &deadline))
@@ -99,10 +101,10 @@ impl Client {
     /// As [`status`](Self::status).
     pub fn sync_time(&self, address: &str, index: u64) -> Result<Option<Duration>, Error> {
         let deadline = Deadline::after(self.options().timeout.min(NODE_TIMEOUT));
-        let answer = Connection::open(address, &deadline).and_then(|mut node| {
+        let answer = self.connector.open(address, &deadline).and_then(|mut node| {
             match admin(&mut node, AdminCall::SyncTime { index }, &deadline)? {
                 (_, AdminReply::SyncTime { micros }) => Ok(micros.map(Duration::from_micros)),
-                _ => Err(ConnectionError::Foreign("an answer of another kind".into())),
+                _ => Err(wrong_reply()),
             }
         });
         answer.map_err(|error| failed(error, address, &deadline))
@@ -125,8 +127,8 @@ impl Client {
         for _ in 0..2 {
             let new = self.endpoints().all()[asked..].to_vec();
             asked += new.len();
-            let answers = ask_all(&new, &deadline);
-            survey.choose_timeline(&self.pin, &answers);
+            let answers = ask_all(&self.connector, &new, &deadline);
+            survey.choose_timeline(&self.connector.pin, &answers);
             for (address, answer) in new.iter().zip(answers) {
                 survey.record(address, answer);
             }
@@ -228,12 +230,16 @@ impl Survey {
 /// Asks all addresses in parallel. [`Endpoints`] limits their number.
 ///
 /// [`Endpoints`]: crate::endpoints::Endpoints
-fn ask_all(addresses: &[String], deadline: &Deadline) -> Vec<Result<NodeAnswer, ConnectionError>> {
+fn ask_all(
+    connector: &Connector,
+    addresses: &[String],
+    deadline: &Deadline,
+) -> Vec<Result<NodeAnswer, ConnectionError>> {
     let node_deadline = Deadline::after(deadline.remaining().unwrap_or_default().min(NODE_TIMEOUT));
     thread::scope(|scope| {
         let askers: Vec<_> = addresses
             .iter()
-            .map(|address| scope.spawn(move || ask(address, &node_deadline)))
+            .map(|address| scope.spawn(move || ask(connector, address, &node_deadline)))
             .collect();
         let answers = askers.into_iter().map(|asker| {
             asker.join().unwrap_or_else(|_| Err(ConnectionError::Lost("asking it failed".into())))
@@ -250,11 +256,18 @@ struct NodeAnswer {
     timeline: Option<u64>,
 }
 
-fn ask(address: &str, deadline: &Deadline) -> Result<NodeAnswer, ConnectionError> {
-    let mut connection = Connection::open(address, deadline)?;
-    connection.send(Call::Status, deadline)?;
-    connection.flush(deadline)?;
-    let status = answer(connection.receive(deadline)?)?;
+fn ask(
+    connector: &Connector,
+    address: &str,
+    deadline: &Deadline,
+) -> Result<NodeAnswer, ConnectionError> {
+    let mut connection = connector.open(address, deadline)?;
+    let Answer { header, reply: RpcReply::Status(reply) } =
+        connection.call(Rpc::Status, deadline)?
+    else {
+        return Err(wrong_reply());
+    };
+    let status = Answer { header, reply };
     // A node with an older protocol version does not compare states.
     let digests = match connection.welcome().version {
         ..DIGESTS_SINCE_VERSION => None,
@@ -268,14 +281,9 @@ fn digests(
     connection: &mut Connection,
     deadline: &Deadline,
 ) -> Result<Answer<DigestsReply>, ConnectionError> {
-    connection.send(Call::Digests, deadline)?;
-    connection.flush(deadline)?;
-    match connection.receive(deadline)? {
-        Response::Done { header, reply: Reply::Digests(reply), .. } => Ok(Answer { header, reply }),
-        Response::Failed { error, .. } | Response::Closing { error } => {
-            Err(ConnectionError::Refused(error))
-        }
-        Response::Done { .. } => Err(ConnectionError::Foreign("an answer of another kind".into())),
+    match connection.call(Rpc::Digests, deadline)? {
+        Answer { header, reply: RpcReply::Digests(reply) } => Ok(Answer { header, reply }),
+        _ => Err(wrong_reply()),
     }
 }
 
@@ -284,11 +292,9 @@ fn admin(
     call: AdminCall,
     deadline: &Deadline,
 ) -> Result<(Header, AdminReply), ConnectionError> {
-    connection.send_any(AnyCall::Admin(call), deadline)?;
-    connection.flush(deadline)?;
-    match connection.receive_any(deadline)?.into_result().map_err(ConnectionError::Refused)? {
-        (header, AnyReply::Admin(reply)) => Ok((header, *reply)),
-        _ => Err(ConnectionError::Foreign("an answer of another kind".into())),
+    match connection.call(Rpc::Admin(call), deadline)? {
+        Answer { header, reply: RpcReply::Admin(reply) } => Ok((header, *reply)),
+        _ => Err(wrong_reply()),
     }
 }
 
@@ -303,12 +309,6 @@ fn failed(error: ConnectionError, address: &str, deadline: &Deadline) -> Error {
     }
 }
 
-fn answer(response: Response) -> Result<Answer<StatusReply>, ConnectionError> {
-    match response {
-        Response::Done { header, reply: Reply::Status(reply), .. } => Ok(Answer { header, reply }),
-        Response::Failed { error, .. } | Response::Closing { error } => {
-            Err(ConnectionError::Refused(error))
-        }
-        Response::Done { .. } => Err(ConnectionError::Foreign("an answer of another kind".into())),
-    }
+fn wrong_reply() -> ConnectionError {
+    ConnectionError::Foreign(WRONG_REPLY.into())
 }

@@ -2,12 +2,12 @@
 //!
 //! 1. A request counts as *sent* once [`flush`](Connection::flush) returned `Ok`. After an error of
 //!    `flush`, the server has not received the last queued request whole, and never will.
-//! 2. An error of [`receive`](Connection::receive) other than a timeout ends the connection.
+//! 2. Any error of [`Connection::next_response`] but a timeout closes the connection.
 //! 3. On a [non-blocking](Connection::set_nonblocking) connection, only
-//!    [`try_flush`](Connection::try_flush) and [`try_receive`](Connection::try_receive) may be
+//!    [`Connection::try_flush`] and [`Connection::try_next_response`] may be
 //!    called. One thread can then serve many connections and wait for all of them at once.
 
-use std::fmt;
+use std::fmt::Display;
 use std::io::{self, Read, Write};
 use std::mem;
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -15,15 +15,54 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use kv_proto::{
-    AdminCall, AnyCall, AnyReply, AnyRequest, AnyResponse, Call, ClientHello, FrameReader,
-    HEADER_BYTES, Limits, MAX_HELLO_BYTES, Part, Response, ServerHello, TIMELINE_SINCE_VERSION,
-    Welcome,
+    AdminCall, ClientHello, FrameReader, HEADER_BYTES, Limits, MAX_HELLO_BYTES, Part, Rpc,
+    RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
 };
 use socket2::{SockRef, TcpKeepalive};
 
-use crate::client::Answer;
+use crate::answer::Answer;
+use crate::config::Config;
 use crate::deadline::Deadline;
+pub use crate::error::ConnectionError;
+use crate::error::plain;
 use crate::pin::{AwaitedTimeline, OpenError, Pin, TIMELINE_REQUEST};
+
+/// Opens every connection of one client, with its configuration. Clones share the pin.
+#[derive(Clone, Debug)]
+pub(crate) struct Connector {
+    config: Config,
+    pub(crate) pin: Pin,
+}
+
+impl Connector {
+    pub(crate) fn new(config: Config) -> Self {
+        Self { config, pin: Pin::default() }
+    }
+
+    /// Connects to a node of any cluster.
+    pub(crate) fn open(&self, address: &str, by: &Deadline) -> Result<Connection, ConnectionError> {
+        Connection::open_with(address, &self.config, by)
+    }
+
+    /// Connects to a node of the pinned cluster.
+    pub(crate) fn open_pinned(
+        &self,
+        address: &str,
+        by: &Deadline,
+    ) -> Result<Connection, OpenError> {
+        let mut connection = self.open(address, by)?;
+        let Welcome { cluster_id, version, .. } = connection.welcome;
+        self.pin.admit(cluster_id, connection.timeline).map_err(OpenError::Mismatch)?;
+        if connection.timeline.is_none() {
+            connection.awaited = Some(AwaitedTimeline::new(&self.pin));
+            if version >= TIMELINE_SINCE_VERSION {
+                connection.queue_as(TIMELINE_REQUEST, Rpc::Admin(AdminCall::Timeline), by)?;
+                connection.flush(by)?;
+            }
+        }
+        Ok(connection)
+    }
+}
 
 /// A connection after its handshake.
 #[derive(Debug)]
@@ -49,43 +88,41 @@ impl Connection {
     ///
     /// [`ConnectionError`]. Nothing but the handshake was sent.
     pub fn open(address: &str, deadline: &Deadline) -> Result<Self, ConnectionError> {
-        let resolved = addresses::resolve(address, deadline.remaining().unwrap_or_default())
-            .map_err(|error| ConnectionError::Unreachable(error.to_string()))?;
-        Self::open_first(address, &resolved, deadline)
+        Self::open_with(address, &Config::default(), deadline)
     }
 
-    /// As [`open`](Self::open), to a node of the pinned cluster. Responses must be received with
-    /// [`receive_any`](Self::receive_any).
-    pub(crate) fn open_pinned(
+    /// Like [`open`](Self::open), with a configuration.
+    ///
+    /// # Errors
+    ///
+    /// See [`open`](Self::open).
+    pub fn open_with(
         address: &str,
-        pin: &Pin,
+        config: &Config,
         deadline: &Deadline,
-    ) -> Result<Self, OpenError> {
-        let mut connection = Self::open(address, deadline)?;
-        let Welcome { cluster_id, version, .. } = connection.welcome;
-        pin.admit(cluster_id, connection.timeline).map_err(OpenError::Mismatch)?;
-        if connection.timeline.is_none() {
-            connection.awaited = Some(AwaitedTimeline::new(pin));
-            if version >= TIMELINE_SINCE_VERSION {
-                let call = AnyCall::Admin(AdminCall::Timeline);
-                connection.send_as(TIMELINE_REQUEST, call, deadline)?;
-                connection.flush(deadline)?;
-            }
-        }
-        Ok(connection)
+    ) -> Result<Self, ConnectionError> {
+        let left = deadline.remaining().unwrap_or_default();
+        let left = config.connect_timeout.map_or(left, |timeout| timeout.min(left));
+        let deadline = Deadline::after(left);
+        let resolved = addresses::resolve(address, left)
+            .map_err(|error| ConnectionError::Unreachable(error.to_string()))?;
+        Self::open_first(address, &resolved, config, &deadline)
     }
 
     /// Connects to the first of the `resolved` addresses whose server accepts this client.
     fn open_first(
         address: &str,
         resolved: &[SocketAddr],
+        config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
         let mut failure = ConnectionError::TimedOut;
         for (tried, socket_address) in resolved.iter().enumerate() {
             // An address that never answers must leave time for the remaining ones.
             let parts = u32::try_from(resolved.len() - tried).unwrap_or(u32::MAX);
-            match Self::open_at(address, *socket_address, &deadline.part(parts)) {
+            let deadline = deadline.part(parts);
+            let stream = connect(*socket_address, &deadline);
+            match stream.and_then(|stream| Self::greet(address.into(), stream, config, &deadline)) {
                 Ok(connection) => return Ok(connection),
                 // An answer of a server explains more than the silence of another address.
                 Err(_) if matches!(failure, ConnectionError::Refused(_)) => {}
@@ -95,30 +132,25 @@ impl Connection {
         Err(failure)
     }
 
-    fn open_at(
-        address: &str,
-        socket_address: SocketAddr,
-        deadline: &Deadline,
-    ) -> Result<Self, ConnectionError> {
-        Self::greet(address.into(), connect(socket_address, deadline)?, deadline)
-    }
-
     /// Performs the handshake on a blocking stream that already leads to a server.
     ///
     /// # Errors
     ///
     /// As [`open`](Self::open).
     pub fn over(stream: TcpStream, deadline: &Deadline) -> Result<Self, ConnectionError> {
-        Self::greet(stream.peer_addr()?.to_string(), stream, deadline)
+        Self::greet(stream.peer_addr()?.to_string(), stream, &Config::default(), deadline)
     }
 
     fn greet(
         address: String,
         stream: TcpStream,
+        config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
         stream.set_nodelay(true)?;
-        SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+        // The kernel rejects an idle time of less than a second, or of more than nine hours.
+        let idle = config.keepalive.clamp(Duration::from_secs(1), Duration::from_hours(9));
+        SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE.with_time(idle))?;
         let mut frames = FrameReader::new(MAX_HELLO_BYTES);
         let mut out = Vec::new();
         ClientHello::default().write(&mut out).map_err(ConnectionError::Refused)?;
@@ -157,16 +189,16 @@ impl Connection {
     /// other error, a write may or may not have been applied.
     pub fn call(
         &mut self,
-        call: AnyCall<'_>,
+        call: Rpc<'_>,
         deadline: &Deadline,
-    ) -> Result<Answer<AnyReply>, ConnectionError> {
-        let id = self.send_any(call, deadline)?;
+    ) -> Result<Answer<RpcReply>, ConnectionError> {
+        let id = self.queue(call, deadline)?;
         self.flush(deadline)?;
         loop {
-            let response = self.receive_any(deadline)?;
+            let response = self.next_response(deadline)?;
             // A response without an id is the reason for closing the connection.
             if response.id().is_none_or(|responded| responded == id) {
-                let (header, reply) = response.into_result().map_err(ConnectionError::Refused)?;
+                let (header, reply) = response.into_result()?;
                 return Ok(Answer { header, reply });
             }
         }
@@ -174,43 +206,30 @@ impl Connection {
 
     /// Queues a request and returns its id. Writes nothing before [`flush`](Self::flush), so that
     /// many requests share one write. The caller keeps the number of unanswered requests within
-    /// [`Limits::max_in_flight`](kv_proto::Limits).
+    /// [`Limits::max_in_flight`](kv_proto::Limits). An older server closes the connection if it
+    /// does not know the operation: see [`welcome`](Self::welcome).
     ///
     /// # Errors
     ///
     /// [`ConnectionError::Refused`] if the request is larger than the server's limit. The
     /// connection stays usable.
-    pub fn send(&mut self, call: Call<'_>, deadline: &Deadline) -> Result<u64, ConnectionError> {
-        self.send_any(AnyCall::Call(call), deadline)
-    }
-
-    /// As [`send`](Self::send), for the calls of any protocol version. A server of an earlier
-    /// version closes the connection instead of answering: see [`welcome`](Self::welcome).
-    ///
-    /// # Errors
-    ///
-    /// As [`send`](Self::send).
-    pub fn send_any(
-        &mut self,
-        call: AnyCall<'_>,
-        deadline: &Deadline,
-    ) -> Result<u64, ConnectionError> {
+    pub fn queue(&mut self, call: Rpc<'_>, deadline: &Deadline) -> Result<u64, ConnectionError> {
         let id = self.next_id;
-        self.send_as(id, call, deadline)?;
+        self.queue_as(id, call, deadline)?;
         self.next_id += 1;
         Ok(id)
     }
 
-    /// As [`send_any`](Self::send_any), with this id. Asks for the progress of the watch with the
+    /// As [`queue`](Self::queue), with this id. Asks for the progress of the watch with the
     /// same id, or ends it.
-    pub(crate) fn send_as(
+    pub(crate) fn queue_as(
         &mut self,
         id: u64,
-        call: AnyCall<'_>,
+        call: Rpc<'_>,
         deadline: &Deadline,
     ) -> Result<(), ConnectionError> {
         self.awaited.iter().try_for_each(AwaitedTimeline::check)?;
-        let request = AnyRequest::new(id, deadline.remaining_millis(), call);
+        let request = RpcRequest::new(id, deadline.remaining_millis(), call);
         queue_request(&request, &self.welcome.limits, &mut self.out)
     }
 
@@ -235,16 +254,7 @@ impl Connection {
     ///
     /// After [`ConnectionError::TimedOut`] the caller can wait again. Any other error ends the
     /// connection.
-    pub fn receive(&mut self, deadline: &Deadline) -> Result<Response, ConnectionError> {
-        read_frame(&self.stream, &mut self.frames, deadline, Response::decode)
-    }
-
-    /// As [`receive`](Self::receive), also for answers to transactions.
-    ///
-    /// # Errors
-    ///
-    /// As [`receive`](Self::receive).
-    pub fn receive_any(&mut self, deadline: &Deadline) -> Result<AnyResponse, ConnectionError> {
+    pub fn next_response(&mut self, deadline: &Deadline) -> Result<RpcResponse, ConnectionError> {
         read_response(&self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
     }
 
@@ -252,9 +262,9 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// As [`receive`](Self::receive), but never a timeout.
-    pub fn receive_buffered(&mut self) -> Result<Option<Response>, ConnectionError> {
-        next_frame(&mut self.frames, Response::decode)
+    /// As [`next_response`](Self::next_response), but never a timeout.
+    pub fn buffered_response(&mut self) -> Result<Option<RpcResponse>, ConnectionError> {
+        next_frame(&mut self.frames, RpcResponse::decode)
     }
 
     /// Makes the connection non-blocking, for callers that poll many file descriptors at once. This
@@ -290,26 +300,10 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// As [`receive`](Self::receive), but never a timeout.
-    pub fn try_receive(&mut self) -> Result<Option<Response>, ConnectionError> {
-        self.try_receive_with(Response::decode)
-    }
-
-    /// As [`try_receive`](Self::try_receive), for the answers of any protocol version.
-    ///
-    /// # Errors
-    ///
-    /// As [`receive`](Self::receive), but never a timeout.
-    pub fn try_receive_any(&mut self) -> Result<Option<AnyResponse>, ConnectionError> {
-        self.try_receive_with(AnyResponse::decode)
-    }
-
-    fn try_receive_with<T>(
-        &mut self,
-        decode: fn(&[u8]) -> Result<T, kv_proto::Error>,
-    ) -> Result<Option<T>, ConnectionError> {
+    /// As [`next_response`](Self::next_response), but never a timeout.
+    pub fn try_next_response(&mut self) -> Result<Option<RpcResponse>, ConnectionError> {
         loop {
-            if let Some(response) = next_frame(&mut self.frames, decode)? {
+            if let Some(response) = self.buffered_response()? {
                 return Ok(Some(response));
             }
             match self.frames.fill(&mut Interruptible(&self.stream)) {
@@ -368,18 +362,18 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    /// As [`Connection::receive_any`].
-    pub(crate) fn receive_any(
+    /// As [`Connection::next_response`].
+    pub(crate) fn next_response(
         &mut self,
         deadline: &Deadline,
-    ) -> Result<AnyResponse, ConnectionError> {
+    ) -> Result<RpcResponse, ConnectionError> {
         read_response(&self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
     }
 }
 
 /// Appends a request to `out`, unless it is larger than the server's limit.
 pub(crate) fn queue_request(
-    request: &AnyRequest<'_>,
+    request: &RpcRequest<'_>,
     limits: &Limits,
     out: &mut Vec<u8>,
 ) -> Result<(), ConnectionError> {
@@ -390,9 +384,7 @@ pub(crate) fn queue_request(
     if size_bytes > limit_bytes {
         // Earlier requests stay in the queue.
         out.truncate(start);
-        let part = Part::Request;
-        let error = kv_proto::Error::TooLarge { part, size_bytes, limit_bytes };
-        return Err(ConnectionError::Refused(error));
+        return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes }.into());
     }
     Ok(())
 }
@@ -408,10 +400,8 @@ const MAX_IDLE_READS: usize = 16;
 
 /// Detects a server whose machine vanished after about a minute, also for callers without a
 /// deadline.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(30))
-    .with_interval(Duration::from_secs(10))
-    .with_retries(3);
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_interval(Duration::from_secs(10)).with_retries(3);
 
 fn connect(address: SocketAddr, deadline: &Deadline) -> Result<TcpStream, ConnectionError> {
     let left = deadline.remaining().ok_or(ConnectionError::TimedOut)?;
@@ -462,9 +452,9 @@ fn read_response(
     frames: &mut FrameReader,
     awaited: Option<&AwaitedTimeline>,
     deadline: &Deadline,
-) -> Result<AnyResponse, ConnectionError> {
+) -> Result<RpcResponse, ConnectionError> {
     loop {
-        let response = read_frame(stream, frames, deadline, AnyResponse::decode)?;
+        let response = read_frame(stream, frames, deadline, RpcResponse::decode)?;
         if !awaited.map_or(Ok(false), |awaited| awaited.consume(&response))? {
             return Ok(response);
         }
@@ -472,11 +462,11 @@ fn read_response(
 }
 
 /// Reads until a whole frame has arrived.
-fn read_frame<T>(
+fn read_frame<T, E: Display>(
     stream: &TcpStream,
     frames: &mut FrameReader,
     deadline: &Deadline,
-    decode: fn(&[u8]) -> Result<T, kv_proto::Error>,
+    decode: fn(&[u8]) -> Result<T, E>,
 ) -> Result<T, ConnectionError> {
     loop {
         if let Some(decoded) = next_frame(frames, decode)? {
@@ -492,9 +482,9 @@ fn read_frame<T>(
     }
 }
 
-fn next_frame<T>(
+fn next_frame<T, E: Display>(
     frames: &mut FrameReader,
-    decode: fn(&[u8]) -> Result<T, kv_proto::Error>,
+    decode: fn(&[u8]) -> Result<T, E>,
 ) -> Result<Option<T>, ConnectionError> {
     match frames.next_frame() {
         Ok(None) => Ok(None),
@@ -521,54 +511,6 @@ impl Read for Interruptible<'_> {
 }
 
 const CLOSED: &str = "the server closed the connection";
-
-/// Reason why a connection could not be opened, or ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConnectionError {
-    /// Nothing listens at the address, or the network does not reach it.
-    Unreachable(String),
-    /// The server refused the connection or the request and gave the reason, or the request is too
-    /// large to send.
-    Refused(kv_proto::Error),
-    /// The connection was open and broke.
-    Lost(String),
-    /// The other side does not speak this protocol, or violates it.
-    Foreign(String),
-    /// The deadline passed.
-    TimedOut,
-}
-
-impl From<io::Error> for ConnectionError {
-    fn from(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Self::TimedOut,
-            _ => Self::Lost(plain(&error)),
-        }
-    }
-}
-
-/// Formats the error without the number that the operating system has for it.
-fn plain(error: &io::Error) -> String {
-    let text = error.to_string();
-    let words = text.split(" (os error").next().unwrap_or(&text);
-    words.to_lowercase()
-}
-
-impl fmt::Display for ConnectionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(reason) | Self::Lost(reason) => f.write_str(reason),
-            Self::Refused(error) => error.fmt(f),
-            Self::Foreign(reason) => write!(
-                f,
-                "what answers there is not this store ({reason}): is it the client address?"
-            ),
-            Self::TimedOut => f.write_str("no answer in time"),
-        }
-    }
-}
-
-impl std::error::Error for ConnectionError {}
 
 #[cfg(test)]
 mod tests {
@@ -609,7 +551,12 @@ mod tests {
             server: "0.0.0".into(),
         }));
         let deadline = Deadline::after(TIMEOUT);
-        let opened = Connection::open_first("kv.test:1", &[silent_at, full, free], &deadline);
+        let opened = Connection::open_first(
+            "kv.test:1",
+            &[silent_at, full, free],
+            &Config::default(),
+            &deadline,
+        );
         assert_eq!(opened.expect("the third one has room").welcome().node_id, 3);
     }
 
@@ -618,7 +565,12 @@ mod tests {
         let full = server(ServerHello::Refused(kv_proto::Error::Busy));
         let closed = TcpListener::bind("127.0.0.1:0").and_then(|gone| gone.local_addr());
         let addresses = [full, closed.expect("a free port")];
-        let opened = Connection::open_first("kv.test:1", &addresses, &Deadline::after(TIMEOUT));
+        let opened = Connection::open_first(
+            "kv.test:1",
+            &addresses,
+            &Config::default(),
+            &Deadline::after(TIMEOUT),
+        );
         assert_eq!(opened.err(), Some(ConnectionError::Refused(kv_proto::Error::Busy)));
     }
 }

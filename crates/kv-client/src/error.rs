@@ -1,9 +1,9 @@
 //! Errors of a call, and whether the call changed anything.
 
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, io};
 
-use kv_proto::{ExitCode, Outcome};
+use kv_proto::{ExitCode, Outcome, RpcError};
 
 /// Reason why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +50,11 @@ impl Error {
         }
     }
 
+    /// Returns the typed error, if a server or the client's own validation rejected the request.
+    pub fn rpc_error(&self) -> Option<RpcError> {
+        if let Self::Server(error) = self { Some(error.clone().into()) } else { None }
+    }
+
     /// Returns the exit code for a program that ends with this error.
     pub fn exit_code(&self) -> ExitCode {
         match self {
@@ -58,6 +63,12 @@ impl Error {
             Self::Unavailable { .. } => ExitCode::Unavailable,
             Self::BadEndpoint { .. } | Self::NoEndpoints => ExitCode::Usage,
         }
+    }
+}
+
+impl From<RpcError> for Error {
+    fn from(error: RpcError) -> Self {
+        Self::Server(error.into())
     }
 }
 
@@ -97,3 +108,57 @@ impl std::error::Error for Error {
         }
     }
 }
+
+/// Reason why a connection could not be opened, or ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConnectionError {
+    /// Nothing listens at the address, or the network does not reach it.
+    Unreachable(String),
+    /// The server refused the connection or the request and gave the reason, or the request is too
+    /// large to send.
+    Refused(kv_proto::Error),
+    /// The connection was open and broke.
+    Lost(String),
+    /// The other side does not speak this protocol, or violates it.
+    Foreign(String),
+    /// The deadline passed.
+    TimedOut,
+}
+
+impl From<RpcError> for ConnectionError {
+    fn from(error: RpcError) -> Self {
+        Self::Refused(error.into())
+    }
+}
+
+impl From<io::Error> for ConnectionError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Self::TimedOut,
+            _ => Self::Lost(plain(&error)),
+        }
+    }
+}
+
+/// Formats the error without the number that the operating system has for it.
+pub(crate) fn plain(error: &io::Error) -> String {
+    let text = error.to_string();
+    let words = text.split(" (os error").next().unwrap_or(&text);
+    words.to_lowercase()
+}
+
+impl fmt::Display for ConnectionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(reason) | Self::Lost(reason) => f.write_str(reason),
+            Self::Refused(error) => error.fmt(f),
+            Self::Foreign(reason) => write!(
+                f,
+                "what answers there is not this store ({reason}): is it the client address?"
+            ),
+            Self::TimedOut => f.write_str("no answer in time"),
+        }
+    }
+}
+
+impl std::error::Error for ConnectionError {}

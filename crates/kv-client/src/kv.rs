@@ -1,21 +1,20 @@
 //! A client for all threads of a program.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 
 use kv_proto::{
-    Compact, CompactReply, Delete, DeleteReply, Event, EventKind, KeyValue, LeaseChange,
-    LeaseCommand, LeaseQuery, LeaseReply, Put, PutReply, Range, RangeReply, Revision, Transaction,
-    TransactionReply, Watch,
+    Compact, CompactReply, Delete, DeleteReply, KeyValue, LeaseCommand, LeaseQuery, LeaseReply,
+    Put, PutReply, Range, RangeReply, Revision, Transaction, TransactionReply,
 };
 
-use crate::client::{Answer, Client, Options};
+use crate::answer::Answer;
+use crate::client::Client;
+use crate::config::{Config, Options};
 use crate::error::Error;
-use crate::lease::{Keeper, Lease};
-use crate::outcome::{Settled, Unanswered};
-use crate::shared::Connections;
-use crate::txn::Txn;
-use crate::watch::{Changes, Watcher};
+use crate::keeper::Keeper;
+use crate::pool::Pool;
+use crate::resolve::{Resolution, Unanswered};
 
 /// A client that many threads use at the same time. Cloning it is cheap, and all clones share their
 /// connections, one to each node that serves them.
@@ -43,25 +42,11 @@ use crate::watch::{Changes, Watcher};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Kv {
-    shared: Arc<Shared>,
+    pub(crate) pool: Arc<Pool>,
+    pub(crate) keeper: Keeper,
     options: Options,
     /// Set within [`track`](Self::track).
     unanswered: Option<mpsc::Sender<Unanswered>>,
-}
-
-#[derive(Debug)]
-struct Shared {
-    clients: Mutex<Clients>,
-    keeper: Keeper,
-}
-
-/// Clients of single threads. Each call borrows one.
-#[derive(Debug)]
-struct Clients {
-    idle: Vec<Client>,
-    /// Never connected. Knows what the last used client has learned, so that only one call has to
-    /// look for a new leader.
-    template: Client,
 }
 
 impl Kv {
@@ -85,10 +70,21 @@ impl Kv {
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: Options,
     ) -> Result<Self, Error> {
-        let template = Client::new(endpoints, options)?.sharing(Arc::new(Connections::default()));
-        let clients = Mutex::new(Clients { idle: Vec::new(), template });
-        let shared = Arc::new(Shared { clients, keeper: Keeper::default() });
-        Ok(Self { shared, options, unanswered: None })
+        Self::with_config(endpoints, options.into())
+    }
+
+    /// Like [`new`](Self::new), with a full configuration.
+    ///
+    /// # Errors
+    ///
+    /// See [`new`](Self::new).
+    pub fn with_config(
+        endpoints: impl IntoIterator<Item = impl Into<String>>,
+        config: Config,
+    ) -> Result<Self, Error> {
+        let client = Client::with_config(endpoints, config)?;
+        let (options, pool) = (*client.options(), Arc::new(Pool::new(client)));
+        Ok(Self { pool, keeper: Keeper::default(), options, unanswered: None })
     }
 
     /// Returns a clone whose calls have other options.
@@ -104,43 +100,32 @@ impl Kv {
 
     /// Lends a [`Client`] that uses the shared connections, for calls that this type does not have.
     pub fn with<T>(&self, call: impl FnOnce(&mut Client) -> T) -> T {
-        let mut client = {
-            let mut clients = self.clients();
-            let client = clients.idle.pop();
-            let mut client = client.unwrap_or_else(|| clients.template.sibling());
-            client.follow(&clients.template);
-            client
-        };
-        client.set_options(self.options);
-        // An earlier write of this client belongs to another caller.
-        client.identities.in_doubt = None;
-        let result = call(&mut client);
-        if let Some(unanswered) = &self.unanswered
-            && let Some(write) = client.take_unanswered()
-        {
-            // Fails if this clone has outlived `track`.
-            let _ = unanswered.send(write);
-        }
-        let mut clients = self.clients();
-        clients.template.follow(&client);
-        clients.idle.push(client);
-        result
+        self.pool.with(self.options, |client| {
+            let result = call(client);
+            if let Some(unanswered) = &self.unanswered
+                && let Some(write) = client.take_unanswered()
+            {
+                // Fails if this clone has outlived `track`.
+                let _ = unanswered.send(write);
+            }
+            result
+        })
     }
 
     /// Runs `calls`, and also returns those of their writes that got no answer in time. Ask for the
-    /// [`outcome`](Self::outcome) of these when the cluster can be reached again.
+    /// [outcome](Self::resolve) of these when the cluster can be reached again.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
-    /// # use kv_client::Settled;
+    /// # use kv_client::Resolution;
     /// # fn main() -> Result<(), kv_client::Error> {
     /// # let server = fake::Fake::real_store();
     /// # let kv = kv_client::Kv::new([server.address.as_str()])?;
     /// let (result, unanswered) = kv.track(|kv| kv.put("orders/17", "paid"));
     /// match unanswered.last() {
     ///     None => println!("stored at revision {}", result?),
-    ///     Some(write) => match kv.outcome(write)? {
-    ///         Settled::Applied(answer) => println!("stored at {}", answer.header.revision),
+    ///     Some(write) => match kv.resolve(write)? {
+    ///         Resolution::Applied(answer) => println!("stored at {}", answer.header.revision),
     ///         other => println!("{other:?}"),
     ///     },
     /// }
@@ -157,9 +142,9 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// As [`Client::outcome`].
-    pub fn outcome(&self, write: &Unanswered) -> Result<Settled, Error> {
-        self.with(|client| client.outcome(write))
+    /// As [`Client::resolve`].
+    pub fn resolve(&self, write: &Unanswered) -> Result<Resolution, Error> {
+        self.with(|client| client.resolve(write))
     }
 
     /// Reads the pair at `key`, linearizably.
@@ -178,22 +163,6 @@ impl Kv {
     /// [`Error`]. Its [`outcome`](Error::outcome) tells whether the write may have been applied.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision, Error> {
         let put = Put::new(key.as_ref(), value.as_ref());
-        self.put_with(put).map(|answer| answer.header.revision)
-    }
-
-    /// As [`put`](Self::put). The key is deleted when the lease ends.
-    ///
-    /// # Errors
-    ///
-    /// As [`put`](Self::put), and [`LeaseNotFound`](kv_proto::Error::LeaseNotFound).
-    pub fn put_leased(
-        &self,
-        key: impl AsRef<[u8]>,
-        value: impl AsRef<[u8]>,
-        lease: &Lease,
-    ) -> Result<Revision, Error> {
-        let lease = LeaseChange::Attach(lease.id());
-        let put = Put { lease, ..Put::new(key.as_ref(), value.as_ref()) };
         self.put_with(put).map(|answer| answer.header.revision)
     }
 
@@ -222,28 +191,6 @@ impl Kv {
     /// As [`put`](Self::put).
     pub fn delete_with(&self, delete: Delete<'_>) -> Result<Answer<DeleteReply>, Error> {
         self.with(|client| client.delete_with(delete))
-    }
-
-    /// Begins a transaction: comparisons, and the operations that depend on them, as one change.
-    ///
-    /// ```
-    /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
-    /// # fn main() -> Result<(), kv_client::Error> {
-    /// # let server = fake::Fake::real_store();
-    /// # let kv = kv_client::Kv::new([server.address.as_str()])?;
-    /// let answer = kv
-    ///     .txn()
-    ///     .if_missing("owner")
-    ///     .put("owner", "me")
-    ///     .otherwise()
-    ///     .get("owner")
-    ///     .commit()?;
-    /// println!("it is mine: {}", answer.reply.succeeded);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn txn(&self) -> Txn<'_> {
-        Txn::new(self)
     }
 
     /// Carries out a transaction that was built elsewhere.
@@ -325,16 +272,6 @@ impl Kv {
         self.with(|client| client.compact(compact))
     }
 
-    /// Creates a lease that lives for `ttl` after this program has stopped or lost contact. Until
-    /// then it is renewed in the background.
-    ///
-    /// # Errors
-    ///
-    /// As [`put`](Self::put).
-    pub fn lease(&self, ttl: std::time::Duration) -> Result<Lease, Error> {
-        Lease::grant(self, ttl)
-    }
-
     /// Creates, renews or ends leases.
     ///
     /// # Errors
@@ -351,69 +288,6 @@ impl Kv {
     /// [`Error`]. An unknown lease is no error.
     pub fn query_leases(&self, query: LeaseQuery) -> Result<Answer<LeaseReply>, Error> {
         self.with(|client| client.query_leases(query))
-    }
-
-    /// Reports every change of some keys, from now on or from a given revision on.
-    ///
-    /// ```
-    /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
-    /// # use kv_client::kv_proto::{Revision, Watch};
-    /// # fn main() -> Result<(), kv_client::Error> {
-    /// # let server = fake::Fake::real_store();
-    /// # let kv = kv_client::Kv::new([server.address.as_str()])?;
-    /// # kv.put("config/colour", "green")?;
-    /// # let watch = Watch::prefix(b"config/").from_revision(Revision::new(1));
-    /// # stringify! {
-    /// let watch = Watch::prefix(b"config/");
-    /// # };
-    /// for event in kv.watch(watch)? {
-    ///     println!("{:?}", event?.kv);
-    /// #   break;
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
-    pub fn watch(&self, watch: Watch) -> Result<Watcher, Error> {
-        Watcher::start(self, watch)
-    }
-
-    /// Reports the keys as they are now, as if they were put, and then every change.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
-    pub fn follow(
-        &self,
-        watch: Watch,
-    ) -> Result<impl Iterator<Item = Result<Event, Error>> + use<>, Error> {
-        let revision = self.revision()?;
-        let mut range = Range::new(watch.key.clone(), watch.range_end.clone());
-        range.options.revision = Some(revision);
-        let present = self.pairs(range).map(|pair| Ok(Event::new(EventKind::Put, pair?, None)));
-        Ok(present.chain(self.watch(watch.from_revision(revision.next()))?))
-    }
-
-    /// Returns the changes that a watch would report up to now, and then ends.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
-    pub fn changes(&self, watch: Watch) -> Result<Changes, Error> {
-        let last = self.revision()?;
-        Ok(Changes::new(Watcher::start(self, watch)?, last))
-    }
-
-    pub(crate) fn keeper(&self) -> &Keeper {
-        &self.shared.keeper
-    }
-
-    fn clients(&self) -> MutexGuard<'_, Clients> {
-        // No code panics while it holds the lock.
-        self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

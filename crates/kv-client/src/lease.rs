@@ -1,33 +1,16 @@
 //! Leases that are kept alive in the background.
-//!
-//! 1. A holder must know that its lease may have ended *before* another one can act on it. So the
-//!    holder counts from the moment when it sent the last renewal that succeeded, and only nine
-//!    tenths of the time to live: the clocks of two machines may differ by a few percent.
-//! 2. One thread renews all leases of a [`Kv`], and many in one request.
-//! 3. A lease that the server no longer knows has ended for good.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use kv_proto::lease::MAX_RENEWALS;
-use kv_proto::{LeaseCommand, LeaseId, LeaseReply};
-use log::{debug, warn};
+use kv_proto::{LeaseChange, LeaseCommand, LeaseId, LeaseReply, Put, Revision};
+use log::debug;
 
-use crate::client::Options;
 use crate::clock::since_boot;
+use crate::config::Options;
 use crate::error::Error;
+use crate::keeper::{LONGEST_WAIT, State, renew};
 use crate::kv::Kv;
-
-/// A lease is renewed after a third of its time to live: two renewals may fail before it ends.
-const RENEWALS_PER_LIFE: u32 = 3;
-
-/// After a failed renewal, the next attempt comes after this part of the time to live.
-const ATTEMPTS_PER_LIFE: u32 = 20;
-
-/// A waiting thread looks at the clock at least this often, because waiting does not count the time
-/// in which the machine slept.
-const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
 /// Time limit of the request that revokes a dropped lease.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,29 +48,36 @@ struct Holder {
     state: Arc<State>,
 }
 
-/// The part of a lease that the renewing thread knows.
-#[derive(Debug)]
-struct State {
-    id: LeaseId,
-    ttl: Duration,
-    times: Mutex<Times>,
-    changed: Condvar,
-}
+impl Kv {
+    /// Creates a lease that lives for `ttl` after this program has stopped or lost contact. Until
+    /// then it is renewed in the background.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
+        Lease::grant(self, ttl)
+    }
 
-/// All times are those of [`since_boot`].
-#[derive(Clone, Copy, Debug, Default)]
-struct Times {
-    /// Until then the lease certainly lives.
-    safe_until: Duration,
-    renew_at: Duration,
-    /// The holder must not rely on the lease, and does not renew it.
-    has_ended: bool,
-    /// The server has confirmed the end.
-    is_gone: bool,
+    /// As [`put`](Self::put). The key is deleted when the lease ends.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put), and [`LeaseNotFound`](kv_proto::Error::LeaseNotFound).
+    pub fn put_leased(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: &Lease,
+    ) -> Result<Revision, Error> {
+        let lease = LeaseChange::Attach(lease.id());
+        let put = Put { lease, ..Put::new(key.as_ref(), value.as_ref()) };
+        self.put_with(put).map(|answer| answer.header.revision)
+    }
 }
 
 impl Lease {
-    pub(crate) fn grant(kv: &Kv, ttl: Duration) -> Result<Self, Error> {
+    fn grant(kv: &Kv, ttl: Duration) -> Result<Self, Error> {
         let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let sent = since_boot();
         let answer = kv.change_leases(&LeaseCommand::Grant { id: None, ttl_millis })?;
@@ -100,9 +90,9 @@ impl Lease {
         let state = Arc::new(state);
         // A grant that had to wait for an election has used up much of the time that is certain.
         if state.times().renew_at <= since_boot() {
-            renew(kv, std::slice::from_ref(&state), ttl);
+            renew(&kv.pool, *kv.options(), std::slice::from_ref(&state), ttl);
         }
-        kv.keeper().add(kv, &state);
+        kv.keeper.add(&kv.pool, *kv.options(), &state);
         Ok(Self { holder: Arc::new(Holder { kv: kv.clone(), state }) })
     }
 
@@ -181,160 +171,6 @@ impl Drop for Holder {
     }
 }
 
-impl Times {
-    fn remaining(&self) -> Duration {
-        if self.has_ended { Duration::ZERO } else { self.safe_until.saturating_sub(since_boot()) }
-    }
-}
-
-impl State {
-    fn times(&self) -> MutexGuard<'_, Times> {
-        self.times.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records that a renewal which was sent at this time has succeeded.
-    fn confirm(&self, sent: Duration) {
-        let mut times = self.times();
-        times.safe_until = sent + self.ttl / 10 * 9;
-        times.renew_at = sent + self.ttl / RENEWALS_PER_LIFE;
-    }
-
-    /// Records the end. Returns whether it was known already.
-    fn end(&self) -> bool {
-        let had_ended = std::mem::replace(&mut self.times().has_ended, true);
-        self.changed.notify_all();
-        had_ended
-    }
-}
-
-/// The thread that renews leases. It runs while there are any.
-#[derive(Debug, Default)]
-pub(crate) struct Keeper {
-    kept: Arc<Kept>,
-}
-
-#[derive(Debug, Default)]
-struct Kept {
-    leases: Mutex<KeptLeases>,
-    added: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct KeptLeases {
-    states: Vec<Weak<State>>,
-    is_running: bool,
-}
-
-impl Keeper {
-    fn add(&self, kv: &Kv, state: &Arc<State>) {
-        let mut leases = self.kept.leases();
-        leases.states.push(Arc::downgrade(state));
-        self.kept.added.notify_all();
-        if leases.is_running {
-            return;
-        }
-        let (kept, kv) = (Arc::clone(&self.kept), kv.clone());
-        let thread = thread::Builder::new().name("kv-client leases".into());
-        match thread.spawn(move || kept.renew_all(&kv)) {
-            Ok(_) => leases.is_running = true,
-            Err(error) => warn!("leases are not renewed, because there is no thread: {error}"),
-        }
-    }
-}
-
-impl Kept {
-    fn leases(&self) -> MutexGuard<'_, KeptLeases> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Renews leases until there are none.
-    fn renew_all(&self, kv: &Kv) {
-        while let Some((due, shortest_ttl)) = self.next_due() {
-            for due in due.chunks(MAX_RENEWALS) {
-                renew(kv, due, shortest_ttl);
-            }
-        }
-    }
-
-    /// Waits until leases have to be renewed, and returns them with the shortest time to live of
-    /// all leases. `None` if there are no leases.
-    fn next_due(&self) -> Option<(Vec<Arc<State>>, Duration)> {
-        let mut leases = self.leases();
-        loop {
-            leases.states.retain(|state| state.upgrade().is_some_and(|it| !it.times().has_ended));
-            let states: Vec<_> = leases.states.iter().filter_map(Weak::upgrade).collect();
-            let now = since_boot();
-            let Some(next) = states.iter().map(|state| state.times().renew_at).min() else {
-                leases.is_running = false;
-                return None;
-            };
-            if next <= now {
-                // Leases that are due soon are renewed in the same request.
-                let is_due = |state: &Arc<State>| {
-                    state.times().renew_at <= now + state.ttl / ATTEMPTS_PER_LIFE
-                };
-                let shortest_ttl = states.iter().map(|state| state.ttl).min().unwrap_or_default();
-                return Some((states.into_iter().filter(is_due).collect(), shortest_ttl));
-            }
-            // Dropped before the wait: the last one of a lease must not be held here.
-            drop(states);
-            let waited =
-                self.added.wait_timeout(leases, next.saturating_sub(now).min(LONGEST_WAIT));
-            leases = waited.unwrap_or_else(PoisonError::into_inner).0;
-        }
-    }
-}
-
-/// Renews these leases with one request.
-fn renew(kv: &Kv, due: &[Arc<State>], shortest_ttl: Duration) {
-    // A node that hangs must leave time for another attempt, also for leases that are due later.
-    let timeout = (shortest_ttl / RENEWALS_PER_LIFE).min(kv.options().timeout);
-    let ids: Vec<_> = due.iter().map(|state| state.id).collect();
-    let sent = since_boot();
-    let answer = kv.and_options(Options { timeout }).change_leases(&LeaseCommand::Renew { ids });
-    match answer.map(|answer| answer.reply) {
-        Ok(LeaseReply::Renewed { ttl_millis }) if ttl_millis.len() == due.len() => {
-            for (state, ttl_millis) in due.iter().zip(ttl_millis) {
-                if ttl_millis > 0 {
-                    state.confirm(sent);
-                    continue;
-                }
-                state.times().is_gone = true;
-                if !state.end() {
-                    warn!("lease {} has ended, and its keys are deleted", state.id);
-                }
-            }
-        }
-        failed => {
-            let now = since_boot();
-            for state in due {
-                let mut times = state.times();
-                times.renew_at = now + state.ttl / ATTEMPTS_PER_LIFE;
-                if times.remaining() < state.ttl / 2 {
-                    warn!("lease {} may end, because it cannot be renewed: {failed:?}", state.id);
-                }
-            }
-        }
-    }
-}
-
 pub(crate) fn unexpected(reply: &LeaseReply) -> Error {
     Error::Server(kv_proto::Error::malformed(format!("an unexpected answer: {reply:?}")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_holder_counts_nine_tenths_of_the_time_to_live_from_the_sending_of_a_renewal() {
-        let state = State {
-            id: LeaseId::new(7),
-            ttl: Duration::from_secs(30),
-            times: Mutex::default(),
-            changed: Condvar::new(),
-        };
-        state.confirm(Duration::from_secs(100));
-        assert_eq!(state.times().safe_until, Duration::from_secs(127));
-    }
 }

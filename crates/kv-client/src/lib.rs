@@ -28,15 +28,17 @@
 //!
 //! # Retries
 //!
+//! The client follows [the same policy](kv_proto::retry) as the gateway for etcd's API:
+//!
 //! 1. Reads are always retried, because they change nothing.
-//! 2. A write is retried if the server certainly did not receive it whole, or if it answered that
-//!    the write was not applied and may succeed later ([`kv_proto::Error::is_temporary`]).
-//! 3. A write without an answer is repeated as well, because it has an
-//!    [identity](kv_proto::identity): the cluster applies one copy, and answers all of them alike.
-//!    A write that has no answer when the time is over fails with [`Error::NoAnswer`], and its
-//!    outcome is unknown. [`Kv::track`] and [`Kv::outcome`] find it out later.
-//! 4. While an earlier release is a member of the cluster, there are no identities. Then a write
-//!    that was sent and got no answer fails with that error at once.
+//! 2. A write is retried after a temporary error, and when it gets no response. It carries a
+//!    [write ID](kv_proto::write_id), so the cluster applies it at most once.
+//! 3. A write that still has no response at the timeout fails with [`Error::NoAnswer`], and its
+//!    outcome is unknown. [`Kv::track`] and [`Kv::resolve`] find it out later.
+//! 4. While a node of release 0.1.0 is a member, there are no write IDs, so a write without a
+//!    response fails with that error immediately.
+//!
+//! To react to a particular error, match on [`Error::rpc_error`].
 //!
 //! # One cluster
 //!
@@ -47,33 +49,31 @@
 //! If the leader's address does not lead to the leader, for example because it is a loopback
 //! address or that of a load balancer, the client asks a follower to forward its writes.
 //!
-//! Reading order: [`deadline`] limits the time of a call, [`connection`] is the socket, `shared`
-//! lets many threads use it, [`endpoints`] remembers the addresses of the nodes, `pin` the identity
-//! of the cluster, and [`client`] is the loop that implements the rules above.
-//! [`pages`] and [`cluster`] are built on it. [`backup`]
-//! fetches the whole store from one node. [`kv`] is the client for many threads, with [`txn`],
-//! [`lease`], [`watch`] and [`recipes`].
-//!
 //! With the feature `async`, `AsyncKv` has the same calls as futures, for any executor.
 
-mod admin;
+mod answer;
 #[cfg(feature = "async")]
 pub mod asynchronous;
+mod attempt;
 pub mod backup;
+mod calls;
 pub mod client;
 mod clock;
 pub mod cluster;
+mod compat;
+mod config;
 pub mod connection;
 pub mod deadline;
 pub mod endpoints;
 pub mod error;
-mod identity;
+mod keeper;
 pub mod kv;
 pub mod lease;
-pub mod outcome;
 pub mod pages;
 mod pin;
+mod pool;
 pub mod recipes;
+mod resolve;
 mod shared;
 mod transport;
 pub mod txn;
@@ -85,6 +85,8 @@ pub use asynchronous::{AsyncKv, AsyncWatcher};
 pub use backup::{Backup, BackupOptions};
 pub use client::{Answer, Client, Options};
 pub use cluster::{ClusterStatus, NodeRow};
+pub use compat::*;
+pub use config::Config;
 pub use connection::{Connection, ConnectionError};
 pub use deadline::Deadline;
 pub use endpoints::Endpoints;
@@ -92,7 +94,7 @@ pub use error::Error;
 pub use kv::{Kv, Pairs};
 pub use kv_proto;
 pub use lease::Lease;
-pub use outcome::{Settled, Unanswered};
 pub use pages::Pages;
+pub use resolve::{Resolution, Unanswered};
 pub use txn::Txn;
 pub use watch::{Changes, Watcher};

@@ -2,7 +2,8 @@
 
 use kv_proto::{Range, RangeReply};
 
-use crate::client::{Answer, Client};
+use crate::answer::Answer;
+use crate::client::Client;
 use crate::error::Error;
 
 /// Iterator over the answers to one range. All answers are of the same revision, so together they
@@ -16,9 +17,16 @@ pub struct Pages<'a> {
     next: Option<Range>,
 }
 
-impl<'a> Pages<'a> {
-    pub(crate) fn new(client: &'a mut Client, range: Range) -> Self {
-        Self { client, next: Some(range) }
+impl Client {
+    /// Reads a range to its end, in several answers at the revision of the first one. Each answer
+    /// has its own timeout.
+    pub fn pages(&mut self, range: Range) -> Pages<'_> {
+        Pages { client: self, next: Some(range) }
+    }
+
+    /// Reads every pair whose key begins with `prefix`, in pages.
+    pub fn list(&mut self, prefix: &[u8]) -> Pages<'_> {
+        self.pages(Range::prefix(prefix))
     }
 }
 

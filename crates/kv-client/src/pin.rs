@@ -10,9 +10,9 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use kv_proto::{AdminReply, AnyResponse};
+use kv_proto::{AdminReply, RpcReply, RpcResponse};
 
-use crate::connection::ConnectionError;
+use crate::error::ConnectionError;
 
 /// The id of the request for the timeline. Other requests count up from 1.
 pub(crate) const TIMELINE_REQUEST: u64 = u64::MAX;
@@ -82,8 +82,9 @@ impl AwaitedTimeline {
 
     /// Returns true for the response with the timeline, which no caller waits for. Fails if that is
     /// the timeline of another cluster.
-    pub(crate) fn consume(&self, response: &AnyResponse) -> Result<bool, ConnectionError> {
-        if let AnyResponse::Admin { id: TIMELINE_REQUEST, reply, .. } = response
+    pub(crate) fn consume(&self, response: &RpcResponse) -> Result<bool, ConnectionError> {
+        if let RpcResponse::Done { id: TIMELINE_REQUEST, reply: RpcReply::Admin(reply), .. } =
+            response
             && let AdminReply::Timeline(timeline) = **reply
         {
             self.of_node.get_or_init(|| timeline);

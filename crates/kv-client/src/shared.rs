@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use std::{mem, thread};
 
-use kv_proto::{AnyCall, AnyRequest, AnyResponse, Response, Welcome};
+use kv_proto::{Rpc, RpcRequest, RpcResponse, Welcome};
 
 use crate::connection::{Connection, ConnectionError, Receiver, queue_request, write_counted};
 use crate::deadline::Deadline;
-use crate::pin::{AwaitedTimeline, OpenError, Pin};
+use crate::pin::{AwaitedTimeline, OpenError};
 
 /// The open connections of a client.
 #[derive(Debug, Default)]
@@ -33,13 +33,12 @@ impl Connections {
     pub(crate) fn channel(
         &self,
         address: &str,
-        pin: &Pin,
-        deadline: &Deadline,
+        connect: impl FnOnce() -> Result<Connection, OpenError>,
     ) -> Result<Channel, OpenError> {
         if let Some(connection) = find(address, &mut locked(&self.open)) {
             return Ok(Channel::new(connection));
         }
-        let connection = Connection::open_pinned(address, pin, deadline)?;
+        let connection = connect()?;
         // Many threads may have found none at the same time. Only the first connection stays.
         let mut open = locked(&self.open);
         if let Some(connection) = find(address, &mut open) {
@@ -88,7 +87,7 @@ struct Writer {
 }
 
 /// What a channel receives: an answer, or the end of the connection.
-type Received = Result<AnyResponse, ConnectionError>;
+type Received = Result<RpcResponse, ConnectionError>;
 
 /// The channels that wait for answers.
 #[derive(Debug, Default)]
@@ -139,7 +138,7 @@ impl SharedConnection {
     /// Queues a request. Returns its id, and the number of bytes that were ever queued then.
     fn send(
         &self,
-        call: AnyCall<'_>,
+        call: Rpc<'_>,
         deadline: &Deadline,
         answers: &mpsc::Sender<Received>,
     ) -> Result<(u64, u64), ConnectionError> {
@@ -147,7 +146,7 @@ impl SharedConnection {
         let mut queue = locked(&self.queue);
         let id = queue.last_id + 1;
         let start = queue.bytes.len();
-        let request = AnyRequest::new(id, deadline.remaining_millis(), call);
+        let request = RpcRequest::new(id, deadline.remaining_millis(), call);
         queue_request(&request, &self.welcome.limits, &mut queue.bytes)?;
         if let Err(end) = self.waiting.add(id, answers) {
             queue.bytes.truncate(start);
@@ -207,10 +206,10 @@ impl Waiting {
     /// Passes on answers until the connection ends.
     fn serve(&self, mut receiver: Receiver) {
         let end = loop {
-            match receiver.receive_any(&Deadline::after(Duration::MAX)) {
-                Ok(AnyResponse::Response(Response::Closing { error })) => {
-                    let closing = Response::Closing { error: error.clone() };
-                    self.close(&ConnectionError::Refused(error), &Ok(closing.into()));
+            match receiver.next_response(&Deadline::after(Duration::MAX)) {
+                Ok(RpcResponse::Closing { error }) => {
+                    let closing = RpcResponse::Closing { error: error.clone() };
+                    self.close(&error.into(), &Ok(closing));
                     return;
                 }
                 Ok(answer) => {
@@ -262,9 +261,9 @@ impl Channel {
         self.connection.is_open()
     }
 
-    pub(crate) fn send(
+    pub(crate) fn queue(
         &mut self,
-        call: AnyCall<'_>,
+        call: Rpc<'_>,
         deadline: &Deadline,
     ) -> Result<u64, ConnectionError> {
         let (id, queued) = self.connection.send(call, deadline, &self.sender)?;
@@ -276,10 +275,10 @@ impl Channel {
         self.connection.flush(self.queued, deadline)
     }
 
-    pub(crate) fn receive_any(
+    pub(crate) fn next_response(
         &mut self,
         deadline: &Deadline,
-    ) -> Result<AnyResponse, ConnectionError> {
+    ) -> Result<RpcResponse, ConnectionError> {
         let left = deadline.remaining().ok_or(ConnectionError::TimedOut)?;
         let answers = self.answers.get_mut().unwrap_or_else(PoisonError::into_inner);
         match answers.recv_timeout(left) {

@@ -1,6 +1,6 @@
 //! The way of a client to a server: a connection of its own, or a channel of a shared one.
 
-use kv_proto::{AnyCall, AnyResponse, Welcome};
+use kv_proto::{Rpc, RpcResponse, Welcome};
 
 use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
@@ -28,14 +28,14 @@ impl Transport {
         }
     }
 
-    pub(crate) fn send(
+    pub(crate) fn queue(
         &mut self,
-        call: AnyCall<'_>,
+        call: Rpc<'_>,
         deadline: &Deadline,
     ) -> Result<u64, ConnectionError> {
         match self {
-            Self::Own(connection) => connection.send_any(call, deadline),
-            Self::Shared(channel) => channel.send(call, deadline),
+            Self::Own(connection) => connection.queue(call, deadline),
+            Self::Shared(channel) => channel.queue(call, deadline),
         }
     }
 
@@ -46,13 +46,13 @@ impl Transport {
         }
     }
 
-    pub(crate) fn receive_any(
+    pub(crate) fn next_response(
         &mut self,
         deadline: &Deadline,
-    ) -> Result<AnyResponse, ConnectionError> {
+    ) -> Result<RpcResponse, ConnectionError> {
         match self {
-            Self::Own(connection) => connection.receive_any(deadline),
-            Self::Shared(channel) => channel.receive_any(deadline),
+            Self::Own(connection) => connection.next_response(deadline),
+            Self::Shared(channel) => channel.next_response(deadline),
         }
     }
 }

@@ -5,7 +5,7 @@ use kv_proto::{
     TransactionReply,
 };
 
-use crate::client::Answer;
+use crate::answer::Answer;
 use crate::error::Error;
 use crate::kv::Kv;
 
@@ -22,11 +22,31 @@ pub struct Txn<'a> {
     is_otherwise: bool,
 }
 
-impl<'a> Txn<'a> {
-    pub(crate) fn new(kv: &'a Kv) -> Self {
-        Self { kv, transaction: Transaction::default(), is_otherwise: false }
+impl Kv {
+    /// Begins a transaction: comparisons, and the operations that depend on them, as one change.
+    ///
+    /// ```
+    /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
+    /// # fn main() -> Result<(), kv_client::Error> {
+    /// # let server = fake::Fake::real_store();
+    /// # let kv = kv_client::Kv::new([server.address.as_str()])?;
+    /// let answer = kv
+    ///     .txn()
+    ///     .if_missing("owner")
+    ///     .put("owner", "me")
+    ///     .otherwise()
+    ///     .get("owner")
+    ///     .commit()?;
+    /// println!("it is mine: {}", answer.reply.succeeded);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn txn(&self) -> Txn<'_> {
+        Txn { kv: self, transaction: Transaction::default(), is_otherwise: false }
     }
+}
 
+impl<'a> Txn<'a> {
     /// Compares any property of a key or of a range.
     pub fn compare(mut self, compare: Compare<'a>) -> Self {
         self.transaction.compare.push(compare);

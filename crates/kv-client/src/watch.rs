@@ -12,19 +12,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    AnyCall, AnyResponse, Call, Event, Range, Reply, Response, Revision, Watch, WatchEnd,
+    Event, EventKind, Range, Revision, Rpc, RpcError, RpcReply, RpcResponse, Watch, WatchEnd,
     WatchReply,
 };
 use log::debug;
 use pacing::Backoff;
 
 use crate::client::ATTEMPT_PARTS;
-use crate::connection::{Connection, ConnectionError};
+use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
 use crate::error::Error;
 use crate::kv::Kv;
-use crate::pin::{Mismatch, OpenError, Pin};
+use crate::pin::{Mismatch, OpenError};
 use crate::version::expect_version;
 
 /// After this time without news, the watch checks that its node is in contact with the others.
@@ -49,7 +49,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 pub struct Watcher {
     watch: Watch,
     endpoints: Endpoints,
-    pin: Pin,
+    connector: Connector,
     timeout: Duration,
     place: Place,
     events: VecDeque<Event>,
@@ -84,18 +84,74 @@ struct OpenWatch {
     repeated: usize,
 }
 
+impl Kv {
+    /// Reports every change of some keys, from now on or from a given revision on.
+    ///
+    /// ```
+    /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
+    /// # use kv_client::kv_proto::{Revision, Watch};
+    /// # fn main() -> Result<(), kv_client::Error> {
+    /// # let server = fake::Fake::real_store();
+    /// # let kv = kv_client::Kv::new([server.address.as_str()])?;
+    /// # kv.put("config/colour", "green")?;
+    /// # let watch = Watch::prefix(b"config/").from_revision(Revision::new(1));
+    /// # stringify! {
+    /// let watch = Watch::prefix(b"config/");
+    /// # };
+    /// for event in kv.watch(watch)? {
+    ///     println!("{:?}", event?.kv);
+    /// #   break;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error`].
+    pub fn watch(&self, watch: Watch) -> Result<Watcher, Error> {
+        Watcher::start(self, watch)
+    }
+
+    /// Reports the keys as they are now, as if they were put, and then every change.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`].
+    pub fn follow(
+        &self,
+        watch: Watch,
+    ) -> Result<impl Iterator<Item = Result<Event, Error>> + use<>, Error> {
+        let revision = self.revision()?;
+        let mut range = Range::new(watch.key.clone(), watch.range_end.clone());
+        range.options.revision = Some(revision);
+        let present = self.pairs(range).map(|pair| Ok(Event::new(EventKind::Put, pair?, None)));
+        Ok(present.chain(self.watch(watch.from_revision(revision.next()))?))
+    }
+
+    /// Returns the changes that a watch would report up to now, and then ends.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`].
+    pub fn changes(&self, watch: Watch) -> Result<Changes, Error> {
+        let last = self.revision()?;
+        Ok(Changes { watcher: Watcher::start(self, watch)?, last })
+    }
+}
+
 impl Watcher {
-    pub(crate) fn start(kv: &Kv, mut watch: Watch) -> Result<Self, Error> {
+    fn start(kv: &Kv, mut watch: Watch) -> Result<Self, Error> {
         // The read makes sure that the watch begins after every change that is known to anyone, and
         // the client learns the addresses of all nodes from it.
         let current = kv.revision()?;
         watch.options.progress = true;
         let next = watch.options.from.unwrap_or(current.next());
-        let (endpoints, pin) = kv.with(|client| (client.endpoints().clone(), client.pin.clone()));
+        let (endpoints, connector) = kv.with(|it| (it.endpoints().clone(), it.connector.clone()));
         Ok(Self {
             watch,
             endpoints,
-            pin,
+            connector,
             timeout: kv.options().timeout,
             place: Place { next, received: 0 },
             events: VecDeque::new(),
@@ -158,7 +214,8 @@ impl Watcher {
         }
         let left = deadline.remaining().unwrap_or_default();
         let until_check = SILENCE.saturating_sub(open.heard.elapsed());
-        let response = match open.connection.receive_any(&Deadline::after(left.min(until_check))) {
+        let response = match open.connection.next_response(&Deadline::after(left.min(until_check)))
+        {
             Ok(response) => response,
             Err(ConnectionError::TimedOut) if open.heard.elapsed() < SILENCE => {
                 self.connection = Some(open);
@@ -176,13 +233,11 @@ impl Watcher {
             Err(error) => return self.lose(&error, deadline),
         };
         self.refusals = 0;
-        if let AnyResponse::Response(Response::Done { reply: Reply::Status(status), .. }) =
-            &response
-        {
+        if let RpcResponse::Done { reply: RpcReply::Status(status), .. } = &response {
             self.endpoints.learn_members(status);
         }
         match response {
-            AnyResponse::Watch { id, header, reply } if id == open.id => {
+            RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) } if id == open.id => {
                 if let Some(end) = self.receive(&mut open, header.revision, reply)? {
                     return self.lose(&ConnectionError::Lost(format!("{end:?}")), deadline);
                 }
@@ -190,13 +245,11 @@ impl Watcher {
                 self.connection = Some(open);
                 Ok(())
             }
-            AnyResponse::Response(Response::Failed { id, error })
-                if id == open.id && !error.is_temporary() =>
-            {
-                Err(Error::Server(error))
+            RpcResponse::Failed { id, error } if id == open.id && !error.is_temporary() => {
+                Err(error.into())
             }
-            AnyResponse::Response(Response::Failed { error, .. } | Response::Closing { error }) => {
-                self.lose(&ConnectionError::Refused(error), deadline)
+            RpcResponse::Failed { error, .. } | RpcResponse::Closing { error } => {
+                self.lose(&error.into(), deadline)
             }
             answer => {
                 if open.check.take_if(|check| answer.id() == Some(*check)).is_some() {
@@ -270,7 +323,7 @@ impl Watcher {
     /// Creates the watch at the current endpoint.
     fn connect(&self) -> Result<OpenWatch, ConnectionError> {
         let deadline = Deadline::after(self.timeout).part(ATTEMPT_PARTS);
-        let opened = Connection::open_pinned(self.endpoints.current(), &self.pin, &deadline);
+        let opened = self.connector.open_pinned(self.endpoints.current(), &deadline);
         let mut connection = opened.map_err(|error| match error {
             OpenError::Connection(error) => error,
             // It may be catching up.
@@ -280,13 +333,13 @@ impl Watcher {
             OpenError::Mismatch(_) => {
                 let reason = "the node belongs to another cluster, perhaps a restored one: read \
                               the keys again with a new client";
-                ConnectionError::Refused(kv_proto::Error::InvalidOptions { reason: reason.into() })
+                RpcError::invalid(reason).into()
             }
         })?;
         let welcome = connection.welcome();
-        let call = AnyCall::Watch(self.watch.clone().from_revision(self.place.next));
-        expect_version(&call, welcome.version).map_err(ConnectionError::Refused)?;
-        let id = connection.send_any(call, &deadline)?;
+        let call = Rpc::Watch(self.watch.clone().from_revision(self.place.next));
+        expect_version(&call, welcome.version)?;
+        let id = connection.queue(call, &deadline)?;
         connection.flush(&deadline)?;
         Ok(OpenWatch {
             connection,
@@ -326,12 +379,6 @@ pub struct Changes {
     last: Revision,
 }
 
-impl Changes {
-    pub(crate) fn new(watcher: Watcher, last: Revision) -> Self {
-        Self { watcher, last }
-    }
-}
-
 impl Iterator for Changes {
     type Item = Result<Event, Error>;
 
@@ -360,13 +407,13 @@ impl OpenWatch {
         }
         self.members_asked = Instant::now();
         let deadline = Deadline::after(timeout);
-        self.connection.send(Call::Status, &deadline)?;
+        self.connection.queue(Rpc::Status, &deadline)?;
         self.connection.flush(&deadline)
     }
 
     fn ask_for_progress(&mut self, timeout: Duration) -> Result<(), ConnectionError> {
         let deadline = Deadline::after(timeout);
-        self.connection.send_as(self.id, AnyCall::WatchProgress, &deadline)?;
+        self.connection.queue_as(self.id, Rpc::WatchProgress, &deadline)?;
         self.connection.flush(&deadline)
     }
 
@@ -375,7 +422,7 @@ impl OpenWatch {
         let deadline = Deadline::after(timeout);
         let mut range = Range::key(*b"\0");
         range.options.count_only = true;
-        self.check = Some(self.connection.send(Call::Range(range), &deadline)?);
+        self.check = Some(self.connection.queue(Rpc::Range(range), &deadline)?);
         self.heard = Instant::now();
         self.connection.flush(&deadline)
     }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use kv_client::{BackupOptions, Client, Error, Options};
-use kv_proto::{BackupPiece, Call, Reply};
+use kv_proto::{BackupPiece, Rpc, RpcReply};
 
 use crate::fake::{Fake, Play, nobody};
 
 /// Starts a server with a backup of this number of pieces. Each piece contains its number.
 fn serves(pieces: u64) -> Fake {
     Fake::single(move |call| match call {
-        Call::Backup(asked) if asked.piece < pieces => Play::Reply(Reply::Backup(BackupPiece {
+        Rpc::Backup(asked) if asked.piece < pieces => Play::Reply(RpcReply::Backup(BackupPiece {
             bytes: asked.piece.to_le_bytes().as_slice().into(),
             is_last: asked.piece + 1 == pieces,
             done: asked.piece,
@@ -62,7 +62,7 @@ fn where_nobody_can_the_last_one_says_why() {
 #[test]
 fn a_backup_that_breaks_off_ends_with_the_error_and_nothing_follows() -> Result<(), Error> {
     let server = Fake::single(|call| match call {
-        Call::Backup(asked) if asked.piece < 2 => Play::Reply(Reply::Backup(BackupPiece {
+        Rpc::Backup(asked) if asked.piece < 2 => Play::Reply(RpcReply::Backup(BackupPiece {
             bytes: b"piece".as_slice().into(),
             is_last: false,
             done: 0,

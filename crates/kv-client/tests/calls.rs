@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, Error, Options};
-use kv_proto::identity::MAX_VALID_MILLIS;
+use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    AnyReply, Call, ExitCode, Header, Outcome, PutReply, Range, RangeReply, Reply, Response,
-    Revision, Role, WriteOutcome,
+    ExitCode, Header, Outcome, PutReply, Range, RangeReply, Revision, Role, Rpc, RpcReply,
+    RpcResponse, WriteOutcome,
 };
 
 use crate::fake::{Fake, Greeting, Play, Store, nobody, status};
@@ -22,7 +22,7 @@ fn client_within(addresses: &[&str], timeout: Duration) -> Client {
 }
 
 fn ok() -> Play {
-    Play::Reply(Reply::Put(PutReply::default()))
+    Play::Reply(RpcReply::Put(PutReply::default()))
 }
 
 /// Starts a server that fails its first write with `error` and accepts the second. Also returns the
@@ -31,8 +31,8 @@ fn failing_once(error: kv_proto::Error) -> (Fake, Arc<AtomicU32>) {
     let writes = Arc::new(AtomicU32::new(0));
     let count = Arc::clone(&writes);
     let server = Fake::start(move |call| match call {
-        Call::Write(_) if count.fetch_add(1, Ordering::SeqCst) == 0 => Play::Fail(error.clone()),
-        Call::Write(_) => ok(),
+        Rpc::Write(_) if count.fetch_add(1, Ordering::SeqCst) == 0 => Play::Fail(error.clone()),
+        Rpc::Write(_) => ok(),
         _ => Play::Hang,
     });
     (server, writes)
@@ -58,12 +58,12 @@ fn a_client_that_knows_only_a_node_that_does_not_serve_finds_another() -> Result
     let members = status(2, Role::Follower, &[(1, Some(sound.address.clone())), (2, None)]);
     let corrupt = Fake::start(move |call| {
         let mut answers = Vec::new();
-        if !matches!(call, Call::Status) {
+        if !matches!(call, Rpc::Status) {
             let error = kv_proto::Error::Diverged { node: 2, index: 9 };
             // The requests before it ask for the status and for the time.
-            let refusal = Response::Failed { id: 3, error };
+            let refusal = RpcResponse::Failed { id: 3, error: error.into() };
             let header = Header::default();
-            let status = Response::Done { id: 1, header, reply: members.clone() };
+            let status = RpcResponse::Done { id: 1, header, reply: members.clone() };
             refusal.write(&mut answers).expect("a short frame");
             status.write(&mut answers).expect("a short frame");
         }
@@ -79,7 +79,7 @@ fn a_list_goes_through_every_page_at_one_revision() -> Result<(), Error> {
     let store = Mutex::new(Store::default());
     let record = Arc::clone(&asked);
     let server = Fake::start(move |call| {
-        if let Call::Range(range) = call {
+        if let Rpc::Range(range) = call {
             let revision = range.options.revision.map(kv_proto::Revision::get);
             record.lock().expect("no panic").push(revision);
         }
@@ -101,7 +101,7 @@ fn a_list_goes_through_every_page_at_one_revision() -> Result<(), Error> {
 #[test]
 fn a_server_that_never_ends_a_list_does_not_keep_the_client_for_ever() {
     let server = Fake::start(|call| match call {
-        Call::Range(range) => Play::Reply(Reply::Range(RangeReply {
+        Rpc::Range(range) => Play::Reply(RpcReply::Range(RangeReply {
             more: true,
             next_key: Some(range.key.as_slice().into()),
             ..RangeReply::default()
@@ -129,11 +129,11 @@ fn followers_that_name_a_dead_leader_are_asked_until_there_is_another() -> Resul
     let dead = nobody();
     let asked = AtomicU32::new(0);
     let follower = Fake::start(move |call| match call {
-        Call::Write(_) if asked.fetch_add(1, Ordering::SeqCst) < 4 => {
+        Rpc::Write(_) if asked.fetch_add(1, Ordering::SeqCst) < 4 => {
             let client_address = Some(dead.clone());
             Play::Fail(kv_proto::Error::NotLeader { leader: 9, client_address })
         }
-        Call::Write(_) => ok(),
+        Rpc::Write(_) => ok(),
         _ => Play::Hang,
     });
     client(&[&follower.address]).put(b"k", b"v")?;
@@ -172,7 +172,7 @@ fn a_node_that_is_slow_but_alive_is_waited_for() -> Result<(), Error> {
     let timeout = Duration::from_secs(3);
     let server = Fake::single(move |_| {
         std::thread::sleep(timeout / 2);
-        Play::Reply(Reply::Range(RangeReply::default()))
+        Play::Reply(RpcReply::Range(RangeReply::default()))
     });
     let nowhere = nobody();
     let mut client = client_within(&[&server.address, &nowhere], timeout);
@@ -185,7 +185,7 @@ fn the_other_nodes_are_learned_from_the_first() -> Result<(), Error> {
     let other = Fake::store();
     let members = vec![(1, None), (2, Some(other.address.clone()))];
     let first = Fake::start(move |call| match call {
-        Call::Status => Play::Reply(status(1, Role::Leader, &members)),
+        Rpc::Status => Play::Reply(status(1, Role::Leader, &members)),
         _ => ok(),
     });
     let mut client = client(&[&first.address]);
@@ -254,7 +254,7 @@ fn a_connection_lost_after_a_write_was_sent_leaves_it_unknown() {
     let writes = Arc::new(AtomicU32::new(0));
     let count = Arc::clone(&writes);
     let server = Fake::start(move |call| match call {
-        Call::Write(_) => {
+        Rpc::Write(_) => {
             count.fetch_add(1, Ordering::SeqCst);
             Play::Drop
         }
@@ -270,8 +270,8 @@ fn a_connection_lost_after_a_write_was_sent_leaves_it_unknown() {
 fn a_connection_lost_during_a_read_is_made_again() -> Result<(), Error> {
     let reads = AtomicU32::new(0);
     let server = Fake::start(move |call| match call {
-        Call::Range(_) if reads.fetch_add(1, Ordering::SeqCst) == 0 => Play::Drop,
-        Call::Range(_) => Play::Reply(Reply::Range(RangeReply::default())),
+        Rpc::Range(_) if reads.fetch_add(1, Ordering::SeqCst) == 0 => Play::Drop,
+        Rpc::Range(_) => Play::Reply(RpcReply::Range(RangeReply::default())),
         _ => Play::Hang,
     });
     assert_eq!(client(&[&server.address]).get(b"k")?.reply, None);
@@ -389,7 +389,7 @@ fn addresses_that_cannot_be_are_refused_before_anything_else() {
 fn identifying<const N: usize>(first: [Play; N]) -> Fake {
     let first = Mutex::new(first.into_iter());
     let server = Fake::start(move |call| match call {
-        Call::Write(_) => first.lock().expect("no panic").next().unwrap_or_else(ok),
+        Rpc::Write(_) => first.lock().expect("no panic").next().unwrap_or_else(ok),
         _ => Play::Hang,
     });
     server.with_time(5)
@@ -410,7 +410,7 @@ fn a_write_without_an_answer_is_repeated_under_its_identity() -> Result<(), Erro
 }
 
 fn outcome(outcome: WriteOutcome) -> Play {
-    Play::At(Revision::new(9), AnyReply::Outcome(outcome))
+    Play::At(Revision::new(9), RpcReply::Outcome(outcome))
 }
 
 /// With the time of a node that is far behind, the very first copy is "forgotten".

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_client::{Client, Connection, ConnectionError, Deadline, Error, Options};
-use kv_proto::{Call, Command, Put, Response, Role};
+use kv_proto::{Command, Put, Role, Rpc, RpcResponse};
 
 use crate::fake::{Fake, Greeting, Play, nobody, status};
 
@@ -75,17 +75,17 @@ fn many_requests_share_a_connection_and_every_one_is_answered() -> Result<(), Co
         let key = number.to_be_bytes();
         let mut bytes = Vec::new();
         Command::Put(Put::new(&key, b"v")).encode(&mut bytes).expect("a short key");
-        waiting.insert(connection.send(Call::Write(&bytes), &generous())?);
+        waiting.insert(connection.queue(Rpc::Write(&bytes), &generous())?);
     }
     assert_eq!(waiting.len(), 100, "every request has an id of its own");
     connection.flush(&generous())?;
     while !waiting.is_empty() {
-        let Response::Done { id, .. } = connection.receive(&generous())? else {
+        let RpcResponse::Done { id, .. } = connection.next_response(&generous())? else {
             panic!("the store takes every put");
         };
         assert!(waiting.remove(&id), "an answer to each request, once");
     }
-    assert_eq!(connection.receive_buffered()?, None);
+    assert_eq!(connection.buffered_response()?, None);
     Ok(())
 }
 
@@ -95,12 +95,12 @@ fn a_request_above_the_limit_is_refused_and_the_connection_goes_on() -> Result<(
     let server = Fake::store();
     let mut connection = Connection::open(&server.address, &generous())?;
     let large = vec![0; 4 << 20];
-    let refused = connection.send(Call::Write(&large), &generous());
+    let refused = connection.queue(Rpc::Write(&large), &generous());
     assert!(matches!(refused, Err(ConnectionError::Refused(_))));
-    let id = connection.send(Call::Status, &generous())?;
+    let id = connection.queue(Rpc::Status, &generous())?;
     connection.flush(&generous())?;
-    let answer = connection.receive(&generous())?;
-    assert!(matches!(answer, Response::Done { id: done, .. } if done == id));
+    let answer = connection.next_response(&generous())?;
+    assert!(matches!(answer, RpcResponse::Done { id: done, .. } if done == id));
     Ok(())
 }
 
@@ -109,9 +109,9 @@ fn a_wait_that_timed_out_can_go_on() -> Result<(), ConnectionError> {
     let server = Fake::store();
     let mut connection = Connection::open(&server.address, &generous())?;
     let impatient = Deadline::after(Duration::from_millis(20));
-    assert_eq!(connection.receive(&impatient), Err(ConnectionError::TimedOut));
-    connection.send(Call::Status, &generous())?;
+    assert_eq!(connection.next_response(&impatient), Err(ConnectionError::TimedOut));
+    connection.queue(Rpc::Status, &generous())?;
     connection.flush(&generous())?;
-    connection.receive(&generous())?;
+    connection.next_response(&generous())?;
     Ok(())
 }

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use kv_client::kv_proto::{
-    Call, Error as ServerError, Event, EventKind, KeyValue, OperationReply, Outcome, Part,
-    PutReply, RangeReply, Reply, Revision, Watch, WatchEnd, WatchReply,
+    Error as ServerError, Event, EventKind, KeyValue, OperationReply, Outcome, Part, PutReply,
+    RangeReply, Revision, Rpc, RpcReply, Watch, WatchEnd, WatchReply,
 };
 use kv_client::{Error, Kv, Options};
 
@@ -47,8 +47,8 @@ fn answers_find_the_threads_that_wait_for_them() {
     // there. The first ones are therefore not given at all.
     let asked = AtomicUsize::new(0);
     let server = Fake::single(move |call| match call {
-        Call::Range(_) if asked.fetch_add(1, Ordering::SeqCst) < THREADS => Play::Hang,
-        _ => Play::Reply(Reply::Range(RangeReply::default())),
+        Rpc::Range(_) if asked.fetch_add(1, Ordering::SeqCst) < THREADS => Play::Hang,
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
     let options = Options { timeout: Duration::from_millis(300) };
     let kv = Kv::with_options([server.address.as_str()], options).expect("the address is valid");
@@ -69,9 +69,9 @@ fn answers_find_the_threads_that_wait_for_them() {
 fn a_lost_connection_fails_the_writes_in_flight_and_is_replaced() {
     let drops = AtomicUsize::new(0);
     let server = Fake::single(move |call| match call {
-        Call::Write(_) if drops.fetch_add(1, Ordering::SeqCst) == 0 => Play::Drop,
-        Call::Write(_) => Play::Reply(Reply::Put(PutReply::default())),
-        _ => Play::Reply(Reply::Range(RangeReply::default())),
+        Rpc::Write(_) if drops.fetch_add(1, Ordering::SeqCst) == 0 => Play::Drop,
+        Rpc::Write(_) => Play::Reply(RpcReply::Put(PutReply::default())),
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
     let kv = at(&server);
     let error = kv.put("k", "v").expect_err("the answer is lost");
@@ -199,7 +199,7 @@ fn a_watch_leaves_a_node_whose_progress_stands_still() {
             if watches.load(Ordering::SeqCst) > 0 {
                 return Play::Fail(ServerError::NoLeader);
             }
-            Play::At(Revision::new(50), Reply::Range(RangeReply::default()).into())
+            Play::At(Revision::new(50), RpcReply::Range(RangeReply::default()))
         }
     });
     let server = server.with_watches(move |_| match watches.fetch_add(1, Ordering::SeqCst) {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kv_client::kv_proto::{
-    AnyReply, Call, Error as ServerError, LeaseCommand, LeaseId, LeaseReply, Revision, Write,
+    Error as ServerError, LeaseCommand, LeaseId, LeaseReply, Revision, Rpc, RpcReply, Write,
 };
 use kv_client::{Kv, Options};
 
@@ -16,11 +16,11 @@ fn a_revocation_is_sent_again_until_the_server_confirms_it() {
     let revocations = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&revocations);
     let server = Fake::single(move |call| {
-        let Call::Write(bytes) = call else { return Play::Drop };
+        let Rpc::Write(bytes) = call else { return Play::Drop };
         let id = LeaseId::new(7);
         match Write::decode(bytes) {
             Ok(Write::Lease(LeaseCommand::Grant { ttl_millis, .. })) => {
-                Play::At(Revision::FRESH, AnyReply::Lease(LeaseReply::Granted { id, ttl_millis }))
+                Play::At(Revision::FRESH, RpcReply::Lease(LeaseReply::Granted { id, ttl_millis }))
             }
             _ if counted.fetch_add(1, Ordering::SeqCst) == 0 => {
                 Play::Fail(ServerError::LeadershipLost)

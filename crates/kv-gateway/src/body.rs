@@ -1,46 +1,12 @@
-//! The content of a request ([`Incoming`]) and of an answer ([`Body`]).
+//! [`Body`]: the body of a response.
 
 use std::convert::Infallible;
-use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use hyper::HeaderMap;
 use hyper::body::{Bytes, Frame, SizeHint};
 use tokio::sync::mpsc::Receiver;
-
-use crate::http2;
-
-/// The content of a request, as it arrives.
-#[derive(Debug)]
-pub(crate) enum Incoming {
-    Http1(hyper::body::Incoming),
-    Http2(http2::StreamHandle),
-}
-
-impl Incoming {
-    /// See [`http2::StreamHandle::release`]. HTTP/1 has only one request at a time.
-    pub(crate) fn release(&self, bytes: usize) {
-        if let Self::Http2(stream) = self {
-            stream.release(bytes);
-        }
-    }
-}
-
-impl hyper::body::Body for Incoming {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        match &mut *self {
-            Self::Http1(body) => Pin::new(body).poll_frame(context).map_err(io::Error::other),
-            Self::Http2(stream) => stream.poll_data(context).map_ok(Frame::data),
-        }
-    }
-}
 
 /// The content of an answer.
 #[derive(Debug)]

@@ -1,14 +1,14 @@
 //! [`Connections`]: takes over connections from the thread that accepts them, and takes the answers
 //! of the node.
 
-use std::fmt;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kv_proto::AnyResponse;
+use kv_proto::RpcResponse;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use crate::dispatch::Responses;
 use crate::drain::AfterDrain;
 use crate::etcd::RaisedAlarms;
 use crate::relay::{Relay, Relayed};
@@ -28,23 +28,10 @@ pub struct Connections {
     // The queue needs no bound: the sender limits the number of connections.
     queue: UnboundedSender<Event>,
     // The same is true for answers: the number of requests is limited.
-    answers: UnboundedSender<Answers>,
+    answers: UnboundedSender<Responses>,
     open: Arc<AtomicUsize>,
     relay: Relay,
     alarms: RaisedAlarms,
-}
-
-/// Answers of the node to the requests of the gateway.
-pub(crate) struct Answers {
-    pub(crate) responses: Vec<AnyResponse>,
-    /// Something that the node frees when the answers have arrived.
-    _held: Box<dyn Send>,
-}
-
-impl fmt::Debug for Answers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.responses.fmt(f)
-    }
 }
 
 /// Work for the thread of the gateway.
@@ -78,7 +65,7 @@ impl Drop for Counted {
 #[derive(Debug)]
 pub struct Arrivals {
     pub(crate) events: UnboundedReceiver<Event>,
-    pub(crate) answers: UnboundedReceiver<Answers>,
+    pub(crate) answers: UnboundedReceiver<Responses>,
     pub(crate) relayed: UnboundedReceiver<Relayed>,
     pub(crate) connections: Connections,
 }
@@ -111,9 +98,9 @@ impl Connections {
 
     /// Answers requests of the gateway ([`Node::submit`](crate::Node::submit)). `held` is dropped
     /// when the answers have arrived.
-    pub fn answer(&self, responses: Vec<AnyResponse>, held: impl Send + 'static) {
+    pub fn answer(&self, responses: Vec<RpcResponse>, held: impl Send + 'static) {
         // An error means that the gateway has stopped, and all connections are closed.
-        let _ = self.answers.send(Answers { responses, _held: Box::new(held) });
+        let _ = self.answers.send(Responses { responses, _held: Box::new(held) });
     }
 
     /// Moves the clients to other nodes, and completes their requests. The node must serve until

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::io::{self, Cursor};
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -13,45 +12,27 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kv_proto::Caller;
 use log::{debug, error};
 use tokio::io::{AsyncReadExt, join};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
 
-use crate::body::Incoming;
 use crate::connections::{Arrival, Arrivals, Connections, Event, HttpVersion};
 use crate::drain::{DRAIN_TIMEOUT, GRACE_PERIOD};
 use crate::http2::{self, Memory};
+use crate::incoming::Incoming;
 use crate::node::Node;
 use crate::relay;
 use crate::routes::Routes;
+use crate::settings::Settings;
 
 /// The largest head of a request.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// How long a stopping gateway waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// What the gateway must know of its node.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The names under which browsers may reach the node, besides `localhost` and IP addresses.
-    pub names: Vec<String>,
-    /// Other origins whose web pages may use the node, such as `https://admin.example`.
-    pub allowed_origins: Vec<String>,
-    /// The id of the cluster.
-    pub cluster_id: u64,
-    /// The id of the node.
-    pub node_id: u64,
-    /// A folder for temporary files, which are as large as the store.
-    pub scratch_dir: PathBuf,
-    /// How long the node may take to answer a question.
-    pub answer_timeout: Duration,
-    /// How long a client may take to send the head of a request. After that time, a connection
-    /// without a request is closed too.
-    pub head_timeout: Duration,
-}
 
 /// The thread that serves HTTP.
 #[derive(Debug)]
@@ -72,12 +53,12 @@ impl Gateway {
         let alarms = connections.alarms();
         let thread = std::thread::Builder::new().name("gateway".into()).spawn(move || {
             let head_timeout = settings.head_timeout;
-            let routes = Arc::new(Routes::new(Arc::new(node), settings, alarms));
+            let routes = Routes::new(Arc::new(node), settings, alarms);
             let [submits, delivers, renews] = [(); 3].map(|()| Arc::clone(routes.etcd()));
-            runtime.spawn(async move { submits.calls().submit().await });
-            runtime.spawn(async move { delivers.calls().deliver(answers).await });
+            runtime.spawn(async move { submits.calls().dispatcher().submit().await });
+            runtime.spawn(async move { delivers.calls().dispatcher().deliver(answers).await });
             runtime.spawn(async move { renews.serve_renewals().await });
-            runtime.spawn(relay::serve(relayed, Arc::clone(routes.etcd())));
+            runtime.spawn(relay::serve(relayed, routes.etcd().calls().for_caller(Caller::Local)));
             runtime.block_on(serve(events, head_timeout, &routes));
             // Dropping the runtime closes the connections that are still open.
         })?;
@@ -93,7 +74,7 @@ impl Gateway {
     pub fn stop(self) {
         self.close();
         if self.thread.join().is_err() {
-            error!("the thread that serves HTTP had panicked");
+            error!("the thread that serves HTTP panicked");
         }
     }
 }
@@ -101,18 +82,20 @@ impl Gateway {
 async fn serve<N: Node>(
     mut events: UnboundedReceiver<Event>,
     head_timeout: Duration,
-    routes: &Arc<Routes<N>>,
+    routes: &Routes<N>,
 ) {
     let (drain, memory) = (routes.etcd().drain(), Memory::default());
     loop {
         match events.recv().await {
             Some(Event::Arrived(arrival)) => {
-                let (hold, routes, memory) =
-                    (drain.hold(), Arc::clone(routes), memory.for_connection());
+                // Without an address, the client has disconnected already.
+                let Ok(peer) = arrival.stream.peer_addr() else { continue };
+                let routes = Arc::new(routes.for_caller(Caller::Client(peer)));
+                let (hold, memory) = (drain.hold(), memory.for_connection());
                 tokio::spawn(async move {
                     if let Err(why) = serve_connection(arrival, routes, memory, head_timeout).await
                     {
-                        debug!("an HTTP connection has ended: {why}");
+                        debug!("an HTTP connection was closed: {why}");
                     }
                     drop(hold);
                 });
@@ -134,7 +117,7 @@ async fn serve<N: Node>(
     drop(events);
     drain.begin();
     if timeout(STOP_TIMEOUT, drain.finished()).await.is_err() {
-        debug!("HTTP requests under way are cut off, because the node stops");
+        debug!("aborting HTTP requests in flight, because the node is shutting down");
     }
 }
 

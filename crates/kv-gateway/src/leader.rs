@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, Error, Forward, FrameReader, HEADER_BYTES, Outcome,
+    Forward, FrameReader, HEADER_BYTES, Outcome, Rpc, RpcError, RpcRequest, RpcResponse,
 };
 use log::debug;
 use tokio::io::AsyncWriteExt;
@@ -18,8 +18,8 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::calls::Done;
 use crate::node::{Answer, MemberConnection, Node};
+use kv_proto::RpcResult;
 
 /// The first protocol version with [`Forward`].
 const FORWARD_SINCE_VERSION: u16 = 6;
@@ -63,17 +63,17 @@ struct Asked {
     id: u64,
     timeout_millis: u32,
     frame: Vec<u8>,
-    caller: Caller,
+    waiter: Waiter,
 }
 
 #[derive(Debug)]
-struct Caller {
-    answer: oneshot::Sender<Done>,
+struct Waiter {
+    answer: oneshot::Sender<RpcResult>,
     deadline: Instant,
 }
 
 /// The requests that were written.
-type Waiting = Mutex<HashMap<u64, Caller>>;
+type Waiting = Mutex<HashMap<u64, Waiter>>;
 
 impl Leader {
     /// Asks the leader to execute an operation. Gives up when `superseded` completes.
@@ -81,32 +81,32 @@ impl Leader {
         &self,
         node: &Arc<impl Node>,
         leader: &Target,
-        call: AnyCall<'_>,
+        call: Rpc<'_>,
         timeout: Duration,
         superseded: impl Future<Output = ()>,
-    ) -> Done {
+    ) -> RpcResult {
         let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let (answer, answered) = oneshot::channel();
         let (id, Queue { requests, is_connected }) = self.connection_to(node, leader);
         let mut frame = Vec::new();
-        AnyRequest::new(id, timeout_millis, call).write(&mut frame)?;
+        RpcRequest::new(id, timeout_millis, call).write(&mut frame)?;
         let deadline = Instant::now() + timeout;
         let asked = async {
-            let asked = Asked { id, timeout_millis, frame, caller: Caller { answer, deadline } };
-            requests.send(asked).await.map_err(|_| Error::NoLeader)?;
+            let asked = Asked { id, timeout_millis, frame, waiter: Waiter { answer, deadline } };
+            requests.send(asked).await.map_err(|_| RpcError::NoLeader)?;
             drop(requests);
             // Without an answer, the request may have arrived or not.
-            answered.await.unwrap_or(Err(Error::LeadershipLost))
+            answered.await.unwrap_or(Err(RpcError::LeadershipLost))
         };
         let waited_millis = u64::from(timeout_millis);
-        let timed_out = Error::Timeout { waited_millis, outcome: Outcome::Unknown };
+        let timed_out = RpcError::Timeout { waited_millis, outcome: Outcome::Unknown };
         tokio::select! {
             biased;
             done = timeout_at(deadline, asked) => done.unwrap_or(Err(timed_out)),
             // A request whose caller has left is not sent later.
             () = superseded => {
                 let may_be_sent = is_connected.load(Ordering::Relaxed);
-                Err(if may_be_sent { Error::LeadershipLost } else { Error::NoLeader })
+                Err(if may_be_sent { RpcError::LeadershipLost } else { RpcError::NoLeader })
             }
         }
     }
@@ -142,9 +142,9 @@ async fn serve(
         Some((TcpStream::from_std(stream).ok()?, welcome))
     }) else {
         asked.close();
-        while let Some(Asked { caller, .. }) = asked.recv().await {
+        while let Some(Asked { waiter, .. }) = asked.recv().await {
             // Nothing was sent, so that another attempt is safe.
-            let _ = caller.answer.send(Err(Error::NoLeader));
+            let _ = waiter.answer.send(Err(RpcError::NoLeader));
         }
         return;
     };
@@ -167,7 +167,7 @@ async fn overdue(waiting: &Waiting) {
         let before = Instant::now();
         sleep(ANSWER_GRACE).await;
         let waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        if waiting.values().any(|caller| caller.deadline < before) {
+        if waiting.values().any(|waiter| waiter.deadline < before) {
             return;
         }
     }
@@ -176,12 +176,12 @@ async fn overdue(waiting: &Waiting) {
 async fn read(reader: OwnedReadHalf, mut frames: FrameReader, waiting: &Waiting) -> io::Result<()> {
     loop {
         while let Some(body) = frames.next_frame().map_err(io::Error::other)? {
-            let response = AnyResponse::decode(body).map_err(io::Error::other)?;
+            let response = RpcResponse::decode(body).map_err(io::Error::other)?;
             let Some(id) = response.id() else {
                 return response.into_result().map(|_| ()).map_err(io::Error::other);
             };
-            let caller = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
-            if let Some(Caller { answer, .. }) = caller {
+            let waiter = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+            if let Some(Waiter { answer, .. }) = waiter {
                 // The client may have left.
                 let _ = answer.send(answered(response));
             }
@@ -191,9 +191,9 @@ async fn read(reader: OwnedReadHalf, mut frames: FrameReader, waiting: &Waiting)
 }
 
 /// Returns the result in an answer of the leader. While it stops, another one will soon lead.
-fn answered(response: AnyResponse) -> Done {
+fn answered(response: RpcResponse) -> RpcResult {
     response.into_result().map_err(|error| match error {
-        Error::ShuttingDown => Error::NoLeader,
+        RpcError::ShuttingDown => RpcError::NoLeader,
         error => error,
     })
 }
@@ -209,19 +209,19 @@ async fn write(
         frames.clear();
         {
             let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            for Asked { id, timeout_millis, frame, caller } in batch.drain(..) {
-                if caller.answer.is_closed() {
+            for Asked { id, timeout_millis, frame, waiter } in batch.drain(..) {
+                if waiter.answer.is_closed() {
                     // Its client has left.
                     continue;
                 }
                 if version < FORWARD_SINCE_VERSION {
                     frames.extend_from_slice(&frame);
                 } else {
-                    let call = AnyCall::Forward(Forward::new(&frame[HEADER_BYTES..]));
-                    let request = AnyRequest::new(id, timeout_millis, call);
+                    let call = Rpc::Forward(Forward::new(&frame[HEADER_BYTES..]));
+                    let request = RpcRequest::new(id, timeout_millis, call);
                     request.write(&mut frames).map_err(io::Error::other)?;
                 }
-                waiting.insert(id, caller);
+                waiting.insert(id, waiter);
             }
         }
         writer.write_all(&frames).await?;
@@ -230,7 +230,7 @@ async fn write(
     loop {
         {
             let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            waiting.retain(|_, caller| !caller.answer.is_closed());
+            waiting.retain(|_, waiter| !waiter.answer.is_closed());
             if waiting.is_empty() {
                 return Ok(());
             }

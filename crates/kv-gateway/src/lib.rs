@@ -27,12 +27,13 @@
 mod body;
 mod calls;
 mod connections;
+mod dispatch;
 mod drain;
 pub mod etcd;
 mod gateway;
 mod health;
 mod http2;
-mod identities;
+mod incoming;
 mod leader;
 mod metrics;
 mod node;
@@ -41,15 +42,17 @@ mod process;
 mod relay;
 mod report;
 mod routes;
+mod settings;
 mod watches;
 
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
-pub use gateway::{Gateway, Settings};
-pub use node::{Answer, Founding, MAX_QUESTIONS, MemberConnection, Node};
+pub use gateway::Gateway;
+pub use node::{Action, Answer, Founding, MAX_QUESTIONS, MemberConnection, Node};
 pub use relay::Relay;
 pub use report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report, RequestReport,
     StoreReport, WatchReport,
 };
-pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender, WatchStream};
+pub use settings::Settings;
+pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender};

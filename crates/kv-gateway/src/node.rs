@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::{AnyRequest, ClusterSettings, Error, Setting, Welcome};
+use kv_proto::{Caller, ClusterSettings, LeaseId, RpcError, RpcRequest, Setting, Welcome};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -16,19 +16,44 @@ use crate::watches::WatchCall;
 /// The most questions that the node has to answer at a time. Further requests wait.
 pub const MAX_QUESTIONS: usize = 16;
 
-/// The node behind the gateway. Its methods must not wait: the answer comes later, from any thread.
-/// A dropped answer means that the node refuses.
+/// The node behind the gateway. Every method that takes a [`Caller`] passes the node's admission.
+///
+/// No method may block: results arrive later, from any thread. A dropped [`Answer`] is a rejection.
 pub trait Node: Send + Sync + 'static {
-    /// Returns the current numbers of this node. The answer must pass through every thread that a
-    /// request passes through, so that it also shows that they run.
-    fn report(&self, answer: Answer<Report>);
+    /// A request that the node has admitted.
+    type Request: Send;
 
-    /// Answers when this node could answer a linearizable read: a majority of the cluster has
-    /// confirmed the leader, and this node has applied everything that the read must see.
-    fn confirm_read(&self, answer: Answer<()>);
+    /// Admits a request, like that of a native client.
+    ///
+    /// # Errors
+    ///
+    /// The response to the request, if it is rejected.
+    fn admit(&self, caller: Caller, request: RpcRequest<'_>) -> Result<Self::Request, RpcError>;
 
-    /// Lets another voter lead, and answers when it does. This node must lead.
-    fn transfer_leadership(&self, to: u64, answer: Answer<()>);
+    /// Admits an action that the gateway executes by itself.
+    ///
+    /// # Errors
+    ///
+    /// See [`admit`](Self::admit).
+    fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError>;
+
+    /// Executes requests. Their responses return through
+    /// [`Connections::answer`](crate::Connections::answer).
+    fn submit(&self, requests: Vec<Self::Request>);
+
+    /// Creates, queries or cancels the watches of a stream.
+    ///
+    /// # Errors
+    ///
+    /// See [`admit`](Self::admit).
+    fn watch(&self, caller: Caller, stream: u64, call: WatchCall) -> Result<(), RpcError>;
+
+    /// Returns the node's metrics. The request must pass through the same threads as any other, so
+    /// that a response also shows that they are running.
+    fn report(&self, caller: Caller, answer: Answer<Report>);
+
+    /// Responds when this node could serve a linearizable read.
+    fn confirm_read(&self, caller: Caller, answer: Answer<()>);
 
     /// Opens a connection to another member, and to no one else. `client_address` is where that
     /// member serves clients.
@@ -46,24 +71,15 @@ pub trait Node: Send + Sync + 'static {
     fn limit(&self, setting: Setting) -> u64 {
         ClusterSettings::default().limit(setting)
     }
+}
 
-    /// A request that the node has checked.
-    type Request: Send;
-
-    /// Checks a request, like that of a native client, against the limits of the node.
-    ///
-    /// # Errors
-    ///
-    /// The answer, if it is refused.
-    fn check(&self, request: AnyRequest<'_>) -> Result<Self::Request, Error>;
-
-    /// Carries out requests. The answers come back through
-    /// [`Connections::answer`](crate::Connections::answer), with the ids of their requests.
-    fn submit(&self, requests: Vec<Self::Request>);
-
-    /// Carries out a call about the watches of a stream. [`WatchStream`](crate::WatchStream) sends
-    /// them.
-    fn watch(&self, stream: u64, call: WatchCall);
+/// What a client can do in the gateway without a request to the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Add a lease to the next batch of renewals, which the gateway submits for many clients.
+    RenewLease(LeaseId),
+    /// Activate or deactivate an alarm.
+    ChangeAlarm,
 }
 
 /// A connection of the native protocol to another member, after its handshake.
@@ -118,7 +134,8 @@ impl<T> fmt::Debug for Answer<T> {
 /// Asks the node, a limited number of questions at a time.
 pub(crate) struct Questions<N> {
     node: Arc<N>,
-    permits: Semaphore,
+    caller: Caller,
+    permits: Arc<Semaphore>,
     timeout: Duration,
 }
 
@@ -133,26 +150,31 @@ impl fmt::Display for NoAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::TimedOut => "request timed out",
-            Self::Refused => "the node refused the request",
+            Self::Refused => "the node rejected the request",
         })
     }
 }
 
 impl<N: Node> Questions<N> {
     pub(crate) fn new(node: Arc<N>, timeout: Duration) -> Self {
-        Self { node, permits: Semaphore::new(MAX_QUESTIONS), timeout }
+        Self {
+            node,
+            caller: Caller::Local,
+            permits: Arc::new(Semaphore::new(MAX_QUESTIONS)),
+            timeout,
+        }
+    }
+
+    pub(crate) fn for_caller(&self, caller: Caller) -> Self {
+        Self { node: Arc::clone(&self.node), caller, permits: Arc::clone(&self.permits), ..*self }
     }
 
     pub(crate) async fn report(&self) -> Result<Report, NoAnswer> {
-        self.ask(|answer| self.node.report(answer)).await
+        self.ask(|answer| self.node.report(self.caller, answer)).await
     }
 
     pub(crate) async fn confirm_read(&self) -> Result<(), NoAnswer> {
-        self.ask(|answer| self.node.confirm_read(answer)).await
-    }
-
-    pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), NoAnswer> {
-        self.ask(|answer| self.node.transfer_leadership(to, answer)).await
+        self.ask(|answer| self.node.confirm_read(self.caller, answer)).await
     }
 
     async fn ask<T>(&self, question: impl FnOnce(Answer<T>)) -> Result<T, NoAnswer> {

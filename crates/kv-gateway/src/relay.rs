@@ -4,14 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::{AnyRequest, Error};
+use kv_proto::{Caller, RpcError, RpcRequest};
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::calls::Done;
-use crate::etcd::Etcd;
+use crate::calls::Calls;
 use crate::node::Node;
+use kv_proto::RpcResult;
 
 /// The maximum memory of all requests in flight. Further ones are rejected as busy.
 const MAX_BYTES: usize = 64 << 20;
@@ -29,9 +29,10 @@ pub struct Relay {
 
 /// A request on its way to the gateway.
 pub(crate) struct Relayed {
+    caller: Caller,
     body: Vec<u8>,
     timeout: Duration,
-    respond: Box<dyn FnOnce(Done) + Send>,
+    respond: Box<dyn FnOnce(RpcResult) + Send>,
     memory: OwnedSemaphorePermit,
 }
 
@@ -45,28 +46,29 @@ impl Relay {
     /// the result and must not block. It is dropped if the gateway stops in the meantime.
     pub fn send(
         &self,
+        caller: Caller,
         body: Vec<u8>,
         timeout: Duration,
-        respond: impl FnOnce(Done) + Send + 'static,
+        respond: impl FnOnce(RpcResult) + Send + 'static,
     ) {
         let bytes = u32::try_from(body.len() + REQUEST_BYTES).unwrap_or(u32::MAX);
         let Ok(memory) = Arc::clone(&self.memory).try_acquire_many_owned(bytes) else {
-            return respond(Err(Error::Busy));
+            return respond(Err(RpcError::Busy));
         };
-        let request = Relayed { body, timeout, respond: Box::new(respond), memory };
+        let request = Relayed { caller, body, timeout, respond: Box::new(respond), memory };
         if let Err(SendError(request)) = self.queue.send(request) {
-            (request.respond)(Err(Error::ShuttingDown));
+            (request.respond)(Err(RpcError::ShuttingDown));
         }
     }
 }
 
 /// Executes the requests of all relays.
-pub(crate) async fn serve<N: Node>(mut requests: UnboundedReceiver<Relayed>, etcd: Arc<Etcd<N>>) {
-    while let Some(Relayed { body, timeout, respond, memory }) = requests.recv().await {
-        let etcd = Arc::clone(&etcd);
+pub(crate) async fn serve<N: Node>(mut requests: UnboundedReceiver<Relayed>, calls: Calls<N>) {
+    while let Some(Relayed { caller, body, timeout, respond, memory }) = requests.recv().await {
+        let calls = calls.for_caller(caller);
         tokio::spawn(async move {
-            respond(match AnyRequest::decode(&body) {
-                Ok(request) => etcd.calls().call_once(&request.call, timeout).await,
+            respond(match RpcRequest::decode(&body) {
+                Ok(request) => calls.call_once(&request.call, timeout).await,
                 Err(error) => Err(error),
             });
             drop(memory);

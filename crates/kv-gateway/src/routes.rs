@@ -6,36 +6,36 @@ use std::time::SystemTime;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
-use kv_proto::Setting;
+use kv_proto::{Caller, Setting};
 use serde_json::json;
 
-use crate::body::{Body, Incoming};
-use crate::calls::Calls;
-use crate::etcd::{self, Etcd, GrpcCall, Identity, RaisedAlarms};
-use crate::gateway::Settings;
+use crate::body::Body;
+use crate::etcd::{self, Etcd, GrpcCall, RaisedAlarms};
 use crate::health::{Parameters, Probe, health, probe};
-use crate::http2::{Limits, Service};
+use crate::http2::{Limits, Service, StreamHandle};
+use crate::incoming::Incoming;
 use crate::metrics;
-use crate::node::{Node, Questions};
+use crate::node::Node;
 use crate::origin::{self, Origins, Refusal};
 use crate::process::Process;
+use crate::settings::Settings;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// Answers requests with the help of the node.
 pub(crate) struct Routes<N: Node> {
-    node: Arc<Questions<N>>,
     etcd: Arc<Etcd<N>>,
-    origins: Origins,
+    origins: Arc<Origins>,
     started_at: SystemTime,
 }
 
 impl<N: Node> Service for Routes<N> {
     fn answer(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        request: Request<StreamHandle>,
     ) -> impl Future<Output = Response<Body>> + Send + 'static {
+        let request = request.map(Incoming::Http2);
         // Thousands of calls wait at a time, and the less each keeps, the more stay in the caches.
         let is_call = etcd::is_grpc(request.headers()) && !request.headers().contains_key(ORIGIN);
         let call = if is_call { Ok(GrpcCall::new(request)) } else { Err(Box::new(request)) };
@@ -60,21 +60,15 @@ impl<N: Node> Service for Routes<N> {
 
 impl<N: Node> Routes<N> {
     pub(crate) fn new(node: Arc<N>, settings: Settings, raised: RaisedAlarms) -> Self {
-        let Settings {
-            names,
-            allowed_origins: allowed,
-            cluster_id,
-            node_id,
-            scratch_dir,
-            answer_timeout,
-            ..
-        } = settings;
-        let calls = Calls::new(Arc::clone(&node), answer_timeout);
-        let node = Arc::new(Questions::new(node, answer_timeout));
-        let identity = Identity { cluster_id, member_id: node_id, scratch_dir, raised };
-        let etcd = Arc::new(Etcd::new(calls, Arc::clone(&node), identity));
-        let origins = Origins { names, allowed };
-        Self { node, etcd, origins, started_at: SystemTime::now() }
+        let (names, allowed) = (settings.names.clone(), settings.allowed_origins.clone());
+        let etcd = Arc::new(Etcd::new(node, settings, raised));
+        Self { etcd, origins: Arc::new(Origins { names, allowed }), started_at: SystemTime::now() }
+    }
+
+    /// Returns the routes of one connection.
+    pub(crate) fn for_caller(&self, caller: Caller) -> Self {
+        let etcd = Arc::new(self.etcd.for_caller(caller));
+        Self { etcd, origins: Arc::clone(&self.origins), ..*self }
     }
 
     pub(crate) fn etcd(&self) -> &Arc<Etcd<N>> {
@@ -134,7 +128,7 @@ impl<N: Node> Routes<N> {
             _ if etcd::json_method(path).is_some() => method_not_allowed("POST"),
             ("metrics", None) => self.metrics().await,
             ("health", None) => {
-                let (status, text) = health(&self.node, parameters).await;
+                let (status, text) = health(&self.etcd.node, parameters).await;
                 response(status, JSON, text)
             }
             ("livez", only) => self.probe(Probe::Live, only, parameters).await,
@@ -149,7 +143,7 @@ impl<N: Node> Routes<N> {
     }
 
     async fn metrics(&self) -> Response<Body> {
-        match self.node.report().await {
+        match self.etcd.node.report().await {
             Ok(report) => response(
                 StatusCode::OK,
                 metrics::CONTENT_TYPE,
@@ -165,7 +159,7 @@ impl<N: Node> Routes<N> {
         only: Option<&str>,
         parameters: Parameters<'_>,
     ) -> Response<Body> {
-        match probe(&self.node, which, only, parameters).await {
+        match probe(&self.etcd.node, which, only, parameters).await {
             Some((status, text)) => response(status, TEXT, text),
             None => not_found(),
         }

@@ -1,33 +1,15 @@
-//! [`WatchStream`]: the watches of one client, and the answers of the node to them.
+//! The messages between the gateway and the node's watch hub.
 //!
 //! The node never waits for a client. It holds back events as long as the client has not taken
 //! enough of the earlier ones, and reads them from its files later. So the queue of a stream needs
 //! no bound of its own, as long as each [`WatchAnswer`] lives until its client has it.
 
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_proto::{Header, Watch, WatchReply};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::UnboundedSender;
 
-use crate::node::Node;
-
-/// The number of the next stream. The numbers are unique in the process, so that several gateways
-/// can share a node.
-static NEXT_STREAM: AtomicU64 = AtomicU64::new(0);
-
-/// The watches of one client. All of them end when this is dropped.
-#[derive(Debug)]
-pub struct WatchStream<N: Node> {
-    node: Arc<N>,
-    id: u64,
-    sender: WatchSender,
-    /// In boxes, because a channel keeps room for 32 items, and there are thousands of streams.
-    answers: UnboundedReceiver<Box<WatchAnswer>>,
-}
-
-/// What a client wants from the [`Node`] about one of its watches.
+/// What a client wants from the [`Node`](crate::Node) about one of its watches.
 #[derive(Debug)]
 pub enum WatchCall {
     /// Begins a watch, whose answers go to `answers`. The first one is [`WatchReply::Created`],
@@ -70,47 +52,7 @@ pub type Unfetched = Option<Box<dyn Send>>;
 
 /// Takes the answers to the watches of one stream, from any thread.
 #[derive(Clone, Debug)]
-pub struct WatchSender(UnboundedSender<Box<WatchAnswer>>);
-
-impl<N: Node> WatchStream<N> {
-    /// Creates a stream without watches.
-    pub fn new(node: Arc<N>) -> Self {
-        let (sender, answers) = unbounded_channel();
-        let id = NEXT_STREAM.fetch_add(1, Ordering::Relaxed);
-        Self { node, id, sender: WatchSender(sender), answers }
-    }
-
-    /// Begins a watch under a number that no other watch of this stream has.
-    pub fn create(&self, id: u64, watch: Watch) {
-        let answers = self.sender.clone();
-        self.node.watch(self.id, WatchCall::Create { id, watch, answers });
-    }
-
-    /// Asks for [`WatchReply::Progress`] of a watch.
-    pub fn request_progress(&self, id: u64) {
-        self.node.watch(self.id, WatchCall::Progress(id));
-    }
-
-    /// Ends a watch. Its last answer is [`WatchReply::Ended`].
-    pub fn cancel(&self, id: u64) {
-        self.node.watch(self.id, WatchCall::Cancel(id));
-    }
-
-    /// Waits for the next answer to any of the watches. Loses none if it is cancelled.
-    pub async fn next(&mut self) -> WatchAnswer {
-        match self.answers.recv().await {
-            Some(answer) => *answer,
-            // Never: the stream has a sender itself.
-            None => std::future::pending().await,
-        }
-    }
-}
-
-impl<N: Node> Drop for WatchStream<N> {
-    fn drop(&mut self) {
-        self.node.watch(self.id, WatchCall::Close);
-    }
-}
+pub struct WatchSender(pub(crate) UnboundedSender<Box<WatchAnswer>>);
 
 impl WatchAnswer {
     /// Creates an answer. `unfetched` is dropped with it.

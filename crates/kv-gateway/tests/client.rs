@@ -6,9 +6,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_gateway::{
-    Answer, Connections, Gateway, HttpVersion, Node, RaftReport, Report, Settings, WatchCall,
+    Action, Answer, Connections, Gateway, HttpVersion, Node, RaftReport, Report, Settings,
+    WatchCall,
 };
-use kv_proto::{AnyRequest, Error};
+use kv_proto::{Caller, RpcError, RpcRequest};
 
 /// The timeout of operations that should take a moment.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,27 +23,31 @@ pub(crate) type Said = (Option<Report>, Option<()>);
 impl<F: Fn() -> Said + Send + Sync + 'static> Node for Fake<F> {
     type Request = ();
 
-    fn check(&self, _: AnyRequest<'_>) -> Result<(), Error> {
-        Err(Error::Busy)
+    fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
+        Err(RpcError::Busy)
     }
 
     fn submit(&self, _: Vec<()>) {}
 
-    fn report(&self, answer: Answer<Report>) {
+    fn report(&self, _: Caller, answer: Answer<Report>) {
         if let Some(report) = (self.0)().0 {
             answer.send(report);
         }
     }
 
-    fn confirm_read(&self, answer: Answer<()>) {
+    fn confirm_read(&self, _: Caller, answer: Answer<()>) {
         if let Some(confirmed) = (self.0)().1 {
             answer.send(confirmed);
         }
     }
 
-    fn transfer_leadership(&self, _: u64, _: Answer<()>) {}
+    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
+        Ok(())
+    }
 
-    fn watch(&self, _: u64, _: WatchCall) {}
+    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
+        Ok(())
+    }
 }
 
 /// A gateway with its port.

@@ -33,8 +33,8 @@ fn each_problem_has_the_reason_that_etcd_gives() {
         (serve(full), "ALARM NOSPACE"),
         (serve(corrupt), "ALARM CORRUPT"),
         (serve(alone), "RAFT NO LEADER"),
-        (serve(unconfirmed), "RANGE ERROR:etcdserver: the node refused the request"),
-        (serve(|| (None, None)), "RANGE ERROR:etcdserver: the node refused the request"),
+        (serve(unconfirmed), "RANGE ERROR:etcdserver: the node rejected the request"),
+        (serve(|| (None, None)), "RANGE ERROR:etcdserver: the node rejected the request"),
     ];
     for (served, reason) in cases {
         let body = format!(r#"{{"health":"false","reason":"{reason}"}}"#);
@@ -62,7 +62,10 @@ fn a_node_without_a_majority_is_alive_and_not_ready() {
     let (status, body) = served.get("/readyz");
     assert_eq!(status, 503);
     assert!(body.contains("[+]serializable_read ok\n"), "{body}");
-    assert!(body.contains("[-]linearizable_read failed: the node refused the request\n"), "{body}");
+    assert!(
+        body.contains("[-]linearizable_read failed: the node rejected the request\n"),
+        "{body}"
+    );
     assert_eq!(served.get("/readyz/serializable_read").0, 200);
     assert_eq!(served.get("/readyz/linearizable_read").0, 503);
 }
@@ -70,7 +73,7 @@ fn a_node_without_a_majority_is_alive_and_not_ready() {
 #[test]
 fn a_node_that_does_not_answer_is_not_alive() {
     let served = serve(|| (None, None));
-    let body = "[-]serializable_read failed: the node refused the request\n";
+    let body = "[-]serializable_read failed: the node rejected the request\n";
     assert_eq!(served.get("/livez"), (503, body.to_owned()));
 }
 

@@ -9,7 +9,7 @@ use crate::settings::ClusterSettings;
 
 /// A request of an operator. The order of the variants and fields is the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum AdminCall {
     /// Lets another node lead. Only the leader carries this out.
     TransferLeadership {

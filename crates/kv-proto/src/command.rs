@@ -8,13 +8,15 @@
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use crate::error::{Error, Part};
+use crate::error::{Error, Part, RpcError};
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 use crate::span::Span;
 
 /// The first byte of every command of this layout.
 const FORMAT: u8 = 1;
+
+const VALUE_KEPT_AND_GIVEN: &str = "a put cannot both keep the value and set a new one";
 
 /// A write. It borrows its keys and values: from the caller when a request is built, from the log
 /// when the entry is applied.
@@ -155,7 +157,7 @@ impl<'a> Command<'a> {
                 let value = match (keep_value, rest) {
                     (false, value) => Some(value),
                     (true, []) => None,
-                    (true, _) => return Err(Error::value_kept_and_given()),
+                    (true, _) => return Err(RpcError::invalid(VALUE_KEPT_AND_GIVEN).into()),
                 };
                 Ok(Self::Put(Put { key, value, lease, prev }))
             }

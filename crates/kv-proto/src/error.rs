@@ -1,188 +1,150 @@
-//! The errors that a server answers with. Their numbers never change.
-//!
-//! | code | error | a write was |
-//! | --- | --- | --- |
-//! | 0 | `Internal` | perhaps applied |
-//! | 1 | `NotLeader` | not applied |
-//! | 2 | `NoLeader` | not applied |
-//! | 3 | `Busy` | not applied |
-//! | 4 | `TooLarge` | not applied |
-//! | 5 | `EmptyKey` | not applied |
-//! | 6 | `FutureRevision` | (a read) |
-//! | 7 | `Compacted` | (a read) |
-//! | 8 | `KeyNotFound` | not applied |
-//! | 9 | `LeaseNotFound` | not applied |
-//! | 10 | `InvalidOptions` | not applied |
-//! | 11 | `Malformed` | not applied |
-//! | 12 | `UnsupportedVersion` | not applied |
-//! | 13 | `TooManyInFlight` | not applied (reserved: a server stops reading instead) |
-//! | 14 | `ShuttingDown` | not applied |
-//! | 15 | `Overwritten` | not applied |
-//! | 16 | `LeadershipLost` | perhaps applied |
-//! | 17 | `Timeout` | as it says |
-//! | 18 | `Diverged` | not applied |
-//! | 19 | `NoSpace` | not applied |
+//! [`RpcError`]: why a request failed, and whether a write may have been applied.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use wire::codec::CodecError;
 
+pub use crate::compat::error::Error;
 use crate::ids::{LeaseId, Revision};
 
-/// Reason why a request failed. The order of the variants is the wire format: add new ones at the
-/// end.
+/// The reason why a request failed.
+///
+/// The order of the variants and fields is the wire format: add new ones at the end. The store
+/// replicates the error of a rejected write, so such an error must not contain prose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Error {
-    /// The server violated one of its own invariants.
-    Internal {
-        /// The invariant.
-        reason: String,
-    },
-    /// This node does not lead, and only the leader takes writes.
-    NotLeader {
-        /// The leader's id.
-        leader: u64,
-        /// The leader's address for clients, if known.
-        client_address: Option<String>,
-    },
-    /// This node knows no leader: an election is under way, or it is cut off.
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum RpcError {
+    /// The server violated one of its own invariants. A write may have been applied.
+    Internal { reason: String },
+    /// This node is not the leader. Names the leader, and its client address if that is known.
+    NotLeader { leader: u64, client_address: Option<String> },
+    /// This node knows no leader: an election is in progress, or the node is partitioned.
     NoLeader,
-    /// Too many requests are waiting on the server.
+    /// Too many requests are pending on the server.
     Busy,
-    /// Something is larger than a limit.
-    TooLarge {
-        /// The part that is too large.
-        part: Part,
-        /// Its size, in bytes.
-        size_bytes: u64,
-        /// The limit, in bytes.
-        limit_bytes: u64,
-    },
+    /// A key, a value or a message exceeds its size limit.
+    TooLarge { part: Part, size_bytes: u64, limit_bytes: u64 },
     /// The key is empty.
     EmptyKey,
-    /// A read at a revision that does not exist yet.
-    FutureRevision {
-        /// The revision asked for.
-        asked: Revision,
-        /// The current one.
-        current: Revision,
-    },
-    /// A read at a revision whose history was discarded by a compaction.
-    Compacted {
-        /// The revision asked for.
-        asked: Revision,
-        /// The oldest revision that is still readable.
-        compacted: Revision,
-    },
-    /// A put that keeps the value or the lease of a key that does not exist.
+    /// The requested revision does not exist yet.
+    FutureRevision { asked: Revision, current: Revision },
+    /// The requested revision was compacted. `compacted` is the oldest one that can be read.
+    Compacted { asked: Revision, compacted: Revision },
+    /// A put tried to keep the value or the lease of a key that does not exist.
     KeyNotFound,
-    /// There is no such lease.
-    LeaseNotFound {
-        /// The lease asked for.
-        lease: LeaseId,
-    },
-    /// Options that contradict each other or have no effect.
-    InvalidOptions {
-        /// The options, and the remedy.
-        reason: String,
-    },
-    /// The bytes are not a request of this protocol.
-    Malformed {
-        /// The first problem found.
-        reason: String,
-    },
-    /// Client and server support no common protocol version.
-    UnsupportedVersion {
-        /// The oldest version that the server supports.
-        server_min: u16,
-        /// The newest version that the server supports.
-        server_max: u16,
-    },
-    /// The connection has more unanswered requests than the handshake allowed.
-    TooManyInFlight {
-        /// The limit.
-        limit: u32,
-    },
-    /// The server is stopping and accepts no new requests.
+    /// The lease does not exist, or has expired.
+    LeaseNotFound { lease: LeaseId },
+    /// The request is invalid. `reason` is for people; programs must not parse it.
+    InvalidArgument { reason: String },
+    /// The bytes are not a message of this protocol.
+    Malformed { reason: String },
+    /// Client and server have no protocol version in common. Contains the server's versions.
+    UnsupportedVersion { server_min: u16, server_max: u16 },
+    /// The connection has too many requests in flight. Reserved: servers apply backpressure.
+    TooManyInFlight { limit: u32 },
+    /// The server is shutting down and accepts no new requests.
     ShuttingDown,
-    /// Leadership changed, and an entry of the new leader replaced this write in the log.
+    /// The leader changed, and an entry of the new leader replaced this write in the log.
     Overwritten,
-    /// Leadership changed while the write was being replicated. The new leader may or may not have
-    /// it.
+    /// The leader changed while the write was being replicated. It may have been applied.
     LeadershipLost,
-    /// The answer did not come in time.
-    Timeout {
-        /// The time waited, in milliseconds.
-        waited_millis: u64,
-        /// Whether the request may still take effect.
-        outcome: Outcome,
-    },
-    /// The node's state differs from that of the majority, so the node serves no requests. Since
-    /// protocol version 2.
-    Diverged {
-        /// The node.
-        node: u64,
-        /// The log index at which the states were compared.
-        index: u64,
-    },
-    /// The leader's disk is full. Since protocol version 2.
-    NoSpace {
-        /// The node.
-        node: u64,
-    },
+    /// The request timed out. `outcome` tells whether it may still take effect.
+    Timeout { waited_millis: u64, outcome: Outcome },
+    /// The state of `node` differs from the majority's at log index `index`, so it does not serve.
+    Diverged { node: u64, index: u64 },
+    /// The disk of `node` is full.
+    NoSpace { node: u64 },
+    /// The request exceeds a limit. `actual` is `None` if counting stopped at the maximum.
+    LimitExceeded { limit: LimitKind, actual: Option<u64>, maximum: u64 },
+    /// An import is in progress, during which other writes and watches are rejected.
+    Importing,
+    /// The feature needs a higher feature level: a member is down, or runs an older release.
+    LevelMissing(Feature),
+    /// The caller is not permitted to perform this operation.
+    NotPermitted,
+    /// One branch of a transaction changes a key twice. `key` is escaped, and truncated if long.
+    DuplicateKey { key: String },
+    /// A range has a limit of 0.
+    ZeroLimit,
+    /// A lease grant requests the ID 0, which means "no lease".
+    ZeroLeaseId,
+    /// A lease grant entered the log without the ID that the leader must choose.
+    MissingLeaseId,
 }
 
-/// Effect of a failed write.
+/// The effect of a failed write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The write had no effect and never will. It is safe to send it again.
+    /// The write had no effect and never will. It is safe to retry.
     NotApplied,
     /// The write may have taken effect, or may still do so.
     Unknown,
 }
 
-/// Part of a request or an answer that a limit applies to.
+/// The part of a request or a response that a size limit applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     /// The key.
     Key,
-    /// The end of a range of keys.
+    /// The end of a key range.
     RangeEnd,
     /// The value.
     Value,
     /// The whole request.
     Request,
-    /// The deleted pairs that a delete returns.
+    /// The deleted key-value pairs that a delete returns.
     PreviousPairs,
 }
 
-impl Error {
-    /// Returns the number of this error: its tag on the wire. The meaning of a number never
-    /// changes.
-    pub fn code(&self) -> u32 {
-        match self {
-            Self::Internal { .. } => 0,
-            Self::NotLeader { .. } => 1,
-            Self::NoLeader => 2,
-            Self::Busy => 3,
-            Self::TooLarge { .. } => 4,
-            Self::EmptyKey => 5,
-            Self::FutureRevision { .. } => 6,
-            Self::Compacted { .. } => 7,
-            Self::KeyNotFound => 8,
-            Self::LeaseNotFound { .. } => 9,
-            Self::InvalidOptions { .. } => 10,
-            Self::Malformed { .. } => 11,
-            Self::UnsupportedVersion { .. } => 12,
-            Self::TooManyInFlight { .. } => 13,
-            Self::ShuttingDown => 14,
-            Self::Overwritten => 15,
-            Self::LeadershipLost => 16,
-            Self::Timeout { .. } => 17,
-            Self::Diverged { .. } => 18,
-            Self::NoSpace { .. } => 19,
-        }
+/// A limit that a request can exceed. The order of the variants is the wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the error message of each limit describes it")]
+pub enum LimitKind {
+    LeaseTtl,
+    Leases,
+    Renewals,
+    DeletedPairs,
+    SortedBytes,
+    TxnSteps,
+    TxnDepth,
+    TxnComparisons,
+    TxnOperations,
+    TxnVisitedKeys,
+    TxnLoadedBytes,
+    TxnReplyBytes,
+    Watches,
+    Streams,
+    RequestMemory,
+    ResponseMemory,
+}
+
+/// A feature that older releases lack. The order of the variants is the wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the names describe them")]
+pub enum Feature {
+    Other,
+    MemberChanges,
+    Transactions,
+    Leases,
+    Watches,
+    WriteIds,
+    Settings,
+    Imports,
+}
+
+impl RpcError {
+    /// Creates an [`InvalidArgument`](Self::InvalidArgument) error.
+    pub fn invalid(reason: impl Into<String>) -> Self {
+        Self::InvalidArgument { reason: reason.into() }
+    }
+
+    /// Creates a [`Malformed`](Self::Malformed) error.
+    pub fn malformed(reason: impl Into<String>) -> Self {
+        Self::Malformed { reason: reason.into() }
     }
 
     /// Returns the effect of a write that failed with this error.
@@ -194,7 +156,7 @@ impl Error {
         }
     }
 
-    /// Returns whether the same request may succeed later, or at another node.
+    /// Returns whether the same request may succeed later, or on another node.
     pub fn is_temporary(&self) -> bool {
         matches!(
             self,
@@ -210,69 +172,74 @@ impl Error {
                 | Self::NoSpace { .. }
         )
     }
+}
 
-    /// Converts the error for a client of this protocol version. An error that the client does not
-    /// know becomes the closest one that it knows.
-    #[must_use]
-    pub fn for_version(self, version: u16) -> Self {
+impl LimitKind {
+    /// Returns the error for a request that would reach `actual`.
+    pub fn exceeded(self, actual: u64, maximum: u64) -> RpcError {
+        RpcError::LimitExceeded { limit: self, actual: Some(actual), maximum }
+    }
+
+    /// Returns the error for a request that was stopped when it reached `maximum`.
+    pub fn reached(self, maximum: u64) -> RpcError {
+        RpcError::LimitExceeded { limit: self, actual: None, maximum }
+    }
+
+    /// Returns the quantity, the client's remedy, and the setting that raises the limit, if any.
+    fn describe(self) -> (&'static str, &'static str, &'static str) {
+        const SPLIT: &str = "split the request";
+        const NARROW: &str = "use smaller ranges";
         match self {
-            // The client reacts correctly: it uses another node.
-            Self::Diverged { .. } if version < 2 => Self::ShuttingDown,
-            // The client reacts correctly: it retries shortly.
-            Self::NoSpace { .. } if version < 2 => Self::Busy,
-            known => known,
-        }
-    }
-
-    /// Builds the error of a node whose cluster cannot do this yet: "transactions are not
-    /// possible".
-    pub fn level_missing(what: &str) -> Self {
-        Self::InvalidOptions { reason: format!("{what}{LEVEL_MISSING}") }
-    }
-
-    /// Returns whether the request may succeed as soon as all members of the cluster know it.
-    pub fn is_level_missing(&self) -> bool {
-        matches!(self, Self::InvalidOptions { reason } if reason.ends_with(LEVEL_MISSING))
-    }
-
-    /// Builds an [`Error::Malformed`] with this reason.
-    pub fn malformed(reason: impl Into<String>) -> Self {
-        Self::Malformed { reason: reason.into() }
-    }
-
-    pub(crate) fn value_kept_and_given() -> Self {
-        Self::InvalidOptions {
-            reason: "a put cannot both keep the value and set a new one: leave one of them out"
-                .into(),
+            Self::LeaseTtl => ("the lease TTL in seconds", "use a shorter TTL", ""),
+            Self::Leases => ("the number of leases", "let keys share a lease", "max-leases"),
+            Self::Renewals => ("the number of leases to renew", SPLIT, ""),
+            Self::DeletedPairs => ("the number of deleted keys to return", NARROW, ""),
+            Self::SortedBytes => ("the number of bytes to sort", NARROW, ""),
+            Self::TxnSteps => ("the total number of transaction steps", SPLIT, ""),
+            Self::TxnDepth => ("the nesting depth of the transaction", SPLIT, ""),
+            Self::TxnComparisons => ("the number of comparisons", SPLIT, "max-txn-ops"),
+            Self::TxnOperations => ("the number of operations", SPLIT, "max-txn-ops"),
+            Self::TxnVisitedKeys => ("the number of keys to scan", NARROW, ""),
+            Self::TxnLoadedBytes => ("the number of bytes to load", SPLIT, ""),
+            Self::TxnReplyBytes => ("the size of the response", NARROW, ""),
+            Self::Watches => ("the number of watches", "use another node", "max-watches"),
+            Self::Streams => {
+                ("the number of watches or streams", "open another connection", "max-streams")
+            }
+            Self::RequestMemory => {
+                ("the memory for partial requests", "send less data", "max-request-memory")
+            }
+            Self::ResponseMemory => {
+                ("the memory for unread responses", "read them sooner", "max-answer-memory")
+            }
         }
     }
 }
 
-impl From<CodecError> for Error {
+impl From<CodecError> for RpcError {
     fn from(error: CodecError) -> Self {
         Self::malformed(error.to_string())
     }
 }
 
-impl fmt::Display for Error {
+impl std::error::Error for RpcError {}
+
+impl fmt::Display for RpcError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Internal { reason } => write!(f, "{INTERNAL} ({reason})"),
             Self::NotLeader { leader, client_address } => {
-                write!(f, "only the leader takes writes: send them to node {leader}")?;
-                match client_address {
-                    Some(address) => write!(f, " at {address}"),
-                    None => Ok(()),
-                }
+                write!(f, "not the leader: send writes to node {leader}")?;
+                client_address.iter().try_for_each(|address| write!(f, " at {address}"))
             }
             Self::NoLeader => f.write_str(NO_LEADER),
-            Self::Busy => write!(f, "the server is overloaded: try again shortly"),
+            Self::Busy => f.write_str("the server is overloaded: retry shortly"),
             Self::TooLarge { part, size_bytes, limit_bytes } => write!(
                 f,
                 "{part} of {size_bytes} bytes is above the limit of {limit_bytes}: {}",
-                part.advice()
+                part.remedy()
             ),
-            Self::EmptyKey => write!(f, "the key is empty: give it at least one byte"),
+            Self::EmptyKey => f.write_str("the key is empty: a key needs at least one byte"),
             Self::FutureRevision { asked, current } => {
                 write!(f, "revision {asked} does not exist yet: the current one is {current}")
             }
@@ -281,63 +248,79 @@ impl fmt::Display for Error {
             }
             Self::KeyNotFound => f.write_str(KEY_NOT_FOUND),
             Self::LeaseNotFound { lease } => {
-                write!(f, "lease {lease} does not exist or has ended: create a new one")
+                write!(f, "lease {lease} does not exist or has expired: grant a new one")
             }
-            Self::InvalidOptions { reason } => f.write_str(reason),
+            Self::InvalidArgument { reason } => f.write_str(reason),
             Self::Malformed { reason } => write!(f, "{MALFORMED} ({reason})"),
             Self::UnsupportedVersion { server_min, server_max } => write!(
                 f,
-                "the server supports protocol versions {server_min} to {server_max}, the client \
-                 none of them: update the older of the two"
+                "the server supports protocol versions {server_min} to {server_max}, but the \
+                 client supports none of them: upgrade the older of the two"
             ),
             Self::TooManyInFlight { limit } => {
-                write!(
-                    f,
-                    "more than {limit} requests wait on one connection: read some answers first"
-                )
+                write!(f, "more than {limit} requests in flight: read some responses first")
             }
-            Self::ShuttingDown => write!(f, "the server is stopping: use another node"),
-            Self::Overwritten => f.write_str(OVERWRITTEN),
-            Self::LeadershipLost => write!(f, "leadership changed during the write, so {UNKNOWN}"),
-            Self::Timeout { waited_millis, outcome } => match outcome {
-                Outcome::NotApplied => write!(f, "no answer within {waited_millis} ms{NO_EFFECT}"),
-                Outcome::Unknown => write!(f, "no answer within {waited_millis} ms, so {UNKNOWN}"),
-            },
-            Self::NoSpace { node } => write!(
-                f,
-                "the disk of node {node} is full: free some space, and writes resume by \
-                 themselves; reads still work"
-            ),
+            Self::ShuttingDown => f.write_str("the server is shutting down: use another node"),
+            Self::Overwritten => f.write_str("the leader changed and the write was dropped: retry"),
+            Self::LeadershipLost => write!(f, "the leader changed during the write, so {UNKNOWN}"),
+            Self::Timeout { waited_millis: millis, outcome: Outcome::NotApplied } => {
+                write!(f, "timed out after {millis} ms: retry, or increase the timeout")
+            }
+            Self::Timeout { waited_millis: millis, outcome: Outcome::Unknown } => {
+                write!(f, "timed out after {millis} ms, so {UNKNOWN}")
+            }
             Self::Diverged { node, index } => write!(
                 f,
-                "node {node} does not serve: at index {index} its state differs from that of the \
-                 majority; use another node, and start this one with --rejoin on an empty directory"
+                "node {node} is not serving: its state differs from the majority's at index \
+                 {index}; use another node, and restart this one on an empty data directory"
             ),
+            Self::NoSpace { node } => write!(
+                f,
+                "the disk of node {node} is full: writes resume when you free some space; reads \
+                 still work"
+            ),
+            Self::LimitExceeded { limit, actual, maximum } => {
+                let (quantity, remedy, setting) = limit.describe();
+                let actual = actual.map(|actual| format!(" ({actual})")).unwrap_or_default();
+                write!(f, "{quantity}{actual} exceeds the limit of {maximum}: {remedy}")?;
+                match setting {
+                    "" => Ok(()),
+                    _ => write!(f, ", or raise the limit with 'kv-cli config set {setting}'"),
+                }
+            }
+            Self::Importing => f.write_str(IMPORTING),
+            Self::LevelMissing(feature) => write!(f, "{feature} {LEVEL_MISSING}"),
+            Self::NotPermitted => f.write_str("permission denied"),
+            Self::DuplicateKey { key } => {
+                write!(
+                    f,
+                    "duplicate key \"{key}\": a transaction branch may change a key only once"
+                )
+            }
+            Self::ZeroLimit => f.write_str("a limit of 0 returns nothing: omit it, or count only"),
+            Self::ZeroLeaseId => f.write_str("0 is not a valid lease ID: omit it, or use another"),
+            Self::MissingLeaseId => f.write_str("the leader proposed a lease without an ID"),
         }
     }
 }
 
-const LEVEL_MISSING: &str = " yet: a node that is down, or of an earlier release, is a member";
 const INTERNAL: &str =
-    "internal server error: see its log, report it, and check whether the request took effect";
-const NO_LEADER: &str =
-    "no node leads at the moment: try again shortly, and check that a majority of the nodes is up";
+    "internal server error: check the server's log, and whether the request took effect";
+const NO_LEADER: &str = "no leader: retry shortly, and check that a majority of the nodes is up";
 const KEY_NOT_FOUND: &str =
     "the key does not exist, so it has no value or lease to keep: put it with a value first";
-const MALFORMED: &str = "the message is malformed: do both sides run the same store and version?";
-const OVERWRITTEN: &str = "leadership changed and the write was not applied: send it again";
-const NO_EFFECT: &str = ": try again, or allow more time";
-const UNKNOWN: &str = "the write may or may not have been applied: read before repeating it";
-
-impl std::error::Error for Error {}
+const MALFORMED: &str = "malformed message: check that client and server are both Quorate";
+const UNKNOWN: &str = "the write may or may not have been applied: read before you retry";
+const IMPORTING: &str = "import in progress: writes and watches are rejected until it completes";
+const LEVEL_MISSING: &str = "are not available yet: a member is down or runs an older release";
 
 impl Part {
-    fn advice(self) -> &'static str {
+    fn remedy(self) -> &'static str {
         match self {
             Self::Key | Self::RangeEnd => "use a shorter one",
             Self::Value => "store it in several parts",
-            Self::Request => "send less at once",
-            Self::PreviousPairs => "delete a smaller range, or do not request the deleted pairs",
+            Self::Request => "split it into smaller requests",
+            Self::PreviousPairs => "delete a smaller range, or do not request the previous values",
         }
     }
 }
@@ -349,7 +332,22 @@ impl fmt::Display for Part {
             Self::RangeEnd => "a range end",
             Self::Value => "a value",
             Self::Request => "a request",
-            Self::PreviousPairs => "an answer with the deleted pairs",
+            Self::PreviousPairs => "a response with the previous values",
+        })
+    }
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Other => "requests of this kind",
+            Self::MemberChanges => "membership changes",
+            Self::Transactions => "transactions",
+            Self::Leases => "leases",
+            Self::Watches => "watches",
+            Self::WriteIds => "write IDs",
+            Self::Settings => "cluster settings",
+            Self::Imports => "imports",
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Exit codes of command line programs.
 
-use crate::error::{Error, Outcome};
+use crate::error::{Error, Outcome, RpcError};
 
 /// The exit codes of the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,10 +31,12 @@ impl ExitCode {
     /// Returns the exit code for a write that failed with `error`. Reads have no unknown outcome:
     /// for them, [`Unknown`](Self::Unknown) means [`Unavailable`](Self::Unavailable).
     pub fn of(error: &Error) -> Self {
-        match error {
-            _ if error.outcome() == Outcome::Unknown => Self::Unknown,
-            Error::KeyNotFound | Error::LeaseNotFound { .. } => Self::NotFound,
-            _ if error.is_temporary() || error.is_level_missing() => Self::Unavailable,
+        match RpcError::from(error.clone()) {
+            error if error.outcome() == Outcome::Unknown => Self::Unknown,
+            error if error.is_temporary() => Self::Unavailable,
+            RpcError::KeyNotFound | RpcError::LeaseNotFound { .. } => Self::NotFound,
+            RpcError::LevelMissing(_) => Self::Unavailable,
+            RpcError::NotPermitted => Self::NotPermitted,
             _ => Self::Usage,
         }
     }

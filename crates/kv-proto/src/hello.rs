@@ -12,17 +12,16 @@ use crate::limits::Limits;
 
 /// The newest protocol version that this crate supports.
 ///
-/// Version 1 has writes, ranges and the status. Version 2 adds [`Call::Backup`] and
-/// [`Call::Digests`](crate::Call::Digests) with their answers, the command
-/// [`Compact`](crate::Command::Compact), [`Error::Diverged`], [`Error::NoSpace`], and
-/// [`DiskState`](crate::DiskState) in the status of a node. Version 3 adds
-/// [`Sending`](crate::Sending) to that status. Version 4 adds
-/// [`Transaction`](crate::Transaction)s. Version 5 adds the calls of [`AnyCall`](crate::AnyCall)
-/// and changes of leases. Version 6 adds [`AdminCall::Health`](crate::AdminCall::Health), the
-/// [timeline](ServerHello::write_with_timeline) of the cluster, and [`Forward`](crate::Forward). No
-/// version changed an earlier one: a client of an older version never receives the newer answers.
+/// | version | adds |
+/// | --- | --- |
+/// | 1 | puts, deletes, ranges and the status |
+/// | 2 | backups, digests, compaction, and the disk state in the status |
+/// | 3 | snapshot transfers in the status |
+/// | 4 | transactions |
+/// | 5 | write IDs, leases, watches, imports, filters and administrative requests |
+/// | 6 | typed errors, forwarding, health, and the [timeline](ServerHello::write_with_timeline) |
 ///
-/// [`Call::Backup`]: crate::Call::Backup
+/// A client never receives a response that its version does not have.
 pub const PROTOCOL_VERSION: u16 = 6;
 
 /// The oldest protocol version that this crate supports.
@@ -30,6 +29,9 @@ pub const OLDEST_PROTOCOL_VERSION: u16 = 1;
 
 /// The first protocol version in which a server names its timeline.
 pub const TIMELINE_SINCE_VERSION: u16 = 6;
+
+/// The first protocol version with typed errors and [`RpcReply::Applied`](crate::RpcReply).
+pub const TYPED_ERRORS_SINCE_VERSION: u16 = 6;
 
 /// Largest body of a handshake frame, in bytes. Both sides limit their frame reader to it until the
 /// handshake is complete.

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use crate::error::Error;
+use crate::error::{Error, RpcError};
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 
@@ -242,7 +242,7 @@ impl<'a> Import<'a> {
 }
 
 fn invalid(reason: impl Into<String>) -> Error {
-    Error::InvalidOptions { reason: reason.into() }
+    RpcError::invalid(reason).into()
 }
 
 fn length(bytes: &[u8]) -> u32 {

@@ -6,9 +6,8 @@
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use crate::error::Error;
+use crate::error::{Error, LimitKind, RpcError};
 use crate::ids::LeaseId;
-use crate::rejection::Rejection;
 use crate::reply::Bytes;
 
 /// The first byte of every command of this layout.
@@ -79,17 +78,13 @@ impl LeaseCommand {
     /// [`MAX_TTL_MILLIS`], and for the id 0, which stands for no lease.
     pub fn validate(&self) -> Result<(), Error> {
         match self {
-            Self::Grant { id: Some(id), .. } if id.get() == 0 => Err(Rejection::LeaseIdZero.into()),
+            Self::Grant { id: Some(id), .. } if id.get() == 0 => Err(RpcError::ZeroLeaseId.into()),
             Self::Grant { ttl_millis, .. } if *ttl_millis > MAX_TTL_MILLIS => {
-                let (seconds, limit) = (ttl_millis / 1000, MAX_TTL_MILLIS / 1000);
-                Err(Rejection::TtlTooLong { seconds, limit }.into())
+                Err(LimitKind::LeaseTtl.exceeded(ttl_millis / 1000, MAX_TTL_MILLIS / 1000).into())
             }
-            Self::Renew { ids } if ids.len() > MAX_RENEWALS => Err(Error::InvalidOptions {
-                reason: format!(
-                    "the request renews {} leases, above the limit of {MAX_RENEWALS}: split it",
-                    ids.len()
-                ),
-            }),
+            Self::Renew { ids } if ids.len() > MAX_RENEWALS => {
+                Err(LimitKind::Renewals.exceeded(ids.len() as u64, MAX_RENEWALS as u64).into())
+            }
             _ => Ok(()),
         }
     }

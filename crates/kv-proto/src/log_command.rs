@@ -24,11 +24,11 @@ use wire::codec;
 
 use crate::command::Command;
 use crate::error::Error;
-use crate::identity::{IDENTITY_LEVEL, Identity};
 use crate::ids::Revision;
 use crate::members::MemberCommand;
 use crate::settings::SettingsChange;
 use crate::write::Write;
+use crate::write_id::{WRITE_ID_LEVEL, WriteId};
 
 /// The newest feature level that this release supports.
 ///
@@ -39,10 +39,14 @@ use crate::write::Write;
 /// | 2 | transactions |
 /// | 3 | ticks of the clock, leases, imports, identities, settings, reads of old state in writes |
 /// | 4 | a timeline in every cluster |
-pub const FEATURE_LEVEL: u32 = 4;
+/// | 5 | typed errors in the outcomes of writes |
+pub const FEATURE_LEVEL: u32 = 5;
 
 /// The feature level from which every cluster has a timeline.
 pub const TIMELINE_LEVEL: u32 = 4;
+
+/// The feature level from which the outcome of a rejected write holds a code, not a sentence.
+pub const TYPED_OUTCOMES_LEVEL: u32 = 5;
 
 /// The first byte of an envelope.
 const ENVELOPE: u8 = 2;
@@ -62,9 +66,9 @@ pub enum LogCommand<'a> {
     /// A write of a client.
     Write(Write<'a>),
     /// A write that is applied at most once.
-    Identified(Identity, Write<'a>),
+    Identified(WriteId, Write<'a>),
     /// Asks for the outcome of a write, which is not applied any more after this.
-    Outcome(Identity),
+    Outcome(WriteId),
     /// A command that the cluster issues itself.
     Cluster(ClusterCommand),
 }
@@ -117,14 +121,14 @@ enum Kind {
     Members(MemberCommand),
     /// The bytes of the write follow.
     Write {
-        /// Which attributes of the write stand before its bytes: 1, its [`Identity`]. Level 2 has
+        /// Which attributes of the write stand before its bytes: 1, its [`WriteId`]. Level 2 has
         /// none, and the caller of a write gets another bit.
         attributes: u8,
     },
     Tick {
         millis: u64,
     },
-    Outcome(Identity),
+    Outcome(WriteId),
     Settings(SettingsChange),
     NameTimeline {
         id: u64,
@@ -154,7 +158,7 @@ impl<'a> LogCommand<'a> {
     /// Returns the bytes of the put, delete or compaction in a command, with or without an
     /// identity. Returns other commands as they are.
     pub fn plain(bytes: &[u8]) -> &[u8] {
-        let write = Identity::split(bytes).map(|(_, write)| write);
+        let write = WriteId::split(bytes).map(|(_, write)| write);
         write.filter(|write| Command::has_format_of(write)).unwrap_or(bytes)
     }
 
@@ -175,7 +179,7 @@ impl<'a> LogCommand<'a> {
             let command = Command::decode(bytes)?;
             return Ok(Self::Write(Write::Command(command)));
         };
-        match Identity::split(bytes) {
+        match WriteId::split(bytes) {
             Some((identity, write)) => Ok(Self::Identified(identity, Write::decode(write)?)),
             None => Self::open_envelope(rest),
         }
@@ -231,7 +235,7 @@ impl Write<'_> {
     }
 }
 
-impl Identity {
+impl WriteId {
     /// The size of an encoded identity.
     const BYTES: usize = 32;
 
@@ -243,7 +247,7 @@ impl Identity {
     /// Errors of the codec. Identities cause none.
     pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
         out.reserve(BEFORE_IDENTITY.len() + Self::BYTES + bytes.len());
-        put_envelope(IDENTITY_LEVEL, &Kind::Write { attributes: IDENTIFIED }, out)?;
+        put_envelope(WRITE_ID_LEVEL, &Kind::Write { attributes: IDENTIFIED }, out)?;
         codec::encode(out, self)?;
         out.extend_from_slice(bytes);
         Ok(())
@@ -266,7 +270,7 @@ impl Identity {
     ///
     /// Errors of the codec. Identities cause none.
     pub fn encode_question(&self, out: &mut Vec<u8>) -> Result<(), Error> {
-        put_envelope(IDENTITY_LEVEL, &Kind::Outcome(*self), out)
+        put_envelope(WRITE_ID_LEVEL, &Kind::Outcome(*self), out)
     }
 }
 
@@ -338,7 +342,7 @@ mod tests {
     #[test]
     fn a_write_comes_back_with_its_identity_and_puts_are_found_in_it() {
         let identity =
-            Identity { client: u64::MAX, number: 7, lowest_unanswered: 6, until_millis: 5 };
+            WriteId { client: u64::MAX, number: 7, lowest_unanswered: 6, until_millis: 5 };
         let put = Write::Command(Command::Put(Put::new(b"key", b"value")));
         let transaction = Write::Transaction(Transaction::new([Compare::missing(b"key")], []));
         for write in [put, transaction] {

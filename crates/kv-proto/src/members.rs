@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use crate::error::Error;
+use crate::error::{Error, RpcError};
 
 /// A command that changes the members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +102,7 @@ impl MemberRecords {
     ///
     /// If it contradicts what is recorded. Then nothing changes.
     pub fn apply(&mut self, command: MemberCommand) -> Result<(), Error> {
-        let refuse = |reason: String| Err(Error::InvalidOptions { reason });
+        let refuse = |reason: String| Err(RpcError::invalid(reason).into());
         match command {
             MemberCommand::Add { id, raft_address, client_address, role } => {
                 if let Some(record) = self.0.get_mut(&id) {

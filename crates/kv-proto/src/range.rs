@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
+use crate::error::{Error, RpcError};
 use crate::ids::Revision;
 use crate::limits::Limits;
-use crate::rejection::Rejection;
 use crate::span::{Span, TO_THE_END, prefix_end};
 
 /// Reads the pairs of some keys at one revision.
@@ -118,7 +117,7 @@ impl Range {
         limits.check_key(&self.key)?;
         limits.check_range_end(&self.range_end)?;
         if self.options.limit == Some(0) {
-            return Err(Rejection::LimitOfZero.into());
+            return Err(RpcError::ZeroLimit.into());
         }
         Ok(())
     }

@@ -5,86 +5,49 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::AdminReply;
-use crate::identity::WriteOutcome;
+pub use crate::compat::messages::reply::*;
 use crate::ids::{LeaseId, Revision};
 use crate::lease::LeaseReply;
 use crate::transaction::TransactionReply;
+use crate::watch::WatchReply;
+use crate::write_id::WriteOutcome;
 
 /// A key or a value. It is shared, so that a store answers without copying it.
 pub type Bytes = Arc<[u8]>;
 
-/// A successful answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// Answers a put.
-    Put(PutReply),
-    /// Answers a delete.
-    Delete(DeleteReply),
-    /// Answers a range.
-    Range(RangeReply),
-    /// Answers a status request.
-    Status(StatusReply),
-    /// Answers a compaction.
-    Compact(CompactReply),
-    /// Answers a request for a piece of a backup.
-    Backup(BackupPiece),
-    /// Answers a request for digests.
-    Digests(DigestsReply),
-}
-
-impl Reply {
-    /// Converts the answer for a client of this protocol version: removes the parts that the client
-    /// does not know.
-    #[must_use]
-    pub fn for_version(mut self, version: u16) -> Self {
-        if let Self::Status(status) = &mut self {
-            if version < 2 {
-                status.node.disk = DiskState::Fine;
-            }
-            if version < 3 {
-                status.node.sending.clear();
-            }
-        }
-        self
-    }
-}
-
-/// A successful answer, of any protocol version.
+/// The result of a successful [`Rpc`](crate::Rpc).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum AnyReply {
-    /// An answer that protocol version 3 has.
-    Reply(Reply),
-    /// Answers a transaction.
+pub enum RpcReply {
+    /// The result of a put.
+    Put(PutReply),
+    /// The result of a delete.
+    Delete(DeleteReply),
+    /// The result of a range or a query.
+    Range(RangeReply),
+    /// The result of a transaction.
     Transaction(TransactionReply),
-    /// Answers a request about leases.
+    /// The result of a compaction.
+    Compact(CompactReply),
+    /// A change of the members or the settings, or an import, was applied. Servers before protocol
+    /// version 6 send [`Compact`](Self::Compact) instead.
+    Applied,
+    /// The result of a lease command or query.
     Lease(LeaseReply),
-    /// Answers a write with an identity, or the question about its outcome, if neither its ordinary
-    /// answer nor an error does.
+    /// One of the responses to a watch.
+    Watch(WatchReply),
+    /// The outcome of a write with an ID, if neither its usual result nor an error describes it.
     Outcome(WriteOutcome),
-    /// The time of the store's clock, in milliseconds. `None` if the cluster does not support
-    /// identities yet.
+    /// The store's logical time in milliseconds, or `None` until the cluster supports write IDs.
     Time(Option<u64>),
-    /// Answers a request of an operator.
+    /// The status of a node.
+    Status(StatusReply),
+    /// A piece of a backup.
+    Backup(BackupPiece),
+    /// The state digests of a node.
+    Digests(DigestsReply),
+    /// The result of an administrative request.
     Admin(Box<AdminReply>),
-}
-
-impl AnyReply {
-    /// As [`Reply::for_version`].
-    #[must_use]
-    pub fn for_version(self, version: u16) -> Self {
-        match self {
-            Self::Reply(reply) => Self::Reply(reply.for_version(version)),
-            // Only a client that knows them asks for them.
-            _ => self,
-        }
-    }
-}
-
-impl From<Reply> for AnyReply {
-    fn from(reply: Reply) -> Self {
-        Self::Reply(reply)
-    }
 }
 
 /// Origin of an answer and revision of the store. Part of every successful answer.
@@ -245,6 +208,18 @@ pub struct NodeStatus {
     /// there are any, in a separate kind of answer, since protocol version 3.
     #[serde(skip)]
     pub sending: Vec<Sending>,
+}
+
+impl NodeStatus {
+    /// Removes what a client of this protocol version cannot decode.
+    pub(crate) fn restrict_to(&mut self, version: u16) {
+        if version < 2 {
+            self.disk = DiskState::Fine;
+        }
+        if version < 3 {
+            self.sending.clear();
+        }
+    }
 }
 
 /// Progress of a snapshot that a node sends to another one, because its log no longer holds the

@@ -1,95 +1,74 @@
-//! Requests: the frames that a client sends after the handshake. Up to the server's limit, a client
-//! may send more of them before it has the answers.
+//! Requests: the frames that a client sends after the handshake. A client may pipeline them, up to
+//! the server's limit.
 
 use serde::{Deserialize, Serialize};
 use wire::codec::{self, CodecError};
-use wire::frame::write_frame;
+use wire::frame::{HEADER_BYTES, write_frame};
 
 use crate::admin::AdminCall;
-use crate::error::Error;
-use crate::identity::Identity;
+pub use crate::compat::messages::request::*;
+use crate::error::RpcError;
 use crate::lease::LeaseQuery;
 use crate::range::{Consistency, Range, RangeOptions};
 use crate::transaction::{Filters, Query};
 use crate::watch::{Watch, WatchOptions};
+use crate::write_id::WriteId;
 
-/// One request: one frame.
+/// One request, which is one frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request<'a> {
-    /// Chosen by the client and repeated in the answer. It should differ from the ids of all
-    /// unanswered requests.
+#[non_exhaustive]
+pub struct RpcRequest<'a> {
+    /// Chosen by the client and echoed in the response. It should be unique among the requests in
+    /// flight on the connection.
     pub id: u64,
-    /// How long the client waits, in milliseconds. After that time the server gives up the request
-    /// and answers with an error.
+    /// The time after which the server abandons the request, in milliseconds. Watches ignore it.
     pub timeout_millis: u32,
     /// The operation.
-    pub call: Call<'a>,
+    pub call: Rpc<'a>,
 }
 
-/// Operation that a client can request.
+/// An operation that a client can request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Call<'a> {
-    /// Writes. Contains the undecoded bytes of a [`Command`](crate::Command).
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub enum Rpc<'a> {
+    /// An encoded [`Write`](crate::Write), or a change of the members or the settings.
     Write(&'a [u8]),
-    /// Reads.
+    /// An encoded [`Write`](crate::Write) that is applied at most once, however often it is sent.
+    WriteOnce(WriteId, &'a [u8]),
+    /// Requests the outcome of a write. If the write has not been applied, it never will be.
+    Outcome(WriteId),
+    /// Requests the store's logical time, which write IDs need.
+    Time,
+    /// Reads a key or a key range.
     Range(Range),
+    /// Reads with filters. Boxed, because every request moves this enum.
+    Query(Box<Query>),
+    /// Reads leases.
+    Lease(LeaseQuery),
+    /// Creates a watch. All of its responses have the ID of this request.
+    Watch(Watch),
+    /// Requests a progress notification from the watch with this request's ID.
+    WatchProgress,
+    /// Cancels the watch with this request's ID, if there is one.
+    EndWatch,
     /// Requests the status of the node.
     Status,
-    /// Requests a piece of a backup of the whole store.
+    /// Requests a piece of a backup.
     Backup(BackupRequest),
-    /// Requests the digests of the node's state. Nodes send this to each other.
+    /// Requests the node's state digests, which nodes compare to detect corruption.
     Digests,
-}
-
-/// One request of any protocol version: one frame.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct AnyRequest<'a> {
-    /// As [`Request::id`].
-    pub id: u64,
-    /// As [`Request::timeout_millis`]. A watch ends only when it is cancelled.
-    pub timeout_millis: u32,
-    /// The operation.
-    pub call: AnyCall<'a>,
-}
-
-/// Operation that a client can request, of any protocol version.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum AnyCall<'a> {
-    /// One that protocol version 3 has, or any [`Write`](crate::Write).
-    Call(Call<'a>),
-    /// Reads, with filters. Boxed, because every request moves this enum.
-    Query(Box<Query>),
-    /// Writes, as [`Call::Write`]. Copies of it are applied at most once.
-    Write(Identity, &'a [u8]),
-    /// Asks what became of a write with an identity. It is not applied any more after this: if it
-    /// was not, the answer is [`WriteOutcome::NotApplied`](crate::WriteOutcome::NotApplied).
-    Outcome(Identity),
-    /// Asks for the time of the store's clock, which identities need.
-    Time,
-    /// Asks about leases.
-    Lease(LeaseQuery),
-    /// Reports changes. The answers have the id of this request, until the last one.
-    Watch(Watch),
-    /// Asks for the progress of the watch whose request had the same id. It is reported as soon as
-    /// the watch has reported everything up to the current revision.
-    WatchProgress,
-    /// Ends the watch whose request had the same id. Has no effect if there is none.
-    EndWatch,
-    /// Requests something of an operator.
+    /// An administrative request.
     Admin(AdminCall),
-    /// As [`Call::Write`], but the answer is the way of the write through the cluster. Contains the
-    /// bytes of a [`Command`](crate::Command).
+    /// Executes an encoded [`Command`](crate::Command), and returns the timing of each stage.
     Trace(&'a [u8]),
-    /// Contains another request. Since protocol version 6.
+    /// Wraps another request. Since protocol version 6.
     Forward(Forward<'a>),
 }
 
 /// A request that reaches the leader through another node.
 ///
 /// A client sends it if it cannot reach the leader itself: the node forwards the request instead of
-/// responding with [`Error::NotLeader`]. That node sends it to the leader in the same form, and
+/// responding with [`RpcError::NotLeader`]. That node sends it to the leader in the same form, and
 /// there it is not forwarded again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -144,14 +123,14 @@ enum Kind {
     /// Raw bytes: none.
     Digests,
     /// Boxed, because every put and get moves this enum.
-    Later(Box<LaterKind>),
+    Extended(Box<ExtendedKind>),
     /// Raw bytes: the command.
-    Identified(Identity),
+    WriteOnce(WriteId),
 }
 
 /// The kinds since protocol version 5.
 #[derive(Serialize, Deserialize)]
-enum LaterKind {
+enum ExtendedKind {
     /// Raw bytes: the key, then the range end.
     Query { key_bytes: u32, options: RangeOptions, filters: Filters },
     /// Raw bytes: none.
@@ -163,7 +142,7 @@ enum LaterKind {
     /// Raw bytes: none.
     EndWatch,
     /// Raw bytes: none.
-    Outcome(Identity),
+    Outcome(WriteId),
     /// Raw bytes: none.
     Time,
     /// Raw bytes: none.
@@ -174,9 +153,59 @@ enum LaterKind {
     Forward { caller_bytes: u32 },
 }
 
-impl<'a> AnyRequest<'a> {
+impl Rpc<'_> {
+    /// Returns the body of a request for this operation, to [`Forward`] it.
+    ///
+    /// # Errors
+    ///
+    /// See [`RpcRequest::write`].
+    pub fn to_body(&self) -> Result<Vec<u8>, RpcError> {
+        let mut frame = Vec::new();
+        self.write(0, 0, &mut frame)?;
+        Ok(frame.split_off(HEADER_BYTES))
+    }
+
+    fn write(&self, id: u64, timeout_millis: u32, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        let meta = |kind| Meta { id, timeout_millis, kind };
+        let (kind, raw): (_, [&[u8]; 2]) = match self {
+            Self::Write(command) => return write_frame(out, &meta(Kind::Write), &[command]),
+            Self::WriteOnce(write_id, command) => {
+                return write_frame(out, &meta(Kind::WriteOnce(*write_id)), &[command]);
+            }
+            Self::Range(Range { key, range_end, options }) => {
+                let kind = Kind::Range { key_bytes: length(key), options: *options };
+                return write_frame(out, &meta(kind), &[key, range_end]);
+            }
+            Self::Status => return write_frame(out, &meta(Kind::Status), &[]),
+            Self::Backup(backup) => return write_frame(out, &meta(Kind::Backup(*backup)), &[]),
+            Self::Digests => return write_frame(out, &meta(Kind::Digests), &[]),
+            Self::Outcome(write_id) => (ExtendedKind::Outcome(*write_id), [&[], &[]]),
+            Self::Time => (ExtendedKind::Time, [&[], &[]]),
+            Self::Query(query) => {
+                let Query { range: Range { key, range_end, options }, filters } = &**query;
+                let (key_bytes, options, filters) = (length(key), *options, *filters);
+                (ExtendedKind::Query { key_bytes, options, filters }, [key, range_end])
+            }
+            Self::Lease(query) => (ExtendedKind::Lease(*query), [&[], &[]]),
+            Self::Watch(Watch { key, range_end, options }) => {
+                let (key_bytes, options) = (length(key), *options);
+                (ExtendedKind::Watch { key_bytes, options }, [key, range_end])
+            }
+            Self::WatchProgress => (ExtendedKind::WatchProgress, [&[], &[]]),
+            Self::EndWatch => (ExtendedKind::EndWatch, [&[], &[]]),
+            Self::Admin(call) => (ExtendedKind::Admin(*call), [&[], &[]]),
+            Self::Trace(command) => (ExtendedKind::Trace, [command, &[]]),
+            Self::Forward(Forward { caller, request }) => {
+                (ExtendedKind::Forward { caller_bytes: length(caller) }, [caller, request])
+            }
+        };
+        write_frame(out, &meta(Kind::Extended(Box::new(kind))), &raw)
+    }
+}
+
+impl<'a> RpcRequest<'a> {
     /// Creates a request.
-    pub const fn new(id: u64, timeout_millis: u32, call: AnyCall<'a>) -> Self {
+    pub const fn new(id: u64, timeout_millis: u32, call: Rpc<'a>) -> Self {
         Self { id, timeout_millis, call }
     }
 
@@ -184,147 +213,71 @@ impl<'a> AnyRequest<'a> {
     ///
     /// # Errors
     ///
-    /// As [`Request::write`].
+    /// Fails, and leaves `out` unchanged, if the length of the body does not fit in 32 bits.
     pub fn write(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        let (kind, raw): (_, [&[u8]; 2]) = match &self.call {
-            AnyCall::Call(call) => return write(self.id, self.timeout_millis, call, out),
-            AnyCall::Write(identity, command) => {
-                let kind = Kind::Identified(*identity);
-                let meta = Meta { id: self.id, timeout_millis: self.timeout_millis, kind };
-                return write_frame(out, &meta, &[command]);
-            }
-            AnyCall::Outcome(identity) => (LaterKind::Outcome(*identity), [&[], &[]]),
-            AnyCall::Time => (LaterKind::Time, [&[], &[]]),
-            AnyCall::Query(query) => {
-                let Query { range, filters } = &**query;
-                let key_bytes = length(&range.key);
-                let kind =
-                    LaterKind::Query { key_bytes, options: range.options, filters: *filters };
-                (kind, [&range.key, &range.range_end])
-            }
-            AnyCall::Lease(query) => (LaterKind::Lease(*query), [&[], &[]]),
-            AnyCall::Watch(Watch { key, range_end, options }) => {
-                (LaterKind::Watch { key_bytes: length(key), options: *options }, [key, range_end])
-            }
-            AnyCall::WatchProgress => (LaterKind::WatchProgress, [&[], &[]]),
-            AnyCall::EndWatch => (LaterKind::EndWatch, [&[], &[]]),
-            AnyCall::Admin(call) => (LaterKind::Admin(*call), [&[], &[]]),
-            AnyCall::Trace(command) => (LaterKind::Trace, [command, &[]]),
-            AnyCall::Forward(Forward { caller, request }) => {
-                (LaterKind::Forward { caller_bytes: length(caller) }, [caller, request])
-            }
-        };
-        let kind = Kind::Later(Box::new(kind));
-        write_frame(out, &Meta { id: self.id, timeout_millis: self.timeout_millis, kind }, &raw)
+        self.call.write(self.id, self.timeout_millis, out)
     }
 
-    /// Decodes a request from the body of a frame.
+    /// Decodes a request from the body of a frame. A command inside it is not decoded, so an
+    /// invalid command fails by itself and the connection stays usable.
     ///
     /// # Errors
     ///
-    /// As [`Request::decode`].
-    pub fn decode(body: &'a [u8]) -> Result<Self, Error> {
+    /// [`RpcError::Malformed`]. The request's ID is then unknown, so the server sends
+    /// [`RpcResponse::Closing`](crate::RpcResponse) and closes the connection.
+    pub fn decode(body: &'a [u8]) -> Result<Self, RpcError> {
         let (Meta { id, timeout_millis, kind }, raw): (Meta, _) = codec::decode(body)?;
-        let call = match kind {
-            Kind::Later(kind) => later_call(*kind, raw)?,
-            Kind::Identified(identity) => AnyCall::Write(identity, raw),
-            kind => AnyCall::Call(call(kind, raw)?),
+        let call = match (kind, raw) {
+            (Kind::Write, command) => Rpc::Write(command),
+            (Kind::WriteOnce(write_id), command) => Rpc::WriteOnce(write_id, command),
+            (Kind::Range { key_bytes, options }, raw) => {
+                let (key, range_end) = split_key(raw, key_bytes)?;
+                Rpc::Range(Range { key, range_end, options })
+            }
+            (Kind::Extended(kind), raw) => decode_extended(*kind, raw)?,
+            (Kind::Status, []) => Rpc::Status,
+            (Kind::Backup(backup), []) => Rpc::Backup(backup),
+            (Kind::Digests, []) => Rpc::Digests,
+            (_, [_, ..]) => return Err(trailing_bytes()),
         };
         Ok(Self { id, timeout_millis, call })
     }
 }
 
-impl<'a> Request<'a> {
-    /// Appends the frame to `out`.
-    ///
-    /// # Errors
-    ///
-    /// If the length of the body does not fit 32 bits. `out` is unchanged then.
-    pub fn write(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        write(self.id, self.timeout_millis, &self.call, out)
-    }
-
-    /// Decodes a request from the body of a frame. Does not decode a command inside it: an invalid
-    /// command fails alone, and the connection stays usable.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Malformed`]. The id of the request is unknown then, so the server answers with
-    /// [`Response::Closing`](crate::Response) and closes the connection.
-    pub fn decode(body: &'a [u8]) -> Result<Self, Error> {
-        let (Meta { id, timeout_millis, kind }, raw): (Meta, _) = codec::decode(body)?;
-        Ok(Self { id, timeout_millis, call: call(kind, raw)? })
-    }
-}
-
-fn write(
-    id: u64,
-    timeout_millis: u32,
-    call: &Call<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), CodecError> {
-    let meta = |kind| Meta { id, timeout_millis, kind };
-    match call {
-        Call::Write(command) => write_frame(out, &meta(Kind::Write), &[command]),
-        Call::Range(range) => {
-            let kind = Kind::Range { key_bytes: length(&range.key), options: range.options };
-            write_frame(out, &meta(kind), &[&range.key, &range.range_end])
-        }
-        Call::Status => write_frame(out, &meta(Kind::Status), &[]),
-        Call::Backup(backup) => write_frame(out, &meta(Kind::Backup(*backup)), &[]),
-        Call::Digests => write_frame(out, &meta(Kind::Digests), &[]),
-    }
-}
-
-fn call(kind: Kind, raw: &[u8]) -> Result<Call<'_>, Error> {
-    match (kind, raw) {
-        (Kind::Write, command) => Ok(Call::Write(command)),
-        (Kind::Range { key_bytes, options }, raw) => {
-            let (key, range_end) = split_key(raw, key_bytes)?;
-            Ok(Call::Range(Range { key, range_end, options }))
-        }
-        (Kind::Status, []) => Ok(Call::Status),
-        (Kind::Backup(backup), []) => Ok(Call::Backup(backup)),
-        (Kind::Digests, []) => Ok(Call::Digests),
-        (Kind::Later(_) | Kind::Identified(_), _) => {
-            Err(Error::malformed("a request of a later version"))
-        }
-        (_, [_, ..]) => Err(unexpected_bytes()),
-    }
-}
-
-/// Kept apart, so that puts and gets do not carry its code.
+/// Not inlined, to keep its code off the hot path of puts and gets.
 #[inline(never)]
-fn later_call(kind: LaterKind, raw: &[u8]) -> Result<AnyCall<'_>, Error> {
-    match (kind, raw) {
-        (LaterKind::Query { key_bytes, options, filters }, raw) => {
+fn decode_extended(kind: ExtendedKind, raw: &[u8]) -> Result<Rpc<'_>, RpcError> {
+    Ok(match (kind, raw) {
+        (ExtendedKind::Query { key_bytes, options, filters }, raw) => {
             let (key, range_end) = split_key(raw, key_bytes)?;
-            let range = Range { key, range_end, options };
-            Ok(AnyCall::Query(Box::new(Query { range, filters })))
+            Rpc::Query(Box::new(Query { range: Range { key, range_end, options }, filters }))
         }
-        (LaterKind::Watch { key_bytes, options }, raw) => {
+        (ExtendedKind::Watch { key_bytes, options }, raw) => {
             let (key, range_end) = split_key(raw, key_bytes)?;
-            Ok(AnyCall::Watch(Watch { key, range_end, options }))
+            Rpc::Watch(Watch { key, range_end, options })
         }
-        (LaterKind::Trace, command) => Ok(AnyCall::Trace(command)),
-        (LaterKind::Forward { caller_bytes }, raw) => {
-            let (caller, request) = raw
-                .split_at_checked(caller_bytes as usize)
-                .ok_or_else(|| Error::malformed("a forwarded request shorter than its caller"))?;
-            Ok(AnyCall::Forward(Forward { caller, request }))
+        (ExtendedKind::Trace, command) => Rpc::Trace(command),
+        (ExtendedKind::Forward { caller_bytes }, raw) => {
+            let parts = raw.split_at_checked(caller_bytes as usize);
+            let (caller, request) = parts.ok_or_else(truncated)?;
+            Rpc::Forward(Forward { caller, request })
         }
-        (LaterKind::Lease(query), []) => Ok(AnyCall::Lease(query)),
-        (LaterKind::WatchProgress, []) => Ok(AnyCall::WatchProgress),
-        (LaterKind::EndWatch, []) => Ok(AnyCall::EndWatch),
-        (LaterKind::Outcome(identity), []) => Ok(AnyCall::Outcome(identity)),
-        (LaterKind::Time, []) => Ok(AnyCall::Time),
-        (LaterKind::Admin(call), []) => Ok(AnyCall::Admin(call)),
-        (_, [_, ..]) => Err(unexpected_bytes()),
-    }
+        (ExtendedKind::Lease(query), []) => Rpc::Lease(query),
+        (ExtendedKind::WatchProgress, []) => Rpc::WatchProgress,
+        (ExtendedKind::EndWatch, []) => Rpc::EndWatch,
+        (ExtendedKind::Outcome(write_id), []) => Rpc::Outcome(write_id),
+        (ExtendedKind::Time, []) => Rpc::Time,
+        (ExtendedKind::Admin(call), []) => Rpc::Admin(call),
+        (_, [_, ..]) => return Err(trailing_bytes()),
+    })
 }
 
-fn unexpected_bytes() -> Error {
-    Error::malformed("bytes behind a request that has none")
+fn trailing_bytes() -> RpcError {
+    RpcError::malformed("trailing bytes after a request")
+}
+
+fn truncated() -> RpcError {
+    RpcError::malformed("a truncated request")
 }
 
 /// Returns the length of a key. A key of 4 GiB does not fit the body either, and that is reported
@@ -334,9 +287,7 @@ fn length(key: &[u8]) -> u32 {
 }
 
 /// Splits raw bytes into a key and a range end.
-fn split_key(raw: &[u8], key_bytes: u32) -> Result<(Vec<u8>, Vec<u8>), Error> {
-    let (key, range_end) = raw
-        .split_at_checked(key_bytes as usize)
-        .ok_or_else(|| Error::malformed("a range shorter than its key"))?;
+fn split_key(raw: &[u8], key_bytes: u32) -> Result<(Vec<u8>, Vec<u8>), RpcError> {
+    let (key, range_end) = raw.split_at_checked(key_bytes as usize).ok_or_else(truncated)?;
     Ok((key.to_vec(), range_end.to_vec()))
 }

@@ -9,105 +9,34 @@ use wire::codec::{self, CodecError};
 use wire::frame::write_frame;
 
 use crate::admin::AdminReply;
-use crate::error::Error;
-use crate::identity::WriteOutcome;
+pub use crate::compat::messages::response::*;
+use crate::error::RpcError;
+use crate::hello::TYPED_ERRORS_SINCE_VERSION;
 use crate::ids::{LeaseId, Revision};
 use crate::lease::{self, LeaseReply};
 use crate::reply::{
-    AnyReply, BackupPiece, CompactReply, DeleteReply, DigestsReply, DiskState, Header, KeyValue,
-    PutReply, RangeReply, Reply, Sending, StatusReply,
+    BackupPiece, CompactReply, DeleteReply, DigestsReply, DiskState, Header, KeyValue, PutReply,
+    RangeReply, RpcReply, Sending, StatusReply,
 };
 use crate::transaction::{MAX_DEPTH, OperationReply, TransactionReply};
 use crate::watch::{Event, EventKind, WatchEnd, WatchReply};
+use crate::write_id::WriteOutcome;
 
-/// Frame from a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Response {
-    /// The request succeeded.
-    Done {
-        /// The request's id.
-        id: u64,
-        /// Origin of the answer and revision of the store.
-        header: Header,
-        /// The answer.
-        reply: Reply,
-    },
-    /// The request failed. [`Error::outcome`] tells whether it may have taken effect.
-    Failed {
-        /// The request's id.
-        id: u64,
-        /// The reason.
-        error: Error,
-    },
-    /// The server closes the connection. Waiting requests get no answer. If the reason is
-    /// [`Error::ShuttingDown`], the server has not accepted them, and it is safe to send them to
-    /// another node.
-    Closing {
-        /// The reason.
-        error: Error,
-    },
-}
+/// The result of a request.
+pub type RpcResult = Result<(Header, RpcReply), RpcError>;
 
-/// Frame from a server, of any protocol version.
+/// One frame from a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum AnyResponse {
-    /// A frame that protocol version 3 has.
-    Response(Response),
-    /// The request was a transaction, and it was carried out.
-    Transaction {
-        /// The request's id.
-        id: u64,
-        /// Origin of the answer and revision of the store.
-        header: Header,
-        /// The answer.
-        reply: TransactionReply,
-    },
-    /// The request was about leases, and it succeeded.
-    Lease {
-        /// The request's id.
-        id: u64,
-        /// Origin of the answer and revision of the store.
-        header: Header,
-        /// The answer.
-        reply: LeaseReply,
-    },
-    /// The outcome of a write with an identity, where no other answer tells it.
-    Outcome {
-        /// The request's id.
-        id: u64,
-        /// Origin of the answer and revision of the store.
-        header: Header,
-        /// The answer.
-        outcome: WriteOutcome,
-    },
-    /// The time of the store's clock.
-    Time {
-        /// The request's id.
-        id: u64,
-        /// Origin of the answer and revision of the store.
-        header: Header,
-        /// The time in milliseconds. `None` if the cluster does not support identities yet.
-        millis: Option<u64>,
-    },
-    /// One of the answers to a watch.
-    Watch {
-        /// The id of the request that created the watch.
-        id: u64,
-        /// Origin of the answer, and the revision up to which the watch has reported all changes.
-        header: Header,
-        /// The answer.
-        reply: WatchReply,
-    },
-    /// The request was one of an operator, and it succeeded.
-    Admin {
-        /// The request's id.
-        id: u64,
-        /// Origin of the answer and revision of the store.
-        header: Header,
-        /// The answer.
-        reply: Box<AdminReply>,
-    },
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum RpcResponse {
+    /// Request `id` succeeded. A watch gets many of these.
+    Done { id: u64, header: Header, reply: RpcReply },
+    /// Request `id` failed. [`RpcError::outcome`] tells whether it may have taken effect.
+    Failed { id: u64, error: RpcError },
+    /// The server is closing the connection, and requests in flight get no response. If the reason
+    /// is [`RpcError::ShuttingDown`], it has not accepted them, so they are safe to retry.
+    Closing { error: RpcError },
 }
 
 /// Metadata before the raw bytes. The order of the variants and fields is the format.
@@ -120,10 +49,10 @@ enum Meta<'a> {
     },
     Failed {
         id: u64,
-        error: Cow<'a, Error>,
+        error: Cow<'a, RpcError>,
     },
     Closing {
-        error: Cow<'a, Error>,
+        error: Cow<'a, RpcError>,
     },
     /// The answers to the operations of a nested transaction follow its own one, so that decoding
     /// needs little stack.
@@ -176,13 +105,11 @@ struct EventBody {
     prev: Option<Pair>,
 }
 
-/// The same for a [`Response`]. Without transactions, whose answers are lists, it is encoded and
-/// dropped with fewer instructions.
+/// The first variant of [`Meta`] alone. Puts and gets are encoded and dropped with fewer
+/// instructions this way.
 #[derive(Serialize)]
-enum ResponseMeta<'a> {
+enum PlainMeta<'a> {
     Done { id: u64, header: Header, body: Body<'a> },
-    Failed { id: u64, error: Cow<'a, Error> },
-    Closing { error: Cow<'a, Error> },
 }
 
 /// Metadata of a reply. The raw bytes after it are the key and the value of each pair, then the
@@ -221,6 +148,7 @@ enum Body<'a> {
         succeeded: bool,
         replies: u32,
     },
+    Applied,
 }
 
 /// Status with the snapshots that a node sends. Boxed, because it is rare and would make the other
@@ -243,192 +171,143 @@ struct Pair {
     lease: Option<LeaseId>,
 }
 
-impl Response {
-    /// Appends the frame to `out`.
-    ///
-    /// # Errors
-    ///
-    /// If the answer is above the codec's limit, which never happens within
-    /// [`Limits`](crate::Limits). `out` is unchanged then.
-    pub fn write(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        let mut raw = Vec::new();
-        let meta = match self {
-            Self::Done { id, header, reply } => {
-                ResponseMeta::Done { id: *id, header: *header, body: body(reply, &mut raw) }
-            }
-            Self::Failed { id, error } => {
-                ResponseMeta::Failed { id: *id, error: Cow::Borrowed(error) }
-            }
-            Self::Closing { error } => ResponseMeta::Closing { error: Cow::Borrowed(error) },
-        };
-        write_frame(out, &meta, &raw)
-    }
-
-    /// Decodes an answer from the body of a frame.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Malformed`].
-    pub fn decode(body: &[u8]) -> Result<Self, Error> {
-        let (meta, raw): (Meta<'static>, _) = codec::decode(body)?;
-        let mut raw = Raw(raw);
-        let response = match meta {
-            Meta::Done { id, header, body } => Self::Done { id, header, reply: raw.reply(body)? },
-            Meta::Failed { id, error } => Self::Failed { id, error: error.into_owned() },
-            Meta::Closing { error } => Self::Closing { error: error.into_owned() },
-            _ => return Err(Error::malformed("an answer of a later version")),
-        };
-        raw.end().map(|()| response)
-    }
-}
-
-impl AnyResponse {
-    /// Creates the answer to a successful request.
-    pub fn done(id: u64, header: Header, reply: AnyReply) -> Self {
-        match reply {
-            AnyReply::Reply(reply) => Self::Response(Response::Done { id, header, reply }),
-            AnyReply::Transaction(reply) => Self::Transaction { id, header, reply },
-            AnyReply::Lease(reply) => Self::Lease { id, header, reply },
-            AnyReply::Outcome(outcome) => Self::Outcome { id, header, outcome },
-            AnyReply::Time(millis) => Self::Time { id, header, millis },
-            AnyReply::Admin(reply) => Self::Admin { id, header, reply },
+impl RpcResponse {
+    /// Creates the response to request `id`.
+    pub fn new(id: u64, result: RpcResult) -> Self {
+        match result {
+            Ok((header, reply)) => Self::Done { id, header, reply },
+            Err(error) => Self::Failed { id, error },
         }
     }
 
-    /// Returns the answer, or the error of a request that has failed.
-    ///
-    /// # Errors
-    ///
-    /// That error, or the reason why the connection closes.
-    pub fn into_result(self) -> Result<(Header, AnyReply), Error> {
-        Ok(match self {
-            Self::Response(Response::Done { header, reply, .. }) => (header, reply.into()),
-            Self::Response(Response::Failed { error, .. } | Response::Closing { error }) => {
-                return Err(error);
-            }
-            Self::Transaction { header, reply, .. } => (header, AnyReply::Transaction(reply)),
-            Self::Lease { header, reply, .. } => (header, AnyReply::Lease(reply)),
-            Self::Outcome { header, outcome, .. } => (header, AnyReply::Outcome(outcome)),
-            Self::Time { header, millis, .. } => (header, AnyReply::Time(millis)),
-            Self::Admin { header, reply, .. } => (header, AnyReply::Admin(reply)),
-            Self::Watch { .. } => return Err(Error::malformed("an event instead of an answer")),
-        })
-    }
-
-    /// Returns the id of the request that this answers. `None` if the connection closes.
+    /// Returns the ID of the request, or `None` if the connection is closing.
     pub fn id(&self) -> Option<u64> {
         match self {
-            Self::Response(Response::Done { id, .. } | Response::Failed { id, .. })
-            | Self::Transaction { id, .. }
-            | Self::Lease { id, .. }
-            | Self::Outcome { id, .. }
-            | Self::Time { id, .. }
-            | Self::Watch { id, .. }
-            | Self::Admin { id, .. } => Some(*id),
-            Self::Response(Response::Closing { .. }) => None,
+            Self::Done { id, .. } | Self::Failed { id, .. } => Some(*id),
+            Self::Closing { .. } => None,
         }
+    }
+
+    /// Returns the result of the request.
+    ///
+    /// # Errors
+    ///
+    /// The error of the request, or the reason why the connection is closing.
+    pub fn into_result(self) -> RpcResult {
+        match self {
+            Self::Done { header, reply, .. } => Ok((header, reply)),
+            Self::Failed { error, .. } | Self::Closing { error } => Err(error),
+        }
+    }
+
+    /// Converts the response to a form that a client of this protocol version can decode.
+    #[must_use]
+    #[inline]
+    pub fn for_version(mut self, version: u16) -> Self {
+        match &mut self {
+            _ if version >= TYPED_ERRORS_SINCE_VERSION => {}
+            Self::Done { reply: RpcReply::Status(status), .. } => status.node.restrict_to(version),
+            Self::Done { reply: reply @ RpcReply::Applied, .. } => {
+                *reply = RpcReply::Compact(CompactReply::default());
+            }
+            // A client sends only requests whose other replies it knows.
+            Self::Done { .. } => {}
+            Self::Failed { error, .. } | Self::Closing { error } => {
+                *error = error.clone().for_version(version);
+            }
+        }
+        self
     }
 
     /// Appends the frame to `out`.
     ///
     /// # Errors
     ///
-    /// As [`Response::write`].
+    /// Fails, and leaves `out` unchanged, if the metadata exceeds the codec's limit. That cannot
+    /// happen within the [`Limits`](crate::Limits).
     pub fn write(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        match self {
-            Self::Response(response) => response.write(out),
-            Self::Transaction { id, header, reply } => {
-                let (mut replies, mut raw) = (Vec::new(), Vec::new());
-                transaction_bodies(reply, &mut replies, &mut raw);
-                write_frame(out, &Meta::Transaction { id: *id, header: *header, replies }, &raw)
+        let mut raw = Vec::new();
+        let meta = match *self {
+            Self::Done { id, header, ref reply } => {
+                let body = match reply {
+                    RpcReply::Put(put) => put_body(put, &mut raw),
+                    RpcReply::Range(range) => range_body(range, &mut raw),
+                    _ => return write_frame(out, &meta(id, header, reply, &mut raw), &raw),
+                };
+                return write_frame(out, &PlainMeta::Done { id, header, body }, &raw);
             }
-            Self::Lease { id, header, reply } => {
-                let mut raw = Vec::new();
-                let body = lease_body(reply, &mut raw);
-                write_frame(out, &Meta::Lease { id: *id, header: *header, body }, &raw)
-            }
-            Self::Outcome { id, header, outcome } => write_frame(
-                out,
-                &Meta::Outcome { id: *id, header: *header, outcome: *outcome },
-                &[],
-            ),
-            Self::Time { id, header, millis } => {
-                write_frame(out, &Meta::Time { id: *id, header: *header, millis: *millis }, &[])
-            }
-            Self::Watch { id, header, reply } => {
-                let mut raw = Vec::new();
-                let body = watch_body(reply, &mut raw);
-                write_frame(out, &Meta::Watch { id: *id, header: *header, body }, &raw)
-            }
-            Self::Admin { id, header, reply } => {
-                let meta = Meta::Admin { id: *id, header: *header, reply: reply.clone() };
-                write_frame(out, &meta, &[])
-            }
-        }
+            Self::Failed { id, ref error } => Meta::Failed { id, error: Cow::Borrowed(error) },
+            Self::Closing { ref error } => Meta::Closing { error: Cow::Borrowed(error) },
+        };
+        write_frame(out, &meta, &[])
     }
 
-    /// Decodes an answer from the body of a frame.
+    /// Decodes a response from the body of a frame.
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`].
-    pub fn decode(body: &[u8]) -> Result<Self, Error> {
+    /// [`RpcError::Malformed`].
+    pub fn decode(body: &[u8]) -> Result<Self, RpcError> {
         let (meta, raw): (Meta<'static>, _) = codec::decode(body)?;
         let mut raw = Raw(raw);
+        let done = |id, header, reply| Self::Done { id, header, reply };
         let response = match meta {
+            Meta::Done { id, header, body } => done(id, header, raw.reply(body)?),
+            Meta::Failed { id, error } => Self::Failed { id, error: error.into_owned().typed() },
+            Meta::Closing { error } => Self::Closing { error: error.into_owned().typed() },
             Meta::Transaction { id, header, replies } => {
                 let mut replies = replies.into_iter();
-                let reply = match raw.operation(&mut replies, 0)? {
-                    OperationReply::Transaction(reply) if replies.len() == 0 => reply,
+                match raw.operation(&mut replies, 0)? {
+                    OperationReply::Transaction(reply) if replies.len() == 0 => {
+                        done(id, header, RpcReply::Transaction(reply))
+                    }
                     _ => return Err(misplaced()),
-                };
-                Self::Transaction { id, header, reply }
+                }
             }
-            Meta::Lease { id, header, body } => Self::Lease { id, header, reply: raw.lease(body)? },
-            Meta::Watch { id, header, body } => Self::Watch { id, header, reply: raw.watch(body)? },
-            Meta::Outcome { id, header, outcome } => Self::Outcome { id, header, outcome },
-            Meta::Time { id, header, millis } => Self::Time { id, header, millis },
-            Meta::Admin { id, header, reply } => Self::Admin { id, header, reply },
-            _ => return Response::decode(body).map(Self::Response),
+            Meta::Lease { id, header, body } => done(id, header, RpcReply::Lease(raw.lease(body)?)),
+            Meta::Watch { id, header, body } => done(id, header, RpcReply::Watch(raw.watch(body)?)),
+            Meta::Outcome { id, header, outcome } => done(id, header, RpcReply::Outcome(outcome)),
+            Meta::Time { id, header, millis } => done(id, header, RpcReply::Time(millis)),
+            Meta::Admin { id, header, reply } => done(id, header, RpcReply::Admin(reply)),
         };
         raw.end().map(|()| response)
-    }
-}
-
-impl AnyResponse {
-    /// Creates an answer to a watch.
-    pub const fn watch(id: u64, header: Header, reply: WatchReply) -> Self {
-        Self::Watch { id, header, reply }
-    }
-}
-
-impl From<Response> for AnyResponse {
-    fn from(response: Response) -> Self {
-        Self::Response(response)
     }
 }
 
 /// Returns the metadata of a reply, and appends its keys and values to `raw`.
-fn body<'a>(reply: &'a Reply, raw: &mut Vec<&'a [u8]>) -> Body<'a> {
+#[inline(never)]
+fn meta<'a>(id: u64, header: Header, reply: &'a RpcReply, raw: &mut Vec<&'a [u8]>) -> Meta<'a> {
+    let done = |body| Meta::Done { id, header, body };
     match reply {
-        Reply::Put(put) => put_body(put, raw),
-        Reply::Delete(delete) => delete_body(delete, raw),
-        Reply::Range(range) => range_body(range, raw),
-        Reply::Status(status) => match (&*status.node.sending, status.node.disk) {
+        RpcReply::Put(put) => done(put_body(put, raw)),
+        RpcReply::Delete(delete) => done(delete_body(delete, raw)),
+        RpcReply::Range(range) => done(range_body(range, raw)),
+        RpcReply::Status(status) => done(match (&*status.node.sending, status.node.disk) {
             ([], DiskState::Fine) => Body::Status(Cow::Borrowed(status)),
             ([], disk) => Body::StatusWithDisk(Cow::Borrowed(status), disk),
             (sending, disk) => {
                 let (status, sending) = (Cow::Borrowed(status), Cow::Borrowed(sending));
                 Body::Sending(Box::new(SendingStatus { status, disk, sending }))
             }
-        },
-        Reply::Compact(compact) => Body::Compact(*compact),
-        Reply::Backup(piece) => {
+        }),
+        RpcReply::Compact(compact) => done(Body::Compact(*compact)),
+        RpcReply::Applied => done(Body::Applied),
+        RpcReply::Backup(piece) => {
             raw.push(&piece.bytes);
-            let BackupPiece { ref bytes, is_last, done, total } = *piece;
-            Body::Backup { bytes: length(bytes), is_last, done, total }
+            let (bytes, BackupPiece { is_last, total, .. }) = (length(&piece.bytes), piece);
+            done(Body::Backup { bytes, is_last: *is_last, done: piece.done, total: *total })
         }
-        Reply::Digests(digests) => Body::Digests(Cow::Borrowed(digests)),
+        RpcReply::Digests(digests) => done(Body::Digests(Cow::Borrowed(digests))),
+        RpcReply::Transaction(reply) => {
+            let mut replies = Vec::new();
+            transaction_bodies(reply, &mut replies, raw);
+            Meta::Transaction { id, header, replies }
+        }
+        RpcReply::Lease(reply) => Meta::Lease { id, header, body: lease_body(reply, raw) },
+        RpcReply::Watch(reply) => Meta::Watch { id, header, body: watch_body(reply, raw) },
+        RpcReply::Outcome(outcome) => Meta::Outcome { id, header, outcome: *outcome },
+        RpcReply::Time(millis) => Meta::Time { id, header, millis: *millis },
+        RpcReply::Admin(reply) => Meta::Admin { id, header, reply: reply.clone() },
     }
 }
 
@@ -506,8 +385,8 @@ fn watch_body<'a>(reply: &'a WatchReply, raw: &mut Vec<&'a [u8]>) -> WatchBody {
     }
 }
 
-fn misplaced() -> Error {
-    Error::malformed("an answer whose parts do not match their counts")
+fn misplaced() -> RpcError {
+    RpcError::malformed("an answer whose parts do not match their counts")
 }
 
 fn pair<'a>(kv: &'a KeyValue, raw: &mut Vec<&'a [u8]>) -> Pair {
@@ -531,15 +410,15 @@ fn length(bytes: &[u8]) -> u32 {
 struct Raw<'a>(&'a [u8]);
 
 impl<'a> Raw<'a> {
-    fn reply(&mut self, body: Body<'_>) -> Result<Reply, Error> {
+    fn reply(&mut self, body: Body<'_>) -> Result<RpcReply, RpcError> {
         Ok(match body {
-            Body::Put { prev } => {
-                Reply::Put(PutReply { prev: prev.map(|pair| self.key_value(&pair)).transpose()? })
-            }
+            Body::Put { prev } => RpcReply::Put(PutReply {
+                prev: prev.map(|pair| self.key_value(&pair)).transpose()?,
+            }),
             Body::Delete { deleted, prev } => {
-                Reply::Delete(DeleteReply { deleted, prev: self.key_values(&prev)? })
+                RpcReply::Delete(DeleteReply { deleted, prev: self.key_values(&prev)? })
             }
-            Body::Range { pairs, count, more, next_key_bytes } => Reply::Range(RangeReply {
+            Body::Range { pairs, count, more, next_key_bytes } => RpcReply::Range(RangeReply {
                 kvs: self.key_values(&pairs)?,
                 count,
                 more,
@@ -548,31 +427,32 @@ impl<'a> Raw<'a> {
                     None => None,
                 },
             }),
-            Body::Status(status) => Reply::Status(status.into_owned()),
+            Body::Status(status) => RpcReply::Status(status.into_owned()),
             Body::StatusWithDisk(_, DiskState::Fine) => {
-                return Err(Error::malformed("trouble with a disk that is fine"));
+                return Err(RpcError::malformed("trouble with a disk that is fine"));
             }
             Body::StatusWithDisk(status, disk) => {
                 let mut status = status.into_owned();
                 status.node.disk = disk;
-                Reply::Status(status)
+                RpcReply::Status(status)
             }
             Body::Sending(status) if status.sending.is_empty() => {
-                return Err(Error::malformed("snapshots on their way, and none of them"));
+                return Err(RpcError::malformed("snapshots on their way, and none of them"));
             }
             Body::Sending(status) => {
                 let SendingStatus { status, disk, sending } = *status;
                 let mut status = status.into_owned();
                 status.node.disk = disk;
                 status.node.sending = sending.into_owned();
-                Reply::Status(status)
+                RpcReply::Status(status)
             }
-            Body::Compact(compact) => Reply::Compact(compact),
+            Body::Compact(compact) => RpcReply::Compact(compact),
             Body::Backup { bytes, is_last, done, total } => {
                 let bytes = self.take(bytes)?.into();
-                Reply::Backup(BackupPiece { bytes, is_last, done, total })
+                RpcReply::Backup(BackupPiece { bytes, is_last, done, total })
             }
-            Body::Digests(digests) => Reply::Digests(digests.into_owned()),
+            Body::Digests(digests) => RpcReply::Digests(digests.into_owned()),
+            Body::Applied => RpcReply::Applied,
             Body::Transaction { .. } => return Err(misplaced()),
         })
     }
@@ -582,7 +462,7 @@ impl<'a> Raw<'a> {
         &mut self,
         bodies: &mut vec::IntoIter<Body<'static>>,
         depth: usize,
-    ) -> Result<OperationReply, Error> {
+    ) -> Result<OperationReply, RpcError> {
         match bodies.next().ok_or_else(misplaced)? {
             Body::Transaction { succeeded, replies } if depth < MAX_DEPTH => {
                 let replies = (0..replies).map(|_| self.operation(bodies, depth + 1));
@@ -590,15 +470,15 @@ impl<'a> Raw<'a> {
                 Ok(OperationReply::Transaction(TransactionReply { succeeded, replies }))
             }
             body => match self.reply(body)? {
-                Reply::Put(put) => Ok(OperationReply::Put(put)),
-                Reply::Delete(delete) => Ok(OperationReply::Delete(delete)),
-                Reply::Range(range) => Ok(OperationReply::Range(range)),
+                RpcReply::Put(put) => Ok(OperationReply::Put(put)),
+                RpcReply::Delete(delete) => Ok(OperationReply::Delete(delete)),
+                RpcReply::Range(range) => Ok(OperationReply::Range(range)),
                 _ => Err(misplaced()),
             },
         }
     }
 
-    fn lease(&mut self, body: lease::Body) -> Result<LeaseReply, Error> {
+    fn lease(&mut self, body: lease::Body) -> Result<LeaseReply, RpcError> {
         Ok(match body {
             lease::Body::Granted { id, ttl_millis } => LeaseReply::Granted { id, ttl_millis },
             lease::Body::Exists { id } => LeaseReply::Exists { id },
@@ -606,7 +486,7 @@ impl<'a> Raw<'a> {
             lease::Body::Revoked { deleted } => LeaseReply::Revoked { deleted },
             lease::Body::Remaining { granted_millis, remaining_millis, key_bytes, more } => {
                 let keys = key_bytes.into_iter().map(|bytes| Ok(self.take(bytes)?.into()));
-                let keys = keys.collect::<Result<_, Error>>()?;
+                let keys = keys.collect::<Result<_, RpcError>>()?;
                 LeaseReply::Remaining { granted_millis, remaining_millis, keys, more }
             }
             lease::Body::Unknown => LeaseReply::Unknown,
@@ -614,7 +494,7 @@ impl<'a> Raw<'a> {
         })
     }
 
-    fn watch(&mut self, body: WatchBody) -> Result<WatchReply, Error> {
+    fn watch(&mut self, body: WatchBody) -> Result<WatchReply, RpcError> {
         Ok(match body {
             WatchBody::Created => WatchReply::Created,
             WatchBody::Events { events, continues } => {
@@ -623,7 +503,7 @@ impl<'a> Raw<'a> {
                     let prev = prev.map(|pair| self.key_value(&pair)).transpose()?;
                     Ok(Event { kind, kv, prev })
                 };
-                let events = events.into_iter().map(event).collect::<Result<_, Error>>()?;
+                let events = events.into_iter().map(event).collect::<Result<_, RpcError>>()?;
                 WatchReply::Events { events, continues }
             }
             WatchBody::Progress => WatchReply::Progress,
@@ -631,18 +511,18 @@ impl<'a> Raw<'a> {
         })
     }
 
-    fn end(&self) -> Result<(), Error> {
+    fn end(&self) -> Result<(), RpcError> {
         match self.0 {
             [] => Ok(()),
-            rest => Err(Error::malformed(format!("{} bytes behind an answer", rest.len()))),
+            rest => Err(RpcError::malformed(format!("{} bytes behind an answer", rest.len()))),
         }
     }
 
-    fn key_values(&mut self, pairs: &[Pair]) -> Result<Vec<KeyValue>, Error> {
+    fn key_values(&mut self, pairs: &[Pair]) -> Result<Vec<KeyValue>, RpcError> {
         pairs.iter().map(|pair| self.key_value(pair)).collect()
     }
 
-    fn key_value(&mut self, pair: &Pair) -> Result<KeyValue, Error> {
+    fn key_value(&mut self, pair: &Pair) -> Result<KeyValue, RpcError> {
         Ok(KeyValue {
             key: self.take(pair.key_bytes)?.into(),
             value: self.take(pair.value_bytes)?.into(),
@@ -653,11 +533,11 @@ impl<'a> Raw<'a> {
         })
     }
 
-    fn take(&mut self, bytes: u32) -> Result<&'a [u8], Error> {
+    fn take(&mut self, bytes: u32) -> Result<&'a [u8], RpcError> {
         let (taken, rest) = self
             .0
             .split_at_checked(bytes as usize)
-            .ok_or_else(|| Error::malformed("an answer shorter than its keys and values"))?;
+            .ok_or_else(|| RpcError::malformed("an answer shorter than its keys and values"))?;
         self.0 = rest;
         Ok(taken)
     }

@@ -130,16 +130,6 @@ impl Setting {
             Self::KeepSize | Self::MaxAnswerMemory => Some(1 << 30),
         }
     }
-
-    /// Builds the error for a request beyond this setting, whose value is `limit`. `excess` says
-    /// what is too much, and `remedy` what the client can do by itself.
-    pub fn exceeded(self, limit: u64, excess: &str, remedy: &str) -> Error {
-        let reason = format!(
-            "{excess}, above the limit of {limit}: {remedy}, or raise the limit with 'kv-cli \
-             config set {self}'"
-        );
-        Error::InvalidOptions { reason }
-    }
 }
 
 impl fmt::Display for Setting {

@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use crate::command::{Command, Delete, LeaseChange, Put};
-use crate::error::Error;
+use crate::error::{Error, LimitKind, RpcError};
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 use crate::range::{Range, RangeOptions};
-use crate::rejection::Rejection;
 use crate::reply::{DeleteReply, PutReply, RangeReply};
 use crate::span::Span;
 
@@ -440,7 +439,7 @@ impl<'a> Transaction<'a> {
         let mut steps = 0;
         self.check_steps(limits, 1, &mut steps)?;
         if steps > MAX_STEPS {
-            return Err(Rejection::TooManySteps { count: steps, limit: MAX_STEPS }.into());
+            return Err(LimitKind::TxnSteps.exceeded(steps as u64, MAX_STEPS as u64).into());
         }
         self.check_duplicates()
     }
@@ -454,11 +453,11 @@ impl<'a> Transaction<'a> {
     pub fn check_operations(&self, limit: u64) -> Result<(), Error> {
         let count = self.compare.len();
         if count as u64 > limit {
-            return Err(Rejection::TooManyComparisons { count, limit }.into());
+            return Err(LimitKind::TxnComparisons.exceeded(count as u64, limit).into());
         }
         let count = self.then.len().max(self.otherwise.len());
         if count as u64 > limit {
-            return Err(Rejection::TooManyOperations { count, limit }.into());
+            return Err(LimitKind::TxnOperations.exceeded(count as u64, limit).into());
         }
         self.then.iter().chain(&self.otherwise).try_for_each(|operation| match operation {
             Operation::Transaction(nested) => nested.check_operations(limit),
@@ -518,7 +517,7 @@ impl<'a> Transaction<'a> {
     /// Checks each comparison and operation by itself, and adds their number to `steps`.
     fn check_steps(&self, limits: &Limits, depth: usize, steps: &mut usize) -> Result<(), Error> {
         if depth > MAX_DEPTH {
-            return Err(Rejection::TooDeep { depth, limit: MAX_DEPTH }.into());
+            return Err(LimitKind::TxnDepth.exceeded(depth as u64, MAX_DEPTH as u64).into());
         }
         *steps += self.compare.len() + self.then.len() + self.otherwise.len();
         for Compare { key, range_end, target, .. } in &self.compare {
@@ -619,7 +618,7 @@ fn check_no_key_twice(written: &mut [Written<'_>]) -> Result<(), Error> {
             let is_deleted = deleted.is_some_and(|deleted| deleted.end >= it.end);
             let is_put = last_put.is_some_and(|last| last.first == it.first && last.at != it.at);
             if is_deleted || is_put {
-                return Err(Rejection::ChangedTwice { key: it.first }.into());
+                return Err(duplicate_key(it.first).into());
             }
             last_put = Some(*it);
         } else if longest.is_none_or(|longest| it.end > longest.end) {
@@ -634,6 +633,15 @@ fn check_no_key_twice(written: &mut [Written<'_>]) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+#[cold]
+fn duplicate_key(key: &[u8]) -> RpcError {
+    // The error is replicated, so neither this length nor the escaping may change.
+    const SHOWN_BYTES: usize = 64;
+    let shown = key[..key.len().min(SHOWN_BYTES)].escape_ascii();
+    let more = if key.len() > SHOWN_BYTES { "..." } else { "" };
+    RpcError::DuplicateKey { key: format!("{shown}{more}") }
 }
 
 fn length<T>(items: &[T]) -> u32 {
@@ -651,7 +659,7 @@ impl<'a> StepReader<'a> {
     fn transaction(&mut self, counts: [u32; 3], depth: usize) -> Result<Transaction<'a>, Error> {
         // Checked here as well, because every level needs stack.
         if depth > MAX_DEPTH {
-            return Err(Rejection::TooDeep { depth, limit: MAX_DEPTH }.into());
+            return Err(LimitKind::TxnDepth.exceeded(depth as u64, MAX_DEPTH as u64).into());
         }
         let [compare, then, otherwise] = counts;
         // No count allocates memory before its steps are there.

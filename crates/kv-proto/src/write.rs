@@ -7,9 +7,9 @@ use crate::lease::{self, LeaseCommand};
 use crate::limits::Limits;
 use crate::transaction::{self, Transaction};
 
-/// A write: the content of a [`Call::Write`](crate::Call::Write).
+/// A write: the content of a [`Rpc::Write`](crate::Rpc::Write).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Write<'a> {
     /// A put, a delete or a compaction.
     Command(Command<'a>),
@@ -31,7 +31,7 @@ impl<'a> Write<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
         match bytes.first() {
             Some(&(transaction::FORMAT | lease::FORMAT | import::FORMAT)) => {
-                Self::decode_later(bytes)
+                Self::decode_other(bytes)
             }
             _ => Command::decode(bytes).map(Self::Command),
         }
@@ -39,7 +39,7 @@ impl<'a> Write<'a> {
 
     /// Kept apart, so that puts do not carry its code.
     #[inline(never)]
-    fn decode_later(bytes: &'a [u8]) -> Result<Self, Error> {
+    fn decode_other(bytes: &'a [u8]) -> Result<Self, Error> {
         match bytes.first() {
             Some(&lease::FORMAT) => LeaseCommand::decode(bytes).map(Self::Lease),
             Some(&import::FORMAT) => Import::decode(bytes).map(Self::Import),
@@ -77,10 +77,10 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Returns whether an [`Identity`](crate::Identity) can make sure that the write is applied at
+    /// Returns whether an [`WriteId`](crate::WriteId) can make sure that the write is applied at
     /// most once. It cannot if another copy does no harm, or if the answer may differ between
     /// nodes: for compactions, renewals, imports, and transactions that change nothing.
-    pub fn can_have_identity(&self) -> bool {
+    pub fn can_have_id(&self) -> bool {
         match self {
             Self::Command(command) => !matches!(command, Command::Compact(_)),
             Self::Transaction(transaction) => !transaction.is_read_only(),

@@ -114,16 +114,16 @@ fn a_welcome_ends_with_the_timeline_since_version_6() {
 
 #[test]
 fn a_forwarded_request_follows_its_caller() {
-    use kv_proto::{AnyCall, AnyRequest, Forward};
+    use kv_proto::{Forward, Rpc, RpcRequest};
     let mut forward = Forward::new(b"(a request)");
     forward.caller = b"me";
-    let (request, mut frame) = (AnyRequest::new(258, 5_000, AnyCall::Forward(forward)), Vec::new());
+    let (request, mut frame) = (RpcRequest::new(258, 5_000, Rpc::Forward(forward)), Vec::new());
     request.write(&mut frame).expect("the request is short");
     expect(
         &frame[HEADER_BYTES..],
         "0201000000000000 88130000 05000000 09000000 02000000 6d65 2861207265717565737429",
     );
-    assert_eq!(AnyRequest::decode(&frame[HEADER_BYTES..]), Ok(request));
+    assert_eq!(RpcRequest::decode(&frame[HEADER_BYTES..]), Ok(request));
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn every_error_is_one_sentence() {
 fn a_redirect_names_the_leader_and_its_address() {
     assert_eq!(
         one_of_each()[1].to_string(),
-        "only the leader takes writes: send them to node 2 at 127.0.0.1:9081"
+        "not the leader: send writes to node 2 at 127.0.0.1:9081"
     );
 }
 

@@ -17,6 +17,7 @@
 //! * `startup` opens the data directory and restores the node's state.
 //! * `state` owns the store: the apply thread, the readers and backups.
 //! * `clients` serves the native protocol, for clients and for other nodes.
+//! * `admission` is the one way in: it checks the rights and limits of every request.
 //! * `watches` streams changes to the clients that watch them.
 //! * `maintenance` runs periodic tasks: digest comparison and compaction.
 //! * `snapshots` sends and receives Raft snapshots.
@@ -35,6 +36,7 @@
 //! This crate does not implement the rules of Raft (`raft-core`), the meaning of commands
 //! (`kv-store`), or any format (`wire`, `kv-proto`, `raft-storage`, `raft-net-tcp`).
 
+mod admission;
 mod clients;
 mod cluster;
 mod config;

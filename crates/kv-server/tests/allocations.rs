@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use allocation_counter::measure;
 use kv_proto::{
-    AnyResponse, Call, Command, FrameReader, Header, Limits, OLDEST_PROTOCOL_VERSION, Put, Request,
+    Caller, Command, FrameReader, Header, Limits, OLDEST_PROTOCOL_VERSION, Put, Rpc, RpcRequest,
+    RpcResponse,
 };
 use kv_server::testing::{
-    ApplyWork, Effect, Event, KvApplication, MemberAddresses, Members, Replica, Reply, RequestId,
-    parse,
+    Admitted, ApplyWork, Effect, Event, KvApplication, MemberAddresses, Members, Operation,
+    Replica, Reply, RequestId, admit,
 };
 use kv_store::{Applied, Position, Store};
 use raft_core::{
@@ -143,7 +144,11 @@ impl Cluster {
         while !arriving.is_empty() {
             self.client.fill(&mut arriving).unwrap();
             while let Some(body) = self.client.next_frame().unwrap() {
-                requests.push(parse(7, body, &Limits::default()).expect("a put"));
+                let operation = Operation::Rpc(7, RpcRequest::decode(body).expect("a request"));
+                match admit(Caller::Local, operation, &Limits::default()) {
+                    Ok(Admitted::Request(request)) => requests.push(request),
+                    other => panic!("{other:?}"),
+                }
             }
         }
         requests
@@ -241,9 +246,8 @@ impl Cluster {
     fn answer(&mut self, replies: Vec<Reply>) {
         for Reply { request_id, result } in replies {
             let (header, reply) = result.expect("every put is done");
-            let reply = reply.for_version(OLDEST_PROTOCOL_VERSION);
-            let done = AnyResponse::done(request_id.request, header, reply);
-            done.write(&mut self.unsent).unwrap();
+            let done = RpcResponse::Done { id: request_id.request, header, reply };
+            done.for_version(OLDEST_PROTOCOL_VERSION).write(&mut self.unsent).unwrap();
             self.answers += 1;
         }
         self.unsent.clear();
@@ -286,6 +290,6 @@ fn apply(store: &mut Store, entry: &Entry) -> Option<Applied> {
 fn ask(id: u64, stream: &mut Vec<u8>) {
     let (key, mut command) = (format!("key/{id:012}"), Vec::new());
     Command::Put(Put::new(key.as_bytes(), &[7; 256])).encode(&mut command).unwrap();
-    let request = Request { id, timeout_millis: 5000, call: Call::Write(&command) };
+    let request = RpcRequest::new(id, 5000, Rpc::Write(&command));
     request.write(stream).unwrap();
 }

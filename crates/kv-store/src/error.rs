@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kv_proto::FEATURE_LEVEL;
-use kv_proto::rejection::Rejection;
 
 use crate::store::Applied;
 
@@ -140,7 +139,7 @@ impl std::error::Error for StoreError {
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// An error for the client. It is the same on all replicas.
-    Refused(kv_proto::Error),
+    Refused(kv_proto::RpcError),
     /// A copy of the write came before, and this is its outcome.
     Repeated(Box<Applied>),
     /// The store of this node cannot continue.
@@ -149,24 +148,24 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// Returns the answer to a read that has failed.
-    pub(crate) fn of_read(self) -> kv_proto::Error {
+    pub(crate) fn of_read(self) -> kv_proto::RpcError {
         match self {
             Self::Refused(error) => error,
-            Self::Broken(error) => kv_proto::Error::Internal { reason: error.to_string() },
-            Self::Repeated(_) => kv_proto::Error::malformed("a read with an identity"),
+            Self::Broken(error) => kv_proto::RpcError::Internal { reason: error.to_string() },
+            Self::Repeated(_) => kv_proto::RpcError::malformed("a read with an identity"),
         }
+    }
+}
+
+impl From<kv_proto::RpcError> for Failure {
+    fn from(error: kv_proto::RpcError) -> Self {
+        Self::Refused(error)
     }
 }
 
 impl From<kv_proto::Error> for Failure {
     fn from(error: kv_proto::Error) -> Self {
-        Self::Refused(error)
-    }
-}
-
-impl From<Rejection<'_>> for Failure {
-    fn from(rejection: Rejection<'_>) -> Self {
-        Self::Refused(rejection.into())
+        Self::Refused(error.into())
     }
 }
 

@@ -8,8 +8,8 @@ use std::vec;
 
 use kv_proto::span::Span;
 use kv_proto::{
-    AnyReply, ClusterSettings, Command, Error, FEATURE_LEVEL, Limits, LogCommand, MemberCommand,
-    MemberRecords, Reply, Revision, SettingsChange,
+    ClusterSettings, Command, FEATURE_LEVEL, Limits, LogCommand, MemberCommand, MemberRecords,
+    Revision, RpcError, RpcReply, SettingsChange,
 };
 use redb::StorageBackend;
 
@@ -122,7 +122,7 @@ pub struct Applied {
     /// The answer to the write, or the reason why nothing was changed. The result of a
     /// [`ClusterCommand`](kv_proto::ClusterCommand), for which no client waits, is that of a
     /// compaction.
-    pub result: Result<AnyReply, Error>,
+    pub result: Result<RpcReply, RpcError>,
 }
 
 /// The size of the store, for metrics and for people.
@@ -318,11 +318,11 @@ impl Store {
         self.digest.number(outcome_code(&result));
         self.digest.number(self.revision.get());
         self.forget(match &result {
-            Ok(AnyReply::Reply(Reply::Compact(_))) => Links::steps_of_compaction(),
+            Ok(RpcReply::Compact(_) | RpcReply::Applied) => Links::steps_of_compaction(),
             // Every changed key has a record.
             _ => Links::steps(self.next_seq - first_seq),
         });
-        if let Ok(AnyReply::Reply(Reply::Compact(compact))) = &mut result {
+        if let Ok(RpcReply::Compact(compact)) = &mut result {
             compact.overdue = self.links.overdue();
         }
         if let Some(identity) = admitted {
@@ -379,7 +379,7 @@ impl Store {
     }
 
     /// Records a change of the members, as part of the current entry.
-    pub(crate) fn change_members(&mut self, command: MemberCommand) -> Result<(), Error> {
+    pub(crate) fn change_members(&mut self, command: MemberCommand) -> Result<(), RpcError> {
         let mut records = (*self.member_records).clone();
         records.apply(command)?;
         let bytes = records.encode()?;
@@ -397,7 +397,7 @@ impl Store {
     }
 
     /// Changes the settings, as part of the current entry.
-    pub(crate) fn change_settings(&mut self, change: &SettingsChange) -> Result<(), Error> {
+    pub(crate) fn change_settings(&mut self, change: &SettingsChange) -> Result<(), RpcError> {
         let mut settings = self.settings();
         settings.apply(change);
         let bytes = settings.encode()?;
@@ -654,11 +654,11 @@ impl Store {
 }
 
 /// The number of a result in the digest: 0 for success, or the code of the error plus one.
-fn outcome_code(result: &Result<AnyReply, Error>) -> u64 {
+fn outcome_code(result: &Result<RpcReply, RpcError>) -> u64 {
     match result {
         // Replicas may retain different revisions, so this error must not make their digests
         // differ.
-        Ok(_) | Err(Error::Compacted { .. }) => 0,
+        Ok(_) | Err(RpcError::Compacted { .. }) => 0,
         Err(error) => u64::from(error.code()) + 1,
     }
 }

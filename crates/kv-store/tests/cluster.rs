@@ -1,7 +1,7 @@
 //! What the log says about the cluster itself: feature levels, and the timelines of restored
 //! clusters.
 
-use kv_proto::{ClusterCommand, Command, Error, FEATURE_LEVEL, Put, Revision};
+use kv_proto::{ClusterCommand, Command, FEATURE_LEVEL, Put, Revision, RpcError};
 use kv_store::snapshot::Restore;
 use kv_store::{ClusterState, Options, Store, StoreError, Timeline};
 
@@ -103,7 +103,7 @@ fn a_restored_cluster_goes_on_above_the_original_under_a_name_of_its_own() {
     assert_eq!(read(b"a", None), Ok(Some(3)), "pairs keep their revisions");
     assert_eq!(read(b"b", None), Ok(Some(1001)));
     let compacted = read(b"a", Some(Revision::new(3)));
-    assert!(matches!(compacted, Err(Error::Compacted { .. })), "{compacted:?}");
+    assert!(matches!(compacted, Err(RpcError::Compacted { .. })), "{compacted:?}");
 }
 
 /// An original cluster has its name from its members: nothing renames it.

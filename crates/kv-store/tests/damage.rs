@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use kv_proto::{Command, Error, Put, Range};
+use kv_proto::{Command, Put, Range, RpcError};
 use kv_store::{Options, Store, StoreError};
 
 use crate::support::sim_disk::{Dice, SimDisk};
@@ -128,7 +128,7 @@ fn a_value_damaged_while_the_store_is_open_is_not_returned() {
     for index in 1..=3_000_u64 {
         match store.range(&Range::key(index.to_be_bytes().as_slice())) {
             Ok(reply) => assert_eq!(*reply.kvs[0].value, value),
-            Err(Error::Internal { reason }) => {
+            Err(RpcError::Internal { reason }) => {
                 assert!(reason.contains("is damaged"), "{reason}");
                 bad += 1;
             }
@@ -160,7 +160,9 @@ fn a_page_damaged_while_the_store_is_open_causes_an_error_if_it_is_needed() {
             disk.flip(page * 4096 + place);
             let answer = store.range(&everything);
             match &answer {
-                Err(Error::Internal { reason }) => assert!(reason.contains("damaged"), "{reason}"),
+                Err(RpcError::Internal { reason }) => {
+                    assert!(reason.contains("damaged"), "{reason}");
+                }
                 answer => assert_eq!(*answer, before.range(&everything), "{what}"),
             }
             let outcome = apply_until(&mut store, end).and_then(|()| store.flush());

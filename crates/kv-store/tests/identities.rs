@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_proto::identity::{MAX_UNANSWERED, MAX_VALID_MILLIS};
+use kv_proto::write_id::{MAX_UNANSWERED, MAX_VALID_MILLIS};
 use kv_proto::{
-    AnyReply, Command, Compact, Delete, Error, Identity, LeaseCommand, LeaseId, Put, PutReply,
-    Range, Reply, WriteOutcome,
+    Command, Compact, Delete, LeaseCommand, LeaseId, Put, PutReply, Range, RpcError, RpcReply,
+    WriteId, WriteOutcome,
 };
 use kv_store::Applied;
 
@@ -15,22 +15,22 @@ use crate::support::{Fed, encode};
 
 const MINUTE: u64 = 60_000;
 
-fn identity(client: u64, number: u64) -> Identity {
-    Identity::new(client, number, 1, MAX_VALID_MILLIS)
+fn identity(client: u64, number: u64) -> WriteId {
+    WriteId::new(client, number, 1, MAX_VALID_MILLIS)
 }
 
 impl Fed {
-    fn write(&mut self, identity: Identity, command: Command<'_>) -> Applied {
+    fn write(&mut self, identity: WriteId, command: Command<'_>) -> Applied {
         let mut bytes = Vec::new();
         identity.enclose(&encode(&command), &mut bytes).expect("it is short");
         self.apply_bytes(&bytes)
     }
 
-    fn put_as(&mut self, identity: Identity, value: &[u8]) -> Applied {
+    fn put_as(&mut self, identity: WriteId, value: &[u8]) -> Applied {
         self.write(identity, Command::Put(Put::new(b"key", value)))
     }
 
-    fn ask(&mut self, identity: Identity) -> Applied {
+    fn ask(&mut self, identity: WriteId) -> Applied {
         let mut bytes = Vec::new();
         identity.encode_question(&mut bytes).expect("it is short");
         self.apply_bytes(&bytes)
@@ -42,7 +42,7 @@ impl Fed {
 }
 
 fn is(applied: &Applied, outcome: WriteOutcome) -> bool {
-    applied.result == Ok(AnyReply::Outcome(outcome))
+    applied.result == Ok(RpcReply::Outcome(outcome))
 }
 
 #[test]
@@ -58,9 +58,9 @@ fn rule_33_copies_of_a_write_get_the_answer_of_the_first_one() {
     assert_eq!(fed.get("key").map(|kv| kv.value.to_vec()), Some(b"newer".to_vec()));
     // An error is an outcome, too: the key that was missing may be there now.
     let keep = Command::Put(Put { value: None, ..Put::new(b"other", b"") });
-    assert_eq!(fed.write(identity(7, 2), keep).result, Err(Error::KeyNotFound));
+    assert_eq!(fed.write(identity(7, 2), keep).result, Err(RpcError::KeyNotFound));
     fed.put("other", "value");
-    assert_eq!(fed.write(identity(7, 2), keep).result, Err(Error::KeyNotFound));
+    assert_eq!(fed.write(identity(7, 2), keep).result, Err(RpcError::KeyNotFound));
 }
 
 #[test]
@@ -76,8 +76,8 @@ fn rule_35_a_write_that_was_not_applied_never_is_once_its_client_knows() {
 fn rule_32_a_write_is_not_applied_after_its_time_or_before_its_client_knows_the_time() {
     let mut fed = Fed::new();
     fed.put("key", "value");
-    let early = Identity::new(7, 1, 1, MAX_VALID_MILLIS + 1);
-    assert!(matches!(fed.put_as(early, b"x").result, Err(Error::InvalidOptions { .. })));
+    let early = WriteId::new(7, 1, 1, MAX_VALID_MILLIS + 1);
+    assert!(matches!(fed.put_as(early, b"x").result, Err(RpcError::InvalidArgument { .. })));
     let first = fed.put_as(identity(7, 1), b"first");
     fed.pass(MAX_VALID_MILLIS + 1);
     assert!(is(&fed.put_as(identity(7, 2), b"late"), WriteOutcome::NotApplied));
@@ -90,12 +90,12 @@ fn rule_34_outcomes_go_when_the_client_has_them_or_when_they_are_old() {
     for number in 1..=3 {
         fed.put_as(identity(7, number), b"value");
     }
-    let third = Identity::new(7, 3, 3, MAX_VALID_MILLIS);
+    let third = WriteId::new(7, 3, 3, MAX_VALID_MILLIS);
     assert!(fed.put_as(third, b"value").result.is_ok());
     assert!(is(&fed.put_as(identity(7, 2), b"late"), WriteOutcome::Forgotten));
     assert!(is(&fed.ask(identity(7, 1)), WriteOutcome::Forgotten));
     fed.pass(11 * MINUTE);
-    assert!(fed.ask(third).result.is_ok_and(|reply| matches!(reply, AnyReply::Reply(_))));
+    assert!(fed.ask(third).result.is_ok_and(|reply| matches!(reply, RpcReply::Put(_))));
     fed.pass(MINUTE);
     assert!(!fed.store.clock().is_awaited, "nothing waits any more");
     for number in [2, 3, 4] {
@@ -112,7 +112,7 @@ fn rule_33_large_answers_lose_their_pairs() {
     fed.put("b", &value);
     let delete = Command::Delete(Delete { key: b"a", range_end: b"z", prev: true });
     let first = fed.write(identity(7, 1), delete);
-    assert!(matches!(&first.result, Ok(AnyReply::Reply(Reply::Delete(it))) if it.prev.len() == 2));
+    assert!(matches!(&first.result, Ok(RpcReply::Delete(it)) if it.prev.len() == 2));
     let again = fed.write(identity(7, 1), delete);
     assert!(is(&again, WriteOutcome::WithoutPairs { succeeded: true, deleted: 2 }));
     assert_eq!(again.revision, first.revision);
@@ -122,11 +122,11 @@ fn rule_33_large_answers_lose_their_pairs() {
 fn rule_32_identities_beyond_the_limits_are_refused() {
     let mut fed = Fed::new();
     let far = identity(7, MAX_UNANSWERED + 2);
-    assert!(matches!(fed.put_as(far, b"x").result, Err(Error::InvalidOptions { .. })));
-    let answered = Identity::new(7, 1, 2, MAX_VALID_MILLIS);
-    assert!(matches!(fed.put_as(answered, b"x").result, Err(Error::InvalidOptions { .. })));
+    assert!(matches!(fed.put_as(far, b"x").result, Err(RpcError::InvalidArgument { .. })));
+    let answered = WriteId::new(7, 1, 2, MAX_VALID_MILLIS);
+    assert!(matches!(fed.put_as(answered, b"x").result, Err(RpcError::InvalidArgument { .. })));
     let compact = fed.write(identity(7, 1), Command::Compact(Compact::Keep(1)));
-    assert!(matches!(compact.result, Err(Error::InvalidOptions { .. })));
+    assert!(matches!(compact.result, Err(RpcError::InvalidArgument { .. })));
     assert!(!fed.store.clock().is_awaited);
 }
 
@@ -135,7 +135,7 @@ fn rule_32_identities_beyond_the_limits_are_refused() {
 #[test]
 fn rule_32_whatever_comes_twice_or_late_is_applied_once() {
     let (mut fed, mut dice) = (Fed::new(), Dice(3));
-    let (mut time, mut sent) = (0, Vec::<Identity>::new());
+    let (mut time, mut sent) = (0, Vec::<WriteId>::new());
     let (mut applied, mut refused) = (BTreeMap::new(), BTreeSet::new());
     let mut next = [1_u64; 4];
     for _ in 0..60_000 {
@@ -152,7 +152,7 @@ fn rule_32_whatever_comes_twice_or_late_is_applied_once() {
                 let client = dice.roll(4);
                 let number = &mut next[usize::try_from(client).unwrap()];
                 *number += 1;
-                let identity = Identity::new(
+                let identity = WriteId::new(
                     client,
                     *number,
                     number.saturating_sub(dice.roll(5)),
@@ -172,15 +172,15 @@ fn rule_32_whatever_comes_twice_or_late_is_applied_once() {
             _ => fed.write(identity, Command::Put(Put::new(key.as_bytes(), b""))),
         };
         match answer.result.expect("there is room") {
-            AnyReply::Reply(Reply::Put(PutReply { prev: None })) => {
+            RpcReply::Put(PutReply { prev: None }) => {
                 assert!(!refused.contains(&id), "{id:?} was not to be applied any more");
                 assert_eq!(*applied.entry(id).or_insert(answer.revision), answer.revision);
             }
-            AnyReply::Outcome(WriteOutcome::NotApplied) => {
+            RpcReply::Outcome(WriteOutcome::NotApplied) => {
                 assert!(!applied.contains_key(&id), "{id:?} was applied");
                 refused.insert(id);
             }
-            AnyReply::Outcome(WriteOutcome::Forgotten) => {}
+            RpcReply::Outcome(WriteOutcome::Forgotten) => {}
             other => panic!("{other:?}"),
         }
     }
@@ -195,14 +195,14 @@ fn rule_34_without_room_new_writes_wait_until_the_time_of_old_ones_is_over() {
     let mut fed = Fed::new();
     let put = Command::Put(Put { prev: true, ..Put::new(b"key", &[0; 1900]) });
     let refused =
-        (1..40_000).find(|it| fed.write(identity(*it, 1), put).result == Err(Error::Busy));
+        (1..40_000).find(|it| fed.write(identity(*it, 1), put).result == Err(RpcError::Busy));
     let refused = refused.expect("outcomes have a limit");
     assert_eq!(fed.revision(), refused, "the last write was not applied");
     assert_eq!(fed.ask(identity(1, 1)).revision.get(), 2, "the first outcome is still there");
     let renewal = lease_command(LeaseCommand::Renew { ids: vec![LeaseId::new(1)] });
     assert!(fed.apply_bytes(&renewal).result.is_ok(), "renewals need no room");
     fed.pass(2 * MINUTE + 1);
-    fed.write(Identity::new(refused, 2, 1, 4 * MINUTE), put);
+    fed.write(WriteId::new(refused, 2, 1, 4 * MINUTE), put);
     assert_eq!(fed.revision(), refused + 1);
     assert!(is(&fed.write(identity(1, 1), put), WriteOutcome::Forgotten));
 }
@@ -210,8 +210,8 @@ fn rule_34_without_room_new_writes_wait_until_the_time_of_old_ones_is_over() {
 #[test]
 fn rule_34_a_question_with_a_time_far_ahead_is_refused_instead_of_kept_for_ever() {
     let mut fed = Fed::new();
-    let asked = fed.ask(Identity::new(7, 1, 1, u64::MAX));
-    assert!(matches!(asked.result, Err(Error::InvalidOptions { .. })), "{asked:?}");
+    let asked = fed.ask(WriteId::new(7, 1, 1, u64::MAX));
+    assert!(matches!(asked.result, Err(RpcError::InvalidArgument { .. })), "{asked:?}");
     assert!(!fed.store.clock().is_awaited);
 }
 

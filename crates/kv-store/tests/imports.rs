@@ -1,8 +1,8 @@
 //! A store takes over the content of another one, with its revisions.
 
 use kv_proto::{
-    AnyReply, Command, CompactReply, Error, Import, ImportedChange, ImportedPut, LeaseCommand,
-    LeaseId, Put, Range, Reply, Revision, Write,
+    Command, Import, ImportedChange, ImportedPut, LeaseCommand, LeaseId, Put, Range, Revision,
+    RpcError, RpcReply, Write,
 };
 use kv_store::{Options, Store};
 
@@ -32,9 +32,9 @@ fn command(import: Import<'_>) -> Vec<u8> {
     command
 }
 
-fn apply(fed: &mut Fed, import: Import<'_>) -> Result<u64, Error> {
+fn apply(fed: &mut Fed, import: Import<'_>) -> Result<u64, RpcError> {
     match fed.apply_bytes(&command(import)).result? {
-        AnyReply::Reply(Reply::Compact(CompactReply { compacted, .. })) => Ok(compacted.get()),
+        RpcReply::Applied => Ok(fed.store.compacted_revision().get()),
         other => panic!("an import was answered with {other:?}"),
     }
 }
@@ -51,7 +51,7 @@ fn pairs_keep_their_revisions_and_versions() {
     let mut fed = Fed::new();
     assert_eq!(apply(&mut fed, import([put(40, "a", 7, 9), put(50, "b", 50, 1)], 60)), Ok(60));
     let refused = fed.try_put(Put::new(b"c", b"1")).expect_err("the import is not over");
-    assert!(refused.to_string().contains("refuses other writes"), "{refused}");
+    assert!(refused.to_string().contains("import in progress"), "{refused}");
     let following = [put(61, "a", 7, 10), deletion(62, "b"), put(70, "b", 70, 1)];
     assert_eq!(apply(&mut fed, import(following, 70)), Ok(70));
     assert_eq!(apply(&mut fed, import([], 75).last()), Ok(75));
@@ -60,7 +60,7 @@ fn pairs_keep_their_revisions_and_versions() {
     let numbers = pairs.map(|kv| [kv.create_revision.get(), kv.mod_revision.get(), kv.version]);
     assert_eq!(numbers.collect::<Vec<_>>(), [[7, 76, 11], [70, 70, 1]]);
     assert_eq!(fed.value_at("a", 75), Ok(Some("value".into())));
-    assert!(matches!(fed.value_at("a", 74), Err(Error::Compacted { .. })));
+    assert!(matches!(fed.value_at("a", 74), Err(RpcError::Compacted { .. })));
     assert!(refusal(&mut fed, import([], 80)).contains("without any write"), "it is over");
 }
 
@@ -103,7 +103,7 @@ fn leases_do_not_end_before_the_import_does() {
     apply(&mut fed, import([leased], 42)).expect("the store is new");
     fed.apply_bytes(&tick(5_000)).result.expect("a tick cannot fail");
     let revoked = fed.apply_bytes(&lease_command(LeaseCommand::Revoke { id: lease })).result;
-    assert!(revoked.expect_err("it changes keys").to_string().contains("refuses other writes"));
+    assert!(revoked.expect_err("it changes keys").to_string().contains("import in progress"));
     apply(&mut fed, import([], 42).last()).expect("it continues");
     fed.apply_bytes(&tick(900)).result.expect("a tick cannot fail");
     assert_eq!(fed.get("a").and_then(|kv| kv.lease), Some(lease));

@@ -1,8 +1,8 @@
 //! Leases: what ends them, and what that does to their keys.
 
 use kv_proto::{
-    AnyReply, Error, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Operation, Put,
-    Range, Transaction, Write,
+    LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Operation, Put, Range, RpcError,
+    RpcReply, Transaction, Write,
 };
 use kv_store::snapshot::Restore;
 use kv_store::{Clock, Options, Store};
@@ -13,9 +13,9 @@ use crate::support::{Fed, entry};
 const TTL: u64 = 1000;
 
 impl Fed {
-    fn lease(&mut self, command: LeaseCommand) -> Result<LeaseReply, Error> {
+    fn lease(&mut self, command: LeaseCommand) -> Result<LeaseReply, RpcError> {
         match self.apply_bytes(&lease_command(command)).result? {
-            AnyReply::Lease(reply) => Ok(reply),
+            RpcReply::Lease(reply) => Ok(reply),
             other => panic!("a change of leases was answered with {other:?}"),
         }
     }
@@ -26,7 +26,7 @@ impl Fed {
         assert_eq!(self.lease(command), Ok(granted));
     }
 
-    fn attach(&mut self, key: &str, id: u64) -> Result<(), Error> {
+    fn attach(&mut self, key: &str, id: u64) -> Result<(), RpcError> {
         let lease = LeaseChange::Attach(LeaseId::new(id));
         self.try_put(Put { lease, ..Put::new(key.as_bytes(), b"value") }).map(|_| ())
     }
@@ -67,7 +67,7 @@ fn rule_29_the_tick_that_reaches_its_end_deletes_all_keys_of_a_lease_in_one_revi
     fed.tick(1);
     assert_eq!((fed.all(), fed.revision()), (vec!["other".to_owned()], before + 1));
     assert_eq!(fed.left(7), None);
-    assert_eq!(fed.attach("a", 7), Err(Error::LeaseNotFound { lease: LeaseId::new(7) }));
+    assert_eq!(fed.attach("a", 7), Err(RpcError::LeaseNotFound { lease: LeaseId::new(7) }));
     assert!(!fed.store.clock().is_awaited);
 }
 
@@ -94,7 +94,7 @@ fn rule_28_a_lease_is_granted_once_and_revoked_once() {
     assert_eq!(fed.left(1), Some((TTL, 1)));
     assert_eq!(fed.lease(LeaseCommand::Revoke { id }), Ok(LeaseReply::Revoked { deleted: 1 }));
     assert_eq!(fed.all(), [""; 0]);
-    assert_eq!(fed.lease(LeaseCommand::Revoke { id }), Err(Error::LeaseNotFound { lease: id }));
+    assert_eq!(fed.lease(LeaseCommand::Revoke { id }), Err(RpcError::LeaseNotFound { lease: id }));
 }
 
 #[test]

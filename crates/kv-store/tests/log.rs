@@ -1,6 +1,6 @@
 //! Tests the order of entries: each one counts, even if its command is invalid.
 
-use kv_proto::{Command, Error, Identity, LeaseCommand, LeaseId, Put, Write};
+use kv_proto::{Command, LeaseCommand, LeaseId, Put, RpcError, Write, WriteId};
 use kv_store::StoreError;
 
 use crate::support::workload::{lease_command, tick};
@@ -23,7 +23,7 @@ fn invalid_commands_are_refused_and_change_nothing() {
     fed.put("a", "1");
     for bytes in [b"".as_slice(), b"\0", b"\x01", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"] {
         let applied = fed.apply_bytes(bytes);
-        assert!(matches!(applied.result, Err(Error::Malformed { .. })), "{applied:?}");
+        assert!(matches!(applied.result, Err(RpcError::Malformed { .. })), "{applied:?}");
         assert_eq!(applied.revision.get(), 2);
     }
 }
@@ -63,7 +63,7 @@ fn the_digest_covers_everything_that_reads_return_and_more() {
     }
     fn put_of(client: u64) -> Vec<u8> {
         let put = Write::Command(Command::Put(Put::new(b"a", b"1")));
-        enclose(&put, Some(Identity::new(client, 1, 1, 1000)))
+        enclose(&put, Some(WriteId::new(client, 1, 1, 1000)))
     }
     let stories: [fn(&mut Fed); 14] = [
         |fed| _ = fed.apply_bytes(&tick(1)),

@@ -6,9 +6,8 @@ use std::path::Path;
 
 use kv_proto::span::Span;
 use kv_proto::{
-    AnyReply, Command, Compact, CompactReply, Delete, DeleteReply, Direction, Error, Filters,
-    KeyValue, LeaseChange, LeaseId, Limits, Put, PutReply, Range, RangeReply, Reply, Revision,
-    SortBy,
+    Command, Compact, CompactReply, Delete, DeleteReply, Direction, Filters, KeyValue, LeaseChange,
+    LeaseId, Limits, Put, PutReply, Range, RangeReply, Revision, RpcError, RpcReply, SortBy,
 };
 use kv_store::snapshot::Restore;
 use kv_store::{Applied, Options, Retention, Store, StoreError};
@@ -57,16 +56,20 @@ impl Model {
     }
 
     /// Applies a write to the store whose revisions before `compacted` cannot be read.
-    pub(crate) fn apply(&mut self, write: &Write, compacted: Revision) -> Result<AnyReply, Error> {
+    pub(crate) fn apply(
+        &mut self,
+        write: &Write,
+        compacted: Revision,
+    ) -> Result<RpcReply, RpcError> {
         let before = self.history.len();
         let result = match write {
             Write::Put { key, value, lease, prev } => {
-                self.put(key, value.as_deref(), *lease, *prev).map(|it| Reply::Put(it).into())
+                self.put(key, value.as_deref(), *lease, *prev).map(|it| RpcReply::Put(it))
             }
             Write::Delete { key, range_end, prev } => {
-                self.delete(key, range_end, *prev).map(|it| Reply::Delete(it).into())
+                self.delete(key, range_end, *prev).map(|it| RpcReply::Delete(it))
             }
-            Write::Txn(txn) => self.transaction(txn, compacted).map(AnyReply::Transaction),
+            Write::Txn(txn) => self.transaction(txn, compacted).map(RpcReply::Transaction),
         };
         if result.is_err() {
             self.history.truncate(before);
@@ -81,18 +84,18 @@ impl Model {
         value: Option<&[u8]>,
         lease: LeaseChange,
         prev: bool,
-    ) -> Result<PutReply, Error> {
+    ) -> Result<PutReply, RpcError> {
         if key.is_empty() {
-            return Err(Error::EmptyKey);
+            return Err(RpcError::EmptyKey);
         }
         if let LeaseChange::Attach(lease) = lease
             && !self.leases.contains_key(&lease)
         {
-            return Err(Error::LeaseNotFound { lease });
+            return Err(RpcError::LeaseNotFound { lease });
         }
         let old = self.get(key, u64::MAX);
         if old.is_none() && (value.is_none() || lease == LeaseChange::Keep) {
-            return Err(Error::KeyNotFound);
+            return Err(RpcError::KeyNotFound);
         }
         let now = Revision::new(self.revision()).next();
         let new = KeyValue {
@@ -119,9 +122,9 @@ impl Model {
         key: &[u8],
         range_end: &[u8],
         prev: bool,
-    ) -> Result<DeleteReply, Error> {
+    ) -> Result<DeleteReply, RpcError> {
         if key.is_empty() {
-            return Err(Error::EmptyKey);
+            return Err(RpcError::EmptyKey);
         }
         let doomed = self.pairs(key, range_end, u64::MAX);
         for kv in &doomed {
@@ -131,16 +134,20 @@ impl Model {
         Ok(DeleteReply { deleted, prev: if prev { doomed } else { Vec::new() } })
     }
 
-    fn range(&self, range: &Range, compacted: Revision) -> Result<RangeReply, Error> {
+    fn range(&self, range: &Range, compacted: Revision) -> Result<RangeReply, RpcError> {
         self.query(range, Filters::default(), compacted)
     }
 
     /// Whether this revision can be read.
-    pub(crate) fn check_revision(&self, asked: Revision, compacted: Revision) -> Result<(), Error> {
+    pub(crate) fn check_revision(
+        &self,
+        asked: Revision,
+        compacted: Revision,
+    ) -> Result<(), RpcError> {
         let current = Revision::new(self.revision());
         match asked {
-            _ if asked > current => Err(Error::FutureRevision { asked, current }),
-            _ if asked < compacted => Err(Error::Compacted { asked, compacted }),
+            _ if asked > current => Err(RpcError::FutureRevision { asked, current }),
+            _ if asked < compacted => Err(RpcError::Compacted { asked, compacted }),
             _ => Ok(()),
         }
     }
@@ -151,10 +158,10 @@ impl Model {
         range: &Range,
         filters: Filters,
         compacted: Revision,
-    ) -> Result<RangeReply, Error> {
+    ) -> Result<RangeReply, RpcError> {
         let options = &range.options;
         if range.key.is_empty() {
-            return Err(Error::EmptyKey);
+            return Err(RpcError::EmptyKey);
         }
         let current = Revision::new(self.revision());
         self.check_revision(options.revision.unwrap_or(current), compacted)?;
@@ -304,9 +311,10 @@ fn retention() -> impl Strategy<Value = Retention> {
 }
 
 /// Checks the result of a write. The model does not say why a transaction is invalid.
-pub(crate) fn assert_as_expected(applied: &Applied, expected: &Result<AnyReply, Error>) {
-    let is_invalid = matches!(expected, Err(Error::InvalidOptions { .. }));
-    let is_refused = matches!(applied.result, Err(Error::InvalidOptions { .. } | Error::EmptyKey));
+pub(crate) fn assert_as_expected(applied: &Applied, expected: &Result<RpcReply, RpcError>) {
+    let is_invalid = matches!(expected, Err(RpcError::InvalidArgument { .. }));
+    let is_refused =
+        applied.result.as_ref().is_err_and(|it| it.code() == 10 || *it == RpcError::EmptyKey);
     if !(is_invalid && is_refused) {
         assert_eq!(&applied.result, expected);
     }
@@ -464,13 +472,13 @@ pub(crate) fn compacted_by(
     compact: Compact,
     current: Revision,
     compacted: Revision,
-) -> Result<Revision, Error> {
+) -> Result<Revision, RpcError> {
     let asked = match compact {
         Compact::Revision(asked) if asked > current => {
-            return Err(Error::FutureRevision { asked, current });
+            return Err(RpcError::FutureRevision { asked, current });
         }
         Compact::Revision(asked) if asked <= compacted => {
-            return Err(Error::Compacted { asked, compacted });
+            return Err(RpcError::Compacted { asked, compacted });
         }
         Compact::Revision(asked) => asked,
         Compact::Keep(count) => Revision::new(current.get().saturating_sub(count)),
@@ -509,8 +517,8 @@ proptest! {
                     let command = encode(&Command::Compact(*compact));
                     let applied = store.apply(next, &command).expect("the disk works");
                     let overdue = store.stats().overdue_versions;
-                    let reply = |compacted| Reply::Compact(CompactReply { compacted, overdue });
-                    let expected = expected.map(|compacted| reply(compacted).into());
+                    let reply = |compacted| RpcReply::Compact(CompactReply { compacted, overdue });
+                    let expected = expected.map(reply);
                     prop_assert_eq!(applied.result, expected, "{:?}", compact);
                 }
                 Step::Reopen => {

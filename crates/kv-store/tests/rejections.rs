@@ -3,11 +3,11 @@
 //! The sentences and digests here are those of the release that introduced feature level 3. Never
 //! update them: a node that computes others is taken for corrupt by the released ones.
 
-use kv_proto::identity::MAX_VALID_MILLIS;
+use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    ClusterCommand, Command, Compact, Compare, Delete, Error, Identity, Import, LeaseChange,
-    LeaseCommand, LeaseId, Operation, Operator, Put, Range, Revision, Setting, SortBy, Target,
-    Transaction, Write,
+    ClusterCommand, Command, Compact, Compare, Delete, Import, LeaseChange, LeaseCommand, LeaseId,
+    Operation, Operator, Put, Range, Revision, RpcError, Setting, SortBy, Target, Transaction,
+    Write, WriteId,
 };
 
 use crate::support::{Fed, at, enclose};
@@ -21,8 +21,8 @@ fn at_level_3() -> Fed {
 }
 
 /// Applies a write with an identity, and returns the error that the store keeps for it.
-fn reject(fed: &mut Fed, write: &Write<'_>) -> Error {
-    let identity = Identity::new(fed.store.applied_index(), 1, 1, MAX_VALID_MILLIS);
+fn reject(fed: &mut Fed, write: &Write<'_>) -> RpcError {
+    let identity = WriteId::new(fed.store.applied_index(), 1, 1, MAX_VALID_MILLIS);
     let error = fed.apply_bytes(&enclose(write, Some(identity))).result.expect_err("rejected");
     let mut question = Vec::new();
     identity.encode_question(&mut question).expect("it is short");
@@ -32,8 +32,8 @@ fn reject(fed: &mut Fed, write: &Write<'_>) -> Error {
 
 #[track_caller]
 fn assert_sentence(fed: &mut Fed, write: &Write<'_>, expected: &str) {
-    match reject(fed, write) {
-        Error::InvalidOptions { reason } | Error::Malformed { reason } => {
+    match kv_proto::Error::from(reject(fed, write)) {
+        kv_proto::Error::InvalidOptions { reason } | kv_proto::Error::Malformed { reason } => {
             assert_eq!(reason, expected);
         }
         other => panic!("expected \"{expected}\", found {other:?}"),
@@ -206,4 +206,14 @@ fn errors_without_a_sentence_have_the_released_digest() {
     ];
     assert_eq!(writes.map(|write| reject(fed, &write).code()), [4, 5, 6, 7, 8, 9]);
     assert_eq!(fed.store.digest().1, 0x5065_a65c_5b43_3086);
+}
+
+#[test]
+fn from_level_5_an_outcome_holds_the_typed_error() {
+    let mut fed = Fed::new();
+    fed.raise_feature_level(5);
+    let too_many = writing(vec![Compare::missing(b"key"); 129], vec![]);
+    assert_eq!(reject(&mut fed, &too_many), kv_proto::LimitKind::TxnComparisons.exceeded(129, 128));
+    assert_eq!(reject(&mut fed, &grant(Some(0), 1000)), RpcError::ZeroLeaseId);
+    assert_eq!(fed.store.digest().1, 0x80dd_839c_93da_f29b);
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kv_proto::{AnyReply, Command, Compact, CompactReply, Error, Range, Reply, Revision};
+use kv_proto::{Command, Compact, CompactReply, Range, Revision, RpcError, RpcReply};
 use kv_store::{Options, Retention, Store};
 
 use crate::support::{Fed, at};
@@ -19,7 +19,7 @@ fn the_last_ten_thousand_revisions_can_be_read_by_default() {
     }
     assert_eq!((fed.revision(), fed.store.compacted_revision().get()), (12_001, 2_001));
     assert_eq!(fed.value_at("a", 2_001), Ok(Some("1999".into())));
-    assert!(matches!(fed.value_at("a", 2_000), Err(Error::Compacted { .. })));
+    assert!(matches!(fed.value_at("a", 2_000), Err(RpcError::Compacted { .. })));
     // The oldest readable revision needs the version that it sees, and none before.
     assert_eq!(fed.store.stats().superseded_versions, 10_001);
 }
@@ -113,9 +113,9 @@ fn commands_that_fail_and_entries_without_a_command_do_not_shorten_the_past() {
     assert_eq!(fed.value_at("a", 2), Ok(Some("1".into())));
 }
 
-fn compact(fed: &mut Fed, compact: Compact) -> Result<u64, Error> {
+fn compact(fed: &mut Fed, compact: Compact) -> Result<u64, RpcError> {
     match fed.apply(Command::Compact(compact)).result? {
-        AnyReply::Reply(Reply::Compact(CompactReply { compacted, .. })) => Ok(compacted.get()),
+        RpcReply::Compact(CompactReply { compacted, .. }) => Ok(compacted.get()),
         other => panic!("a compaction was answered with {other:?}"),
     }
 }
@@ -129,11 +129,11 @@ fn rule_06_a_compaction_forgets_what_lies_before_the_revision_that_it_names() {
     assert_eq!(compact(&mut fed, Compact::Revision(Revision::new(51))), Ok(51));
     assert_eq!(fed.revision(), 101, "no revision of its own");
     assert_eq!(fed.value_at("a", 51), Ok(Some("49".into())), "legal at the compacted revision");
-    assert!(matches!(fed.value_at("a", 50), Err(Error::Compacted { .. })));
+    assert!(matches!(fed.value_at("a", 50), Err(RpcError::Compacted { .. })));
     assert_eq!(fed.store.stats().superseded_versions, 51);
     let at = |revision| Compact::Revision(Revision::new(revision));
-    assert!(matches!(compact(&mut fed, at(51)), Err(Error::Compacted { .. })), "done already");
-    assert!(matches!(compact(&mut fed, at(102)), Err(Error::FutureRevision { .. })));
+    assert!(matches!(compact(&mut fed, at(51)), Err(RpcError::Compacted { .. })), "done already");
+    assert!(matches!(compact(&mut fed, at(102)), Err(RpcError::FutureRevision { .. })));
     assert_eq!(compact(&mut fed, Compact::Keep(10)), Ok(91));
     assert_eq!(compact(&mut fed, Compact::Keep(u64::MAX)), Ok(91), "there is nothing to do");
     assert_eq!(compact(&mut fed, Compact::Keep(0)), Ok(101));
@@ -149,7 +149,7 @@ fn a_compaction_takes_bounded_steps_and_the_rest_goes_with_what_follows() {
     let answer = fed.apply(Command::Compact(Compact::Keep(0))).result;
     let overdue = fed.store.stats().overdue_versions;
     let compacted = Revision::new(6_001);
-    assert_eq!(answer, Ok(Reply::Compact(CompactReply { compacted, overdue }).into()));
+    assert_eq!(answer, Ok(RpcReply::Compact(CompactReply { compacted, overdue })));
     assert_eq!(overdue, 5_998 - 4_096, "the first put superseded nothing, the last is current");
     for _ in 0..overdue.div_ceil(16) {
         fed.skip();
@@ -171,7 +171,7 @@ fn replicas_that_keep_different_pasts_have_equal_digests() {
         }
     }
     let asked = Compact::Revision(Revision::new(10));
-    assert!(matches!(compact(&mut few, asked), Err(Error::Compacted { .. })));
+    assert!(matches!(compact(&mut few, asked), Err(RpcError::Compacted { .. })));
     assert_eq!(compact(&mut many, asked), Ok(10));
     assert_eq!(few.store.digest(), many.store.digest());
 }
@@ -194,7 +194,7 @@ fn rule_07_from_level_3_on_all_history_stays_until_the_log_compacts_it() {
     assert_eq!(fed.value_at("a", 2), Ok(Some("0".into())));
     assert_eq!(fed.store.excess(), None, "far less than 1 GiB");
     assert_eq!(compact(&mut fed, Compact::Keep(10)), Ok(91));
-    assert!(matches!(fed.value_at("a", 90), Err(Error::Compacted { .. })));
+    assert!(matches!(fed.value_at("a", 90), Err(RpcError::Compacted { .. })));
 }
 
 #[test]

@@ -3,8 +3,8 @@
 //! `feed`, `leases` and `identities`.
 
 use kv_proto::{
-    Command, Consistency, Delete, Direction, Error, LeaseChange, LeaseId, Limits, Part, Put, Range,
-    Revision, SortBy,
+    Command, Consistency, Delete, Direction, LeaseChange, LeaseId, Limits, Part, Put, Range,
+    Revision, RpcError, SortBy,
 };
 
 use crate::support::{Fed, at, encode, text};
@@ -87,7 +87,7 @@ fn rule_05_a_read_in_the_future_is_an_error_that_tells_the_current_revision() {
     let mut fed = Fed::new();
     fed.put("a", "1");
     let (asked, current) = (Revision::new(3), Revision::new(2));
-    assert_eq!(fed.value_at("a", 3), Err(Error::FutureRevision { asked, current }));
+    assert_eq!(fed.value_at("a", 3), Err(RpcError::FutureRevision { asked, current }));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn rule_05_a_read_below_the_compacted_revision_is_an_error_and_at_it_is_legal() 
     assert_eq!((fed.revision(), fed.store.compacted_revision()), (5, compacted));
     assert_eq!(fed.value_at("a", 3), Ok(Some("2".into())));
     for asked in [2, 1, 0] {
-        let error = Error::Compacted { asked: Revision::new(asked), compacted };
+        let error = RpcError::Compacted { asked: Revision::new(asked), compacted };
         assert_eq!(fed.value_at("a", asked), Err(error));
     }
 }
@@ -142,12 +142,12 @@ fn rule_08_a_prefix_is_the_key_and_its_successor() {
 #[test]
 fn rule_08_an_empty_key_is_an_error() {
     let mut fed = Fed::new();
-    assert_eq!(fed.store.range(&range("", "")), Err(Error::EmptyKey));
-    assert_eq!(fed.store.range(&range("", "\0")), Err(Error::EmptyKey));
-    assert_eq!(fed.try_put(Put::new(b"", b"1")), Err(Error::EmptyKey));
-    assert_eq!(fed.try_delete(Delete::key(b"")), Err(Error::EmptyKey));
+    assert_eq!(fed.store.range(&range("", "")), Err(RpcError::EmptyKey));
+    assert_eq!(fed.store.range(&range("", "\0")), Err(RpcError::EmptyKey));
+    assert_eq!(fed.try_put(Put::new(b"", b"1")), Err(RpcError::EmptyKey));
+    assert_eq!(fed.try_delete(Delete::key(b"")), Err(RpcError::EmptyKey));
     let everything = Delete { key: b"", range_end: b"\0", prev: false };
-    assert_eq!(fed.try_delete(everything), Err(Error::EmptyKey));
+    assert_eq!(fed.try_delete(everything), Err(RpcError::EmptyKey));
     assert_eq!(fed.revision(), 1);
 }
 
@@ -295,8 +295,8 @@ fn rule_12_keep_options_are_errors_on_a_missing_key_and_change_nothing() {
     for key in [b"missing".as_slice(), b"deleted"] {
         let keep_value = Put { value: None, ..Put::new(key, b"") };
         let keep_lease = Put { lease: LeaseChange::Keep, ..Put::new(key, b"1") };
-        assert_eq!(fed.try_put(keep_value), Err(Error::KeyNotFound));
-        assert_eq!(fed.try_put(keep_lease), Err(Error::KeyNotFound));
+        assert_eq!(fed.try_put(keep_value), Err(RpcError::KeyNotFound));
+        assert_eq!(fed.try_put(keep_lease), Err(RpcError::KeyNotFound));
     }
     assert_eq!((fed.revision(), fed.store.stats()), before);
     assert_eq!(fed.range(&Range::prefix(b"")).count, 0);
@@ -310,7 +310,7 @@ fn rule_12_keep_value_together_with_a_value_is_an_error() {
     let mut both = encode(&Command::Put(keep));
     both.extend_from_slice(b"a value behind the key");
     let applied = fed.apply_bytes(&both);
-    assert!(matches!(applied.result, Err(Error::InvalidOptions { .. })), "{applied:?}");
+    assert!(matches!(applied.result, Err(RpcError::InvalidArgument { .. })), "{applied:?}");
     assert_eq!(fed.get("a").map(|kv| kv.version), Some(1));
 }
 
@@ -358,13 +358,13 @@ fn rule_13_a_delete_that_cannot_return_what_it_removes_removes_nothing() {
     fed.put("b", "12");
     let error = fed.try_delete(one).expect_err("six bytes");
     let part = Part::PreviousPairs;
-    assert_eq!(error, Error::TooLarge { part, size_bytes: 6, limit_bytes: 5 });
+    assert_eq!(error, RpcError::TooLarge { part, size_bytes: 6, limit_bytes: 5 });
 
     for key in ["a", "b", "c"] {
         fed.put(key, "");
     }
     let error = fed.try_delete(one).expect_err("three pairs");
-    assert!(error.to_string().contains("3 pairs"), "{error}");
+    assert!(error.to_string().contains("(3) exceeds the limit of 2"), "{error}");
     assert_eq!(fed.range(&range("a", "\0")).count, 3);
     assert_eq!(fed.delete("a", "\0"), 3, "without asking for them it goes");
 }
@@ -377,7 +377,7 @@ fn rule_13_a_put_with_an_unknown_lease_fails_and_changes_nothing() {
     let lease = LeaseId::new(7);
     for key in [b"a".as_slice(), b"new"] {
         let put = Put { lease: LeaseChange::Attach(lease), ..Put::new(key, b"2") };
-        assert_eq!(fed.try_put(put), Err(Error::LeaseNotFound { lease }));
+        assert_eq!(fed.try_put(put), Err(RpcError::LeaseNotFound { lease }));
     }
     assert_eq!((fed.revision(), fed.get("a"), fed.store.stats()), before);
     assert_eq!(fed.get("new"), None);
@@ -391,7 +391,7 @@ fn rule_14_sizes_up_to_the_limits_are_taken_and_beyond_them_named() {
     assert_eq!(fed.range(&Range::key(key.clone())).kvs[0].value.len(), 1 << 20);
 
     let too_large =
-        |part, size_bytes, limit_bytes| Some(Error::TooLarge { part, size_bytes, limit_bytes });
+        |part, size_bytes, limit_bytes| Some(RpcError::TooLarge { part, size_bytes, limit_bytes });
     let long_key = [&key[..], b"k"].concat();
     let put = Put::new(&long_key, b"");
     assert_eq!(fed.try_put(put).err(), too_large(Part::Key, 4097, 4096));
@@ -409,6 +409,6 @@ fn rule_14_a_request_beyond_its_limit_is_not_even_looked_into() {
     let mut fed = Fed::new();
     let applied = fed.apply_bytes(&vec![0; (3 << 19) + 1]);
     let (size_bytes, limit_bytes) = ((3 << 19) + 1, 3 << 19);
-    let error = Error::TooLarge { part: Part::Request, size_bytes, limit_bytes };
+    let error = RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes };
     assert_eq!(applied.result, Err(error));
 }

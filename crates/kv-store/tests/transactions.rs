@@ -2,9 +2,9 @@
 
 use kv_proto::span::Span;
 use kv_proto::{
-    AnyReply, Command, Compact, Compare, Delete, Error, Filters, LeaseChange, LeaseId, Limits,
-    Operation, OperationReply, Operator, Put, Query, Range, Revision, SortBy, Target, Transaction,
-    TransactionReply, Write as ProtoWrite,
+    Command, Compact, Compare, Delete, Filters, LeaseChange, LeaseId, Limits, Operation,
+    OperationReply, Operator, Put, Query, Range, Revision, RpcError, RpcReply, SortBy, Target,
+    Transaction, TransactionReply, Write as ProtoWrite,
 };
 use kv_store::Applied;
 use proptest::collection::vec;
@@ -77,7 +77,7 @@ impl Comparison {
     }
 
     /// Whether it holds for the model at `revision`.
-    fn holds(&self, model: &Model, revision: u64, compacted: Revision) -> Result<bool, Error> {
+    fn holds(&self, model: &Model, revision: u64, compacted: Revision) -> Result<bool, RpcError> {
         let holds = |number: u64| self.operator.admits(number.cmp(&self.number));
         if matches!(self.property, Property::LastChange) {
             model.check_revision(Revision::new(self.number), compacted)?;
@@ -173,14 +173,14 @@ impl Model {
         &mut self,
         txn: &Txn,
         compacted: Revision,
-    ) -> Result<TransactionReply, Error> {
+    ) -> Result<TransactionReply, RpcError> {
         if txn.is_invalid() {
-            return Err(Error::InvalidOptions { reason: String::new() });
+            return Err(RpcError::InvalidArgument { reason: String::new() });
         }
         self.run(txn, compacted)
     }
 
-    fn run(&mut self, txn: &Txn, compacted: Revision) -> Result<TransactionReply, Error> {
+    fn run(&mut self, txn: &Txn, compacted: Revision) -> Result<TransactionReply, RpcError> {
         // The revision rises only after the transaction.
         let before = self.revision();
         let mut succeeded = true;
@@ -204,7 +204,7 @@ impl Model {
                 }
             })
         });
-        let replies = replies.collect::<Result<_, Error>>()?;
+        let replies = replies.collect::<Result<_, RpcError>>()?;
         Ok(TransactionReply::new(succeeded, replies))
     }
 }
@@ -277,7 +277,7 @@ fn apply(fed: &mut Fed, transaction: Transaction<'_>) -> Applied {
 /// The answer to a transaction that is carried out.
 fn run(fed: &mut Fed, transaction: Transaction<'_>) -> TransactionReply {
     match apply(fed, transaction).result {
-        Ok(AnyReply::Transaction(reply)) => reply,
+        Ok(RpcReply::Transaction(reply)) => reply,
         other => panic!("a transaction was answered with {other:?}"),
     }
 }
@@ -358,7 +358,7 @@ fn rule_17_a_key_changes_once_in_a_branch() {
         [put("a", "1"), either.clone().into()],
     ] {
         let error = refusal(&mut fed, Transaction::new([], twice.clone()));
-        assert!(error.contains("twice"), "{twice:?}: {error}");
+        assert!(error.contains("duplicate key"), "{twice:?}: {error}");
     }
     for once in [
         [delete("a", "c"), delete("b", "d")],
@@ -418,7 +418,7 @@ fn rule_17_the_limits_of_a_transaction_are_named() {
     }
     let read = || Operation::from(Range::prefix(b""));
     let error = refusal(&mut fed, Transaction::new([], [put("d", "1"), read()]));
-    assert!(error.contains("one answer"), "{error}");
+    assert!(error.contains("size of the response"), "{error}");
     let mut range = Range::prefix(b"");
     range.options.limit = Some(2);
     run(&mut fed, Transaction::new([], [put("d", "1"), range.into()]));

@@ -4,8 +4,8 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use kv_proto::{
-    AnyCall, AnyRequest, Bytes, Call, Command, Header, KeyValue, Limits, PutReply, Range,
-    RangeReply, Reply, Request, Response, Revision,
+    Bytes, Command, Header, KeyValue, Limits, PutReply, Range, RangeReply, Revision, Rpc, RpcReply,
+    RpcRequest, RpcResponse,
 };
 
 use crate::samples;
@@ -15,8 +15,8 @@ use crate::stream::Stream;
 pub(crate) fn take_put() -> Box<dyn FnMut()> {
     let put = samples::put(1);
     let limits = Limits::default();
-    taken(Call::Write(&put), move |call| {
-        let Call::Write(bytes) = call else { panic!("a put came back as {call:?}") };
+    taken(Rpc::Write(&put), move |call| {
+        let Rpc::Write(bytes) = call else { panic!("a put came back as {call:?}") };
         let command = Command::decode(bytes).expect("it was encoded");
         command.validate(&limits).expect("it keeps to the limits");
         black_box(Arc::<[u8]>::from(bytes));
@@ -26,8 +26,8 @@ pub(crate) fn take_put() -> Box<dyn FnMut()> {
 /// Reads a get from the stream and validates it.
 pub(crate) fn take_get() -> Box<dyn FnMut()> {
     let limits = Limits::default();
-    taken(Call::Range(Range::key(samples::key(1))), move |call| {
-        let Call::Range(range) = call else { panic!("a get came back as {call:?}") };
+    taken(Rpc::Range(Range::key(samples::key(1))), move |call| {
+        let Rpc::Range(range) = call else { panic!("a get came back as {call:?}") };
         range.validate(&limits).expect("it keeps to the limits");
         black_box(range);
     })
@@ -35,7 +35,7 @@ pub(crate) fn take_get() -> Box<dyn FnMut()> {
 
 /// Encodes the answer to a put.
 pub(crate) fn answer_put() -> Box<dyn FnMut()> {
-    answered(|| Reply::Put(PutReply::default()))
+    answered(|| RpcReply::Put(PutReply::default()))
 }
 
 /// Encodes the answer to a get. Its key and value are shared with the store.
@@ -49,29 +49,28 @@ pub(crate) fn answer_get() -> Box<dyn FnMut()> {
         lease: None,
     };
     answered(move || {
-        Reply::Range(RangeReply { kvs: vec![pair.clone()], count: 1, ..RangeReply::default() })
+        RpcReply::Range(RangeReply { kvs: vec![pair.clone()], count: 1, ..RangeReply::default() })
     })
 }
 
-fn taken(call: Call<'_>, check: impl Fn(Call<'_>) + 'static) -> Box<dyn FnMut()> {
+fn taken(call: Rpc<'_>, check: impl Fn(Rpc<'_>) + 'static) -> Box<dyn FnMut()> {
     let mut frame = Vec::new();
-    let request = Request { id: 7, timeout_millis: 5000, call };
+    let request = RpcRequest::new(7, 5000, call);
     request.write(&mut frame).expect("it fits a frame");
     let mut stream = Stream::of(frame);
     Box::new(move || {
         // As the server decodes it.
-        let request = AnyRequest::decode(stream.next_body()).expect("it was encoded");
-        let AnyCall::Call(call) = request.call else { panic!("came back as {request:?}") };
-        check(call);
+        let request = RpcRequest::decode(stream.next_body()).expect("it was encoded");
+        check(request.call);
     })
 }
 
-fn answered(reply: impl Fn() -> Reply + 'static) -> Box<dyn FnMut()> {
+fn answered(reply: impl Fn() -> RpcReply + 'static) -> Box<dyn FnMut()> {
     let mut unsent = Vec::new();
     let header = Header { cluster_id: 1, node_id: 1, revision: Revision::new(3), term: 1 };
     Box::new(move || {
         unsent.clear();
-        let response = Response::Done { id: 7, header, reply: reply() };
+        let response = RpcResponse::Done { id: 7, header, reply: reply() };
         response.write(&mut unsent).expect("it fits a frame");
         black_box(&unsent);
     })

@@ -3,7 +3,7 @@
 
 use std::hint::black_box;
 
-use kv_proto::{Identity, LeaseCommand, LeaseId, Range, Write};
+use kv_proto::{LeaseCommand, LeaseId, Range, Write, WriteId};
 use kv_store::{Options, Position, Store};
 use tempfile::TempDir;
 
@@ -28,7 +28,7 @@ pub(crate) fn overwrite_once(steps: u32) -> Box<dyn FnMut()> {
     let command = |step: u64| {
         let (client, number) = (scattered(step % 100), 10 + step / 100);
         let mut bytes = Vec::new();
-        let identity = Identity::new(client, number, number - 9, 60_000);
+        let identity = WriteId::new(client, number, number - 9, 60_000);
         identity.enclose(&samples::put(step % KEYS), &mut bytes).expect("it is short");
         bytes
     };

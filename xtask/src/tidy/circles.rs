@@ -8,7 +8,13 @@ use super::mask::{is_word, mask};
 use super::outline::Outline;
 
 /// The sources of the crates whose modules must lie on each other.
-const LAYERED: [&str; 3] = ["crates/kv-cli/src/", "crates/kv-server/src/", "crates/raft-node/src/"];
+const LAYERED: [&str; 5] = [
+    "crates/kv-cli/src/",
+    "crates/kv-client/src/",
+    "crates/kv-gateway/src/",
+    "crates/kv-server/src/",
+    "crates/raft-node/src/",
+];
 
 /// The imports between the top-level modules of the layered crates.
 #[derive(Debug, Default)]

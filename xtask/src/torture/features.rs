@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::{
-    self, AnyCall, AnyReply, Compare, Identity, Import, MemberCommand, Revision, Setting, Watch,
+    self, Compare, Import, MemberCommand, Revision, Rpc, RpcReply, Setting, Watch, WriteId,
 };
 use kv_client::{Connection, Deadline, Kv, Options};
 
@@ -39,14 +39,17 @@ const OF_THE_LIBRARY: [Feature<Kv>; 7] = [
         let change = [(Setting::SnapshotRate, Some(1 << 30))].into_iter().collect();
         Ok(kv.with(|client| client.change_settings(change)).map(drop)?)
     }),
-    (Some("members"), |kv| {
+    (Some("membership"), |kv| {
         Ok(kv.with(|client| client.change_members(MemberCommand::Promote { id: 1 })).map(drop)?)
     }),
     (Some("imports"), |kv| {
         match kv.with(|client| client.import(&Import::new([], Revision::FRESH))) {
             // The store has keys, so the best result is that it says so.
-            Err(kv_client::Error::Server(error @ kv_proto::Error::InvalidOptions { .. }))
-                if !error.is_level_missing() =>
+            Err(error)
+                if matches!(
+                    error.rpc_error(),
+                    Some(kv_proto::RpcError::InvalidArgument { .. })
+                ) =>
             {
                 Ok(())
             }
@@ -66,7 +69,7 @@ const OF_THE_LIBRARY: [Feature<Kv>; 7] = [
 
 /// Features whose requests a node of the first release cannot read.
 const OF_A_NEW_NODE: [Feature<str>; 5] = [
-    (Some("identities"), ask_for_outcome),
+    (Some("write IDs"), ask_for_outcome),
     (None, put_and_read_back),
     (None, |node| post(node, "kv/range", r#"{"key":"bmV3"}"#)),
     (Some("transactions"), |node| {
@@ -106,7 +109,7 @@ pub(super) fn expect(refused_as: Option<&str>, try_it: impl Fn() -> Tried) -> Tr
         match (try_it().map_err(|error| error.to_string()), refused_as) {
             (Ok(()), None) => return Ok(()),
             (Ok(()), Some(name)) => return Err(format!("a mixed cluster accepts {name}").into()),
-            (Err(said), Some(name)) if said.contains(name) && said.contains("earlier release") => {
+            (Err(said), Some(name)) if said.contains(name) && said.contains("older release") => {
                 return Ok(());
             }
             (Err(said), _) if Instant::now() >= give_up => return Err(said.into()),
@@ -119,12 +122,12 @@ pub(super) fn expect(refused_as: Option<&str>, try_it: impl Fn() -> Tried) -> Tr
 fn ask_for_outcome(node: &str) -> Tried {
     let deadline = Deadline::after(TIMEOUT);
     let mut connection = Connection::open(node, &deadline)?;
-    let identity = Identity::new(1, 1, 1, 1);
-    connection.send_any(AnyCall::Outcome(identity), &deadline)?;
+    let identity = WriteId::new(1, 1, 1, 1);
+    connection.queue(Rpc::Outcome(identity), &deadline)?;
     connection.flush(&deadline)?;
-    match connection.receive_any(&deadline)?.into_result() {
+    match connection.next_response(&deadline)?.into_result() {
         // The leader has its own turn.
-        Ok((_, AnyReply::Outcome(_))) | Err(kv_proto::Error::NotLeader { .. }) => Ok(()),
+        Ok((_, RpcReply::Outcome(_))) | Err(kv_proto::RpcError::NotLeader { .. }) => Ok(()),
         Ok(other) => Err(format!("an unexpected outcome: {other:?}").into()),
         Err(error) => Err(error.into()),
     }

@@ -3,8 +3,8 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::identity::MAX_VALID_MILLIS;
-use kv_client::kv_proto::{AnyCall, AnyReply, Error, Identity};
+use kv_client::kv_proto::write_id::MAX_VALID_MILLIS;
+use kv_client::kv_proto::{Feature, Rpc, RpcError, RpcReply, WriteId};
 use kv_client::{Connection, ConnectionError, Deadline};
 
 /// How long a time of the store is used for new identities.
@@ -25,12 +25,8 @@ impl Identities {
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
         let asked_at = Instant::now();
-        connection.send_any(AnyCall::Time, deadline)?;
-        connection.flush(deadline)?;
-        let answer = connection.receive_any(deadline)?.into_result();
-        let (_, AnyReply::Time(Some(millis))) = answer.map_err(ConnectionError::Refused)? else {
-            let reason = "the cluster supports no identities yet: upgrade all its nodes".into();
-            return Err(ConnectionError::Refused(Error::InvalidOptions { reason }));
+        let RpcReply::Time(Some(millis)) = connection.call(Rpc::Time, deadline)?.reply else {
+            return Err(RpcError::LevelMissing(Feature::WriteIds).into());
         };
         let client = RandomState::new().hash_one(0);
         Ok(Self { client, last_number: 0, until_millis: millis + MAX_VALID_MILLIS, asked_at })
@@ -51,9 +47,9 @@ impl Identities {
     }
 
     /// Returns the next identity. `oldest` is the lowest earlier number without an answer.
-    pub(crate) fn next(&mut self, oldest: Option<u64>) -> Identity {
+    pub(crate) fn next(&mut self, oldest: Option<u64>) -> WriteId {
         self.last_number += 1;
         let Self { client, last_number: number, until_millis, .. } = *self;
-        Identity::new(client, number, oldest.unwrap_or(number), until_millis)
+        WriteId::new(client, number, oldest.unwrap_or(number), until_millis)
     }
 }

@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::{
-    self, AnyCall, AnyResponse, Call, Command, Consistency, Outcome, Put, Range, Reply, Response,
-    Revision,
+    self, Command, Consistency, Outcome, Put, Range, Revision, Rpc, RpcReply, RpcResponse,
 };
 use kv_client::{Connection, ConnectionError, Deadline};
 
@@ -142,7 +141,7 @@ impl Link {
     ) -> Result<(), ConnectionError> {
         let deadline = Deadline::after(self.timeout);
         if self.identities.as_mut().is_some_and(|identities| identities.wants_time(now)) {
-            self.connection.send_any(AnyCall::Time, &deadline)?;
+            self.connection.queue(Rpc::Time, &deadline)?;
         }
         let name = keys.key(key);
         let call = match operation {
@@ -155,20 +154,20 @@ impl Link {
                 match &mut self.identities {
                     Some(identities) => {
                         let oldest = self.waiting.iter().find_map(|asked| asked.number);
-                        AnyCall::Write(identities.next(oldest), &self.command)
+                        Rpc::WriteOnce(identities.next(oldest), &self.command)
                     }
-                    None => AnyCall::Call(Call::Write(&self.command)),
+                    None => Rpc::Write(&self.command),
                 }
             }
             Operation::Get(consistency) => {
                 let mut range = Range::key(name);
                 range.options.consistency = consistency;
-                AnyCall::Call(Call::Range(range))
+                Rpc::Range(range)
             }
         };
         let number =
-            if let AnyCall::Write(identity, _) = &call { Some(identity.number) } else { None };
-        let id = self.connection.send_any(call, &deadline)?;
+            if let Rpc::WriteOnce(identity, _) = &call { Some(identity.number) } else { None };
+        let id = self.connection.queue(call, &deadline)?;
         let is_write = operation == Operation::Put;
         self.waiting.push_back(Waiting { id, key, due, sent: now, is_write, number });
         Ok(())
@@ -181,39 +180,35 @@ impl Link {
 
     /// Returns the next answer that has arrived.
     pub(crate) fn next_answer(&mut self) -> Result<Option<Answer>, ConnectionError> {
-        while let Some(response) = self.connection.try_receive_any()? {
-            let response = match (response, &mut self.identities) {
-                (AnyResponse::Response(response), _) => response,
-                (AnyResponse::Time { millis: Some(millis), .. }, Some(identities)) => {
-                    identities.learn_time(millis);
-                    continue;
-                }
-                (other, _) => {
-                    let Some(asked) = other.id().and_then(|id| self.take(id)) else { continue };
-                    let why = "the write ID of a put expired".into();
-                    return Ok(Some(Answer::Failed { why, is_unknown: asked.is_write }));
-                }
-            };
+        while let Some(response) = self.connection.try_next_response()? {
             match response {
-                Response::Done { id, header, reply } => {
+                RpcResponse::Done { reply: RpcReply::Time(Some(millis)), .. } => {
+                    self.identities.iter_mut().for_each(|ids| ids.learn_time(millis));
+                }
+                RpcResponse::Done { id, header, reply } => {
                     let Some(asked) = self.take(id) else { continue };
                     self.has_answered = true;
                     return Ok(Some(match reply {
-                        Reply::Range(range) if range.kvs.is_empty() => {
+                        RpcReply::Range(range) if range.kvs.is_empty() => {
                             let why = "a key that was written is missing".into();
                             Answer::Failed { why, is_unknown: false }
                         }
-                        Reply::Put(_) => Answer::Written(asked, header.revision),
-                        _ => Answer::Read(asked),
+                        RpcReply::Put(_) => Answer::Written(asked, header.revision),
+                        RpcReply::Range(_) => Answer::Read(asked),
+                        _ => {
+                            let why = "the write ID of a put had expired".into();
+                            Answer::Failed { why, is_unknown: asked.is_write }
+                        }
                     }));
                 }
-                Response::Failed { id, error } => {
+                RpcResponse::Failed { id, error } => {
                     let Some(asked) = self.take(id) else { continue };
                     self.follow_leader(&error);
                     let is_unknown = asked.is_write && error.outcome() == Outcome::Unknown;
                     return Ok(Some(Answer::Failed { why: error.to_string(), is_unknown }));
                 }
-                Response::Closing { error } => return Err(ConnectionError::Refused(error)),
+                RpcResponse::Closing { error } => return Err(error.into()),
+                _ => {}
             }
         }
         Ok(None)
@@ -221,17 +216,17 @@ impl Link {
 
     /// Starts to drain the connection if another node has to serve the requests. A busy server or a
     /// full disk is no reason for that, because it is part of the measurement.
-    fn follow_leader(&mut self, error: &kv_proto::Error) {
+    fn follow_leader(&mut self, error: &kv_proto::RpcError) {
         match error {
-            kv_proto::Error::NotLeader { client_address, .. } => {
+            kv_proto::RpcError::NotLeader { client_address, .. } => {
                 self.is_draining = true;
                 self.leader = client_address.clone().or(self.leader.take());
             }
-            kv_proto::Error::NoLeader
-            | kv_proto::Error::ShuttingDown
-            | kv_proto::Error::Overwritten
-            | kv_proto::Error::LeadershipLost
-            | kv_proto::Error::Diverged { .. } => self.is_draining = true,
+            kv_proto::RpcError::NoLeader
+            | kv_proto::RpcError::ShuttingDown
+            | kv_proto::RpcError::Overwritten
+            | kv_proto::RpcError::LeadershipLost
+            | kv_proto::RpcError::Diverged { .. } => self.is_draining = true,
             _ => {}
         }
     }

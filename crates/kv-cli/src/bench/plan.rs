@@ -217,7 +217,8 @@ impl Idle {
     /// Closes the connections. Returns how many of them the servers had already closed.
     pub(crate) fn close(self) -> u64 {
         let lost = self.0.into_iter().filter_map(|mut connection| {
-            let is_open = connection.set_nonblocking().and_then(|()| connection.try_receive());
+            let is_open =
+                connection.set_nonblocking().and_then(|()| connection.try_next_response());
             is_open.err()
         });
         lost.count() as u64

@@ -71,5 +71,5 @@ fn number(key: &[u8], value: &[u8]) -> Result<i64, Error> {
 
 fn invalid(key: &[u8], reason: impl std::fmt::Display) -> Error {
     let reason = format!("the counter \"{}\" cannot change: {reason}", key.escape_ascii());
-    Error::Server(kv_proto::Error::InvalidOptions { reason })
+    kv_proto::RpcError::invalid(reason).into()
 }

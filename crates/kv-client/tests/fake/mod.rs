@@ -12,11 +12,11 @@ use std::thread;
 use std::time::Duration;
 
 use kv_proto::{
-    AnyCall, AnyReply, AnyRequest, AnyResponse, Call, ClientHello, Command, Compact, CompactReply,
-    DeleteReply, Difference, DigestsReply, DiskState, Error, Header, Identity, KeyValue,
-    LeaseCommand, LeaseId, Limits, LogCommand, MAX_HELLO_BYTES, Member, NodeStatus,
-    PROTOCOL_VERSION, PutReply, Range, RangeReply, Reply, Response, Revision, Role, ServerHello,
-    Span, StatusReply, Watch, WatchReply, Welcome, Write as KvWrite,
+    ClientHello, Command, Compact, CompactReply, DeleteReply, Difference, DigestsReply, DiskState,
+    Error, Header, KeyValue, LeaseCommand, LeaseId, Limits, LogCommand, MAX_HELLO_BYTES, Member,
+    NodeStatus, PROTOCOL_VERSION, PutReply, Range, RangeReply, Revision, Role, Rpc, RpcReply,
+    RpcRequest, RpcResponse, ServerHello, Span, StatusReply, Watch, WatchReply, Welcome,
+    Write as KvWrite, WriteId,
 };
 use kv_store::{Feed, FeedPosition, Options as StoreOptions, Position, Previous};
 use tempfile::TempDir;
@@ -36,7 +36,7 @@ pub fn nobody() -> String {
 
 /// Reaction to a request.
 pub enum Play {
-    Reply(Reply),
+    Reply(RpcReply),
     Fail(Error),
     /// Sends no answer, and keeps the connection open.
     Hang,
@@ -45,10 +45,10 @@ pub enum Play {
     /// Sends these bytes unchanged.
     Raw(Vec<u8>),
     /// An answer of any protocol version, at this revision of the store.
-    At(Revision, AnyReply),
+    At(Revision, RpcReply),
 }
 
-type Script = dyn Fn(&Call<'_>) -> Play + Send + Sync;
+type Script = dyn Fn(&Rpc<'_>) -> Play + Send + Sync;
 
 /// Reaction to a watch: answers with the revision in their headers. Afterwards the connection is
 /// closed, unless the last answer is [`WatchReply::Progress`].
@@ -69,7 +69,7 @@ struct Shared {
     watches: OnceLock<Box<WatchScript>>,
     feed: OnceLock<Feed>,
     time: OnceLock<u64>,
-    identities: Mutex<Vec<Identity>>,
+    identities: Mutex<Vec<WriteId>>,
     connections: Mutex<Vec<TcpStream>>,
     is_stopped: AtomicBool,
 }
@@ -84,14 +84,14 @@ pub enum Greeting {
 
 impl Fake {
     /// Starts a server that passes every request to `script`.
-    pub fn start(script: impl Fn(&Call<'_>) -> Play + Send + Sync + 'static) -> Self {
+    pub fn start(script: impl Fn(&Rpc<'_>) -> Play + Send + Sync + 'static) -> Self {
         Self::start_with(1, Greeting::Welcome { cluster_id: 7 }, script)
     }
 
     pub fn start_with(
         node_id: u64,
         greeting: Greeting,
-        script: impl Fn(&Call<'_>) -> Play + Send + Sync + 'static,
+        script: impl Fn(&Rpc<'_>) -> Play + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("a bound socket").to_string();
@@ -142,7 +142,7 @@ impl Fake {
             let _ = &folder;
             let mut store = store.lock().expect("no panic");
             let applied = match call {
-                Call::Write(bytes) => {
+                Rpc::Write(bytes) => {
                     let mut command = Vec::new();
                     let mut write = match KvWrite::decode(bytes) {
                         Ok(write) => write,
@@ -160,12 +160,12 @@ impl Fake {
                     let applied = store.apply(Position { term: 1, index }, &command);
                     applied.expect("the disk is fine").result
                 }
-                Call::Range(range) => store.range(range).map(|range| Reply::Range(range).into()),
-                Call::Status | Call::Backup(_) | Call::Digests => return Play::Drop,
+                Rpc::Range(range) => store.range(range).map(RpcReply::Range),
+                _ => return Play::Drop,
             };
             match applied {
                 Ok(reply) => Play::At(store.revision(), reply),
-                Err(error) => Play::Fail(error),
+                Err(error) => Play::Fail(error.into()),
             }
         });
         assert!(server.shared.feed.set(feed).is_ok(), "it is set once");
@@ -180,7 +180,7 @@ impl Fake {
     }
 
     /// Returns the identities of the writes that have come since the last call.
-    pub fn identities(&self) -> Vec<Identity> {
+    pub fn identities(&self) -> Vec<WriteId> {
         std::mem::take(&mut self.shared.identities.lock().expect("no panic"))
     }
 
@@ -196,11 +196,11 @@ impl Fake {
 
     /// Starts a cluster of one node that answers status requests, and passes all others to
     /// `script`.
-    pub fn single(script: impl Fn(&Call<'_>) -> Play + Send + Sync + 'static) -> Self {
+    pub fn single(script: impl Fn(&Rpc<'_>) -> Play + Send + Sync + 'static) -> Self {
         let address = Arc::new(OnceLock::new());
         let own = Arc::clone(&address);
         let server = Self::start(move |call| match call {
-            Call::Status => Play::Reply(status(1, Role::Leader, &[(1, own.get().cloned())])),
+            Rpc::Status => Play::Reply(status(1, Role::Leader, &[(1, own.get().cloned())])),
             _ => script(call),
         });
         address.set(server.address.clone()).expect("it is set once");
@@ -297,60 +297,66 @@ impl Shared {
     }
 
     fn answer(&self, body: &[u8], running: &mut Vec<Running>, out: &mut Vec<u8>) -> bool {
-        let request = AnyRequest::decode(body).expect("the client sends requests");
+        let request = RpcRequest::decode(body).expect("the client sends requests");
         let id = request.id;
         let call = match request.call {
-            AnyCall::Call(call) => call,
-            AnyCall::Write(identity, command) => {
+            call
+            @ (Rpc::Write(_) | Rpc::Range(_) | Rpc::Status | Rpc::Backup(_) | Rpc::Digests) => call,
+            Rpc::WriteOnce(identity, command) => {
                 self.identities.lock().expect("no panic").push(identity);
-                Call::Write(command)
+                Rpc::Write(command)
             }
             // The script sees the question as a write without a command.
-            AnyCall::Outcome(_) => Call::Write(&[]),
-            AnyCall::Time => {
-                let reply = AnyReply::Time(self.time.get().copied());
-                return AnyResponse::done(id, self.header(), reply).write(out).is_ok();
+            Rpc::Outcome(_) => Rpc::Write(&[]),
+            Rpc::Time => {
+                let reply = RpcReply::Time(self.time.get().copied());
+                return RpcResponse::Done { id, header: self.header(), reply }.write(out).is_ok();
             }
-            AnyCall::Admin(kv_proto::AdminCall::Health) => {
+            Rpc::Admin(kv_proto::AdminCall::Health) => {
                 let mut health = kv_proto::admin::Health::default();
                 health.has_complete_state = true;
-                let reply = AnyReply::Admin(kv_proto::AdminReply::Health(health).into());
-                return AnyResponse::done(id, self.header(), reply).write(out).is_ok();
+                let reply = RpcReply::Admin(kv_proto::AdminReply::Health(health).into());
+                return RpcResponse::Done { id, header: self.header(), reply }.write(out).is_ok();
             }
-            AnyCall::Watch(watch) => match self.feed.get() {
+            Rpc::Watch(watch) => match self.feed.get() {
                 None => return self.watch(id, &watch, out),
                 Some(feed) => {
                     running.push(Running::start(self, id, watch, feed, out));
                     return true;
                 }
             },
-            AnyCall::WatchProgress if self.feed.get().is_none() => {
+            Rpc::WatchProgress if self.feed.get().is_none() => {
                 let (header, reply) = (self.header(), WatchReply::Progress);
-                return AnyResponse::Watch { id, header, reply }.write(out).is_ok();
+                return RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) }
+                    .write(out)
+                    .is_ok();
             }
-            AnyCall::WatchProgress => {
+            Rpc::WatchProgress => {
                 let asked = running.iter_mut().filter(|watch| watch.id == id);
                 asked.for_each(|watch| watch.is_asked = true);
                 return true;
             }
             // A server without a timeline does not respond.
-            AnyCall::Admin(kv_proto::AdminCall::Timeline) => return true,
+            Rpc::Admin(kv_proto::AdminCall::Timeline) => return true,
             call => panic!("no test expects {call:?}"),
         };
         let played = match &call {
             // By default, the state of a server does not differ from the others.
-            Call::Digests => {
+            Rpc::Digests => {
                 let difference = self.difference.get().cloned();
-                Play::Reply(Reply::Digests(DigestsReply { difference, ..DigestsReply::default() }))
+                Play::Reply(RpcReply::Digests(DigestsReply {
+                    difference,
+                    ..DigestsReply::default()
+                }))
             }
             call => (self.script)(call),
         };
         let response = match played {
-            Play::Reply(reply) => Response::Done { id, header: self.header(), reply },
-            Play::Fail(error) => Response::Failed { id, error },
+            Play::Reply(reply) => RpcResponse::Done { id, header: self.header(), reply },
+            Play::Fail(error) => RpcResponse::Failed { id, error: error.into() },
             Play::At(revision, reply) => {
                 let header = Header { revision, ..self.header() };
-                return AnyResponse::done(id, header, reply).write(out).is_ok();
+                return RpcResponse::Done { id, header, reply }.write(out).is_ok();
             }
             Play::Hang => return true,
             Play::Drop => return false,
@@ -368,7 +374,9 @@ impl Shared {
         for (revision, reply) in answers {
             goes_on = reply == WatchReply::Progress;
             let header = Header { revision: Revision::new(revision), ..self.header() };
-            AnyResponse::Watch { id, header, reply }.write(out).expect("it is short");
+            RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) }
+                .write(out)
+                .expect("it is short");
         }
         goes_on
     }
@@ -440,12 +448,14 @@ impl Running {
 
     fn tell(&self, server: &Shared, revision: Revision, reply: WatchReply, out: &mut Vec<u8>) {
         let header = Header { revision, ..server.header() };
-        AnyResponse::Watch { id: self.id, header, reply }.write(out).expect("it is short");
+        RpcResponse::Done { id: self.id, header, reply: RpcReply::Watch(reply) }
+            .write(out)
+            .expect("it is short");
     }
 }
 
 /// Returns the status of node `id` in a cluster of these members: `(id, client address)`.
-pub fn status(id: u64, role: Role, members: &[(u64, Option<String>)]) -> Reply {
+pub fn status(id: u64, role: Role, members: &[(u64, Option<String>)]) -> RpcReply {
     let members: Vec<Member> = members
         .iter()
         .map(|(id, client_address)| Member {
@@ -455,7 +465,7 @@ pub fn status(id: u64, role: Role, members: &[(u64, Option<String>)]) -> Reply {
         })
         .collect();
     let member = members.iter().find(|member| member.id == id).expect("it is a member").clone();
-    Reply::Status(StatusReply {
+    RpcReply::Status(StatusReply {
         node: NodeStatus {
             member,
             role,
@@ -489,26 +499,26 @@ impl Default for Store {
 }
 
 impl Store {
-    pub fn call(&mut self, call: &Call<'_>) -> Play {
+    pub fn call(&mut self, call: &Rpc<'_>) -> Play {
         match call {
             // A real cluster records it, and carries it out later.
-            Call::Write(bytes)
+            Rpc::Write(bytes)
                 if matches!(LogCommand::decode(bytes), Ok(LogCommand::Cluster(_))) =>
             {
                 let compacted = Revision::new(1);
-                Play::Reply(Reply::Compact(CompactReply { compacted, overdue: 0 }))
+                Play::Reply(RpcReply::Compact(CompactReply { compacted, overdue: 0 }))
             }
-            Call::Write(bytes) => match Command::decode(bytes) {
+            Rpc::Write(bytes) => match Command::decode(bytes) {
                 Ok(command) => Play::Reply(self.write(command)),
                 Err(error) => Play::Fail(error),
             },
-            Call::Range(range) => Play::Reply(Reply::Range(self.range(range))),
-            Call::Status => Play::Reply(status(1, Role::Leader, &[(1, None)])),
-            Call::Backup(_) | Call::Digests => Play::Drop,
+            Rpc::Range(range) => Play::Reply(RpcReply::Range(self.range(range))),
+            Rpc::Status => Play::Reply(status(1, Role::Leader, &[(1, None)])),
+            _ => Play::Drop,
         }
     }
 
-    fn write(&mut self, command: Command<'_>) -> Reply {
+    fn write(&mut self, command: Command<'_>) -> RpcReply {
         self.revision += 1;
         let revision = Revision::new(self.revision);
         match command {
@@ -523,21 +533,21 @@ impl Store {
                     lease: None,
                 };
                 self.keys.insert(put.key.to_vec(), kv);
-                Reply::Put(PutReply { prev: prev.filter(|_| put.prev) })
+                RpcReply::Put(PutReply { prev: prev.filter(|_| put.prev) })
             }
             Command::Delete(delete) => {
                 let span = Span::parse(delete.key, delete.range_end).expect("validated");
                 let before = self.keys.len();
                 self.keys.retain(|key, _| !span.contains(key));
                 let deleted = (before - self.keys.len()) as u64;
-                Reply::Delete(DeleteReply { deleted, prev: Vec::new() })
+                RpcReply::Delete(DeleteReply { deleted, prev: Vec::new() })
             }
             Command::Compact(compact) => {
                 let compacted = match compact {
                     Compact::Revision(revision) => revision,
                     Compact::Keep(keep) => Revision::new(REVISION.saturating_sub(keep)),
                 };
-                Reply::Compact(CompactReply { compacted, overdue: 0 })
+                RpcReply::Compact(CompactReply { compacted, overdue: 0 })
             }
         }
     }

@@ -11,7 +11,7 @@ use kv_proto::admin::Alarm;
 use super::Etcd;
 use super::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use super::status::{CORRUPT, NO_SPACE, Result, Status, TOO_MANY_REQUESTS};
-use crate::node::Node;
+use crate::node::{Action, Node};
 use crate::report::Report;
 
 /// The most raised alarms. A client may name any number as a member.
@@ -53,7 +53,11 @@ impl<N: Node> Etcd<N> {
         let unknown = |_| Status::invalid("etcdserver: unknown alarm or action");
         let kind = AlarmType::try_from(request.alarm).map_err(unknown)?;
         let named = (kind, request.member_id);
-        let alarms = match AlarmAction::try_from(request.action).map_err(unknown)? {
+        let action = AlarmAction::try_from(request.action).map_err(unknown)?;
+        if action != AlarmAction::Get {
+            self.calls.node().admit_action(self.calls.caller, Action::ChangeAlarm)?;
+        }
+        let alarms = match action {
             AlarmAction::Get => {
                 let all = self.alarms(&self.node.report().await?).into_iter();
                 all.filter(|(other, _)| kind == AlarmType::None || *other == kind).collect()

@@ -7,8 +7,7 @@
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    AnyCall, Call, ClusterCommand, Error, MemberCommand, MemberRecord, NewMember, StatusReply,
-    Wanted,
+    ClusterCommand, MemberCommand, MemberRecord, NewMember, Rpc, RpcError, StatusReply, Wanted,
 };
 
 use super::Etcd;
@@ -53,7 +52,7 @@ impl<N: Node> Etcd<N> {
             match self.change_members(add).await {
                 Ok(()) => break,
                 // Concurrent additions choose the same id, and one of them gets it.
-                Err(error @ Error::InvalidOptions { .. }) => {
+                Err(error @ RpcError::InvalidArgument { .. }) => {
                     let next = self.free_id(&raft_address).await?;
                     if std::mem::replace(&mut id, next) == next {
                         return Err(error.into());
@@ -91,7 +90,7 @@ impl<N: Node> Etcd<N> {
         find(&members, id)?;
         members.retain(|member| member.id != id);
         self.change_members(MemberCommand::Remove { id }).await.map_err(|error| match error {
-            Error::InvalidOptions { .. } if !error.is_level_missing() => TOO_FEW_STARTED,
+            RpcError::InvalidArgument { .. } => TOO_FEW_STARTED,
             error => error.into(),
         })?;
         if id != self.member_id {
@@ -140,14 +139,14 @@ impl<N: Node> Etcd<N> {
         Ok(MemberPromoteResponse { header: Some(header), members })
     }
 
-    async fn change_members(&self, command: MemberCommand) -> std::result::Result<(), Error> {
+    async fn change_members(&self, command: MemberCommand) -> std::result::Result<(), RpcError> {
         let mut bytes = Vec::new();
         ClusterCommand::Members(command).encode(&mut bytes)?;
         let started = Instant::now();
         loop {
-            match self.calls.call(&AnyCall::Call(Call::Write(&bytes))).await {
+            match self.calls.call(&Rpc::Write(&bytes)).await {
                 // An earlier removal is under way.
-                Err(Error::Busy) if started.elapsed() < CHANGE_TIMEOUT => {
+                Err(RpcError::Busy) if started.elapsed() < CHANGE_TIMEOUT => {
                     tokio::time::sleep(CHANGE_PAUSE).await;
                 }
                 done => return done.map(drop),

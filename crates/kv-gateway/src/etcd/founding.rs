@@ -24,15 +24,17 @@ impl<N: Node> Etcd<N> {
     pub(super) fn visible_cluster_id(&self) -> u64 {
         match self.calls.node().founding() {
             // Clients take 0 for a missing id.
-            Some(Founding::WithTimeline(timeline)) => (self.cluster_id ^ timeline).max(1),
-            Some(Founding::Earlier) | None => self.cluster_id,
+            Some(Founding::WithTimeline(timeline)) => {
+                (self.shared.settings.cluster_id ^ timeline).max(1)
+            }
+            Some(Founding::Earlier) | None => self.shared.settings.cluster_id,
         }
     }
 
     /// Returns true if a call of this method must [wait](Self::await_founding) first.
     pub(super) fn needs_founding(&self, path: &str) -> bool {
         // The services of gRPC itself have no headers.
-        !self.is_founded.load(Ordering::Relaxed) && !path.starts_with("/grpc.")
+        !self.shared.is_founded.load(Ordering::Relaxed) && !path.starts_with("/grpc.")
     }
 
     /// Waits until the cluster id is final. Fails like a read if the cluster has no leader.
@@ -53,7 +55,7 @@ impl<N: Node> Etcd<N> {
             () = known => {}
             confirmed = is_absent => confirmed?,
         }
-        self.is_founded.store(true, Ordering::Relaxed);
+        self.shared.is_founded.store(true, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -10,13 +10,14 @@ use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::uri::PathAndQuery;
 use hyper::{Request, Response, StatusCode};
-use kv_proto::Setting;
+use kv_proto::LimitKind;
 use prost::Message;
 use prost::bytes::{Buf, BufMut, BytesMut};
 
 use super::status::{Code, Result, Status};
-use crate::body::{Body, Incoming};
+use crate::body::Body;
 use crate::http2::Exceeded;
+use crate::incoming::Incoming;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -113,16 +114,8 @@ pub(crate) fn explain_refusal(exceeded: Exceeded, request: &HeaderMap) -> Option
         return None;
     }
     let error = match exceeded {
-        Exceeded::Streams(limit) => Setting::MaxStreams.exceeded(
-            limit as u64,
-            "this connection would have too many streams",
-            "use another connection",
-        ),
-        Exceeded::MemoryBytes(limit) => Setting::MaxAnswerMemory.exceeded(
-            limit as u64,
-            "requests and unfetched answers hold too many bytes",
-            "fetch the answers first",
-        ),
+        Exceeded::Streams(limit) => LimitKind::Streams.reached(limit as u64),
+        Exceeded::MemoryBytes(limit) => LimitKind::ResponseMemory.reached(limit as u64),
     };
     let status = Status { code: Code::ResourceExhausted, ..error.into() };
     Some(answer(Err(status)).into_parts().0.headers)

@@ -23,7 +23,8 @@ use super::schema::{Field, Kind, Method, SCHEMA};
 use super::status::{Code, Result, Status};
 use super::stream::{Answers, Format, Requests};
 use super::{Etcd, StreamLimits, is_stream};
-use crate::body::{Body, Incoming};
+use crate::body::Body;
+use crate::incoming::Incoming;
 use crate::node::Node;
 
 /// The largest body of a request: a message of 2 MiB in base64.
@@ -136,6 +137,7 @@ fn http_status(code: Code) -> StatusCode {
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
             StatusCode::BAD_REQUEST
         }
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use kv_proto::{
-    AnyReply, Command, Compact, CompactReply, Consistency, Delete, Direction, Error, Filters,
-    Header, LeaseChange, Put, Query, Range, RangeReply, Reply, Revision, SortBy, Write,
+    Command, Compact, CompactReply, Consistency, Delete, Direction, Filters, Header, LeaseChange,
+    Put, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
 };
 
 use super::Etcd;
@@ -44,7 +44,7 @@ impl<N: Node> Etcd<N> {
         let mut attempts = 1;
         let (header, reply) = loop {
             match ranges::read(&self.calls, query(&request)?).await {
-                Err(Error::Compacted { .. })
+                Err(RpcError::Compacted { .. })
                     if request.revision <= 0 && attempts < MAX_ATTEMPTS =>
                 {
                     attempts += 1;
@@ -96,7 +96,7 @@ impl<N: Node> Etcd<N> {
         let write = Write::Command(Command::Put(put(&request)?));
         self.raised.check()?;
         match self.write(&write).await? {
-            (header, AnyReply::Reply(Reply::Put(put))) => Ok(PutResponse {
+            (header, RpcReply::Put(put)) => Ok(PutResponse {
                 header: Some(self.header(&header)),
                 prev_kv: put.prev.map(key_value),
             }),
@@ -110,7 +110,7 @@ impl<N: Node> Etcd<N> {
     ) -> Result<DeleteRangeResponse> {
         let write = Write::Command(Command::Delete(delete(&request)?));
         match self.write(&write).await? {
-            (header, AnyReply::Reply(Reply::Delete(delete))) => Ok(DeleteRangeResponse {
+            (header, RpcReply::Delete(delete)) => Ok(DeleteRangeResponse {
                 header: Some(self.header(&header)),
                 deleted: signed(delete.deleted),
                 prev_kvs: key_values(delete.prev),
@@ -123,7 +123,7 @@ impl<N: Node> Etcd<N> {
         // A new store counts as compacted at its first revision. A new etcd does not.
         if matches!(request.revision, 0 | 1)
             && self.node.report().await?.store.compacted_revision <= 1
-            && self.first_compaction.fetch_max(request.revision, Ordering::Relaxed)
+            && self.shared.first_compaction.fetch_max(request.revision, Ordering::Relaxed)
                 < request.revision
         {
             return Ok(CompactionResponse { header: Some(self.current_header().await?) });
@@ -141,14 +141,14 @@ impl<N: Node> Etcd<N> {
         let write = Write::Command(Command::Compact(compact));
         let mut done = self.calls.write(&write).await;
         // A compaction has no identity. If the second copy finds its work done, the first did it.
-        if done.as_ref().is_err_and(|error| *error == Error::LeadershipLost) {
+        if done.as_ref().is_err_and(|error| *error == RpcError::LeadershipLost) {
             done = self.calls.write(&write).await;
-            if let Err(Error::Compacted { .. }) = done {
+            if let Err(RpcError::Compacted { .. }) = done {
                 done = self.calls.write(&Write::Command(Command::Compact(KEEP_ALL))).await;
             }
         }
         match done? {
-            (header, AnyReply::Reply(Reply::Compact(reply))) => Ok((header, reply)),
+            (header, RpcReply::Compact(reply)) => Ok((header, reply)),
             _ => Err(unexpected().into()),
         }
     }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
 use kv_proto::{
-    AnyCall, AnyReply, Error, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Range, Write,
+    Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Range, Rpc, RpcError, RpcReply, Write,
 };
 use prost::bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
@@ -21,8 +21,9 @@ use super::messages::{
 use super::ranges::Pages;
 use super::status::{LEASE_EXISTS, Result, STOPPED, TTL_TOO_LARGE};
 use super::stream::{Answers, Requests};
-use crate::calls::{Done, unexpected};
-use crate::node::Node;
+use crate::calls::unexpected;
+use crate::node::{Action, Node};
+use kv_proto::RpcResult;
 
 /// The shortest time to live, as in etcd. Its clients look after their leases only twice a second.
 const MIN_TTL_SECONDS: i64 = 2;
@@ -42,7 +43,7 @@ struct Renewal {
 }
 
 /// The time to live of a lease in milliseconds; 0 for a lease that does not exist.
-type Renewed = std::result::Result<(Header, u64), Error>;
+type Renewed = std::result::Result<(Header, u64), RpcError>;
 
 impl Renewals {
     fn take(&self) -> Vec<Renewal> {
@@ -88,7 +89,7 @@ impl<N: Node> Etcd<N> {
     async fn change_lease(
         &self,
         command: LeaseCommand,
-    ) -> std::result::Result<(Header, LeaseReply), Error> {
+    ) -> std::result::Result<(Header, LeaseReply), RpcError> {
         lease_reply(self.calls.write(&Write::Lease(command)).await)
     }
 
@@ -108,7 +109,7 @@ impl<N: Node> Etcd<N> {
                 biased;
                 request = requests.next::<LeaseKeepAliveRequest>(), if may_receive => {
                     match request? {
-                        Some(request) => waiting.push_back((request.id, self.renew(request.id))),
+                        Some(request) => waiting.push_back((request.id, self.renew(request.id)?)),
                         None => is_open = false,
                     }
                 }
@@ -124,20 +125,22 @@ impl<N: Node> Etcd<N> {
         }
     }
 
-    fn renew(&self, id: i64) -> oneshot::Receiver<Renewed> {
+    fn renew(&self, id: i64) -> Result<oneshot::Receiver<Renewed>> {
+        // The batch is a request of the node, so each renewal is admitted for its own caller.
+        self.calls.node().admit_action(self.calls.caller, Action::RenewLease(lease(id)))?;
         let (answer, renewed) = oneshot::channel();
         let renewal = Renewal { id: lease(id), answer };
-        self.renewals.queued.lock().unwrap_or_else(PoisonError::into_inner).push(renewal);
-        self.renewals.has_queued.notify_one();
-        renewed
+        self.shared.renewals.queued.lock().unwrap_or_else(PoisonError::into_inner).push(renewal);
+        self.shared.renewals.has_queued.notify_one();
+        Ok(renewed)
     }
 
     /// Carries out renewals for ever.
     pub(crate) async fn serve_renewals(&self) {
         loop {
-            let renewals = self.renewals.take();
+            let renewals = self.shared.renewals.take();
             if renewals.is_empty() {
-                self.renewals.has_queued.notified().await;
+                self.shared.renewals.has_queued.notified().await;
                 continue;
             }
             let ids = renewals.iter().map(|renewal| renewal.id).collect();
@@ -152,7 +155,7 @@ impl<N: Node> Etcd<N> {
                     (*header, all.get(at).copied().unwrap_or_default())
                 };
                 // The client may have left.
-                let _ = answer.send(renewed.as_ref().map(one).map_err(Error::clone));
+                let _ = answer.send(renewed.as_ref().map(one).map_err(RpcError::clone));
             }
         }
     }
@@ -202,7 +205,7 @@ impl<N: Node> Etcd<N> {
     }
 
     /// Returns the ids of all leases, in ascending order.
-    pub(super) async fn all_leases(&self) -> std::result::Result<(Header, Vec<LeaseId>), Error> {
+    pub(super) async fn all_leases(&self) -> std::result::Result<(Header, Vec<LeaseId>), RpcError> {
         let mut all = Vec::new();
         loop {
             let after = all.last().copied();
@@ -222,8 +225,8 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn ask_lease(
         &self,
         query: LeaseQuery,
-    ) -> std::result::Result<(Header, LeaseReply), Error> {
-        lease_reply(self.calls.call_freely(&AnyCall::Lease(query)).await)
+    ) -> std::result::Result<(Header, LeaseReply), RpcError> {
+        lease_reply(self.calls.call(&Rpc::Lease(query)).await)
     }
 }
 
@@ -232,14 +235,14 @@ async fn first(
     waiting: &mut VecDeque<(i64, oneshot::Receiver<Renewed>)>,
 ) -> Option<(i64, Renewed)> {
     let (id, renewed) = waiting.front_mut()?;
-    let first = (*id, renewed.await.unwrap_or(Err(Error::ShuttingDown)));
+    let first = (*id, renewed.await.unwrap_or(Err(RpcError::ShuttingDown)));
     waiting.pop_front();
     Some(first)
 }
 
-fn lease_reply(done: Done) -> std::result::Result<(Header, LeaseReply), Error> {
+fn lease_reply(done: RpcResult) -> std::result::Result<(Header, LeaseReply), RpcError> {
     match done? {
-        (header, AnyReply::Lease(reply)) => Ok((header, reply)),
+        (header, RpcReply::Lease(reply)) => Ok((header, reply)),
         _ => Err(unexpected()),
     }
 }

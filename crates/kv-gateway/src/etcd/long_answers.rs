@@ -11,23 +11,25 @@
 
 use kv_proto::span::Span;
 use kv_proto::{
-    AnyReply, Command, Delete, DeleteReply, Error, Header, KeyValue, Operation, OperationReply,
-    Part, PutReply, Query, Range, RangeReply, Reply, Revision, Transaction, TransactionReply,
-    Write, WriteOutcome,
+    Command, Delete, DeleteReply, Header, KeyValue, Operation, OperationReply, Part, PutReply,
+    Query, Range, RangeReply, Revision, RpcError, RpcReply, Transaction, TransactionReply, Write,
+    WriteOutcome,
 };
 
 use super::Etcd;
 use super::ranges::{read, sort_and_cut};
-use crate::calls::{Calls, Done, unexpected};
+use crate::calls::{Calls, unexpected};
 use crate::node::Node;
+use kv_proto::RpcResult;
 
 impl<N: Node> Etcd<N> {
     /// Carries out a put, a delete or a transaction, and returns all pairs that it asks for.
-    pub(super) async fn write(&self, write: &Write<'_>) -> Done {
+    pub(super) async fn write(&self, write: &Write<'_>) -> RpcResult {
         match self.calls.write(write).await {
-            done @ (Ok((_, AnyReply::Outcome(_)))
+            done @ (Ok((_, RpcReply::Outcome(_)))
             | Err(
-                Error::InvalidOptions { .. } | Error::TooLarge { part: Part::PreviousPairs, .. },
+                RpcError::LimitExceeded { .. }
+                | RpcError::TooLarge { part: Part::PreviousPairs, .. },
             )) => Box::pin(complete(&self.calls, write, done)).await,
             done => done,
         }
@@ -35,7 +37,7 @@ impl<N: Node> Etcd<N> {
 }
 
 /// Completes an answer without pairs, or a refusal that the pairs may have caused.
-async fn complete<N: Node>(calls: &Calls<N>, write: &Write<'_>, done: Done) -> Done {
+async fn complete<N: Node>(calls: &Calls<N>, write: &Write<'_>, done: RpcResult) -> RpcResult {
     let asked = match write {
         Write::Transaction(transaction) => transaction.clone(),
         Write::Command(Command::Put(put)) => Transaction::new([], [(*put).into()]),
@@ -50,11 +52,11 @@ async fn complete<N: Node>(calls: &Calls<N>, write: &Write<'_>, done: Done) -> D
         done => done?,
     };
     let (outline, is_change) = match outline {
-        AnyReply::Transaction(outline) => {
+        RpcReply::Transaction(outline) => {
             let is_change = has_changed(&outline);
             (outline, is_change)
         }
-        AnyReply::Outcome(WriteOutcome::WithoutPairs { succeeded, deleted }) => {
+        RpcReply::Outcome(WriteOutcome::WithoutPairs { succeeded, deleted }) => {
             let puts = branch(&asked, succeeded).iter().any(|it| matches!(it, Operation::Put(_)));
             (TransactionReply::new(succeeded, Vec::new()), puts || deleted > 0)
         }
@@ -64,13 +66,13 @@ async fn complete<N: Node>(calls: &Calls<N>, write: &Write<'_>, done: Done) -> D
     let mut history = Replay { calls, before, after: header.revision, written: Vec::new() };
     // The write is applied, so no failure may read as a refusal.
     let mut reply =
-        history.transaction(&asked, &outline).await.map_err(|_| Error::LeadershipLost)?;
+        history.transaction(&asked, &outline).await.map_err(|_| RpcError::LeadershipLost)?;
     if let Write::Transaction(_) = write {
-        return Ok((header, AnyReply::Transaction(reply)));
+        return Ok((header, RpcReply::Transaction(reply)));
     }
     match reply.replies.pop() {
-        Some(OperationReply::Put(put)) => Ok((header, Reply::Put(put).into())),
-        Some(OperationReply::Delete(delete)) => Ok((header, Reply::Delete(delete).into())),
+        Some(OperationReply::Put(put)) => Ok((header, RpcReply::Put(put))),
+        Some(OperationReply::Delete(delete)) => Ok((header, RpcReply::Delete(delete))),
         _ => Err(unexpected()),
     }
 }
@@ -123,7 +125,7 @@ impl<'a, N: Node> Replay<'a, N> {
         &mut self,
         asked: &'a Transaction<'a>,
         outline: &TransactionReply,
-    ) -> Result<TransactionReply, Error> {
+    ) -> Result<TransactionReply, RpcError> {
         let mut replies = Vec::new();
         for (at, operation) in branch(asked, outline.succeeded).iter().enumerate() {
             replies.push(match (operation, outline.replies.get(at)) {
@@ -144,7 +146,7 @@ impl<'a, N: Node> Replay<'a, N> {
         Ok(TransactionReply::new(outline.succeeded, replies))
     }
 
-    async fn delete(&mut self, delete: Delete<'a>) -> Result<DeleteReply, Error> {
+    async fn delete(&mut self, delete: Delete<'a>) -> Result<DeleteReply, RpcError> {
         let mut range = Range::new(delete.key.to_vec(), delete.range_end.to_vec());
         range.options.keys_only = !delete.prev;
         let pairs = self.unwritten(range).await?;
@@ -153,7 +155,7 @@ impl<'a, N: Node> Replay<'a, N> {
         Ok(DeleteReply { deleted, prev: if delete.prev { pairs } else { Vec::new() } })
     }
 
-    async fn range(&self, query: &Query) -> Result<RangeReply, Error> {
+    async fn range(&self, query: &Query) -> Result<RangeReply, RpcError> {
         let Query { range, filters, .. } = query;
         if range.options.revision.is_some() || self.written.is_empty() {
             return self
@@ -172,7 +174,7 @@ impl<'a, N: Node> Replay<'a, N> {
     }
 
     /// Returns the pairs that no operation has changed so far.
-    async fn unwritten(&self, range: Range) -> Result<Vec<KeyValue>, Error> {
+    async fn unwritten(&self, range: Range) -> Result<Vec<KeyValue>, RpcError> {
         let mut pairs = self.read_at(self.before, range.into()).await?.kvs;
         pairs.retain(|pair| !self.is_written(pair));
         Ok(pairs)
@@ -182,7 +184,7 @@ impl<'a, N: Node> Replay<'a, N> {
         self.written.iter().any(|span| span.contains(&pair.key))
     }
 
-    async fn read_at(&self, revision: Revision, mut query: Query) -> Result<RangeReply, Error> {
+    async fn read_at(&self, revision: Revision, mut query: Query) -> Result<RangeReply, RpcError> {
         query.range.options.revision = Some(revision);
         // This node may not have the revision yet.
         query.range.options.consistency = kv_proto::Consistency::Linearizable;

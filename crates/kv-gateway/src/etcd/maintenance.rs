@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_proto::{Error, KeyValue, LeaseId, Range};
+use kv_proto::{AdminCall, KeyValue, LeaseId, Range, Rpc, RpcError};
 use tokio::time::{Instant, sleep};
 
 use super::Etcd;
@@ -22,7 +22,7 @@ const EMPTY_HASH: u32 = 1;
 
 /// A transfer of leadership fails after one election timeout. If that is shorter than etcd's, the
 /// transfer is retried for this long.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause before a transfer is retried, in which the writes that have waited proceed.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
@@ -40,7 +40,7 @@ impl From<NoAnswer> for Status {
     fn from(why: NoAnswer) -> Self {
         match why {
             NoAnswer::TimedOut => TIMED_OUT,
-            NoAnswer::Refused => Error::ShuttingDown.into(),
+            NoAnswer::Refused => RpcError::ShuttingDown.into(),
         }
     }
 }
@@ -117,8 +117,12 @@ impl<N: Node> Etcd<N> {
         if !report.peers.iter().any(|peer| peer.id == target && !peer.is_learner) {
             return Err(BAD_TRANSFEREE);
         }
-        let give_up_at = Instant::now() + TRANSFER_PATIENCE;
-        while self.node.transfer_leadership(target).await.is_err() {
+        let give_up_at = Instant::now() + TRANSFER_TIMEOUT;
+        let transfer = AdminCall::TransferLeadership { to: Some(target) };
+        while let Err(error) = self.calls.call_here(Rpc::Admin(transfer)).await {
+            if error == RpcError::NotPermitted {
+                return Err(error.into());
+            }
             sleep(TRANSFER_PAUSE).await;
             if self.node.report().await?.raft.leader == Some(target) {
                 break;

@@ -16,7 +16,6 @@ mod about;
 mod alarms;
 mod auth;
 mod backlog;
-pub mod client;
 mod cluster;
 mod convert;
 mod founding;
@@ -35,8 +34,8 @@ mod status;
 mod stream;
 mod transaction;
 mod watch;
+mod watch_stream;
 
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -44,7 +43,7 @@ use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Bytes;
-use kv_proto::Header;
+use kv_proto::{Caller, Header};
 use prost::Message;
 
 use self::lease::Renewals;
@@ -57,6 +56,7 @@ use crate::calls::Calls;
 use crate::drain::Drain;
 use crate::http2::Memory;
 use crate::node::{Node, Questions};
+use crate::settings::Settings;
 
 pub use self::alarms::RaisedAlarms;
 pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
@@ -75,53 +75,60 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of failed checks in a row that end such a stream. An election must not.
 const LEADER_CHECKS: usize = 3;
 
-/// Answers the requests of etcd's clients.
+/// Serves etcd's API to one caller.
 pub(crate) struct Etcd<N: Node> {
     calls: Calls<N>,
-    node: Arc<Questions<N>>,
-    cluster_id: u64,
-    /// The cluster id in headers is final.
-    is_founded: AtomicBool,
+    pub(crate) node: Questions<N>,
     member_id: u64,
-    /// A folder for temporary files.
-    scratch_dir: PathBuf,
-    /// The highest term of an answer. Some clients leave a node whose term goes down, which may
-    /// happen because other nodes answer too.
-    term: AtomicU64,
-    renewals: Renewals,
-    /// The backlogs of all streams of watches.
+    /// The memory of the backlogs of all watch streams.
     backlogs: Memory,
     raised: RaisedAlarms,
     drain: Drain,
+    shared: Arc<Shared>,
+}
+
+/// The rest of the state that all callers share.
+struct Shared {
+    settings: Settings,
+    /// The cluster id in headers is final.
+    is_founded: AtomicBool,
+    /// The highest term in any response. Some clients leave a node whose term goes down, which may
+    /// happen because some responses come from other nodes.
+    term: AtomicU64,
+    renewals: Renewals,
     /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
     first_compaction: AtomicI64,
 }
 
-/// What an [`Etcd`] must know of its node.
-pub(crate) struct Identity {
-    pub(crate) cluster_id: u64,
-    pub(crate) member_id: u64,
-    pub(crate) scratch_dir: PathBuf,
-    pub(crate) raised: RaisedAlarms,
-}
-
 impl<N: Node> Etcd<N> {
-    pub(crate) fn new(calls: Calls<N>, node: Arc<Questions<N>>, identity: Identity) -> Self {
-        let Identity { cluster_id, member_id, scratch_dir, raised } = identity;
-        let (term, renewals) = (AtomicU64::new(0), Renewals::default());
+    /// Creates the service with the node itself as its caller.
+    pub(crate) fn new(node: Arc<N>, settings: Settings, raised: RaisedAlarms) -> Self {
         Self {
-            calls,
-            node,
-            cluster_id,
-            is_founded: AtomicBool::new(false),
-            member_id,
-            scratch_dir,
-            term,
-            renewals,
+            calls: Calls::new(Arc::clone(&node), settings.answer_timeout),
+            node: Questions::new(node, settings.answer_timeout),
+            member_id: settings.node_id,
             backlogs: Memory::default(),
             raised,
             drain: Drain::default(),
-            first_compaction: AtomicI64::new(-1),
+            shared: Arc::new(Shared {
+                settings,
+                is_founded: AtomicBool::new(false),
+                term: AtomicU64::new(0),
+                renewals: Renewals::default(),
+                first_compaction: AtomicI64::new(-1),
+            }),
+        }
+    }
+
+    pub(crate) fn for_caller(&self, caller: Caller) -> Self {
+        Self {
+            calls: self.calls.for_caller(caller),
+            node: self.node.for_caller(caller),
+            member_id: self.member_id,
+            backlogs: self.backlogs.for_connection(),
+            raised: self.raised.clone(),
+            drain: self.drain.clone(),
+            shared: Arc::clone(&self.shared),
         }
     }
 
@@ -293,7 +300,7 @@ impl<N: Node> Etcd<N> {
 
     /// Returns the header of an answer.
     fn header(&self, header: &Header) -> ResponseHeader {
-        let term = self.term.fetch_max(header.term, Ordering::Relaxed).max(header.term);
+        let term = self.shared.term.fetch_max(header.term, Ordering::Relaxed).max(header.term);
         ResponseHeader {
             cluster_id: self.visible_cluster_id(),
             // The leader may have answered. The client talks to this node.

@@ -22,9 +22,9 @@ use super::messages::{
 };
 use super::status::{Code, Result, STOPPED, Status};
 use super::stream::{Answers, Requests};
+use super::watch_stream::WatchStream;
 use crate::drain::Hold;
 use crate::node::Node;
-use crate::watches::WatchStream;
 
 /// The time to live of a lease for a client that has none, in seconds.
 const LEASE_SECONDS: i64 = 60;
@@ -128,7 +128,7 @@ impl<N: Node> Etcd<N> {
             if leader.is_some() {
                 answers.send(&LeaderResponse { header: header.clone(), kv: leader }).await?;
             }
-            let mut changes = Changes::new(self, Watch::prefix(&prefix), after);
+            let mut changes = Changes::new(self, Watch::prefix(&prefix), after)?;
             while let Some(event) = changes.next().await? {
                 // In an empty queue, the first key leads.
                 if **key.get_or_insert_with(|| event.kv.key.to_vec()) != *event.kv.key {
@@ -207,7 +207,7 @@ impl<N: Node> Etcd<N> {
             let Some(before) = kvs.first() else { break };
             has_waited = true;
             let before = Watch::key(before.key.to_vec());
-            let mut changes = Changes::new(self, before, read_at(header.as_ref()));
+            let mut changes = Changes::new(self, before, read_at(header.as_ref()))?;
             tokio::select! {
                 deleted = changes.next_delete() => deleted?,
                 () = self.drain.begun() => {
@@ -269,10 +269,10 @@ struct Changes<N: Node> {
 
 impl<N: Node> Changes<N> {
     /// Watches keys after a revision.
-    fn new(etcd: &Etcd<N>, watch: Watch, after: Revision) -> Self {
-        let stream = WatchStream::new(Arc::clone(etcd.calls.node()));
-        stream.create(0, watch.from_revision(after.next()));
-        Self { stream, events: Vec::new().into_iter() }
+    fn new(etcd: &Etcd<N>, watch: Watch, after: Revision) -> Result<Self> {
+        let stream = WatchStream::new(&etcd.calls);
+        stream.create(0, watch.from_revision(after.next()))?;
+        Ok(Self { stream, events: Vec::new().into_iter() })
     }
 
     /// Waits until a key is deleted, or the changes end.

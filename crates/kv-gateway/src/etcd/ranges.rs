@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use kv_proto::{
-    Bytes, Direction, Error, Header, KeyValue, Query, RangeOptions, RangeReply, SortBy,
+    Bytes, Direction, Header, KeyValue, Query, RangeOptions, RangeReply, RpcError, SortBy,
 };
 
 use crate::calls::Calls;
@@ -13,7 +13,7 @@ use crate::node::Node;
 pub(super) async fn read<N: Node>(
     calls: &Calls<N>,
     query: Query,
-) -> Result<(Header, RangeReply), Error> {
+) -> Result<(Header, RangeReply), RpcError> {
     let mut pages = Pages::new(query);
     let (header, mut all) = pages.next(calls).await?;
     if pages.is_unordered {
@@ -32,7 +32,7 @@ pub(super) async fn read<N: Node>(
 async fn read_and_sort<N: Node>(
     calls: &Calls<N>,
     mut query: Query,
-) -> Result<(Header, RangeReply), Error> {
+) -> Result<(Header, RangeReply), RpcError> {
     let asked = query.range.options;
     let options = &mut query.range.options;
     (options.sort_by, options.direction, options.limit) = (SortBy::Key, Direction::Ascending, None);
@@ -76,7 +76,7 @@ impl Pages {
     pub(super) async fn next<N: Node>(
         &mut self,
         calls: &Calls<N>,
-    ) -> Result<(Header, RangeReply), Error> {
+    ) -> Result<(Header, RangeReply), RpcError> {
         let (header, page) = calls.read(self.query.clone()).await?;
         let options = &mut self.query.range.options;
         let taken = u32::try_from(page.kvs.len()).unwrap_or(u32::MAX);

@@ -38,7 +38,7 @@ impl<N: Node> Etcd<N> {
         let mut pages = Pages::new(Range::prefix(b"").into());
         let (header, mut page) = pages.next(&self.calls).await?;
         let (sender, received) = channel(PAGES_WAITING);
-        let folder = self.scratch_dir.clone();
+        let folder = self.shared.settings.scratch_dir.clone();
         let gathered = tokio::task::spawn_blocking(move || Gathered::new(&folder, received));
         loop {
             let attached: BTreeSet<LeaseId> =

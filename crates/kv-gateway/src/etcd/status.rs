@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use kv_proto::{Error, Outcome};
+use kv_proto::{LimitKind, Outcome, RpcError};
 use log::warn;
 
 /// The codes of gRPC that this API uses.
@@ -14,6 +14,7 @@ pub(crate) enum Code {
     InvalidArgument = 3,
     DeadlineExceeded = 4,
     NotFound = 5,
+    PermissionDenied = 7,
     ResourceExhausted = 8,
     FailedPrecondition = 9,
     OutOfRange = 11,
@@ -85,6 +86,8 @@ pub(crate) const NOT_LEADER: Status =
     Status::new(Code::FailedPrecondition, "etcdserver: not leader");
 pub(crate) const BAD_TRANSFEREE: Status =
     Status::new(Code::FailedPrecondition, "etcdserver: bad leader transferee");
+const PERMISSION_DENIED: Status =
+    Status::new(Code::PermissionDenied, "etcdserver: permission denied");
 pub(crate) const NO_SPACE: Status =
     Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
 pub(crate) const TOO_MANY_REQUESTS: Status =
@@ -102,29 +105,50 @@ pub(crate) const LEADER_LOST: Status = Status::new(
     "etcdserver: request timed out, possibly due to previous leader failure",
 );
 
-impl From<Error> for Status {
-    fn from(error: Error) -> Self {
+impl From<kv_proto::Error> for Status {
+    fn from(error: kv_proto::Error) -> Self {
+        RpcError::from(error).into()
+    }
+}
+
+impl From<RpcError> for Status {
+    fn from(error: RpcError) -> Self {
         match error {
-            Error::EmptyKey => EMPTY_KEY,
-            Error::TooLarge { .. } => TOO_LARGE,
-            Error::FutureRevision { .. } => FUTURE_REVISION,
-            Error::Compacted { .. } => COMPACTED,
-            Error::KeyNotFound => KEY_NOT_FOUND,
-            Error::LeaseNotFound { .. } => LEASE_NOT_FOUND,
-            Error::NotLeader { .. } | Error::NoLeader => NO_LEADER,
-            Error::Busy | Error::TooManyInFlight { .. } => TOO_MANY_REQUESTS,
-            Error::NoSpace { .. } => NO_SPACE,
-            Error::ShuttingDown => STOPPED,
-            Error::Overwritten => LEADER_CHANGED,
-            Error::LeadershipLost => LEADER_LOST,
-            Error::Timeout { outcome: Outcome::NotApplied | Outcome::Unknown, .. } => TIMED_OUT,
+            RpcError::EmptyKey => EMPTY_KEY,
+            RpcError::TooLarge { .. } => TOO_LARGE,
+            RpcError::FutureRevision { .. } => FUTURE_REVISION,
+            RpcError::Compacted { .. } => COMPACTED,
+            RpcError::KeyNotFound => KEY_NOT_FOUND,
+            RpcError::LeaseNotFound { .. } => LEASE_NOT_FOUND,
+            RpcError::NotLeader { .. } | RpcError::NoLeader => NO_LEADER,
+            RpcError::Busy | RpcError::TooManyInFlight { .. } => TOO_MANY_REQUESTS,
+            RpcError::NoSpace { .. } => NO_SPACE,
+            RpcError::ShuttingDown => STOPPED,
+            RpcError::Overwritten => LEADER_CHANGED,
+            RpcError::LeadershipLost => LEADER_LOST,
+            RpcError::Timeout { outcome: Outcome::NotApplied | Outcome::Unknown, .. } => TIMED_OUT,
             // Another node serves the client.
-            Error::Diverged { .. } => CORRUPT,
-            Error::InvalidOptions { reason } => {
-                Self::with_text(Code::InvalidArgument, format!("etcdserver: {reason}"))
+            RpcError::Diverged { .. } => CORRUPT,
+            RpcError::DuplicateKey { .. } => DUPLICATE_KEY,
+            RpcError::LimitExceeded { limit: LimitKind::LeaseTtl, .. } => TTL_TOO_LARGE,
+            RpcError::LimitExceeded {
+                limit: LimitKind::TxnComparisons | LimitKind::TxnOperations,
+                ..
+            } => TOO_MANY_OPERATIONS,
+            RpcError::NotPermitted => PERMISSION_DENIED,
+            RpcError::InvalidArgument { .. }
+            | RpcError::LimitExceeded { .. }
+            | RpcError::Importing
+            | RpcError::LevelMissing(_)
+            | RpcError::ZeroLimit
+            | RpcError::ZeroLeaseId => {
+                Self::with_text(Code::InvalidArgument, format!("etcdserver: {error}"))
             }
-            Error::Internal { .. } | Error::Malformed { .. } | Error::UnsupportedVersion { .. } => {
-                warn!("a request with etcd's API has failed: {error}");
+            RpcError::MissingLeaseId
+            | RpcError::Internal { .. }
+            | RpcError::Malformed { .. }
+            | RpcError::UnsupportedVersion { .. } => {
+                warn!("a request to the etcd API failed: {error}");
                 Self::with_text(Code::Unknown, format!("etcdserver: {error}"))
             }
         }

@@ -1,8 +1,8 @@
 //! `Txn`: transactions.
 
 use kv_proto::{
-    AnyReply, Compare, Error, Operation, OperationReply, Operator, Revision, Setting, Target,
-    Transaction, TransactionReply, Write,
+    Compare, Operation, OperationReply, Operator, Revision, RpcReply, Setting, Target, Transaction,
+    TransactionReply, Write,
 };
 
 use super::Etcd;
@@ -14,7 +14,7 @@ use super::messages::{
     PutResponse, RangeResponse, RequestOp, RequestOpRequest, ResponseHeader, ResponseOp,
     ResponseOpResponse, TxnRequest, TxnResponse,
 };
-use super::status::{DUPLICATE_KEY, EMPTY_KEY, KEY_NOT_FOUND, Result, Status, TOO_MANY_OPERATIONS};
+use super::status::{EMPTY_KEY, KEY_NOT_FOUND, Result, Status, TOO_MANY_OPERATIONS};
 use crate::calls::unexpected;
 use crate::node::Node;
 
@@ -27,17 +27,15 @@ impl<N: Node> Etcd<N> {
             self.raised.check()?;
         }
         let write = Write::Transaction(transaction);
-        match self.write(&write).await {
-            Ok((header, AnyReply::Transaction(reply))) => {
+        match self.write(&write).await? {
+            (header, RpcReply::Transaction(reply)) => {
                 let before = revision_before(&header, has_changed(&reply));
                 let mut revisions =
                     Revisions { current: revision(before), changed: revision(header.revision) };
                 let answer = response(reply, &mut revisions);
                 Ok(TxnResponse { header: Some(self.header(&header)), ..answer })
             }
-            Ok(_) => Err(unexpected().into()),
-            Err(error @ Error::InvalidOptions { .. }) => Err(refusal(&write, error)),
-            Err(error) => Err(error.into()),
+            _ => Err(unexpected().into()),
         }
     }
 }
@@ -47,15 +45,6 @@ fn may_put(transaction: &Transaction<'_>) -> bool {
         Operation::Transaction(nested) => may_put(nested),
         operation => matches!(operation, Operation::Put(_)),
     })
-}
-
-/// Words the refusal of a transaction.
-#[cold]
-fn refusal(write: &Write<'_>, error: Error) -> Status {
-    match write {
-        Write::Transaction(transaction) if transaction.check_duplicates().is_err() => DUPLICATE_KEY,
-        _ => error.into(),
-    }
 }
 
 /// Converts a transaction that may have this number of operations. A nested one has what is left.

@@ -11,9 +11,10 @@
 //! loses any answer that comes between two fragments. A full backlog ends its largest watch.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Arc;
 
-use kv_proto::{Event, EventKind, Header, Revision, Setting, Watch, WatchEnd, WatchReply};
+use kv_proto::{
+    Event, EventKind, Header, LimitKind, Revision, Setting, Watch, WatchEnd, WatchReply,
+};
 use prost::Message;
 
 use super::Etcd;
@@ -25,8 +26,9 @@ use super::messages::{
 };
 use super::status::{COMPACTED, Code, Result, Status};
 use super::stream::{Answers, Requests};
+use super::watch_stream::WatchStream;
 use crate::node::Node;
-use crate::watches::{Unfetched, WatchAnswer, WatchStream};
+use crate::watches::{Unfetched, WatchAnswer};
 
 /// The id in answers that are about no watch, or about all of them.
 const NO_WATCH: i64 = -1;
@@ -94,7 +96,7 @@ impl<N: Node> Etcd<N> {
         let mut session = Session {
             etcd: self,
             answers,
-            stream: WatchStream::new(Arc::clone(self.calls.node())),
+            stream: WatchStream::new(&self.calls),
             backlog: Backlog::new(self.backlogs.for_connection()),
             numbers: BTreeMap::new(),
             watches: HashMap::new(),
@@ -164,12 +166,7 @@ impl<N: Node> Session<'_, N> {
             None
         };
         if let Some(reason) = refusal {
-            // Clients match these answers with their requests by the order.
-            while self.uncreated > 0 {
-                let answer = self.next_answer().await;
-                self.on_answer(answer).await?;
-            }
-            return self.refuse(&reason).await;
+            return self.reject_in_order(&reason).await;
         }
         let id = if options.watch_id == 0 { self.free_id() } else { options.watch_id };
         let mut watch = Watch::new(key, options.range_end.to_vec());
@@ -186,11 +183,13 @@ impl<N: Node> Session<'_, N> {
         self.etcd.calls.catch_up().await;
         let number = self.next_number;
         self.next_number += 1;
+        if let Err(error) = self.stream.create(number, watch) {
+            return self.reject_in_order(&Status::from(error).message).await;
+        }
         self.numbers.insert(id, number);
         let (is_created, is_cancelled, cancel_reason) = (false, false, String::new());
         let watching = Watching { id, options, is_created, is_cancelled, cancel_reason };
         self.watches.insert(number, watching);
-        self.stream.create(number, watch);
         self.uncreated += 1;
         // The client will take the answer to an earlier question for this watch too.
         if let Some(progress) = &mut self.progress {
@@ -198,6 +197,15 @@ impl<N: Node> Session<'_, N> {
             self.stream.request_progress(number);
         }
         Ok(())
+    }
+
+    /// Clients match the responses to their create requests by order, so earlier ones go first.
+    async fn reject_in_order(&mut self, reason: &str) -> Result<()> {
+        while self.uncreated > 0 {
+            let answer = self.next_answer().await;
+            self.on_answer(answer).await?;
+        }
+        self.refuse(reason).await
     }
 
     fn free_id(&mut self) -> i64 {
@@ -345,13 +353,13 @@ impl<N: Node> Session<'_, N> {
             self.backlog.discard(number);
             let Some(watch) = self.watches.get_mut(&number) else { continue };
             let remedy = if watch.options.fragment {
-                "give this watch a stream of its own"
+                "give this watch its own stream"
             } else {
-                "ask for fragments with the option 'fragment'"
+                "set the watch option 'fragment'"
             };
-            let excess = "events that wait for the end of a revision hold too many bytes";
-            let status = Status::from(setting.exceeded(limit, excess, remedy));
-            (watch.is_cancelled, watch.cancel_reason) = (true, status.message.into_owned());
+            let status = Status::from(LimitKind::ResponseMemory.reached(limit));
+            (watch.is_cancelled, watch.cancel_reason) =
+                (true, format!("{}; or {remedy}", status.message));
             self.stream.cancel(number);
             // The node may report progress before it confirms the end. That must come too late.
             let ended = WatchReply::Ended(WatchEnd::Cancelled);

@@ -36,7 +36,7 @@ use tokio::time::{Sleep, sleep, timeout};
 
 use self::frame::{Code, StreamId, Violation};
 use self::session::{STOPPING, Session};
-use crate::body::{Body, Incoming};
+use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
 
 pub(crate) use self::memory::Memory;
@@ -53,7 +53,7 @@ pub(crate) trait Service: Send + Sync + 'static {
     /// Returns the answer. The future is dropped if the client cancels the request.
     fn answer(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        request: Request<StreamHandle>,
     ) -> impl Future<Output = Response<Body>> + Send + 'static;
 
     /// Returns the limits that are in force now.
@@ -187,7 +187,7 @@ impl<S: Service> Connection<S> {
             session.start(id, || {
                 let stream = StreamHandle { session: self.session.clone(), id };
                 let wants_body = request.method() != Method::HEAD;
-                let request = request.map(|()| Incoming::Http2(stream.clone()));
+                let request = request.map(|()| stream.clone());
                 // In a box, so that a long stream does not keep the memory of its beginning.
                 let answer = Box::pin(Arc::clone(&self.service).answer(request));
                 tokio::spawn(stream.send(answer, wants_body)).abort_handle()

@@ -22,9 +22,10 @@ impl Service for Echo {
         LIMITS
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+    async fn answer(self: Arc<Self>, request: Request<StreamHandle>) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let content = body.collect().await.unwrap_or_default().to_bytes();
+        let content =
+            crate::incoming::Incoming::Http2(body).collect().await.unwrap_or_default().to_bytes();
         let mut response = Response::new(Body::Whole(content));
         *response.headers_mut() = head.headers;
         response
@@ -187,7 +188,7 @@ async fn abuse_costs_its_connection_and_nothing_else() {
         (endless([0x90; 1000].as_slice(), 70), NEVER, "more than 64 KiB"),
         (endless(&[], 8000), NEVER, "more than 64 KiB"),
         (frames([(HEADERS, END_HEADERS, 1, &*repeated)]), NEVER, "more than 64 KiB"),
-        (frames([(DATA, 0, 1, POST)]), NEVER, "wrong time"),
+        (frames([(DATA, 0, 1, POST)]), NEVER, "unexpected frame"),
         (frames([(PING, 0, 0, POST)]), NEVER, "wrong length"),
         (endless(&[], 1), short, "too long"),
         (PREFACE.to_vec(), short, "too long"),

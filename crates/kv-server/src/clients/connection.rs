@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use kv_gateway::HttpVersion;
 use kv_proto::{
-    AdminReply, AnyReply, AnyResponse, ClientHello, Error, Header, MAX_HELLO_BYTES,
-    OLDEST_PROTOCOL_VERSION, Part, Response, ServerHello, Welcome,
+    AdminReply, Caller, ClientHello, Header, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, Part,
+    RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
 };
 use log::{debug, trace};
 use mio::Registry;
@@ -19,12 +19,10 @@ use mio::net::TcpStream;
 use wire::frame::{FrameError, FrameReader};
 
 use super::Reply;
-use super::bounds::reply_bytes;
-use super::callers::Caller;
 use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
-use super::parse::{Exception, Forwarded, Refusal, parse_from};
 use super::watch_answers::{self, WatchAnswers};
+use crate::admission::{Admitted, Forwarded, Operation, admit, reply_bytes};
 use crate::cluster::known_timeline::KnownTimeline;
 use crate::replica::Request;
 use crate::watches::{Answer, WatchCall};
@@ -149,6 +147,10 @@ impl Connection {
         }
     }
 
+    pub(super) fn is_client(&self) -> bool {
+        matches!(self.caller, Caller::Client(_))
+    }
+
     pub(super) fn is_new(&self) -> bool {
         self.stage == Stage::New
     }
@@ -156,7 +158,7 @@ impl Connection {
     /// Reads the input. Adds valid requests to `incoming`, and answers invalid ones at once.
     pub(super) fn read(&mut self, welcome: &Welcome, incoming: &mut Incoming) -> Reading {
         for _ in 0..MAX_READS_IN_A_ROW {
-            let may_be_http = self.is_new() && self.caller == Caller::Client;
+            let may_be_http = self.is_new() && self.is_client();
             let protocol =
                 if may_be_http { protocol(self.reader.unread()) } else { Some(Protocol::Native) };
             match protocol {
@@ -198,7 +200,7 @@ impl Connection {
     /// sent.
     pub(super) fn finish(&mut self) {
         if self.in_flight == 0 && self.waiting.is_empty() {
-            self.say_goodbye(Error::ShuttingDown);
+            self.say_goodbye(RpcError::ShuttingDown);
         }
     }
 
@@ -230,7 +232,7 @@ impl Connection {
 
     /// Counts the traffic of a client.
     fn count(&self, counter: &AtomicU64, bytes: usize) {
-        if self.caller == Caller::Client {
+        if self.is_client() {
             counter.fetch_add(bytes as u64, Ordering::Relaxed);
         }
     }
@@ -251,65 +253,70 @@ impl Connection {
     fn take_frames(&mut self, welcome: &Welcome, incoming: &mut Incoming) -> bool {
         while !self.is_saturated() {
             let is_new = self.is_new();
-            let outcome = match self.reader.next_frame() {
+            let body = match self.reader.next_frame() {
                 Ok(None) => return true,
-                Ok(Some(body)) if is_new => {
-                    Frame::Hello(ClientHello::decode(body).and_then(|hello| hello.negotiate()))
-                }
-                Ok(Some(body)) => {
-                    Frame::Request(parse_from(self.caller, self.id, body, &welcome.limits))
-                }
-                Err(error) => Frame::Broken(self.explain(error)),
+                Ok(Some(body)) => body,
+                Err(error) => return self.fail(self.explain(error)),
             };
-            match outcome {
-                Frame::Hello(Ok(version)) => self.open(version, welcome),
-                Frame::Hello(Err(error)) => {
-                    debug!("client {} was refused: {error}", self.peer);
-                    self.say_hello(&ServerHello::Refused(error));
-                    return false;
+            if is_new {
+                match ClientHello::decode(body).and_then(|hello| hello.negotiate()) {
+                    Ok(version) => self.open(version, welcome),
+                    Err(error) => return self.fail(error.into()),
                 }
-                Frame::Request(Ok(request)) => {
+                continue;
+            }
+            let request = match RpcRequest::decode(body) {
+                Ok(request) => request,
+                // Without the ID of the request, nothing can be responded to.
+                Err(error) => return self.fail(error),
+            };
+            let id = request.id;
+            match admit(self.caller, Operation::Rpc(self.id as u64, request), &welcome.limits) {
+                Ok(Admitted::Request(request)) => {
                     self.in_flight += 1;
                     self.promised_bytes += request.waiter.most_reply_bytes;
                     incoming.requests.push(request);
                 }
-                Frame::Request(Err(Exception::Watch(id, call))) => {
-                    self.watch_answers.get_or_insert_default();
-                    incoming.watch_calls.push((self.id, id, call));
-                }
-                Frame::Request(Err(Exception::Timeline(id))) => {
-                    self.timeline_request = Some(id);
-                    self.announce_timeline();
-                }
-                Frame::Request(Err(Exception::Forward(forwarded))) => {
+                Ok(Admitted::Forward(forwarded)) => {
                     self.in_flight += 1;
                     self.promised_bytes += forwarded.waiter.most_reply_bytes;
                     incoming.forwarded.push(*forwarded);
                 }
-                Frame::Request(Err(Exception::Refused(Refusal { id: Some(id), error }))) => {
-                    self.counters.failed(&error);
-                    self.write(Response::Failed { id, error });
+                Ok(Admitted::Watch(call)) => {
+                    self.watch_answers.get_or_insert_default();
+                    incoming.watch_calls.push((self.id, id, call));
                 }
-                Frame::Request(Err(Exception::Refused(Refusal { id: None, error })))
-                | Frame::Broken(error) => {
-                    debug!("client {} is closed: {error}", self.peer);
-                    self.say_goodbye(error);
-                    return false;
+                // The request for the timeline is the only one that a connection serves by itself.
+                Ok(Admitted::InPlace) => {
+                    self.timeline_request = Some(id);
+                    self.announce_timeline();
+                }
+                Err(error) => {
+                    self.counters.failed(&error);
+                    self.write(RpcResponse::Failed { id, error });
                 }
             }
         }
         true
     }
 
-    fn explain(&self, error: FrameError) -> Error {
+    /// Tells the client why its connection is closed. Returns false.
+    #[cold]
+    fn fail(&mut self, error: RpcError) -> bool {
+        debug!("closing the connection of client {}: {error}", self.peer);
+        self.say_goodbye(error);
+        false
+    }
+
+    fn explain(&self, error: FrameError) -> RpcError {
         match error {
-            FrameError::TooLarge { announced, limit } => Error::TooLarge {
+            FrameError::TooLarge { announced, limit } => RpcError::TooLarge {
                 part: Part::Request,
                 size_bytes: u64::from(announced),
                 limit_bytes: limit as u64,
             },
             FrameError::NotAFrame | FrameError::BadChecksum => {
-                Error::malformed(format!("client {} sent {error}", self.peer))
+                RpcError::malformed(format!("client {} sent {error}", self.peer))
             }
         }
     }
@@ -319,7 +326,7 @@ impl Connection {
         self.version = version;
         let max_request_bytes = welcome.limits.max_request_bytes as usize;
         self.reader.set_max_body_bytes(match self.caller {
-            Caller::Client => max_request_bytes,
+            Caller::Client(_) | Caller::Local => max_request_bytes,
             Caller::Member(_) => max_request_bytes + ENVELOPE_BYTES,
             Caller::Joining => MAX_HELLO_BYTES,
         });
@@ -335,10 +342,10 @@ impl Connection {
 
     /// Sends the reason for closing the connection, in the form that the client expects at this
     /// stage.
-    pub(super) fn say_goodbye(&mut self, error: Error) {
+    pub(super) fn say_goodbye(&mut self, error: RpcError) {
         match self.stage {
-            Stage::New => self.say_hello(&ServerHello::Refused(error)),
-            Stage::Open => self.write(Response::Closing { error }),
+            Stage::New => self.say_hello(&ServerHello::Refused(error.into())),
+            Stage::Open => self.write(RpcResponse::Closing { error }),
             Stage::Finished | Stage::HandedOver => {}
         }
     }
@@ -348,9 +355,9 @@ impl Connection {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.promised_bytes = self.promised_bytes.saturating_sub(reply.request_id.most_reply_bytes);
         if self.waiting.is_empty() && self.has_room() {
-            return self.write_reply(reply);
+            return self.write(reply.into_response());
         }
-        self.waiting_bytes += reply_bytes(&reply);
+        self.waiting_bytes += reply_bytes(&reply.result);
         self.waiting.push_back(reply);
     }
 
@@ -369,20 +376,12 @@ impl Connection {
             && let Some(answer) = self.watch_answers.as_mut().and_then(|answers| answers.next())
         {
             let Answer { id, header, reply, unfetched } = answer;
-            self.write(AnyResponse::watch(id, header, reply));
+            self.write(RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) });
             let end = self.all_sent + self.unsent_bytes() as u64;
             if let Some(answers) = &mut self.watch_answers {
                 answers.encoded(end, unfetched);
             }
         }
-    }
-
-    fn write_reply(&mut self, reply: Reply) {
-        let id = reply.request_id.request;
-        self.write(match reply.result {
-            Ok((header, reply)) => AnyResponse::done(id, header, reply.for_version(self.version)),
-            Err(error) => Response::Failed { id, error: error.for_version(self.version) }.into(),
-        });
     }
 
     /// Responds to the request for the timeline, if this node has one by now.
@@ -391,21 +390,21 @@ impl Connection {
         if let Some(timeline) = self.timeline.id()
             && let Some(id) = self.timeline_request.take()
         {
-            let reply = AnyReply::Admin(Box::new(AdminReply::Timeline(timeline)));
-            self.write(AnyResponse::done(id, Header::default(), reply));
+            let reply = RpcReply::Admin(Box::new(AdminReply::Timeline(timeline)));
+            self.write(RpcResponse::new(id, Ok((Header::default(), reply))));
         }
     }
 
-    fn write(&mut self, response: impl Into<AnyResponse>) {
+    fn write(&mut self, response: RpcResponse) {
         // The client must know the cluster before it sees anything of its state.
         if self.timeline_request.is_some() {
             self.announce_timeline();
         }
-        let response = response.into();
+        let response = response.for_version(self.version);
         let Err(error) = response.write(&mut self.unsent) else { return };
         let Some(id) = response.id() else { return };
-        let error = Error::Internal { reason: format!("the answer cannot be sent: {error}") };
-        if let Err(error) = (Response::Failed { id, error }).write(&mut self.unsent) {
+        let error = RpcError::Internal { reason: format!("the answer cannot be sent: {error}") };
+        if let Err(error) = (RpcResponse::Failed { id, error }).write(&mut self.unsent) {
             debug!("no answer to client {}: {error}", self.peer);
         }
     }
@@ -421,8 +420,8 @@ impl Connection {
         while self.has_room()
             && let Some(reply) = self.waiting.pop_front()
         {
-            self.waiting_bytes -= reply_bytes(&reply);
-            self.write_reply(reply);
+            self.waiting_bytes -= reply_bytes(&reply.result);
+            self.write(reply.into_response());
         }
         if self.watch_answers.is_some() {
             self.encode_watch_answers();
@@ -490,12 +489,6 @@ impl Connection {
         }
         true
     }
-}
-
-enum Frame {
-    Hello(Result<u16, Error>),
-    Request(Result<Request, Exception>),
-    Broken(Error),
 }
 
 impl Drop for Connection {

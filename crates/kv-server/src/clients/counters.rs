@@ -4,12 +4,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use kv_proto::{AnyReply, Error, Reply as ProtoReply};
+use kv_proto::{RpcError, RpcReply};
 use log::warn;
 use pacing::LogThrottle;
 use raft_node::Histogram;
 
-use super::{Reply, reply_bytes};
+use super::Reply;
+use crate::admission::reply_bytes;
 use crate::replica::Request;
 
 /// The shortest time between two warnings about slow requests.
@@ -37,7 +38,7 @@ pub(crate) struct ClientCounters {
 /// The kinds of requests. The last one stands for those of tools.
 const OPERATIONS: [&str; 5] = ["put", "delete", "range", "transaction", "other"];
 
-/// The name of each error in the order of [`Error::code`], and of later ones.
+/// The name of each error in the order of [`RpcError::code`], and of later ones.
 const REASONS: [&str; 21] = [
     "internal",
     "not_leader",
@@ -94,10 +95,10 @@ impl ClientCounters {
     /// Counts the answer to a request.
     pub(super) fn answered(&self, reply: &Reply, now: Instant) {
         let operation = match &reply.result {
-            Ok((_, AnyReply::Reply(ProtoReply::Put(_)))) => 0,
-            Ok((_, AnyReply::Reply(ProtoReply::Delete(_)))) => 1,
-            Ok((_, AnyReply::Reply(ProtoReply::Range(_)))) => 2,
-            Ok((_, AnyReply::Transaction(_))) => 3,
+            Ok((_, RpcReply::Put(_))) => 0,
+            Ok((_, RpcReply::Delete(_))) => 1,
+            Ok((_, RpcReply::Range(_))) => 2,
+            Ok((_, RpcReply::Transaction(_))) => 3,
             Ok(_) => 4,
             Err(error) => return self.failed(error),
         };
@@ -115,13 +116,13 @@ impl ClientCounters {
     fn warn_of_slow(&self, operation: &str, reply: &Reply, took: Duration) {
         let mut warnings = self.slow_warnings.lock().unwrap_or_else(PoisonError::into_inner);
         if warnings.is_due((), Instant::now()) {
-            let (millis, bytes) = (took.as_millis(), reply_bytes(reply));
+            let (millis, bytes) = (took.as_millis(), reply_bytes(&reply.result));
             warn!("a slow {operation} took {millis} ms, for an answer of about {bytes} bytes");
         }
     }
 
     /// Counts a request that has failed.
-    pub(super) fn failed(&self, error: &Error) {
+    pub(super) fn failed(&self, error: &RpcError) {
         let reason = (error.code() as usize).min(REASONS.len() - 1);
         self.failures[reason].fetch_add(1, Ordering::Relaxed);
     }
@@ -144,9 +145,9 @@ mod tests {
     #[test]
     fn failures_have_the_names_of_their_errors() {
         let counters = ClientCounters::new(Duration::MAX);
-        counters.failed(&Error::NoSpace { node: 1 });
-        counters.failed(&Error::Busy);
-        counters.failed(&Error::Busy);
+        counters.failed(&RpcError::NoSpace { node: 1 });
+        counters.failed(&RpcError::Busy);
+        counters.failed(&RpcError::Busy);
         let counted: Vec<_> = counters.failures().filter(|(_, count)| *count > 0).collect();
         assert_eq!(counted, [("busy", 2), ("no_space", 1)]);
     }

@@ -4,10 +4,10 @@
 //! TLS, when there is any, will be recognised at the same place (`first_bytes`).
 //!
 //! Other nodes send requests too. Their connections come from the Raft port (`nodes`), and each
-//! connection knows its caller (`callers`).
+//! connection knows its caller.
 //!
-//! The thread reads requests from the sockets, checks them, and sends them to the event loop in
-//! batches. Answers return through a queue and a waker. Each limit has its consequence:
+//! The thread reads requests, passes each through `crate::admission`, and sends them to the event
+//! loop in batches. Answers return through a queue and a waker. Each limit has its consequence:
 //!
 //! - Connections ([`Bounds::max_connections`]): one more gets the answer "busy" and is closed.
 //! - Requests in flight on a connection (`Limits::max_in_flight`), and the size of its answers that
@@ -26,13 +26,11 @@
 //! - Clients that connect faster than they are accepted wait in the system's queue (`BACKLOG`).
 
 mod bounds;
-mod callers;
 mod connection;
 mod counters;
 mod first_bytes;
 mod keepalive;
 mod nodes;
-mod parse;
 mod renewals;
 mod replies;
 mod watch_answers;
@@ -48,7 +46,7 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{AfterDrain, Connections, HttpVersion};
-use kv_proto::{Error, ServerHello, Setting, Welcome};
+use kv_proto::{Caller, LimitKind, RpcError, ServerHello, Setting, Welcome};
 use log::{debug, error};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -57,21 +55,17 @@ use raft_core::NodeId;
 use socket2::SockRef;
 
 pub use bounds::{Bounds, FREE_HELD_BYTES};
-pub(crate) use bounds::{range_reply_bytes, reply_bytes};
 pub(crate) use connection::HELLO_TIMEOUT;
 pub(crate) use counters::ClientCounters;
-pub(crate) use parse::check;
-pub use parse::parse;
 pub use replies::Reply;
 pub(crate) use replies::{Replies, ReservedBytes};
 
+use crate::admission::Forwarded;
 use crate::replica::{Event, RequestId};
 use crate::watches::{ClientId, Watches};
 use bounds::Held;
-use callers::Caller;
 use connection::{Connection, Incoming, Reading};
 use nodes::{Entrance, NodeConnections};
-use parse::Forwarded;
 use renewals::Renewals;
 use replies::ReplyQueue;
 
@@ -420,12 +414,12 @@ impl Server {
     /// Passes the requests of clients that cannot reach the leader to the gateway, which forwards
     /// those of its own clients too.
     fn forward_requests(&mut self) {
-        for Forwarded { waiter, timeout, body } in self.incoming.forwarded.drain(..) {
+        for Forwarded { caller, waiter, timeout, body } in self.incoming.forwarded.drain(..) {
             let arrived_nanos = self.counters.nanos_at(Instant::now());
             let (request_id, replies) =
                 (RequestId { arrived_nanos, ..waiter }, self.replies.clone());
             let respond = move |result| replies.send(vec![Reply { request_id, result }]);
-            self.elsewhere.http.relay().send(body, timeout, respond);
+            self.elsewhere.http.relay().send(caller, body, timeout, respond);
         }
     }
 
@@ -493,7 +487,7 @@ impl Server {
         let mut drained = 0;
         while let Some(listener) = self.listeners.get(drained) {
             match listener.accept() {
-                Ok((stream, peer)) => self.accept(Caller::Client, stream, peer),
+                Ok((stream, peer)) => self.accept(Caller::Client(peer), stream, peer),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained += 1,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -533,15 +527,15 @@ impl Server {
         let mut connection =
             Connection::new(id, caller, stream, peer, max_owed_bytes, counters, timeline);
         let count = self.native_clients() + self.elsewhere.http.open();
-        if caller == Caller::Client && count >= self.bounds.max_connections {
+        if matches!(caller, Caller::Client(_)) && count >= self.bounds.max_connections {
             self.counters.refused_connections.fetch_add(1, Ordering::Relaxed);
             self.warn(&format_args!("client {peer} was refused: {count} are connected already"));
-            connection.say_hello(&ServerHello::Refused(Error::Busy));
+            connection.say_hello(&ServerHello::Refused(RpcError::Busy.into()));
             connection.send();
             return;
         }
         self.connections.insert(id, connection);
-        if caller != Caller::Client
+        if !matches!(caller, Caller::Client(_))
             && let Some(oldest) = self.nodes.add(id, caller)
         {
             self.close(oldest);
@@ -567,7 +561,7 @@ impl Server {
 
     fn remove(&mut self, id: usize) -> Option<Connection> {
         let connection = self.connections.remove(&id)?;
-        if connection.caller != Caller::Client {
+        if !connection.is_client() {
             self.nodes.remove(id);
         }
         self.held.change(connection.held_bytes(), 0);
@@ -643,19 +637,19 @@ impl Server {
     /// Closes a connection whose answers exceed the common limit. The client does not read, so only
     /// the log can tell the reason.
     fn close_for_answers(&mut self, id: usize) {
-        let why = self.unfetched.exceeded("answers that are not fetched", "read less at once");
+        let why = self.unfetched.exceeded(LimitKind::ResponseMemory);
         self.warn(&format_args!("a client is closed: {why}"));
         self.close(id);
     }
 
     /// Closes a connection whose incomplete request exceeds the common limit.
     fn close_for_requests(&mut self, id: usize) {
-        let why = self.held.exceeded("incomplete requests", "send less at once");
+        let why = self.held.exceeded(LimitKind::RequestMemory);
         self.warn(&format_args!("a client is closed: {why}"));
         let Some(mut connection) = self.remove(id) else { return };
         // Clients try again after "busy", which helps only if the request fits by itself.
         let fits_later = self.held.fits(connection.held_bytes());
-        connection.say_goodbye(if fits_later { Error::Busy } else { why });
+        connection.say_goodbye(if fits_later { RpcError::Busy } else { why });
         connection.send();
     }
 

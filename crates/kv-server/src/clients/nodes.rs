@@ -8,11 +8,11 @@ use std::net::TcpStream;
 use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use kv_proto::Caller;
 use log::debug;
 use raft_core::NodeId;
 
 use super::Replies;
-use super::callers::Caller;
 
 /// The maximum number of connections of one member, and of all joining nodes together.
 const MAX_CONNECTIONS: usize = 16;
@@ -69,7 +69,7 @@ impl NodeConnections {
     /// Returns true for a member that was removed after its handshake.
     pub(super) fn is_removed(&self, caller: Caller) -> bool {
         let Caller::Member(id) = caller else { return false };
-        self.is_member.get().is_some_and(|is_member| !is_member(id))
+        self.is_member.get().is_some_and(|is_member| !is_member(NodeId::new(id)))
     }
 }
 
@@ -84,7 +84,7 @@ impl Entrance {
         // A node has one network, so a second function would be the same.
         let _ = slot.set(Box::new(is_member));
         move |member, stream| {
-            let caller = member.map_or(Caller::Joining, Caller::Member);
+            let caller = member.map_or(Caller::Joining, |id| Caller::Member(id.get()));
             match arrivals.try_send((caller, stream)) {
                 Ok(()) => replies.wake(),
                 Err(_) => {

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use kv_proto::lease::MAX_RENEWALS;
-use kv_proto::{AnyReply, LeaseCommand, LeaseId, LeaseReply, LogCommand, Write};
+use kv_proto::{LeaseCommand, LeaseId, LeaseReply, LogCommand, RpcReply, Write};
 
 use super::Reply;
 use crate::replica::{Call, Request, RequestId};
@@ -104,9 +104,9 @@ impl Renewals {
         let mut before = 0;
         let answer = |Part { waiter, leases }| {
             let result = match &reply.result {
-                Ok((header, AnyReply::Lease(LeaseReply::Renewed { ttl_millis }))) => {
+                Ok((header, RpcReply::Lease(LeaseReply::Renewed { ttl_millis }))) => {
                     let ttl_millis = ttl_millis.iter().skip(before).take(leases).copied().collect();
-                    Ok((*header, AnyReply::Lease(LeaseReply::Renewed { ttl_millis })))
+                    Ok((*header, RpcReply::Lease(LeaseReply::Renewed { ttl_millis })))
                 }
                 other => other.clone(),
             };
@@ -141,7 +141,7 @@ fn timeout_class(timeout: Duration) -> u128 {
 
 #[cfg(test)]
 mod tests {
-    use kv_proto::{Error, Header};
+    use kv_proto::{Header, RpcError};
 
     use super::*;
 
@@ -194,12 +194,12 @@ mod tests {
     fn each_request_gets_its_part_of_the_answer_or_the_error() {
         let renewed = |ttl_millis: &[u64]| {
             let reply = LeaseReply::Renewed { ttl_millis: ttl_millis.to_vec() };
-            Ok((Header::default(), AnyReply::Lease(reply)))
+            Ok((Header::default(), RpcReply::Lease(reply)))
         };
         let mut renewals = Renewals::default();
         for (result, expected) in [
             (renewed(&[10, 0, 30]), [renewed(&[10, 0]), renewed(&[]), renewed(&[30])]),
-            (Err(Error::NoLeader), [const { Err(Error::NoLeader) }; 3]),
+            (Err(RpcError::NoLeader), [const { Err(RpcError::NoLeader) }; 3]),
         ] {
             let commands = (0..).zip([renew([1, 2]), renew([]), renew([3])]);
             let mut requests = commands.map(|(number, it)| request(number, 900, it)).collect();

@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kv_gateway::Connections;
-use kv_proto::{AnyReply, AnyResponse, Error, Header, Response};
+use kv_proto::{Header, RpcError, RpcReply, RpcResponse};
 use log::warn;
 use mio::Waker;
 
-use super::bounds::reply_bytes;
 use super::counters::ClientCounters;
+use crate::admission::reply_bytes;
 use crate::cluster::known_timeline::KnownTimeline;
 use crate::replica::{Request, RequestId};
 use crate::watches::Answer;
@@ -22,22 +22,18 @@ pub struct Reply {
     /// The request.
     pub request_id: RequestId,
     /// The result.
-    pub result: Result<(Header, AnyReply), Error>,
+    pub result: Result<(Header, RpcReply), RpcError>,
 }
 
 impl Reply {
     /// Returns the answer to a request that arrives while the server stops.
     pub(crate) fn shutting_down(request: &Request) -> Self {
-        Self { request_id: request.waiter, result: Err(Error::ShuttingDown) }
+        Self { request_id: request.waiter, result: Err(RpcError::ShuttingDown) }
     }
 
     /// Returns the answer as the protocol has it.
-    pub(crate) fn into_response(self) -> AnyResponse {
-        let id = self.request_id.request;
-        match self.result {
-            Ok((header, reply)) => AnyResponse::done(id, header, reply),
-            Err(error) => Response::Failed { id, error }.into(),
-        }
+    pub(crate) fn into_response(self) -> RpcResponse {
+        RpcResponse::new(self.request_id.request, self.result)
     }
 }
 
@@ -180,12 +176,12 @@ impl ReplyQueue {
 }
 
 fn all_bytes(replies: &[Reply]) -> usize {
-    replies.iter().map(reply_bytes).sum()
+    replies.iter().map(|reply| reply_bytes(&reply.result)).sum()
 }
 
 #[cfg(test)]
 mod tests {
-    use kv_proto::{BackupPiece, Reply as ProtoReply};
+    use kv_proto::{BackupPiece, RpcReply};
     use mio::{Poll, Token};
 
     use super::*;
@@ -200,11 +196,11 @@ mod tests {
         );
         let bytes = vec![0; 1 << 20].into();
         let piece = BackupPiece { bytes, is_last: false, done: 0, total: 0 };
-        let result = Ok((Header::default(), ProtoReply::Backup(piece).into()));
+        let result = Ok((Header::default(), RpcReply::Backup(piece)));
         let reply = Reply { request_id: RequestId::default(), result };
         replies.send(vec![reply.clone(); MAX_UNDER_WAY_BYTES / (1 << 20) - 1]);
         assert!(!replies.is_full());
-        let reserved = replies.reserve(reply_bytes(&reply));
+        let reserved = replies.reserve(reply_bytes(&reply.result));
         assert!(replies.is_full());
         drop(reserved);
         assert!(!replies.is_full());

@@ -9,9 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::bounded;
 use kv_client::{Answer, Connection, ConnectionError, Deadline};
 use kv_gateway::Relay;
-use kv_proto::{
-    AnyCall, AnyReply, AnyRequest, Error, HEADER_BYTES, Member, TIMELINE_SINCE_VERSION, Welcome,
-};
+use kv_proto::{Caller, Error, Member, Rpc, RpcReply, TIMELINE_SINCE_VERSION, Welcome};
 use raft_core::NodeId;
 use raft_net_tcp::{Requests, RequestsError};
 
@@ -33,27 +31,24 @@ impl NodeCalls {
     /// attempt.
     pub(crate) fn call(
         &self,
-        call: AnyCall<'_>,
+        call: &Rpc<'_>,
         timeout: Duration,
-    ) -> Result<Answer<AnyReply>, ConnectionError> {
-        let mut frame = Vec::new();
-        let encoded = AnyRequest::new(0, 0, call).write(&mut frame);
-        encoded.map_err(|error| ConnectionError::Refused(error.into()))?;
+    ) -> Result<Answer<RpcReply>, ConnectionError> {
         let (sender, result) = bounded(1);
-        self.relay.send(frame.split_off(HEADER_BYTES), timeout, move |done| _ = sender.send(done));
+        self.relay.send(Caller::Local, call.to_body()?, timeout, move |done| _ = sender.send(done));
         let done = result.recv_timeout(timeout).map_err(|_| ConnectionError::TimedOut)?;
-        done.map(|(header, reply)| Answer { header, reply }).map_err(ConnectionError::Refused)
+        Ok(done.map(|(header, reply)| Answer { header, reply })?)
     }
 
     /// Sends a call to a member, which may be this node. Makes one attempt.
     pub(crate) fn call_member(
         &self,
         member: &Member,
-        call: AnyCall<'_>,
+        call: Rpc<'_>,
         timeout: Duration,
-    ) -> Result<Answer<AnyReply>, ConnectionError> {
+    ) -> Result<Answer<RpcReply>, ConnectionError> {
         if member.id == self.node_id {
-            return self.call(call, timeout);
+            return self.call(&call, timeout);
         }
         let mut connection = self.connect(member.id, member.client_address.as_deref(), timeout)?;
         connection.call(call, &Deadline::after(timeout))
@@ -63,10 +58,10 @@ impl NodeCalls {
     pub(crate) fn call_leader(
         &self,
         members: &[Member],
-        call: &AnyCall<'_>,
+        call: &Rpc<'_>,
         timeout: Duration,
-    ) -> Result<Answer<AnyReply>, ConnectionError> {
-        let mut result = self.call(call.clone(), timeout);
+    ) -> Result<Answer<RpcReply>, ConnectionError> {
+        let mut result = self.call(call, timeout);
         if matches!(result, Err(ConnectionError::Refused(Error::NoLeader))) {
             for member in members.iter().filter(|member| member.id != self.node_id) {
                 result = self.call_member(member, call.clone(), timeout);

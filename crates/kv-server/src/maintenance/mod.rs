@@ -25,8 +25,8 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Answer, ConnectionError};
 use kv_proto::admin::Membership;
 use kv_proto::{
-    AdminCall, AdminReply, AnyCall, AnyReply, Call, ClusterCommand, ClusterSettings, Command,
-    Compact, Difference, DigestsReply, Error, Member, Reply, Revision, Role, StatusReply,
+    AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, Difference,
+    DigestsReply, Error, Member, Revision, Role, Rpc, RpcReply, StatusReply,
 };
 use log::{debug, error, info, warn};
 use raft_core::NodeId;
@@ -135,10 +135,8 @@ impl Maintenance {
                 self.news.changed_flags = ChangedFlags::find(&self.data_dir, &flags);
             }
             let timeout = self.timeout();
-            let status = match self.calls.call(AnyCall::Call(Call::Status), timeout) {
-                Ok(Answer { header, reply: AnyReply::Reply(Reply::Status(reply)) }) => {
-                    Answer { header, reply }
-                }
+            let status = match self.calls.call(&Rpc::Status, timeout) {
+                Ok(Answer { header, reply: RpcReply::Status(reply) }) => Answer { header, reply },
                 _ => continue,
             };
             if status.reply.node.leader.is_none() {
@@ -198,8 +196,8 @@ impl Maintenance {
     }
 
     fn membership(&self, of: &Member, timeout: Duration) -> Option<Membership> {
-        let answer = self.calls.call_member(of, AnyCall::Admin(AdminCall::Membership), timeout);
-        let AnyReply::Admin(reply) = answer.ok()?.reply else { return None };
+        let answer = self.calls.call_member(of, Rpc::Admin(AdminCall::Membership), timeout);
+        let RpcReply::Admin(reply) = answer.ok()?.reply else { return None };
         let AdminReply::Membership(membership) = *reply else { return None };
         Some(membership)
     }
@@ -236,7 +234,7 @@ impl Maintenance {
     ) -> Result<(), ConnectionError> {
         let mut bytes = Vec::new();
         command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
-        self.calls.call_leader(members, &AnyCall::Call(Call::Write(&bytes)), timeout).map(drop)
+        self.calls.call_leader(members, &Rpc::Write(&bytes), timeout).map(drop)
     }
 
     fn compare(&self, members: &[Member]) -> Comparison {
@@ -248,11 +246,11 @@ impl Maintenance {
     }
 
     fn ask(&self, member: &Member) -> Option<(u64, DigestsReply)> {
-        let answer = self.calls.call_member(member, AnyCall::Call(Call::Digests), self.timeout());
+        let answer = self.calls.call_member(member, Rpc::Digests, self.timeout());
         let answer =
             answer.inspect_err(|why| debug!("node {} returned no digest: {why}", member.id));
         match answer.ok()?.reply {
-            AnyReply::Reply(Reply::Digests(digests)) => Some((member.id, digests)),
+            RpcReply::Digests(digests) => Some((member.id, digests)),
             _ => None,
         }
     }
@@ -263,9 +261,9 @@ impl Maintenance {
         for _ in 0..COMPACTIONS_PER_ROUND {
             let mut bytes = Vec::new();
             Command::Compact(compact).encode(&mut bytes).map_err(ConnectionError::Refused)?;
-            let answer = self.calls.call(AnyCall::Call(Call::Write(&bytes)), self.timeout());
+            let answer = self.calls.call(&Rpc::Write(&bytes), self.timeout());
             match answer.map(|answer| answer.reply) {
-                Ok(AnyReply::Reply(Reply::Compact(reply))) if reply.overdue > 0 => {
+                Ok(RpcReply::Compact(reply)) if reply.overdue > 0 => {
                     compact = Compact::Keep(u64::MAX);
                 }
                 // All are removed, or `--keep-revisions` had removed more already.

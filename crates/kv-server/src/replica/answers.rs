@@ -3,33 +3,32 @@
 
 use std::time::Duration;
 
-use kv_gateway::{RaftReport, Report};
-use kv_proto::{DiskState, Error, NodeStatus, Outcome, Part, Role, StatusReply};
+use kv_proto::{DiskState, NodeStatus, Outcome, Part, Role, RpcError, StatusReply};
 use raft_core::{NodeId, Rejection, RoleKind};
 use raft_node::{RequestError, replica};
 
 use super::MemberAddresses;
 
 /// Returns the answer of node `own` to a request that has failed.
-pub(super) fn explain(own: NodeId, addresses: &MemberAddresses, why: RequestError) -> Error {
+pub(super) fn explain(own: NodeId, addresses: &MemberAddresses, why: RequestError) -> RpcError {
     match why {
         RequestError::Rejected(why) => rejected(addresses, why),
         RequestError::Elsewhere(leader) => not_leader(addresses, leader),
-        RequestError::Busy => Error::Busy,
-        RequestError::NoSpace => Error::NoSpace { node: own.get() },
-        RequestError::ShuttingDown => Error::ShuttingDown,
-        RequestError::Overwritten => Error::Overwritten,
-        RequestError::LeadershipLost => Error::LeadershipLost,
+        RequestError::Busy => RpcError::Busy,
+        RequestError::NoSpace => RpcError::NoSpace { node: own.get() },
+        RequestError::ShuttingDown => RpcError::ShuttingDown,
+        RequestError::Overwritten => RpcError::Overwritten,
+        RequestError::LeadershipLost => RpcError::LeadershipLost,
         RequestError::TimedOut { waited, may_be_applied } => {
             let outcome = if may_be_applied { Outcome::Unknown } else { Outcome::NotApplied };
             timed_out(waited, outcome)
         }
-        other => Error::Internal { reason: format!("the request has failed: {other:?}") },
+        other => RpcError::Internal { reason: format!("the request has failed: {other:?}") },
     }
 }
 
 /// Returns the answer to a read that has failed after consensus: it has timed out.
-pub fn read_error(why: &RequestError) -> Error {
+pub fn read_error(why: &RequestError) -> RpcError {
     let waited = match why {
         RequestError::TimedOut { waited, .. } => *waited,
         _ => Duration::ZERO,
@@ -38,31 +37,30 @@ pub fn read_error(why: &RequestError) -> Error {
 }
 
 /// Returns the answer to a request that the core has refused.
-fn rejected(addresses: &MemberAddresses, why: Rejection) -> Error {
+fn rejected(addresses: &MemberAddresses, why: Rejection) -> RpcError {
     match why {
         // The client should try again: another node will probably lead soon.
         Rejection::NotLeader { leader: None }
         | Rejection::TransferUnderWay { .. }
-        | Rejection::Leaving => Error::NoLeader,
+        | Rejection::Leaving => RpcError::NoLeader,
         Rejection::NotLeader { leader: Some(leader) } => not_leader(addresses, leader),
-        Rejection::Busy => Error::Busy,
+        Rejection::Busy => RpcError::Busy,
         Rejection::ChangeUnderWay
         | Rejection::NotReady
         | Rejection::NotCaughtUp { .. }
         | Rejection::NoVoters
-        | Rejection::NoChange => Error::Internal {
+        | Rejection::NoChange => RpcError::Internal {
             reason: "a change of the members was refused that no client can ask for".to_owned(),
         },
         // These two answer a transfer of leadership.
-        Rejection::TransferFailed { .. } => Error::InvalidOptions {
-            reason: "that node did not take over, because it is down or behind, or its disk is \
-                     full or was recently slow: see 'kv-cli status'"
-                .to_owned(),
-        },
-        Rejection::UnknownMember { node } => Error::InvalidOptions {
-            reason: format!("node {} has no vote, so it cannot lead", node.get()),
-        },
-        Rejection::TooLarge { size_bytes, limit_bytes } => Error::TooLarge {
+        Rejection::TransferFailed { .. } => RpcError::invalid(
+            "the target did not take over: it is down or lagging, or its disk is full or was \
+             recently slow; see 'kv-cli status'",
+        ),
+        Rejection::UnknownMember { node } => {
+            RpcError::invalid(format!("node {} is not a voter, so it cannot lead", node.get()))
+        }
+        Rejection::TooLarge { size_bytes, limit_bytes } => RpcError::TooLarge {
             part: Part::Request,
             size_bytes: size_bytes as u64,
             limit_bytes: limit_bytes as u64,
@@ -71,15 +69,15 @@ fn rejected(addresses: &MemberAddresses, why: Rejection) -> Error {
 }
 
 /// Redirects a client to the leader.
-fn not_leader(addresses: &MemberAddresses, leader: NodeId) -> Error {
+fn not_leader(addresses: &MemberAddresses, leader: NodeId) -> RpcError {
     let client_address = addresses.client_address(leader.get());
-    Error::NotLeader { leader: leader.get(), client_address }
+    RpcError::NotLeader { leader: leader.get(), client_address }
 }
 
 /// Returns the answer to a request that has timed out.
-fn timed_out(waited: Duration, outcome: Outcome) -> Error {
+fn timed_out(waited: Duration, outcome: Outcome) -> RpcError {
     let waited_millis = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
-    Error::Timeout { waited_millis, outcome }
+    RpcError::Timeout { waited_millis, outcome }
 }
 
 /// Returns the replica's part of the status. The apply thread adds the rest.
@@ -108,34 +106,4 @@ pub(super) fn status(status: &replica::NodeStatus, addresses: &MemberAddresses) 
         sending: Vec::new(),
     };
     StatusReply { node, members: addresses.members() }
-}
-
-/// Adds the replica's part to the numbers of the node. The apply thread adds the rest.
-pub(super) fn report(status: &replica::NodeStatus, is_corrupt: bool, report: &mut Report) {
-    let (raft, counters) = (&status.raft, &status.counters);
-    report.raft = RaftReport {
-        is_leader: raft.role == RoleKind::Leader,
-        is_learner: !raft.cluster.voters.contains(&raft.id),
-        leader: raft.leader.map(NodeId::get),
-        term: raft.term.get(),
-        last_index: raft.last.index.get(),
-        commit_index: raft.commit.get(),
-        applied_index: 0,
-        pending_proposals: raft.pending_proposals as u64,
-        failed_proposals: counters.overwritten + counters.unknown,
-        leader_changes: counters.leader_changes,
-        elections: counters.campaigns,
-        elections_won: counters.elections_won,
-        quorums_lost: counters.quorums_lost,
-        dropped_messages: raft.dropped_messages,
-    };
-    report.store.is_disk_full = status.disk == replica::DiskState::Full;
-    report.store.is_corrupt = is_corrupt;
-    report.log.written_bytes = counters.entry_bytes_written;
-    for peer in &mut report.peers {
-        peer.is_learner = raft.cluster.learners.contains(&NodeId::new(peer.id));
-        let known = raft.peers.iter().find(|known| known.id.get() == peer.id);
-        peer.lag_entries =
-            known.map(|known| raft.last.index.get().saturating_sub(known.matched.get()));
-    }
 }

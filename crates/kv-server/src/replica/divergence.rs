@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use kv_proto::{Difference, Error};
+use kv_proto::{Difference, RpcError};
 use raft_core::Time;
 
 use super::{Call, Query};
@@ -47,17 +47,17 @@ impl Divergence {
 
     /// Refuses an operation that needs a correct state. A backup of the local state is
     /// allowed, so that a corrupt state can be examined.
-    pub(crate) fn check(&self, call: &Call) -> Result<(), Error> {
+    pub(crate) fn check(&self, call: &Call) -> Result<(), RpcError> {
         let Some(index) = self.corrupt_at() else { return Ok(()) };
         match call {
             Call::Local(
                 Query::Status(_)
                 | Query::Digests(_)
                 | Query::Backup(_)
-                | Query::Report(..)
+                | Query::Inspect(..)
                 | Query::Health(_),
             ) => Ok(()),
-            _ => Err(Error::Diverged { node: self.node, index }),
+            _ => Err(RpcError::Diverged { node: self.node, index }),
         }
     }
 

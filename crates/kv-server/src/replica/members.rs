@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_proto::{
-    ClusterCommand, Error, MemberCommand, MemberRecord, MemberRecords, NewMember, Wanted,
+    ClusterCommand, MemberCommand, MemberRecord, MemberRecords, NewMember, RpcError, Wanted,
 };
 use raft_core::{ClusterConfig, ConfigChange, NodeId, Term, Time};
 use raft_node::RequestError;
@@ -83,17 +83,17 @@ impl MemberChanges {
         command: &MemberCommand,
         records: &MemberRecords,
         status: &NodeStatus,
-    ) -> Result<(), Error> {
+    ) -> Result<(), RpcError> {
         let MemberCommand::Remove { id } = *command else { return Ok(()) };
         // The leader before may have accepted a removal, and handed over because it was its own.
         if !self.has_applied(status.raft.term) {
-            return Err(Error::Busy);
+            return Err(RpcError::Busy);
         }
         let (id, now) = (NodeId::new(id), status.raft.now);
         let accepted = self.removal.filter(|(_, until)| now < *until).map(|(id, _)| id);
         let is_leaving = |voter: NodeId| records.is_removed(voter.get()) || accepted == Some(voter);
         if status.raft.cluster.voters.iter().any(|voter| *voter != id && is_leaving(*voter)) {
-            return Err(Error::Busy);
+            return Err(RpcError::Busy);
         }
         self.removal = Some((id, now + RECORD_TIMEOUT));
         Ok(())
@@ -173,9 +173,9 @@ pub(crate) fn peers(
 /// # Errors
 ///
 /// If it is about a node that is none, or would leave no majority of running voters.
-pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), Error> {
+pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), RpcError> {
     let members = &status.raft.cluster;
-    let refuse = |reason: String| Err(Error::InvalidOptions { reason });
+    let refuse = |reason: String| Err(RpcError::invalid(reason));
     let is_member = |id: u64| members.members().any(|member| member.get() == id);
     match command {
         // A learner may have been announced. The records decide about it.
@@ -200,7 +200,7 @@ pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), 
 }
 
 /// Checks that most voters run after one is removed.
-fn check_quorum(removed: NodeId, status: &NodeStatus) -> Result<(), Error> {
+fn check_quorum(removed: NodeId, status: &NodeStatus) -> Result<(), RpcError> {
     let checked = check_majority_without(removed, &status.raft);
     let Err(RequestError::NoMajority { running, others, .. }) = checked else { return Ok(()) };
     let id = removed.get();
@@ -212,7 +212,7 @@ fn check_quorum(removed: NodeId, status: &NodeStatus) -> Result<(), Error> {
              start the others first, or replace one of them"
         )
     };
-    Err(Error::InvalidOptions { reason })
+    Err(RpcError::invalid(reason))
 }
 
 #[cfg(test)]

@@ -23,10 +23,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::identity::IDENTITY_LEVEL;
+use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
-    ClusterCommand, Compact, Difference, Error, Identity, LeaseCommand, LeaseQuery, LogCommand,
-    MemberCommand, MemberRecords, Revision, Write,
+    ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery, LogCommand,
+    MemberRecords, Revision, RpcError, Write,
 };
 use kv_store::Clock;
 use raft_core::{
@@ -43,6 +43,7 @@ pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
 pub(crate) use members::peers;
 pub use raft_node::replica::Deadline;
+pub(crate) use request::{Inspection, Inspector, ReplicaState};
 pub use request::{Query, RequestId};
 use ticks::Ticks;
 
@@ -155,7 +156,7 @@ impl KvApplication {
     /// `needed`. If no member runs an earlier release, only a leader knows that, and only after it
     /// has applied what earlier leaders proposed.
     #[cold]
-    fn await_level(&self, needed: u32, status: &NodeStatus) -> Result<(), Error> {
+    fn await_level(&self, needed: u32, status: &NodeStatus) -> Result<(), RpcError> {
         let raft = &status.raft;
         // That member may be the leader, which could not even read the request.
         if self.commands.as_ref().is_some_and(|it| it.is_held_below(needed, &raft.cluster)) {
@@ -169,89 +170,75 @@ impl KvApplication {
             !self.changes.has_applied(raft.term) || commands.is_rising(&raft.cluster)
         };
         // Every client retries this one.
-        if self.commands.as_ref().is_some_and(may_rise) { Err(Error::NoLeader) } else { Ok(()) }
+        if self.commands.as_ref().is_some_and(may_rise) { Err(RpcError::NoLeader) } else { Ok(()) }
     }
 
-    /// Checks a write that not every release knows, and completes it.
+    /// Checks a write that needs a feature level, and completes it.
     #[cold]
-    fn check_later_write(
+    fn check_enveloped(
         &mut self,
         command: &mut Command,
         status: &dyn Fn() -> NodeStatus,
-    ) -> Result<(), Error> {
-        let later = match LogCommand::decode(command) {
-            Ok(LogCommand::Cluster(ClusterCommand::Members(command))) => Later::Members(command),
-            Ok(LogCommand::Write(Write::Lease(command))) => Later::Lease(None, command),
-            Ok(LogCommand::Identified(identity, Write::Lease(command))) => {
-                Later::Lease(Some(identity), command)
+    ) -> Result<(), RpcError> {
+        let (mut members, mut lease, mut write_id) = (None, None, None);
+        let feature = match LogCommand::decode(command) {
+            Ok(LogCommand::Cluster(ClusterCommand::Members(change))) => {
+                members = Some(change);
+                Feature::MemberChanges
             }
-            Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Later::Identified,
-            Ok(LogCommand::Cluster(ClusterCommand::Settings(_))) => Later::Settings,
-            Ok(LogCommand::Write(Write::Import(_))) => Later::Import,
-            _ => Later::Transaction,
+            Ok(LogCommand::Write(Write::Lease(change))) => {
+                lease = Some(change);
+                Feature::Leases
+            }
+            Ok(LogCommand::Identified(id, Write::Lease(change))) => {
+                (lease, write_id) = (Some(change), Some(id));
+                Feature::Leases
+            }
+            Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Feature::WriteIds,
+            Ok(LogCommand::Cluster(ClusterCommand::Settings(_))) => Feature::Settings,
+            Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
+            _ => Feature::Transactions,
         };
         if self.feature_level < LogCommand::feature_level(command) {
             self.await_level(LogCommand::feature_level(command), &status())?;
-            return Err(Error::level_missing(match later {
-                Later::Members(_) => "the members cannot change",
-                Later::Lease(..) => "leases are not possible",
-                Later::Identified => "identities of writes are not possible",
-                Later::Settings => "the cluster cannot store settings",
-                Later::Import => "imports are not possible",
-                Later::Transaction => "transactions are not possible",
-            }));
+            return Err(RpcError::LevelMissing(feature));
         }
-        match later {
-            Later::Members(command) => {
-                let status = status();
-                // Others send the client to the leader.
-                if status.raft.role == RoleKind::Leader {
-                    members::check(&command, &status)?;
-                    self.changes.admit(&command, &self.records, &status)?;
-                }
+        if let Some(change) = members {
+            let status = status();
+            // Others send the client to the leader.
+            if status.raft.role == RoleKind::Leader {
+                members::check(&change, &status)?;
+                self.changes.admit(&change, &self.records, &status)?;
             }
-            Later::Lease(identity, mut lease) => {
-                self.leases.complete(&mut lease);
-                if !matches!(lease, LeaseCommand::Revoke { .. }) {
-                    self.ticks.note_lease();
-                }
-                let (write, mut bytes, mut enclosed) =
-                    (Write::Lease(lease), Vec::new(), Vec::new());
-                write.encode(&mut bytes)?;
-                match identity {
-                    Some(identity) => identity.enclose(&bytes, &mut enclosed)?,
-                    None => write.enclose(&bytes, &mut enclosed)?,
-                }
-                *command = enclosed.into();
+        }
+        if let Some(mut lease) = lease {
+            self.leases.complete(&mut lease);
+            if !matches!(lease, LeaseCommand::Revoke { .. }) {
+                self.ticks.note_lease();
             }
-            Later::Identified | Later::Settings | Later::Import | Later::Transaction => {}
+            let (write, mut bytes, mut enclosed) = (Write::Lease(lease), Vec::new(), Vec::new());
+            write.encode(&mut bytes)?;
+            match write_id {
+                Some(id) => id.enclose(&bytes, &mut enclosed)?,
+                None => write.enclose(&bytes, &mut enclosed)?,
+            }
+            *command = enclosed.into();
         }
         Ok(())
     }
 }
 
-/// A write that not every release knows.
-enum Later {
-    Members(MemberCommand),
-    Lease(Option<Identity>, LeaseCommand),
-    /// Another write with an identity, or the question about its outcome.
-    Identified,
-    Settings,
-    Import,
-    Transaction,
-}
-
 impl Application for KvApplication {
     type Waiter = RequestId;
     type Query = Query;
-    type Error = Error;
+    type Error = RpcError;
     type Notice = Notice;
 
-    fn explain(&self, why: RequestError) -> Error {
+    fn explain(&self, why: RequestError) -> RpcError {
         answers::explain(self.own, &self.addresses, why)
     }
 
-    fn check(&mut self, call: &mut Call, status: &dyn Fn() -> NodeStatus) -> Result<(), Error> {
+    fn check(&mut self, call: &mut Call, status: &dyn Fn() -> NodeStatus) -> Result<(), RpcError> {
         self.divergence.check(call)?;
         match call {
             Call::Write(command) => {
@@ -263,13 +250,13 @@ impl Application for KvApplication {
                 {
                     return Ok(());
                 }
-                self.check_later_write(command, status)
+                self.check_enveloped(command, status)
             }
             // A new cluster gets identities of writes in a moment, and clients must not do without.
-            Call::Local(Query::Time) if self.feature_level < IDENTITY_LEVEL => {
+            Call::Local(Query::Time) if self.feature_level < WRITE_ID_LEVEL => {
                 let status = status();
                 let is_led = status.raft.leader.is_some_and(|leader| leader != self.own);
-                if is_led { Ok(()) } else { self.await_level(IDENTITY_LEVEL, &status) }
+                if is_led { Ok(()) } else { self.await_level(WRITE_ID_LEVEL, &status) }
             }
             // As a linearizable read, it waits until the node has caught up, or goes to the leader.
             Call::Local(query) if !self.has_complete_state && query.reads_keys() => {
@@ -280,7 +267,7 @@ impl Application for KvApplication {
             Call::Read(_)
                 if self.commands.as_ref().is_some_and(ClusterCommands::awaits_timeline) =>
             {
-                Err(Error::NoLeader)
+                Err(RpcError::NoLeader)
             }
             // Only the leader has counted the time since the last tick.
             Call::Read(Query::Lease(LeaseQuery::TimeToLive { .. }, _)) => {
@@ -301,18 +288,17 @@ impl Application for KvApplication {
             | Query::Transaction(_)
             | Query::Time
             | Query::Backup(_)
-            | Query::Revision(_)
             | Query::Admin(_)
             | Query::Trace(..)
-            | Query::CaughtUp
-            | Query::ConfirmRead(_) => {}
+            | Query::CaughtUp => {}
             Query::Status(known) => {
                 *known = Some(Box::new(answers::status(&status(), &self.addresses)));
             }
             Query::Digests(difference) => *difference = self.divergence.difference(),
-            Query::Report(report, _) => {
-                answers::report(&status(), self.divergence.corrupt_at().is_some(), report);
-                report.members = Arc::clone(&self.records);
+            Query::Inspect(_, state) => {
+                let (members, is_corrupt) =
+                    (Arc::clone(&self.records), self.divergence.corrupt_at().is_some());
+                *state = Some(Box::new(ReplicaState { status: status(), members, is_corrupt }));
             }
             Query::Health(health) => {
                 let members = status().raft.cluster;

@@ -1,13 +1,16 @@
 //! The requests of clients, as the event loop and the apply thread see them.
 
-use crossbeam_channel::Sender;
-use kv_gateway::{Answer, Report};
+use std::fmt;
+use std::sync::Arc;
+
 use kv_proto::admin::Health;
 use kv_proto::{
-    AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, Revision, StatusReply,
+    AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, MemberRecords, StatusReply,
 };
+use kv_store::Store;
 use raft_core::Index;
-use raft_node::replica::Stage;
+use raft_node::Histogram;
+use raft_node::replica::{NodeStatus, Stage};
 
 use super::Call;
 
@@ -48,21 +51,17 @@ pub enum Query {
     Status(Option<Box<StatusReply>>),
     /// Return a piece of a backup. The first piece fixes the state that the backup shows.
     Backup(BackupRequest),
-    /// Send the revision of a linearizable read to this channel.
-    Revision(Sender<Revision>),
     /// Return earlier digests of this node's state. The event loop adds the known difference from
     /// the state of other nodes.
     Digests(Option<Difference>),
-    /// Complete these numbers of the node. The event loop and the apply thread add what they know.
-    Report(Box<Report>, Answer<Report>),
+    /// Show the node's state to a function. The event loop adds its part.
+    Inspect(Inspector, Option<Box<ReplicaState>>),
     /// Return the health of this node. The event loop and the apply thread add what they know.
     Health(Box<Health>),
     /// Answer a request of an operator.
     Admin(AdminCall),
     /// Answer with the index and the stages of a write, which the event loop adds.
     Trace(Index, Vec<Stage>),
-    /// Answer as soon as this node could answer a read. The state is not needed.
-    ConfirmRead(Answer<()>),
     /// Note that this node has caught up with its cluster. No client waits for this.
     CaughtUp,
 }
@@ -81,16 +80,41 @@ impl Query {
             Self::Time
             | Self::Status(_)
             | Self::Digests(_)
-            | Self::Report(..)
+            | Self::Inspect(..)
             | Self::Health(_) => true,
             Self::Admin(call) => matches!(call, AdminCall::Membership | AdminCall::SyncTime { .. }),
-            Self::Lease(..)
-            | Self::Transaction(_)
-            | Self::Revision(_)
-            | Self::Trace(..)
-            | Self::ConfirmRead(_)
-            | Self::CaughtUp => false,
+            Self::Lease(..) | Self::Transaction(_) | Self::Trace(..) | Self::CaughtUp => false,
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }
+    }
+}
+
+/// A function that the apply thread calls with the node's state. It must not block.
+#[derive(Clone)]
+pub struct Inspector(pub(crate) Arc<dyn Fn(Inspection<'_>) + Send + Sync>);
+
+/// The state of a node between two entries.
+#[derive(Clone, Copy)]
+pub(crate) struct Inspection<'a> {
+    pub(crate) replica: &'a ReplicaState,
+    pub(crate) store: &'a Store,
+    /// Whether the state is complete enough for stale reads.
+    pub(crate) is_complete: bool,
+    /// The durations of the commits of the state file.
+    pub(crate) commits: &'a Histogram,
+}
+
+/// The event loop's part of an inspection.
+#[derive(Clone, Debug)]
+pub struct ReplicaState {
+    pub(crate) status: NodeStatus,
+    pub(crate) members: Arc<MemberRecords>,
+    /// A majority has another state than this node.
+    pub(crate) is_corrupt: bool,
+}
+
+impl fmt::Debug for Inspector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Inspector")
     }
 }

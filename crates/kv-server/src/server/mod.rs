@@ -9,18 +9,19 @@ use std::sync::Arc;
 
 use handoff::Sender;
 use kv_gateway::Gateway;
-use kv_proto::{Error, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, Welcome};
+use kv_proto::{Caller, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError, Welcome};
 use log::warn;
 use raft_core::NodeId;
 use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
 
 pub use self::signals::SignalThread;
-use crate::clients::{Bounds, Clients, Drainer, Elsewhere, Reply};
+use crate::admission::inspect;
+use crate::clients::{Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Reply};
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::peers::Peers;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
 use crate::config::{Settings, Timing};
-use crate::gateway::{self, Observer};
+use crate::gateway::{GatewayEntrance, Reporter, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{LaterFlags, Maintenance, MaintenanceThread, NodeNews};
 use crate::output::console;
@@ -124,7 +125,7 @@ impl Server {
             move || _ = to_loop.send(Event::Stop),
         )?;
         let (replies, failures) = (clients.replies(), clients.replies());
-        let fail = move |failed: Vec<(RequestId, Error)>| {
+        let fail = move |failed: Vec<(RequestId, RpcError)>| {
             let reply = |(request_id, error)| Reply { request_id, result: Err(error) };
             failures.send(failed.into_iter().map(reply).collect());
         };
@@ -166,30 +167,23 @@ impl Server {
         };
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
         let calls = connect_nodes(identity, &engine, &clients, &http);
-        let observer = Observer {
-            calls: calls.clone(),
-            cluster_id,
-            node_id: settings.node_id,
+        let parts = Reporter {
             data_dir: settings.data_dir.clone(),
             state_file: settings.state_file(),
-            timeout: gateway::answer_timeout(&settings.timing),
-            events: engine.events().clone(),
             meters: engine.meters().clone(),
             clients: Arc::clone(clients.counters()),
             bounds,
-            limits,
             http,
             watches: watches.clone(),
         };
-        let gateway = observer.serve(
-            http_arrivals,
-            settings.client_address.host(),
-            settings.allowed_origins.clone(),
-        )?;
+        let (timeout, events) = (request_timeout(&settings.timing), engine.events().clone());
+        let entrance = GatewayEntrance { timeout, limits, events, calls: calls.clone(), parts };
+        let gateway =
+            Gateway::start(http_arrivals, entrance, gateway_settings(settings, cluster_id))?;
         let advertised_address = settings.client_address.to_string();
         let events = engine.events().clone();
         let maintenance = start_maintenance(settings, calls, news, events, watches.clone())?;
-        let recorder = Recorder::start(settings.data_dir.clone(), engine.events().clone())?;
+        let recorder = start_recorder(settings, engine.events().clone())?;
         Ok(Self {
             engine,
             clients,
@@ -254,6 +248,28 @@ impl Server {
         gateway.stop();
         clients.stop()
     }
+}
+
+fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Settings {
+    kv_gateway::Settings {
+        names: vec![settings.client_address.host().to_owned()],
+        allowed_origins: settings.allowed_origins.clone(),
+        cluster_id,
+        node_id: settings.node_id,
+        scratch_dir: settings.data_dir.clone(),
+        answer_timeout: request_timeout(&settings.timing),
+        head_timeout: HELLO_TIMEOUT,
+    }
+}
+
+fn start_recorder(settings: &Settings, events: Sender<Event>) -> io::Result<Recorder> {
+    Recorder::start(settings.data_dir.clone(), move |timeout| {
+        let (sender, revision) = crossbeam_channel::bounded(1);
+        inspect(Caller::Local, &events, true, timeout, move |node| {
+            _ = sender.try_send(node.store.revision());
+        });
+        revision.recv().ok()
+    })
 }
 
 fn state_file(settings: &Settings) -> StateFile {
@@ -351,7 +367,7 @@ fn start_maintenance(
     maintenance.start(move |difference| {
         // A node with a corrupt state reports no changes of it.
         let corrupt = difference.as_ref().filter(|it| it.is_outvoted);
-        watches.refuse_all(corrupt.map(|it| Error::Diverged { node, index: it.index }));
+        watches.refuse_all(corrupt.map(|it| RpcError::Diverged { node, index: it.index }));
         // An error means that the loop has stopped, and with it the service that this would
         // restrict.
         let _ = events.send(Event::Notice(Notice::Difference(difference)));

@@ -10,8 +10,8 @@ use std::time::Duration;
 use addresses::Address;
 use kv_client::{Connection, ConnectionError, Deadline};
 use kv_proto::{
-    AdminCall, AdminReply, AnyCall, AnyReply, Call, ClusterCommand, Member, MemberCommand,
-    MemberRecord, Reply, StatusReply, Wanted,
+    AdminCall, AdminReply, ClusterCommand, Member, MemberCommand, MemberRecord, Rpc, RpcReply,
+    StatusReply, Wanted,
 };
 use raft_net_tcp::{RequestsError, Roster};
 
@@ -100,13 +100,13 @@ impl View {
         // The records come first: the status then has every member that they have.
         let mut records = BTreeMap::new();
         if connection.welcome().version >= MEMBERSHIP_SINCE_VERSION {
-            let reply = connection.call(AnyCall::Admin(AdminCall::Membership), &deadline)?.reply;
-            let AnyReply::Admin(reply) = reply else { return Err(unexpected()) };
+            let reply = connection.call(Rpc::Admin(AdminCall::Membership), &deadline)?.reply;
+            let RpcReply::Admin(reply) = reply else { return Err(unexpected()) };
             let AdminReply::Membership(membership) = *reply else { return Err(unexpected()) };
             records = membership.records.0;
         }
-        let reply = connection.call(AnyCall::Call(Call::Status), &deadline)?.reply;
-        let AnyReply::Reply(Reply::Status(StatusReply { node, mut members })) = reply else {
+        let reply = connection.call(Rpc::Status, &deadline)?.reply;
+        let RpcReply::Status(StatusReply { node, mut members }) = reply else {
             return Err(unexpected());
         };
         // A node that listens everywhere learns its own address only from its first peer.
@@ -144,7 +144,7 @@ impl View {
     pub(super) fn change(&mut self, command: MemberCommand) -> Result<(), ConnectionError> {
         let mut bytes = Vec::new();
         ClusterCommand::Members(command).encode(&mut bytes).map_err(ConnectionError::Refused)?;
-        let call = AnyCall::Call(Call::Write(&bytes));
+        let call = Rpc::Write(&bytes);
         self.connection.call(call, &Deadline::after(TIMEOUT)).map(drop)
     }
 }

@@ -8,22 +8,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use handoff::Sender;
-use kv_gateway::Durations;
 use kv_gateway::etcd::RaisedAlarms;
 use kv_proto::admin::{Health, Membership, Trace};
 use kv_proto::{
-    AdminCall, AdminReply, AnyReply, BackupRequest, Error, FEATURE_LEVEL, Header, Setting,
+    AdminCall, AdminReply, BackupRequest, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting,
 };
 use kv_store::{Clock as StoreClock, Store, StoreError};
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
 use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem, SyncTimes};
 
-use crate::clients::{Replies, Reply, reply_bytes};
+use crate::admission::reply_bytes;
+use crate::clients::{Replies, Reply};
 use crate::cluster::peers::Peers;
 use crate::cluster::settings::SettingsInForce;
 use crate::replica::{
-    Deadline, Event, KvApplication, Notice, PendingQuery, Query, RequestId, read_error,
+    Deadline, Event, Inspection, KvApplication, Notice, PendingQuery, Query, RequestId, read_error,
 };
 use crate::snapshots::{OutboundSnapshots, Pieces, Received, StateFile, offer, read_members};
 use crate::state::backups::{Backups, Work};
@@ -229,7 +229,7 @@ impl KvBackend {
     }
 
     /// Answers a request of an operator.
-    fn admin(&self, call: AdminCall) -> Result<AdminReply, Error> {
+    fn admin(&self, call: AdminCall) -> Result<AdminReply, RpcError> {
         match call {
             // The event loop has done it.
             AdminCall::TransferLeadership { .. } => Ok(AdminReply::LeadershipTransferred),
@@ -244,7 +244,7 @@ impl KvBackend {
                 let micros = took.and_then(|took| took.as_micros().try_into().ok());
                 Ok(AdminReply::SyncTime { micros })
             }
-            other => Err(Error::Internal { reason: format!("{other:?} has no answer") }),
+            other => Err(RpcError::Internal { reason: format!("{other:?} has no answer") }),
         }
     }
 
@@ -260,10 +260,10 @@ impl KvBackend {
         health
     }
 
-    fn membership(&self) -> Result<Membership, Error> {
+    fn membership(&self) -> Result<Membership, RpcError> {
         let store = self.state_machine.store();
         let members = read_members(store.members(), &self.file.bootstrap_members)
-            .map_err(|reason| Error::Internal { reason })?;
+            .map_err(|reason| RpcError::Internal { reason })?;
         let voters = members.members().filter(|id| !members.learners.contains(id));
         let learners = members.learners.iter().copied();
         Ok(Membership::new(
@@ -342,15 +342,15 @@ impl KvBackend {
                 return Ok(());
             }
         };
-        self.batch_bytes += reply_bytes(&reply);
+        self.batch_bytes += reply_bytes(&reply.result);
         self.batch.push(reply);
         Ok(())
     }
 
     /// Returns an error if the read has timed out, or if too many answers wait to be sent.
-    fn may_read(&self, deadline: Deadline) -> Result<(), Error> {
+    fn may_read(&self, deadline: Deadline) -> Result<(), RpcError> {
         deadline.check(self.clock.now()).map_err(|why| read_error(&why))?;
-        if self.replies.is_full() { Err(Error::Busy) } else { Ok(()) }
+        if self.replies.is_full() { Err(RpcError::Busy) } else { Ok(()) }
     }
 
     fn back_up(&self, request_id: RequestId, backup: BackupRequest, term: u64, deadline: Deadline) {
@@ -391,7 +391,7 @@ impl Backend for KvBackend {
             Query::Transaction(bytes) => {
                 let may = self.may_read(deadline);
                 let reply = self.state_machine.read_transaction(request_id, &bytes, term, may);
-                self.batch_bytes += reply_bytes(&reply);
+                self.batch_bytes += reply_bytes(&reply.result);
                 self.batch.push(reply);
             }
             Query::Time => self.batch.push(self.state_machine.time(request_id, term)),
@@ -401,40 +401,35 @@ impl Backend for KvBackend {
             }
             Query::Status(None) => {
                 let reason = "the event loop has added nothing to a status".to_owned();
-                self.batch.push(Reply { request_id, result: Err(Error::Internal { reason }) });
+                self.batch.push(Reply { request_id, result: Err(RpcError::Internal { reason }) });
             }
             Query::Backup(backup) => self.back_up(request_id, backup, term, deadline),
-            // An error means that the node stops.
-            Query::Revision(reply) => _ = reply.try_send(self.state_machine.store().revision()),
             Query::Digests(difference) => {
                 self.batch.push(self.state_machine.digests(request_id, term, difference));
             }
-            Query::Report(mut report, answer) => {
-                self.state_machine.report(&mut report);
-                report.store.is_incomplete = !self.completeness.is_complete();
-                report.commits = Durations {
-                    counts: self.commits.counts(),
-                    total_seconds: self.commits.total().as_secs_f64(),
-                };
-                answer.send(*report);
+            Query::Inspect(inspector, replica) => {
+                let (store, commits) = (self.state_machine.store(), &*self.commits);
+                let is_complete = self.completeness.is_complete();
+                if let Some(replica) = &replica {
+                    inspector.0(Inspection { replica, store, is_complete, commits });
+                }
             }
             Query::Admin(call) => {
                 let header = self.state_machine.header(term);
-                let reply = self.admin(call).map(|it| (header, AnyReply::Admin(Box::new(it))));
+                let reply = self.admin(call).map(|it| (header, RpcReply::Admin(Box::new(it))));
                 self.batch.push(Reply { request_id, result: reply });
             }
             Query::Health(health) => {
                 let header = self.state_machine.header(term);
-                let reply = AnyReply::Admin(Box::new(AdminReply::Health(self.health(*health))));
+                let reply = RpcReply::Admin(Box::new(AdminReply::Health(self.health(*health))));
                 self.batch.push(Reply { request_id, result: Ok((header, reply)) });
             }
             Query::Trace(index, stages) => {
                 let header = self.state_machine.header(term);
                 let trace = Trace::new(index.get(), stages.iter().map(proto_stage).collect());
-                let reply = AnyReply::Admin(Box::new(AdminReply::Traced(trace)));
+                let reply = RpcReply::Admin(Box::new(AdminReply::Traced(trace)));
                 self.batch.push(Reply { request_id, result: Ok((header, reply)) });
             }
-            Query::ConfirmRead(answer) => answer.send(()),
             Query::CaughtUp => self.finish_state(),
         }
         Ok(())

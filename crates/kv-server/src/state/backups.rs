@@ -21,7 +21,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use kv_proto::{BackupPiece, Consistency, Error, Header, Reply as ProtoReply};
+use kv_proto::{BackupPiece, Consistency, Header, RpcError, RpcReply};
 use kv_store::snapshot::{Snapshot, Snapshots};
 use kv_store::{RevisionTime, StoreError};
 use log::{debug, error};
@@ -111,8 +111,7 @@ impl Worker {
             match work.recv_timeout(self.time_until_idle()) {
                 Ok(work) => {
                     let (request_id, header) = (work.request_id, work.header);
-                    let result =
-                        self.answer(work).map(|piece| (header, ProtoReply::Backup(piece).into()));
+                    let result = self.answer(work).map(|piece| (header, RpcReply::Backup(piece)));
                     self.replies.send(vec![Reply { request_id, result }]);
                     thread::sleep(std::mem::take(&mut self.rest));
                 }
@@ -123,7 +122,7 @@ impl Worker {
         }
     }
 
-    fn answer(&mut self, work: Work) -> Result<BackupPiece, Error> {
+    fn answer(&mut self, work: Work) -> Result<BackupPiece, RpcError> {
         work.deadline.check(self.clock.now()).map_err(|why| read_error(&why))?;
         let connection = work.request_id.connection;
         if work.piece == 0 {
@@ -165,10 +164,10 @@ impl Worker {
         snapshots: Option<Snapshots>,
         time: Option<RevisionTime>,
         deadline: Deadline,
-    ) -> Result<(), Error> {
+    ) -> Result<(), RpcError> {
         self.open.remove(&connection);
         if self.open.len() >= MAX_BACKUPS {
-            return Err(Error::Busy);
+            return Err(RpcError::Busy);
         }
         let Some(snapshots) = snapshots else { return Err(no_file()) };
         let rest = deadline.expires_at.since(self.clock.now());
@@ -194,29 +193,23 @@ impl Worker {
     }
 }
 
-fn none_under_way(piece: u64) -> Error {
-    Error::InvalidOptions {
-        reason: format!(
-            "piece {piece} of a backup was asked for, and none is under way on this connection \
-             (it ends when nothing was asked for within {} s): begin again with piece 0",
-            IDLE_TIMEOUT.as_secs()
-        ),
-    }
+fn none_under_way(piece: u64) -> RpcError {
+    RpcError::invalid(format!(
+        "piece {piece} of a backup was requested, but none is in progress on this connection (a \
+         backup expires after {} s without a request): start again with piece 0",
+        IDLE_TIMEOUT.as_secs()
+    ))
 }
 
-fn out_of_order(came: u64, due: u64) -> Error {
-    Error::InvalidOptions {
-        reason: format!("piece {came} of a backup was asked for where {due} is due: ask in order"),
-    }
+fn out_of_order(came: u64, due: u64) -> RpcError {
+    RpcError::invalid(format!("piece {came} of a backup was requested, but piece {due} is next"))
 }
 
-fn no_file() -> Error {
-    Error::InvalidOptions {
-        reason: "this node keeps its state in memory only, which cannot be backed up".to_owned(),
-    }
+fn no_file() -> RpcError {
+    RpcError::invalid("this node keeps its state in memory only, so it cannot be backed up")
 }
 
-fn cannot_be_read(error: &StoreError) -> Error {
+fn cannot_be_read(error: &StoreError) -> RpcError {
     error!("a backup failed: {error}");
-    Error::Internal { reason: error.to_string() }
+    RpcError::Internal { reason: error.to_string() }
 }

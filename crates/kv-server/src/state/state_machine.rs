@@ -3,17 +3,17 @@
 //! The apply thread has one, and so does a simulator. It handles calls in order, and this order
 //! makes reads linearizable.
 
-use kv_gateway::{LeaseReport, Report};
-use kv_proto::identity::IDENTITY_LEVEL;
+use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
-    AnyReply, Difference, DigestsReply, Error, Header, LeaseQuery, Query, Reply as ProtoReply,
-    StatusReply, Transaction,
+    Difference, DigestsReply, Header, LeaseQuery, Query, RpcError, RpcReply, StatusReply,
+    Transaction,
 };
-use kv_store::{AHEAD, LeaseCounts, PendingRange, Position, Store, StoreError};
+use kv_store::{AHEAD, PendingRange, Position, Store, StoreError};
 use raft_core::{Entries, Entry, Index, Payload};
 use raft_node::ClusterVersion;
 
-use crate::clients::{Reply, range_reply_bytes};
+use crate::admission::range_reply_bytes;
+use crate::clients::Reply;
 use crate::maintenance::DigestHistory;
 use crate::replica::RequestId;
 use crate::snapshots::write_members;
@@ -121,7 +121,7 @@ impl StateMachine {
         request_id: RequestId,
         query: &Query,
         term: u64,
-        may: Result<(), Error>,
+        may: Result<(), RpcError>,
     ) -> Read {
         let header = self.header(term);
         match may.and_then(|()| self.store.find_filtered(&query.range, &query.filters)) {
@@ -139,7 +139,7 @@ impl StateMachine {
         leader_time: u64,
         term: u64,
     ) -> Reply {
-        let reply = AnyReply::Lease(self.store.find_lease(query, leader_time));
+        let reply = RpcReply::Lease(self.store.find_lease(query, leader_time));
         Reply { request_id, result: Ok((self.header(term), reply)) }
     }
 
@@ -149,20 +149,20 @@ impl StateMachine {
         request_id: RequestId,
         transaction: &[u8],
         term: u64,
-        may: Result<(), Error>,
+        may: Result<(), RpcError>,
     ) -> Reply {
         let reply = may
-            .and_then(|()| Transaction::decode(transaction))
+            .and_then(|()| Ok(Transaction::decode(transaction)?))
             .and_then(|transaction| self.store.read_transaction(&transaction));
-        let result = reply.map(|reply| (self.header(term), AnyReply::Transaction(reply)));
+        let result = reply.map(|reply| (self.header(term), RpcReply::Transaction(reply)));
         Reply { request_id, result }
     }
 
     /// Answers with the time of the store's clock, if the cluster supports identities of writes.
     pub fn time(&self, request_id: RequestId, term: u64) -> Reply {
-        let is_supported = self.store.cluster().feature_level >= IDENTITY_LEVEL;
+        let is_supported = self.store.cluster().feature_level >= WRITE_ID_LEVEL;
         let time = is_supported.then(|| self.store.clock().now);
-        Reply { request_id, result: Ok((self.header(term), AnyReply::Time(time))) }
+        Reply { request_id, result: Ok((self.header(term), RpcReply::Time(time))) }
     }
 
     /// Completes the replica's part of a status.
@@ -171,20 +171,7 @@ impl StateMachine {
         status.node.applied_index = applied_index;
         status.node.state_digest = state_digest;
         let header = self.header(status.node.term);
-        Reply { request_id, result: Ok((header, ProtoReply::Status(status).into())) }
-    }
-
-    /// Adds what the store knows to the numbers of the node.
-    pub(crate) fn report(&self, report: &mut Report) {
-        let stats = self.store.stats();
-        report.raft.applied_index = self.store.applied_index();
-        report.store.keys = stats.live_keys;
-        report.store.old_versions = stats.superseded_versions;
-        report.store.history_bytes = stats.superseded_bytes;
-        report.store.revision = self.store.revision().get();
-        report.store.compacted_revision = self.store.compacted_revision().get();
-        let LeaseCounts { live, granted, renewed, ended, expired } = self.store.lease_counts();
-        report.leases = LeaseReport { live, granted, renewed, ended, expired };
+        Reply { request_id, result: Ok((header, RpcReply::Status(status))) }
     }
 
     /// Answers with earlier digests of the state, and with its known difference from other nodes.
@@ -195,7 +182,7 @@ impl StateMachine {
         difference: Option<Difference>,
     ) -> Reply {
         let digests = self.digest_history.reply(self.store.digest());
-        let reply = ProtoReply::Digests(DigestsReply { difference, ..digests }).into();
+        let reply = RpcReply::Digests(DigestsReply { difference, ..digests });
         Reply { request_id, result: Ok((self.header(term), reply)) }
     }
 
@@ -245,10 +232,10 @@ impl PendingRead {
     /// # Errors
     ///
     /// If the store fails. Then the process should end.
-    pub fn answer(self, may: Result<(), Error>) -> Result<Reply, StoreError> {
+    pub fn answer(self, may: Result<(), RpcError>) -> Result<Reply, StoreError> {
         let Self { request_id, header, pending } = self;
         let result = match may {
-            Ok(()) => Ok((header, ProtoReply::Range(pending.complete()?).into())),
+            Ok(()) => Ok((header, RpcReply::Range(pending.complete()?))),
             Err(error) => Err(error),
         };
         Ok(Reply { request_id, result })

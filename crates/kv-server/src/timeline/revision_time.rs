@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use kv_proto::Revision;
 use kv_store::RevisionTime;
 use log::debug;
 
 use super::{Bump, unix_micros};
-use crate::replica::{Event, Query, Request, RequestId};
 
 const FILE: &str = "revision-time";
 
@@ -45,18 +45,22 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Starts the thread. `events` leads to the event loop.
-    pub(crate) fn start(dir: PathBuf, events: handoff::Sender<Event>) -> io::Result<Self> {
+    /// Starts the thread. `read` returns the revision of a linearizable read, within its timeout.
+    pub(crate) fn start(
+        dir: PathBuf,
+        read: impl Fn(Duration) -> Option<Revision> + Send + 'static,
+    ) -> io::Result<Self> {
         let (until_dropped, stop) = bounded::<()>(0);
         let run = move || {
             let mut pause = RETRY_INTERVAL;
             while stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                let Some(time) = read(&events) else {
+                let unix_micros = unix_micros(Duration::ZERO);
+                let Some(revision) = read(READ_TIMEOUT) else {
                     pause = RETRY_INTERVAL;
                     continue;
                 };
                 pause = INTERVAL;
-                if let Err(error) = record(&dir, time) {
+                if let Err(error) = record(&dir, RevisionTime { revision, unix_micros }) {
                     debug!("cannot write {}: {error}", dir.join(FILE).display());
                 }
             }
@@ -64,16 +68,6 @@ impl Recorder {
         std::thread::Builder::new().name("revision-time".into()).spawn(run)?;
         Ok(Self { _until_dropped: until_dropped })
     }
-}
-
-fn read(events: &handoff::Sender<Event>) -> Option<RevisionTime> {
-    let unix_micros = unix_micros(Duration::ZERO);
-    let (reply, revision) = bounded(1);
-    // The request belongs to no connection. If it fails, it is dropped, and `reply` with it.
-    let call = Query::Revision(reply).into_call();
-    let request = Request { waiter: RequestId::default(), timeout: READ_TIMEOUT, call };
-    events.send(Event::Requests(vec![request])).ok()?;
-    Some(RevisionTime { revision: revision.recv().ok()?, unix_micros })
 }
 
 /// Replaces the file. It is not synced: after a power failure, an older record is as valid, and an

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_proto::{Error, Outcome};
+use kv_proto::{Outcome, RpcError};
 
 use super::handle::{Message, refuse};
 use super::hub::Hub;
@@ -61,12 +61,12 @@ impl Gate {
         }
     }
 
-    pub(super) fn fail_all(&mut self, why: &Error) {
+    pub(super) fn fail_all(&mut self, why: &RpcError) {
         self.deadline = None;
         self.waiting.drain(..).for_each(|message| refuse(message, why));
     }
 }
 
-fn timed_out() -> Error {
-    Error::Timeout { waited_millis: MAX_WAIT_MILLIS, outcome: Outcome::NotApplied }
+fn timed_out() -> RpcError {
+    RpcError::Timeout { waited_millis: MAX_WAIT_MILLIS, outcome: Outcome::NotApplied }
 }

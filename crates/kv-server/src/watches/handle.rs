@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crossbeam_channel::{SendError, Sender, unbounded};
 use kv_gateway::WatchReport;
-use kv_proto::{ClusterSettings, Error, Header, Watch, WatchEnd, WatchReply};
+use kv_proto::{ClusterSettings, Header, RpcError, Watch, WatchEnd, WatchReply};
 use kv_store::{Changes, Feed, FeedError};
 
 use super::scan::{Batch, ScanId};
@@ -91,7 +91,7 @@ pub(super) enum Message {
     /// The history reader has added the previous pairs.
     Completed(ScanId, Batch),
     /// The node may not answer from its state, or may do so again.
-    RefuseAll(Option<Error>),
+    RefuseAll(Option<RpcError>),
     /// The settings of the cluster have changed.
     Settings(ClusterSettings),
     Stop,
@@ -108,7 +108,7 @@ impl Watches {
     pub fn call(&self, client: ClientId, id: u64, call: WatchCall, outlet: Outlet) {
         let message = Message::Call { client, id, call, outlet };
         if let Err(SendError(message)) = self.messages.send(message) {
-            refuse(message, &Error::ShuttingDown);
+            refuse(message, &RpcError::ShuttingDown);
         }
     }
 
@@ -124,7 +124,7 @@ impl Watches {
     }
 
     /// Ends all watches with this error, and refuses new ones. `None` allows them again.
-    pub(crate) fn refuse_all(&self, why: Option<Error>) {
+    pub(crate) fn refuse_all(&self, why: Option<RpcError>) {
         let _ = self.messages.send(Message::RefuseAll(why));
     }
 
@@ -135,9 +135,9 @@ impl Watches {
 }
 
 /// Rejects a message that does not reach the hub.
-pub(super) fn refuse(message: Message, why: &Error) {
+pub(super) fn refuse(message: Message, why: &RpcError) {
     if let Message::Call { id, call: WatchCall::Create(_), outlet, .. } = message {
-        let reply = WatchReply::Ended(WatchEnd::Failed(why.clone()));
+        let reply = WatchReply::Ended(WatchEnd::Failed(why.clone().into()));
         outlet(Answer { id, header: Header::default(), reply, unfetched: Unfetched::none() });
     }
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam_channel::Sender;
 use kv_gateway::WatchReport;
 use kv_proto::{
-    ClusterSettings, Error, Event, EventKind, Header, Revision, Setting, Watch, WatchEnd,
-    WatchReply,
+    ClusterSettings, Event, EventKind, Header, LimitKind, Revision, RpcError, Setting, Watch,
+    WatchEnd, WatchReply,
 };
 use kv_store::{Changes, Feed, FeedError, FeedPosition, ImportState};
 
@@ -55,7 +55,7 @@ pub(super) struct Hub {
     unfetched_bytes: Arc<AtomicUsize>,
     messages: Sender<Message>,
     /// Why no watch is allowed now.
-    refusal: Option<Error>,
+    refusal: Option<RpcError>,
     /// How far the store was with an import when that was last checked.
     import: ImportState,
     settings: ClusterSettings,
@@ -197,7 +197,7 @@ impl Hub {
     fn follow_import(&mut self) {
         let before = std::mem::replace(&mut self.import, self.feed.import_state());
         if before == ImportState::NotBegun && self.import != before {
-            self.end_all(&importing());
+            self.end_all(&RpcError::Importing);
         }
     }
 
@@ -219,16 +219,17 @@ impl Hub {
             watches: HashMap::new(),
             stalled: Vec::new(),
         });
-        let of_import = || (self.import == ImportState::UnderWay).then(importing);
+        let of_import = || (self.import == ImportState::UnderWay).then_some(RpcError::Importing);
         let may = self.refusal.clone().or_else(of_import).map_or(Ok(()), Err);
         let may = may.and_then(|()| may_create(client, id, self.watches.len(), &self.settings));
-        let span = match may.and_then(|()| watch.span()) {
+        let span = match may.and_then(|()| Ok(watch.span()?)) {
             Ok(span) => span,
             Err(error) => {
-                let ended = WatchReply::Ended(WatchEnd::Failed(error));
+                let ended = WatchReply::Ended(WatchEnd::Failed(error.into()));
                 return client.send(id, header, ended, 0);
             }
         };
+        // As in etcd, a watch of a compacted revision is created first, and then cancelled.
         client.send(id, header, WatchReply::Created, 0);
         let from = watch.options.from.unwrap_or(end.revision.next());
         let at = match watch.options.from {
@@ -241,9 +242,7 @@ impl Hub {
                 let ended = WatchReply::Ended(WatchEnd::Compacted { compacted });
                 return client.send(id, header, ended, 0);
             }
-            Err(FeedError::Failed(error)) => {
-                halt(&format_args!("this node stops at once: {error}"))
-            }
+            Err(FeedError::Failed(error)) => halt(&format_args!("exiting immediately: {error}")),
         };
         let selection =
             Selection { from, only: watch.options.only, with_previous: watch.options.prev };
@@ -333,10 +332,10 @@ impl Hub {
     }
 
     /// Ends all watches with this error.
-    pub(super) fn end_all(&mut self, why: &Error) {
+    pub(super) fn end_all(&mut self, why: &RpcError) {
         let all: Vec<_> = self.watches.values().map(|watch| (watch.client, watch.id)).collect();
         for (client, id) in all {
-            self.end(client, id, WatchEnd::Failed(why.clone()));
+            self.end(client, id, WatchEnd::Failed(why.clone().into()));
         }
     }
 
@@ -380,9 +379,11 @@ impl Hub {
     /// Returns a scan that has not passed this position: the live one, if possible.
     fn scan_for(&mut self, at: FeedPosition, live: usize) -> ScanId {
         let is_recent = self.feed.end().next - at.next <= SHARED_CHANGES;
+        // A live scan that began far back would delay every up-to-date watch that joins it.
         if is_recent && !self.scans.contains_key(&self.live[live]) {
             self.live[live] = self.begin_scan(at);
         }
+        // A scan never goes back, so a watch can only join one that has not passed it.
         let takes = |scan: &Scan| scan.matched.next <= at.next;
         if self.scans.get(&self.live[live]).is_some_and(takes) {
             return self.live[live];
@@ -406,6 +407,7 @@ impl Hub {
     fn dissolve(&mut self, scan: Scan) {
         for id in scan.keys.into_watches() {
             let Some(watch) = self.watches.get_mut(&id) else { continue };
+            // While a watch is in a scan, only the scan's position advances, at no cost per watch.
             if watch.at.next < scan.reported.next {
                 watch.at = scan.reported;
             }
@@ -436,6 +438,7 @@ impl Hub {
         if let Some(changes) = self.feed.read_memory(scan.matched, STEP_BYTES) {
             return self.take_changes(id, &changes);
         }
+        // These changes are only on disk. The other scans continue while they are read.
         scan.is_waiting = true;
         self.history.submit(Job::Read(id, self.feed.clone(), scan.matched));
         false
@@ -468,7 +471,7 @@ impl Hub {
             }
             Err(FeedError::Failed(error)) => {
                 // No node may answer from a store that has failed.
-                halt(&format_args!("this node stops at once: {error}"))
+                halt(&format_args!("exiting immediately: {error}"))
             }
         }
     }
@@ -492,7 +495,7 @@ impl Hub {
                 self.history.submit(Job::Complete(id, self.feed.clone(), batch));
                 false
             }
-            Err(error) => halt(&format_args!("this node stops at once: {error}")),
+            Err(error) => halt(&format_args!("exiting immediately: {error}")),
         }
     }
 
@@ -543,11 +546,14 @@ impl Hub {
         let Some(watch) = watch else { return };
         let Some(client) = self.clients.get_mut(&watch.client) else { return };
         let Some(scan) = self.scans.get_mut(&scan_id) else { return };
+        // The scan may be behind the watch, which must not get a change twice.
         let (selection, first) = (watch.selection, watch.at.next);
         let mut found =
             found.filter(|found| found.number >= first && selection.takes(found)).peekable();
         while let Some(next) = found.peek() {
             if !client.window.has_room() {
+                // Leave the scan, so that a slow client delays nobody and buffers nothing. The
+                // watch resumes from the store when the client has caught up.
                 watch.at = next.position();
                 watch.scan = None;
                 scan.keys.remove(&watch.keys, id);
@@ -557,6 +563,7 @@ impl Hub {
             let max_bytes = ANSWER_BYTES.min(client.window.size_bytes());
             let (events, bytes) = next_events(&mut found, selection.with_previous, max_bytes);
             let last = events.last().map_or(end.revision, |event| event.kv.mod_revision);
+            // A client resumes after the revision in the header, so that must be a complete one.
             let (continues, revision) = match found.peek() {
                 Some(next) if next.revision() == last => (true, before(last)),
                 Some(_) => (false, last),
@@ -582,27 +589,19 @@ fn may_create(
     id: u64,
     all_watches: usize,
     settings: &ClusterSettings,
-) -> Result<(), Error> {
+) -> Result<(), RpcError> {
     if client.watches.contains_key(&id) {
-        let reason = format!("this client has a watch with the number {id} already");
-        return Err(Error::InvalidOptions { reason });
+        return Err(RpcError::invalid(format!("this client already has a watch with ID {id}")));
     }
-    for (setting, count, owner, remedy) in [
-        (Setting::MaxStreams, client.watches.len(), "connection", "watch a range of keys"),
-        (Setting::MaxWatches, all_watches, "node", "use another node"),
+    for (setting, kind, count) in [
+        (Setting::MaxStreams, LimitKind::Streams, client.watches.len() as u64),
+        (Setting::MaxWatches, LimitKind::Watches, all_watches as u64),
     ] {
-        let limit = settings.limit(setting);
-        if count as u64 >= limit {
-            let excess = format!("this {owner} would have {} watches", count + 1);
-            return Err(setting.exceeded(limit, &excess, remedy));
+        if count >= settings.limit(setting) {
+            return Err(kind.exceeded(count + 1, settings.limit(setting)));
         }
     }
     Ok(())
-}
-
-fn importing() -> Error {
-    let reason = "the store takes over the content of another one: watch when that has ended";
-    Error::InvalidOptions { reason: reason.into() }
 }
 
 /// Takes the events of the next answer. Returns them with their size. A revision is divided only if

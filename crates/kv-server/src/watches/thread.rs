@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
-use kv_proto::{ClusterSettings, Error, Header};
+use kv_proto::{ClusterSettings, Header, RpcError};
 use kv_store::Store;
 use log::error;
 
@@ -115,9 +115,9 @@ fn run(mut hub: Hub, mut gate: Gate, inbox: &Receiver<Message>) {
         };
         for message in first.into_iter().chain(inbox.try_iter().take(MESSAGES_TOGETHER)) {
             if let Message::Stop = message {
-                hub.end_all(&Error::ShuttingDown);
-                gate.fail_all(&Error::ShuttingDown);
-                return inbox.try_iter().for_each(|it| refuse(it, &Error::ShuttingDown));
+                hub.end_all(&RpcError::ShuttingDown);
+                gate.fail_all(&RpcError::ShuttingDown);
+                return inbox.try_iter().for_each(|it| refuse(it, &RpcError::ShuttingDown));
             }
             gate.pass(message, &mut hub);
         }

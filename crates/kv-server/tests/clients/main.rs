@@ -12,8 +12,8 @@ use std::time::Duration;
 use crossbeam_channel::Receiver;
 use handoff::Parker;
 use kv_proto::{
-    Call, ClientHello, Error, Header, Limits, Outcome, Range, RangeReply, Request, Response,
-    Revision, Setting, Welcome,
+    ClientHello, Header, Limits, Outcome, Range, RangeReply, Revision, Rpc, RpcError, RpcRequest,
+    RpcResponse, Setting, Welcome,
 };
 use kv_server::testing::{
     self, Bounds, Clients, Deadline, Elsewhere, Event, FREE_HELD_BYTES, KvBackend,
@@ -98,7 +98,7 @@ impl Client {
     fn ask(&mut self, requests: u64) {
         let mut frames = Vec::new();
         for id in 0..requests {
-            Request { id, timeout_millis: 1000, call: Call::Status }.write(&mut frames).unwrap();
+            RpcRequest::new(id, 1000, Rpc::Status).write(&mut frames).unwrap();
         }
         self.say(&frames);
     }
@@ -107,8 +107,8 @@ impl Client {
     fn ask_for_pairs(&mut self, count: u64) {
         let mut frames = Vec::new();
         for id in 0..count {
-            let call = Call::Range(Range::key("key"));
-            Request { id, timeout_millis: 1000, call }.write(&mut frames).unwrap();
+            let call = Rpc::Range(Range::key("key"));
+            RpcRequest::new(id, 1000, call).write(&mut frames).unwrap();
         }
         self.say(&frames);
     }
@@ -141,7 +141,7 @@ fn answer(clients: &Clients, events: &Receiver<Event>, count: usize, value_bytes
     while answered < count {
         let batch = next_requests(events);
         answered += batch.len();
-        let result = || Ok((Header::default(), kv_proto::Reply::Range(range.clone()).into()));
+        let result = || Ok((Header::default(), kv_proto::RpcReply::Range(range.clone())));
         let reply =
             |request: &testing::Request| Reply { request_id: request.waiter, result: result() };
         clients.replies().send(batch.iter().map(reply).collect());
@@ -158,8 +158,8 @@ fn replies_that_wait_arrive_whole_and_in_order() {
     client.ask(64);
     answer(&clients, &events, 64, 1 << 20);
     for expected in 0..64 {
-        let answer = Response::decode(&client.hear().expect("an answer")).unwrap();
-        let Response::Done { id, reply: kv_proto::Reply::Range(range), .. } = answer else {
+        let answer = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
+        let RpcResponse::Done { id, reply: kv_proto::RpcReply::Range(range), .. } = answer else {
             panic!("another answer: {answer:?}");
         };
         assert_eq!((id, range.kvs[0].value.len()), (expected, 1 << 20));
@@ -192,8 +192,8 @@ fn a_client_is_not_read_beyond_its_limit_and_gets_all_answers_when_it_reads() {
         let count = passed_on.load(Ordering::Relaxed);
         assert!(count < PAIRS / 2, "{count} answers are kept for a client that fetches none");
         for expected in 0..PAIRS as u64 {
-            let answer = Response::decode(&client.hear().expect("an answer")).unwrap();
-            assert!(matches!(answer, Response::Done { id, .. } if id == expected), "{answer:?}");
+            let answer = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
+            assert!(matches!(answer, RpcResponse::Done { id, .. } if id == expected), "{answer:?}");
         }
     });
     clients.stop().unwrap();
@@ -232,14 +232,14 @@ fn incomplete_requests_have_a_limit_over_all_clients_and_small_ones_are_still_se
     // The server reads all input before it closes the connection.
     clients.stop().unwrap();
     let goodbyes = hoarders.iter_mut().filter_map(Client::hear);
-    let errors = goodbyes.map(|goodbye| match Response::decode(&goodbye).unwrap() {
-        Response::Closing { error } => error,
+    let errors = goodbyes.map(|goodbye| match RpcResponse::decode(&goodbye).unwrap() {
+        RpcResponse::Closing { error } => error,
         other => panic!("nothing was asked: {other:?}"),
     });
     // The connections within the limit stayed open.
-    let (early, late): (Vec<_>, Vec<_>) = errors.partition(|error| *error == Error::Busy);
+    let (early, late): (Vec<_>, Vec<_>) = errors.partition(|error| *error == RpcError::Busy);
     assert!(!early.is_empty(), "all had room");
-    assert!(late.iter().all(|error| *error == Error::ShuttingDown), "{late:?}");
+    assert!(late.iter().all(|error| *error == RpcError::ShuttingDown), "{late:?}");
 }
 
 #[test]
@@ -249,13 +249,13 @@ fn requests_are_refused_once_the_loop_has_ended() {
     let mut client = Client::greeted(&clients);
     for _ in 0..2 {
         client.ask(1);
-        let answer = Response::decode(&client.hear().expect("an answer")).unwrap();
-        assert_eq!(answer, Response::Failed { id: 0, error: Error::ShuttingDown });
+        let answer = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
+        assert_eq!(answer, RpcResponse::Failed { id: 0, error: RpcError::ShuttingDown });
     }
     clients.refuse_requests();
     client.ask(1);
-    let answer = Response::decode(&client.hear().expect("an answer")).unwrap();
-    assert_eq!(answer, Response::Failed { id: 0, error: Error::ShuttingDown });
+    let answer = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
+    assert_eq!(answer, RpcResponse::Failed { id: 0, error: RpcError::ShuttingDown });
     clients.stop().unwrap();
 }
 
@@ -290,13 +290,13 @@ fn an_expired_read_is_not_carried_out() {
         }
     }
     backend.flush().expect("the store works");
-    let late = Response::decode(&client.hear().expect("an answer")).unwrap();
-    let Response::Failed { id: 0, error: Error::Timeout { outcome, .. } } = late else {
+    let late = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
+    let RpcResponse::Failed { id: 0, error: RpcError::Timeout { outcome, .. } } = late else {
         panic!("another answer: {late:?}");
     };
     assert_eq!(outcome, Outcome::NotApplied);
-    let in_time = Response::decode(&client.hear().expect("an answer")).unwrap();
-    assert!(matches!(in_time, Response::Done { id: 1, .. }), "{in_time:?}");
+    let in_time = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
+    assert!(matches!(in_time, RpcResponse::Done { id: 1, .. }), "{in_time:?}");
     backend.stop();
     clients.stop().unwrap();
 }

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_client::{Connection, ConnectionError, Deadline};
 use kv_proto::{
-    AdminCall, AnyCall, AnyRequest, Call, ClusterCommand, Command, Error, Forward, HEADER_BYTES,
-    MemberCommand, NewMember, Put, Range, Watch,
+    AdminCall, ClusterCommand, Command, Forward, HEADER_BYTES, MemberCommand, NewMember, Put,
+    Range, Rpc, RpcRequest, Watch,
 };
 use kv_server::testing::{self, Bounds};
 use raft_core::NodeId;
@@ -28,14 +28,14 @@ fn connect(accept: &impl Fn(Option<NodeId>, TcpStream), caller: Option<NodeId>) 
     Connection::over(stream, &deadline()).unwrap()
 }
 
-fn send(connection: &mut Connection, call: AnyCall<'_>) {
-    connection.send_any(call, &deadline()).unwrap();
+fn send(connection: &mut Connection, call: Rpc<'_>) {
+    connection.queue(call, &deadline()).unwrap();
     connection.flush(&deadline()).unwrap();
 }
 
-fn is_rejected(connection: &mut Connection, call: AnyCall<'_>) -> bool {
+fn is_rejected(connection: &mut Connection, call: Rpc<'_>) -> bool {
     let result = connection.call(call, &deadline());
-    matches!(result, Err(ConnectionError::Refused(Error::InvalidOptions { .. })))
+    matches!(result, Err(ConnectionError::Refused(kv_proto::Error::InvalidOptions { .. })))
 }
 
 fn encoded(command: MemberCommand) -> Vec<u8> {
@@ -50,9 +50,9 @@ fn put() -> Vec<u8> {
     bytes
 }
 
-fn body(call: AnyCall<'_>) -> Vec<u8> {
+fn body(call: Rpc<'_>) -> Vec<u8> {
     let mut frame = Vec::new();
-    AnyRequest::new(0, 0, call).write(&mut frame).unwrap();
+    RpcRequest::new(0, 0, call).write(&mut frame).unwrap();
     frame.split_off(HEADER_BYTES)
 }
 
@@ -73,8 +73,8 @@ fn joining_nodes_displace_only_each_other() {
     let accept = clients.serve_nodes(|_| true);
     let mut member = connect(&accept, MEMBER);
     let mut joining: Vec<_> = (0..40).map(|_| connect(&accept, None)).collect();
-    assert!(matches!(joining[0].receive(&deadline()), Err(ConnectionError::Lost(_))));
-    send(&mut member, AnyCall::Call(Call::Status));
+    assert!(matches!(joining[0].next_response(&deadline()), Err(ConnectionError::Lost(_))));
+    send(&mut member, Rpc::Status);
     assert_eq!(next_requests(&events).len(), 1);
 }
 
@@ -83,25 +83,21 @@ fn a_joining_node_may_only_ask_about_the_members_and_add_itself() {
     let (clients, events) = start(Bounds::default());
     let mut joining = connect(&clients.serve_nodes(|_| true), None);
     let (put, removal) = (put(), encoded(MemberCommand::Remove { id: 1 }));
-    let wrapped = body(AnyCall::Call(Call::Write(&put)));
+    let wrapped = body(Rpc::Write(&put));
     for call in [
-        AnyCall::Call(Call::Write(&put)),
-        AnyCall::Call(Call::Write(&removal)),
-        AnyCall::Call(Call::Range(Range::key("k"))),
-        AnyCall::Watch(Watch::prefix(b"k")),
-        AnyCall::Admin(AdminCall::TransferLeadership { to: None }),
-        AnyCall::Forward(Forward::new(&wrapped)),
+        Rpc::Write(&put),
+        Rpc::Write(&removal),
+        Rpc::Range(Range::key("k")),
+        Rpc::Watch(Watch::prefix(b"k")),
+        Rpc::Admin(AdminCall::TransferLeadership { to: None }),
+        Rpc::Forward(Forward::new(&wrapped)),
     ] {
         assert!(is_rejected(&mut joining, call.clone()), "{call:?}");
     }
     let (raft_address, client_address) = ("a:1".to_owned(), "a:2".to_owned());
     let role = NewMember::Voter;
     let addition = encoded(MemberCommand::Add { id: 4, raft_address, client_address, role });
-    for call in [
-        AnyCall::Call(Call::Status),
-        AnyCall::Admin(AdminCall::Membership),
-        AnyCall::Call(Call::Write(&addition)),
-    ] {
+    for call in [Rpc::Status, Rpc::Admin(AdminCall::Membership), Rpc::Write(&addition)] {
         send(&mut joining, call);
         assert_eq!(next_requests(&events).len(), 1);
     }
@@ -114,21 +110,21 @@ fn a_member_forwards_requests_until_it_is_removed() {
     let flag = Arc::clone(&is_member);
     let mut member = connect(&clients.serve_nodes(move |_| flag.load(Ordering::SeqCst)), MEMBER);
     let put = put();
-    let request = body(AnyCall::Call(Call::Write(&put)));
+    let request = body(Rpc::Write(&put));
     let forward = Forward::new(&request);
-    send(&mut member, AnyCall::Forward(forward));
+    send(&mut member, Rpc::Forward(forward));
     let requests = next_requests(&events);
     assert!(matches!(&requests[0].call, testing::Call::Write(command) if **command == *put));
     assert_eq!(requests[0].waiter.request, 1, "the id of the outer request counts");
 
     let mut of_a_user = forward;
     of_a_user.caller = b"root";
-    assert!(is_rejected(&mut member, AnyCall::Forward(of_a_user)));
-    let nested = body(AnyCall::Forward(forward));
-    assert!(is_rejected(&mut member, AnyCall::Forward(Forward::new(&nested))));
+    assert!(is_rejected(&mut member, Rpc::Forward(of_a_user)));
+    let nested = body(Rpc::Forward(forward));
+    assert!(is_rejected(&mut member, Rpc::Forward(Forward::new(&nested))));
 
     is_member.store(false, Ordering::SeqCst);
-    let result = member.call(AnyCall::Forward(forward), &deadline());
+    let result = member.call(Rpc::Forward(forward), &deadline());
     assert!(matches!(result, Err(ConnectionError::Lost(_))), "{result:?}");
     assert!(events.is_empty());
 }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kv_proto::{
-    AnyReply, Command, Compact, Delete, Event, EventKind, Header, KeyValue, Put, Reply, Revision,
-    Watch, WatchEnd, WatchReply,
+    Command, Compact, Delete, Event, EventKind, Header, KeyValue, Put, Revision, RpcReply, Watch,
+    WatchEnd, WatchReply,
 };
 use kv_server::testing::{Answer, ClientId, WatchCall, WatchThread, Watches};
 use kv_store::{Options, Position, Retention, Store};
@@ -49,7 +49,7 @@ impl Writer {
         Self { store, folder, events: Vec::new(), dice: Dice(7) }
     }
 
-    fn apply(&mut self, command: &Command<'_>) -> AnyReply {
+    fn apply(&mut self, command: &Command<'_>) -> RpcReply {
         let mut bytes = Vec::new();
         command.encode(&mut bytes).unwrap();
         let at = Position { term: 3, index: self.store.applied_index() + 1 };
@@ -68,7 +68,7 @@ impl Writer {
         let reply = self.apply(&command);
         let revision = self.store.revision();
         match reply {
-            AnyReply::Reply(Reply::Put(put)) => {
+            RpcReply::Put(put) => {
                 let kv = KeyValue {
                     key: name.into(),
                     value: [b'v'; 300].as_slice().into(),
@@ -79,7 +79,7 @@ impl Writer {
                 };
                 self.events.push(Event::new(EventKind::Put, kv, put.prev));
             }
-            AnyReply::Reply(Reply::Delete(delete)) => {
+            RpcReply::Delete(delete) => {
                 self.events.extend(delete.prev.into_iter().map(|kv| {
                     let deleted = KeyValue {
                         key: kv.key.clone(),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_client::{Backup, BackupOptions, Client, Connection, Deadline, Options};
-use kv_proto::{BackupRequest, Call, Consistency, Error, Response};
+use kv_proto::{BackupRequest, Consistency, Rpc, RpcResponse};
 use kv_store::snapshot::{Summary, Verifier};
 
 use crate::node::{Cluster, TIMEOUT};
@@ -150,15 +150,19 @@ fn pieces_out_of_order_are_refused_and_the_connection_stays_open() {
     let mut connection = Connection::open(&cluster.client_address(1), &deadline).unwrap();
     let mut ask = |piece| {
         let backup = BackupRequest { piece, consistency: Consistency::Stale };
-        connection.send(Call::Backup(backup), &deadline).unwrap();
+        connection.queue(Rpc::Backup(backup), &deadline).unwrap();
         connection.flush(&deadline).unwrap();
-        connection.receive(&deadline).unwrap()
+        connection.next_response(&deadline).unwrap()
     };
-    let is_refused =
-        |answer| matches!(answer, Response::Failed { error: Error::InvalidOptions { .. }, .. });
+    let is_refused = |answer| {
+        matches!(
+            answer,
+            RpcResponse::Failed { error: kv_proto::RpcError::InvalidArgument { .. }, .. }
+        )
+    };
     assert!(is_refused(ask(1)), "none is under way");
-    assert!(matches!(ask(0), Response::Done { .. }));
+    assert!(matches!(ask(0), RpcResponse::Done { .. }));
     assert!(is_refused(ask(2)), "piece 1 is due");
-    assert!(matches!(ask(1), Response::Done { .. }));
-    assert!(matches!(ask(0), Response::Done { .. }), "begun again");
+    assert!(matches!(ask(1), RpcResponse::Done { .. }));
+    assert!(matches!(ask(0), RpcResponse::Done { .. }), "begun again");
 }

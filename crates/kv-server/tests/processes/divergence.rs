@@ -2,8 +2,8 @@
 
 use kv_client::{Client, Connection, Deadline, Options};
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, Call, Command, Consistency, Difference, Error, Put, Range,
-    Response, Watch, WatchEnd, WatchReply,
+    Command, Consistency, Difference, Error, Put, Range, Rpc, RpcReply, RpcRequest, RpcResponse,
+    Watch, WatchEnd, WatchReply,
 };
 use kv_store::{Position, Store};
 
@@ -51,10 +51,10 @@ fn stale_read(address: &str) -> Option<Error> {
     let mut connection = Connection::open(address, &deadline).unwrap();
     let mut range = Range::key(b"colour");
     range.options.consistency = Consistency::Stale;
-    connection.send(Call::Range(range), &deadline).unwrap();
+    connection.queue(Rpc::Range(range), &deadline).unwrap();
     connection.flush(&deadline).unwrap();
-    match connection.receive(&deadline).unwrap() {
-        Response::Failed { error, .. } => Some(error),
+    match connection.next_response(&deadline).unwrap() {
+        RpcResponse::Failed { error, .. } => Some(error.into()),
         _ => None,
     }
 }
@@ -63,11 +63,14 @@ fn stale_read(address: &str) -> Option<Error> {
 fn refused_watch(address: &str) -> Option<Error> {
     let mut client = Stranger::greeted(address);
     let mut frame = Vec::new();
-    let call = AnyCall::Watch(Watch::key(b"colour"));
-    AnyRequest::new(1, 1000, call).write(&mut frame).unwrap();
+    let call = Rpc::Watch(Watch::key(b"colour"));
+    RpcRequest::new(1, 1000, call).write(&mut frame).unwrap();
     client.say(&frame);
-    match AnyResponse::decode(&client.hear().expect("an answer")).unwrap() {
-        AnyResponse::Watch { reply: WatchReply::Ended(WatchEnd::Failed(error)), .. } => Some(error),
+    match RpcResponse::decode(&client.hear().expect("an answer")).unwrap() {
+        RpcResponse::Done {
+            reply: RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(error))),
+            ..
+        } => Some(error),
         _ => None,
     }
 }

@@ -1,8 +1,8 @@
 //! Nodes whose client addresses do not lead to them: loopback addresses of other hosts, or the
 //! address of a load balancer.
 
+use crate::etcd::client::Client as EtcdClient;
 use kv_client::{Client, Kv, Options};
-use kv_gateway::etcd::client::Client as EtcdClient;
 use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 use kv_proto::{LeaseCommand, LeaseQuery, LeaseReply, Setting};
 

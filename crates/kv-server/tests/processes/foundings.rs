@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use crate::etcd::client::Client as EtcdClient;
 use kv_client::{Client, Error, Kv, Options};
-use kv_gateway::etcd::client::Client as EtcdClient;
 use kv_gateway::etcd::messages::{StatusRequest, StatusResponse};
 use kv_proto::Watch;
 

@@ -1,6 +1,6 @@
 //! What a node reports about its health.
 
-use kv_gateway::etcd::client::Client;
+use crate::etcd::client::Client;
 use kv_gateway::etcd::messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
 use kv_proto::admin::{Alarm, Health};
 use kv_proto::{FEATURE_LEVEL, Import, Revision};

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_client::kv_proto::{
-    Call, Command, Compact, Compare, Error, Operation, Put, Range, Response, Revision, Transaction,
+    Command, Compact, Compare, Error, Operation, Put, Range, Revision, Rpc, RpcResponse,
+    Transaction,
 };
 use kv_client::{Client, Connection, ConnectionError, Deadline};
 
@@ -32,11 +33,11 @@ fn overwrite(address: &str, is_over: &AtomicBool) -> Result<(), ConnectionError>
             let mut bytes = Vec::new();
             let put = Command::Put(Put::new(&key, &[b'v'; 256]));
             put.encode(&mut bytes).expect("a short key");
-            connection.send(Call::Write(&bytes), &deadline)?;
+            connection.queue(Rpc::Write(&bytes), &deadline)?;
         }
         connection.flush(&deadline)?;
         for _ in 0..IN_FLIGHT {
-            if !matches!(connection.receive(&deadline)?, Response::Done { .. }) {
+            if !matches!(connection.next_response(&deadline)?, RpcResponse::Done { .. }) {
                 return Ok(());
             }
         }

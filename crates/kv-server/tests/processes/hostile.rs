@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use kv_client::{Client, Options};
-use kv_proto::{Call, Error, Limits, Part, Request, Response};
+use kv_proto::{Limits, Part, Rpc, RpcError, RpcRequest, RpcResponse};
 use wire::frame::write_frame;
 
 use crate::node::Cluster;
@@ -50,12 +50,13 @@ fn a_frame_of_4_gib_is_refused_with_the_limit() {
     let cluster = Cluster::start(1);
     let mut stranger = Stranger::greeted(&cluster.client_address(1));
     stranger.say(&huge_header());
-    let Response::Closing { error } = Response::decode(&stranger.hear().unwrap()).unwrap() else {
+    let RpcResponse::Closing { error } = RpcResponse::decode(&stranger.hear().unwrap()).unwrap()
+    else {
         panic!("another answer");
     };
     let limit_bytes = u64::from(Limits::default().max_request_bytes);
     let size_bytes = u64::from(u32::MAX);
-    assert_eq!(error, Error::TooLarge { part: Part::Request, size_bytes, limit_bytes });
+    assert_eq!(error, RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
     stranger.assert_hung_up("it went on");
     assert_serves(&cluster);
 }
@@ -67,8 +68,11 @@ fn a_frame_without_a_request_gets_an_error_and_closes_the_connection() {
     let mut frame = Vec::new();
     write_frame(&mut frame, &(), &[&[0xff; 40]]).unwrap();
     stranger.say(&frame);
-    let answer = Response::decode(&stranger.hear().unwrap()).unwrap();
-    assert!(matches!(answer, Response::Closing { error: Error::Malformed { .. } }), "{answer:?}");
+    let answer = RpcResponse::decode(&stranger.hear().unwrap()).unwrap();
+    assert!(
+        matches!(answer, RpcResponse::Closing { error: RpcError::Malformed { .. } }),
+        "{answer:?}"
+    );
     stranger.assert_hung_up("it went on");
     assert_serves(&cluster);
 }
@@ -81,24 +85,24 @@ fn a_command_beyond_a_limit_is_refused_and_the_connection_stays_open() {
     let limits = Limits::default();
     let value = vec![b'v'; limits.max_value_bytes as usize + 1];
     let long_key = vec![b'k'; limits.max_key_bytes as usize + 1];
-    let cases: [(&[u8], &[u8], Error); 3] = [
+    let cases: [(&[u8], &[u8], RpcError); 3] = [
         (b"key", &value, too_large(Part::Value, value.len(), limits.max_value_bytes)),
         (&long_key, b"", too_large(Part::Key, long_key.len(), limits.max_key_bytes)),
-        (b"", b"value", Error::EmptyKey),
+        (b"", b"value", RpcError::EmptyKey),
     ];
     for (id, (key, value, expected)) in (1..).zip(cases) {
         let answer = stranger.put(id, key, value);
-        let refused = Response::Failed { id, error: expected };
+        let refused = RpcResponse::Failed { id, error: expected };
         assert_eq!(answer, refused);
     }
     let largest = vec![b'v'; limits.max_value_bytes as usize];
     let longest = vec![b'k'; limits.max_key_bytes as usize];
     let answer = stranger.put(9, &longest, &largest);
-    assert!(matches!(answer, Response::Done { id: 9, .. }), "{answer:?}");
+    assert!(matches!(answer, RpcResponse::Done { id: 9, .. }), "{answer:?}");
 }
 
-fn too_large(part: Part, size: usize, limit: u32) -> Error {
-    Error::TooLarge { part, size_bytes: size as u64, limit_bytes: u64::from(limit) }
+fn too_large(part: Part, size: usize, limit: u32) -> RpcError {
+    RpcError::TooLarge { part, size_bytes: size as u64, limit_bytes: u64::from(limit) }
 }
 
 /// A client sends far more requests than it may have in flight, and reads no answer until its sends
@@ -111,14 +115,15 @@ fn a_client_that_floods_and_does_not_read_slows_only_itself() {
     let requests = 20_000;
     let mut frames = Vec::new();
     for id in 0..requests {
-        Request { id, timeout_millis: 30_000, call: Call::Status }.write(&mut frames).unwrap();
+        RpcRequest::new(id, 30_000, Rpc::Status).write(&mut frames).unwrap();
     }
     let mut writer = flood.second_hand();
     let sender = std::thread::spawn(move || writer.write_all(&frames));
     assert_serves(&cluster);
     let mut answered = vec![false; usize::try_from(requests).unwrap()];
     for _ in 0..requests {
-        let Response::Done { id, .. } = Response::decode(&flood.hear().unwrap()).unwrap() else {
+        let RpcResponse::Done { id, .. } = RpcResponse::decode(&flood.hear().unwrap()).unwrap()
+        else {
             panic!("a status that fails");
         };
         let seen = std::mem::replace(&mut answered[usize::try_from(id).unwrap()], true);

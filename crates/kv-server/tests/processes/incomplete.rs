@@ -2,44 +2,44 @@
 
 use std::fs;
 
+use crate::etcd::client::Client;
 use kv_client::{Connection, Deadline};
-use kv_gateway::etcd::client::Client;
 use kv_gateway::etcd::messages::{
     RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion,
     WatchResponse,
 };
 use kv_proto::{
-    AnyCall, AnyResponse, BackupRequest, Call, Consistency, Range, Reply, Response, Watch,
-    WatchEnd, WatchReply,
+    BackupRequest, Consistency, Range, Rpc, RpcReply, RpcResponse, Watch, WatchEnd, WatchReply,
 };
 
 use crate::http::get;
 use crate::node::{Cluster, TIMEOUT, wait_for};
 
 /// Sends one request to one node, without retries or redirects.
-fn ask(address: &str, call: AnyCall<'_>) -> AnyResponse {
+fn ask(address: &str, call: Rpc<'_>) -> RpcResponse {
     let deadline = Deadline::after(TIMEOUT);
     let mut connection = Connection::open(address, &deadline).unwrap();
-    connection.send_any(call, &deadline).and_then(|_| connection.flush(&deadline)).unwrap();
-    connection.receive_any(&deadline).unwrap()
+    connection.queue(call, &deadline).and_then(|_| connection.flush(&deadline)).unwrap();
+    connection.next_response(&deadline).unwrap()
 }
 
 /// Returns the number of keys that a stale read finds, unless it fails.
 fn stale_count(address: &str) -> Option<u64> {
     let mut range = Range::prefix(b"");
     (range.options.consistency, range.options.count_only) = (Consistency::Stale, true);
-    match ask(address, AnyCall::Call(Call::Range(range))) {
-        AnyResponse::Response(Response::Done { reply: Reply::Range(range), .. }) => {
-            Some(range.count)
-        }
-        AnyResponse::Response(Response::Failed { error, .. }) if error.is_temporary() => None,
+    match ask(address, Rpc::Range(range)) {
+        RpcResponse::Done { reply: RpcReply::Range(range), .. } => Some(range.count),
+        RpcResponse::Failed { error, .. } if error.is_temporary() => None,
         other => panic!("{other:?}"),
     }
 }
 
 fn expect_no_native_watch(address: &str) {
-    match ask(address, AnyCall::Watch(Watch::prefix(b""))) {
-        AnyResponse::Watch { reply: WatchReply::Ended(WatchEnd::Failed(error)), .. } => {
+    match ask(address, Rpc::Watch(Watch::prefix(b""))) {
+        RpcResponse::Done {
+            reply: RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(error))),
+            ..
+        } => {
             assert!(error.is_temporary(), "{error}");
         }
         other => panic!("{other:?}"),
@@ -67,7 +67,7 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
     let address = cluster.client_address(1);
     assert_eq!(stale_count(&address), None);
     let backup = BackupRequest { piece: 0, consistency: Consistency::Stale };
-    assert!(ask(&address, AnyCall::Call(Call::Backup(backup))).into_result().is_err());
+    assert!(ask(&address, Rpc::Backup(backup)).into_result().is_err());
     std::thread::scope(|scope| {
         scope.spawn(|| expect_no_native_watch(&address));
         expect_nothing_for_etcd(&address);
@@ -85,8 +85,11 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
 
     cluster.restart(2);
     wait_for("readiness", || (get(&address, "/readyz").0 == 200).then_some(()));
-    let watch = ask(&address, AnyCall::Watch(Watch::prefix(b"")));
-    assert!(matches!(watch, AnyResponse::Watch { reply: WatchReply::Created, .. }), "{watch:?}");
+    let watch = ask(&address, Rpc::Watch(Watch::prefix(b"")));
+    assert!(
+        matches!(watch, RpcResponse::Done { reply: RpcReply::Watch(WatchReply::Created), .. }),
+        "{watch:?}"
+    );
 }
 
 #[test]

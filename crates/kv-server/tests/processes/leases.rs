@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use kv_client::{Client, Kv, Options};
 use kv_proto::{
-    AnyCall, AnyReply, Call, EventKind, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply,
-    Put, Revision, Watch, Write,
+    EventKind, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Put, Revision, Rpc,
+    RpcReply, Watch, Write,
 };
 
 use crate::faults::{BRIEFLY, Fault, FaultyCluster, NODES, sized};
@@ -16,11 +16,11 @@ use crate::stranger::Stranger;
 const HOUR_MILLIS: u64 = 3_600_000;
 
 /// Sends a request to these nodes until one of them answers, which leads.
-fn ask_leader(cluster: &Cluster, nodes: &[usize], call: &AnyCall<'_>) -> LeaseReply {
+fn ask_leader(cluster: &Cluster, nodes: &[usize], call: &Rpc<'_>) -> LeaseReply {
     wait_for("an answer about leases", || {
         nodes.iter().find_map(|id| {
             match Stranger::ask(&cluster.client_address(*id), call.clone()) {
-                Ok((_, AnyReply::Lease(reply))) => Some(reply),
+                Ok((_, RpcReply::Lease(reply))) => Some(reply),
                 Ok(other) => panic!("{other:?}"),
                 Err(_) => None,
             }
@@ -31,7 +31,7 @@ fn ask_leader(cluster: &Cluster, nodes: &[usize], call: &AnyCall<'_>) -> LeaseRe
 fn change(cluster: &Cluster, nodes: &[usize], command: LeaseCommand) -> LeaseReply {
     let mut bytes = Vec::new();
     Write::Lease(command).encode(&mut bytes).unwrap();
-    ask_leader(cluster, nodes, &AnyCall::Call(Call::Write(&bytes)))
+    ask_leader(cluster, nodes, &Rpc::Write(&bytes))
 }
 
 fn grant(cluster: &Cluster, ttl_millis: u64) -> (LeaseId, u64) {
@@ -48,7 +48,7 @@ fn put(client: &mut Client, key: &[u8], lease: LeaseId) {
 
 /// Returns the time that a lease has left, if it exists.
 fn remaining(cluster: &Cluster, nodes: &[usize], id: LeaseId) -> Option<u64> {
-    match ask_leader(cluster, nodes, &AnyCall::Lease(LeaseQuery::TimeToLive { id, keys: false })) {
+    match ask_leader(cluster, nodes, &Rpc::Lease(LeaseQuery::TimeToLive { id, keys: false })) {
         LeaseReply::Remaining { remaining_millis, .. } => Some(remaining_millis),
         LeaseReply::Unknown => None,
         other => panic!("{other:?}"),

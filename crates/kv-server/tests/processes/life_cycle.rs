@@ -8,7 +8,6 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use kv_client::{Client, Kv, Options};
-use kv_gateway::etcd;
 use kv_gateway::etcd::messages::{
     LeaseGrantRequest, LeaseGrantResponse, MemberAddRequest, MemberAddResponse, MemberListRequest,
     MemberListResponse,
@@ -55,8 +54,8 @@ fn timeline(machines: &Machines, at: usize) -> Option<u64> {
     machines.client().health(machines.client_address(at)).ok()?.reply?.timeline
 }
 
-fn etcd_client(machines: &Machines, at: usize) -> etcd::client::Client {
-    etcd::client::Client::connect(machines.client_address(at)).unwrap()
+fn etcd_client(machines: &Machines, at: usize) -> crate::etcd::client::Client {
+    crate::etcd::client::Client::connect(machines.client_address(at)).unwrap()
 }
 
 #[test]
@@ -364,7 +363,7 @@ fn concurrent_joins_all_succeed() {
 fn concurrent_additions_through_etcds_api_all_succeed() {
     // With longer timeouts, no election interrupts the calls, which are not retried.
     let machines = Machines::found(3, &["--election-timeout-min=1s", "--election-timeout-max=2s"]);
-    let add = |mut client: etcd::client::Client| {
+    let add = |mut client: crate::etcd::client::Client| {
         let peer_urls = vec![format!("http://{}", free_address())];
         let request = MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: true };
         let added: MemberAddResponse =

@@ -6,7 +6,7 @@ use kv_gateway::etcd::messages::{
     RangeRequest, RequestOp, RequestOpRequest, TxnRequest, TxnResponse,
 };
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, Call, Delete, Error, LeaseCommand, LeaseId, Range, Setting,
+    Delete, Error, LeaseCommand, LeaseId, Range, Rpc, RpcReply, RpcRequest, RpcResponse, Setting,
     Transaction, Watch, WatchEnd, WatchReply,
 };
 
@@ -72,7 +72,7 @@ fn clients_of_etcd_have_the_same_limit_of_operations_also_after_a_restart() {
     cluster.stop(1);
     cluster.restart(1);
     cluster.client().get(b"key").unwrap();
-    let mut etcd = kv_gateway::etcd::client::Client::connect(&cluster.client_address(1)).unwrap();
+    let mut etcd = crate::etcd::client::Client::connect(&cluster.client_address(1)).unwrap();
     let range = RangeRequest { key: "key".into(), ..RangeRequest::default() };
     let read = RequestOp { request: Some(RequestOpRequest::RequestRange(range)) };
     let mut txn = |count| {
@@ -84,17 +84,20 @@ fn clients_of_etcd_have_the_same_limit_of_operations_also_after_a_restart() {
     assert!(txn(201).unwrap_err().message.contains("too many operations"));
 }
 
-fn next_answer(connection: &mut Stranger) -> AnyResponse {
-    AnyResponse::decode(&connection.hear().expect("an answer")).unwrap()
+fn next_answer(connection: &mut Stranger) -> RpcResponse {
+    RpcResponse::decode(&connection.hear().expect("an answer")).unwrap()
 }
 
 fn watch(connection: &mut Stranger, id: u64) -> Result<(), Error> {
     let mut frame = Vec::new();
-    AnyRequest::new(id, 30_000, AnyCall::Watch(Watch::key("key"))).write(&mut frame).unwrap();
+    RpcRequest::new(id, 30_000, Rpc::Watch(Watch::key("key"))).write(&mut frame).unwrap();
     connection.say(&frame);
     match next_answer(connection) {
-        AnyResponse::Watch { reply: WatchReply::Created, .. } => Ok(()),
-        AnyResponse::Watch { reply: WatchReply::Ended(WatchEnd::Failed(error)), .. } => Err(error),
+        RpcResponse::Done { reply: RpcReply::Watch(WatchReply::Created), .. } => Ok(()),
+        RpcResponse::Done {
+            reply: RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(error))),
+            ..
+        } => Err(error),
         other => panic!("{other:?}"),
     }
 }
@@ -122,7 +125,7 @@ fn a_watch_that_arrives_with_the_end_of_its_connection_does_not_stay() {
     let cluster = Cluster::start(1);
     set(&cluster, Setting::MaxWatches, 1);
     let (mut first, mut frames) = (Stranger::greeted(&cluster.client_address(1)), Vec::new());
-    AnyRequest::new(1, 30_000, AnyCall::Watch(Watch::key("key"))).write(&mut frames).unwrap();
+    RpcRequest::new(1, 30_000, Rpc::Watch(Watch::key("key"))).write(&mut frames).unwrap();
     frames.extend_from_slice(b"this is no frame, and ends the connection");
     first.say(&frames);
     first.assert_hung_up("it has sent garbage");
@@ -136,8 +139,8 @@ fn a_client_that_fetches_no_answers_is_closed_and_the_log_names_the_limit() {
     cluster.client().put(b"key", &vec![7; 1 << 20]).unwrap();
     let (mut glutton, mut frames) = (Stranger::greeted(&cluster.client_address(1)), Vec::new());
     for id in 0..64 {
-        let call = AnyCall::Call(Call::Range(Range::key("key")));
-        AnyRequest::new(id, 30_000, call).write(&mut frames).unwrap();
+        let call = Rpc::Range(Range::key("key"));
+        RpcRequest::new(id, 30_000, call).write(&mut frames).unwrap();
     }
     glutton.say(&frames);
     wait_for("a warning", || cluster.said(1).contains("max-answer-memory").then_some(()));

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, Connection, Deadline, Kv, Options};
-use kv_proto::{AnyCall, AnyResponse, Role};
+use kv_proto::{Role, Rpc, RpcReply, RpcResponse};
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
@@ -280,10 +280,10 @@ impl Drop for Cluster {
 pub(crate) fn store_time(address: &str) -> Option<u64> {
     let deadline = Deadline::after(TIMEOUT);
     let mut connection = Connection::open(address, &deadline).ok()?;
-    connection.send_any(AnyCall::Time, &deadline).ok()?;
+    connection.queue(Rpc::Time, &deadline).ok()?;
     connection.flush(&deadline).ok()?;
-    match connection.receive_any(&deadline).ok()? {
-        AnyResponse::Time { millis, .. } => millis,
+    match connection.next_response(&deadline).ok()? {
+        RpcResponse::Done { reply: RpcReply::Time(millis), .. } => millis,
         _ => None,
     }
 }

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kv_client::{Client, Options};
-use kv_gateway::etcd;
 use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 
 use crate::machines::{ATTEMPT, Machines};
@@ -120,7 +119,7 @@ impl Load {
     fn write_etcd(&self) {
         self.write(&self.etcd, |number, endpoints| {
             let address = &endpoints[number % endpoints.len()];
-            let mut client = etcd::client::Client::connect(address).ok()?;
+            let mut client = crate::etcd::client::Client::connect(address).ok()?;
             let key = format!("load/etcd/{number}");
             // Without a timeout, a node that has just been removed holds the write for seconds.
             let mut call = client.open("/etcdserverpb.KV/Put", &[("grpc-timeout", "1S")]).ok()?;

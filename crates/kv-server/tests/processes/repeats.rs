@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use kv_client::{Kv, Options, Settled, Unanswered};
-use kv_proto::identity::MAX_VALID_MILLIS;
-use kv_proto::{AnyReply, Watch};
+use kv_client::{Kv, Options, Resolution, Unanswered};
+use kv_proto::write_id::MAX_VALID_MILLIS;
+use kv_proto::{RpcReply, Watch};
 
 use crate::faults::{BRIEFLY, Fault, FaultyCluster, Uplink, call_or_settle, outcome, sized};
 use crate::node::{Cluster, TIMEOUT, free_ports, wait_for};
@@ -19,10 +19,10 @@ fn increment(kv: &Kv, settled_later: &AtomicU64) {
             return Some(());
         };
         match *settled {
-            Settled::NotApplied => None,
-            Settled::Applied(answer) => {
+            Resolution::NotApplied => None,
+            Resolution::Applied(answer) => {
                 settled_later.fetch_add(1, Ordering::SeqCst);
-                matches!(answer.reply, AnyReply::Transaction(reply) if reply.succeeded)
+                matches!(answer.reply, RpcReply::Transaction(reply) if reply.succeeded)
                     .then_some(())
             }
             other => panic!("{other:?}"),
@@ -69,7 +69,7 @@ fn applied_without_answer(kv: &Kv, uplink: &Uplink, key: &str) -> Unanswered {
         let write = kv.track(|kv| kv.put(key, "")).1.pop()?;
         // On a busy machine, no copy may have reached a leader in time.
         uplink.heal();
-        let is_applied = matches!(outcome(kv, &write), Settled::Applied(_));
+        let is_applied = matches!(outcome(kv, &write), Resolution::Applied(_));
         uplink.lose_answers(1);
         is_applied.then_some(write)
     });
@@ -93,7 +93,7 @@ fn a_client_that_was_cut_off_never_hears_not_applied_about_an_applied_write() {
         uplink.cut();
         kv.track(|kv| kv.put("held back", "")).1.pop()
     });
-    assert_eq!(outcome(&other, &held_back), Settled::NotApplied);
+    assert_eq!(outcome(&other, &held_back), Resolution::NotApplied);
     let until = faulty.cluster.store_time() + MAX_VALID_MILLIS;
     faulty.fail_leader(Fault::Kill, || ());
     let cut_off_until = |time| {
@@ -107,15 +107,15 @@ fn a_client_that_was_cut_off_never_hears_not_applied_about_an_applied_write() {
     cut_off_until(sized(0, until + 1));
     let settled = outcome(&kv, &applied);
     assert!(
-        matches!(&settled, Settled::Applied(it) if it.header.revision == revision),
+        matches!(&settled, Resolution::Applied(it) if it.header.revision == revision),
         "{settled:?}"
     );
-    assert_eq!(outcome(&kv, &held_back), Settled::NotApplied);
+    assert_eq!(outcome(&kv, &held_back), Resolution::NotApplied);
     if sized(false, true) {
         // Keeps the clock going after the last outcome.
         let _lease = other.lease(TIMEOUT).unwrap();
         cut_off_until(until + KEPT_MILLIS);
-        assert_eq!(outcome(&kv, &applied), Settled::Forgotten);
+        assert_eq!(outcome(&kv, &applied), Resolution::Forgotten);
     }
     assert_eq!(other.get("applied").unwrap().unwrap().version, 1);
     assert_eq!(other.get("held back").unwrap(), None);
@@ -123,7 +123,7 @@ fn a_client_that_was_cut_off_never_hears_not_applied_about_an_applied_write() {
     let elsewhere = Cluster::start(1);
     let stranger = elsewhere.kv();
     stranger.revision().unwrap();
-    assert!(stranger.outcome(&applied).is_err(), "another cluster cannot know");
+    assert!(stranger.resolve(&applied).is_err(), "another cluster cannot know");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use kv_client::{Client, Options};
-use kv_proto::{Call, Range, Request};
+use kv_proto::{Range, Rpc, RpcRequest};
 use tempfile::TempDir;
 
 use crate::node::{ready, single, terminate};
@@ -51,8 +51,8 @@ fn answers_that_are_not_read_use_little_memory() {
     let mut glutton = Stranger::greeted(&address);
     let mut frames = Vec::new();
     for id in 0..100 {
-        let call = Call::Range(Range::prefix(b""));
-        Request { id, timeout_millis: 30_000, call }.write(&mut frames).unwrap();
+        let call = Rpc::Range(Range::prefix(b""));
+        RpcRequest::new(id, 30_000, call).write(&mut frames).unwrap();
     }
     glutton.say(&frames);
     for _ in 0..10 {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_client::Client;
-use kv_proto::{Error, Outcome, Range, Response};
+use kv_proto::{Outcome, Range, RpcError, RpcResponse};
 
 use crate::node::{Cluster, ready, terminate, wait_for};
 use crate::stranger::{Stranger, write_put};
@@ -53,14 +53,14 @@ fn ask_much(client: usize, address: &str, under_way: &Barrier) -> u64 {
     let mut answered = vec![false; usize::try_from(REQUESTS).unwrap()];
     let (mut count, mut acknowledged) = (0, 0);
     while let Some(body) = stranger.hear() {
-        let id = match Response::decode(&body).unwrap() {
-            Response::Done { id, .. } => {
+        let id = match RpcResponse::decode(&body).unwrap() {
+            RpcResponse::Done { id, .. } => {
                 acknowledged += 1;
                 id
             }
-            Response::Failed { id, .. } => id,
-            Response::Closing { error: Error::ShuttingDown } => break,
-            other @ Response::Closing { .. } => panic!("another answer: {other:?}"),
+            RpcResponse::Failed { id, .. } => id,
+            RpcResponse::Closing { error: RpcError::ShuttingDown } => break,
+            other => panic!("another answer: {other:?}"),
         };
         let seen = std::mem::replace(&mut answered[usize::try_from(id).unwrap()], true);
         assert!(!seen, "request {id} was answered twice");

@@ -4,8 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
 use kv_proto::{
-    AnyCall, AnyReply, AnyRequest, AnyResponse, Call, ClientHello, Command, Error, Header, Put,
-    Request, Response, ServerHello,
+    ClientHello, Command, Error, Header, Put, Rpc, RpcReply, RpcRequest, RpcResponse, ServerHello,
 };
 use wire::frame::FrameReader;
 
@@ -56,12 +55,15 @@ impl Stranger {
     }
 
     /// Sends one request to a node, and returns its answer.
-    pub(crate) fn ask(address: &str, call: AnyCall<'_>) -> Result<(Header, AnyReply), Error> {
+    pub(crate) fn ask(address: &str, call: Rpc<'_>) -> Result<(Header, RpcReply), Error> {
         let mut stranger = Self::greeted(address);
         let mut frame = Vec::new();
-        AnyRequest::new(1, 30_000, call).write(&mut frame).unwrap();
+        RpcRequest::new(1, 30_000, call).write(&mut frame).unwrap();
         stranger.say(&frame);
-        AnyResponse::decode(&stranger.hear().expect("an answer")).unwrap().into_result()
+        RpcResponse::decode(&stranger.hear().expect("an answer"))
+            .unwrap()
+            .into_result()
+            .map_err(Error::from)
     }
 
     pub(crate) fn assert_hung_up(mut self, said: &str) {
@@ -76,11 +78,11 @@ impl Stranger {
     }
 
     /// Puts `key` = `value`, and waits for the answer.
-    pub(crate) fn put(&mut self, id: u64, key: &[u8], value: &[u8]) -> Response {
+    pub(crate) fn put(&mut self, id: u64, key: &[u8], value: &[u8]) -> RpcResponse {
         let mut frame = Vec::new();
         write_put(&mut frame, id, key, value);
         self.say(&frame);
-        Response::decode(&self.hear().expect("an answer")).unwrap()
+        RpcResponse::decode(&self.hear().expect("an answer")).unwrap()
     }
 }
 
@@ -88,6 +90,6 @@ impl Stranger {
 pub(crate) fn write_put(frames: &mut Vec<u8>, id: u64, key: &[u8], value: &[u8]) {
     let mut command = Vec::new();
     Command::Put(Put::new(key, value)).encode(&mut command).unwrap();
-    let call = Call::Write(&command);
-    Request { id, timeout_millis: 30_000, call }.write(frames).unwrap();
+    let call = Rpc::Write(&command);
+    RpcRequest::new(id, 30_000, call).write(frames).unwrap();
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use kv_client::Kv;
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, Bytes, ClientHello, Compact, Delete, Error, EventKind,
-    FrameReader, Response, Revision, Watch, WatchEnd, WatchReply,
+    Bytes, ClientHello, Compact, Delete, Error, EventKind, FrameReader, Revision, Rpc, RpcReply,
+    RpcRequest, RpcResponse, Watch, WatchEnd, WatchReply,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -38,10 +38,10 @@ impl Connection {
         Some(connection)
     }
 
-    fn send(&mut self, calls: impl IntoIterator<Item = (u64, AnyCall<'static>)>) -> Option<()> {
+    fn send(&mut self, calls: impl IntoIterator<Item = (u64, Rpc<'static>)>) -> Option<()> {
         let mut frames = Vec::new();
         for (id, call) in calls {
-            AnyRequest::new(id, 1000, call).write(&mut frames).unwrap();
+            RpcRequest::new(id, 1000, call).write(&mut frames).unwrap();
         }
         self.stream.write_all(&frames).ok()
     }
@@ -58,9 +58,9 @@ impl Connection {
         }
     }
 
-    fn next(&mut self) -> Option<AnyResponse> {
+    fn next(&mut self) -> Option<RpcResponse> {
         let body = self.reader.next_frame().unwrap()?;
-        Some(AnyResponse::decode(body).unwrap())
+        Some(RpcResponse::decode(body).unwrap())
     }
 
     /// Waits for the next answer to a watch, and returns it with the number of that.
@@ -68,7 +68,9 @@ impl Connection {
         let give_up = Instant::now() + TIMEOUT;
         loop {
             match self.next() {
-                Some(AnyResponse::Watch { id, reply, .. }) => return (id, reply),
+                Some(RpcResponse::Done { id, reply: RpcReply::Watch(reply), .. }) => {
+                    return (id, reply);
+                }
                 Some(other) => panic!("{other:?}"),
                 None => _ = self.fill().expect("the connection is open"),
             }
@@ -119,12 +121,14 @@ impl Subscriber {
     fn read(&mut self, mut connection: Connection, revision: Revision) -> Option<Connection> {
         if !connection.fill()? {
             let behind = (0..).zip(&self.watchers).filter(|(_, it)| it.reported < revision);
-            connection.send(behind.map(|(id, _)| (id, AnyCall::WatchProgress)))?;
+            connection.send(behind.map(|(id, _)| (id, Rpc::WatchProgress)))?;
         }
         while let Some(response) = connection.next() {
             let (id, header, reply) = match response {
-                AnyResponse::Watch { id, header, reply } => (id, header, reply),
-                AnyResponse::Response(Response::Closing { .. }) => return None,
+                RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) } => {
+                    (id, header, reply)
+                }
+                RpcResponse::Closing { .. } => return None,
                 other => panic!("{other:?}"),
             };
             let watcher = &mut self.watchers[usize::try_from(id).unwrap()];
@@ -154,9 +158,9 @@ impl Subscriber {
 }
 
 impl Watcher {
-    fn resume(&mut self) -> AnyCall<'static> {
+    fn resume(&mut self) -> Rpc<'static> {
         self.discard_fragments();
-        AnyCall::Watch(self.watch.clone().from_revision(self.reported.next()))
+        Rpc::Watch(self.watch.clone().from_revision(self.reported.next()))
     }
 
     fn discard_fragments(&mut self) {
@@ -261,7 +265,7 @@ fn ten_thousand_watches_on_one_connection_take_little_memory() {
     let before = resident_kib(&cluster);
     let mut connection = Connection::open(&cluster.client_address(1)).unwrap();
     let key = |id: u64| format!("key/{id:05}").into_bytes();
-    connection.send((0..WATCHES).map(|id| (id, AnyCall::Watch(Watch::key(key(id)))))).unwrap();
+    connection.send((0..WATCHES).map(|id| (id, Rpc::Watch(Watch::key(key(id)))))).unwrap();
     for id in 0..WATCHES {
         assert_eq!(connection.next_of_watch(), (id, WatchReply::Created));
     }
@@ -289,7 +293,7 @@ fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory(
     let before = resident_kib(&cluster);
     let open = |_| {
         let mut connection = Connection::open(&cluster.client_address(1)).unwrap();
-        connection.send([(1, AnyCall::Watch(Watch::key("key")))]).unwrap();
+        connection.send([(1, Rpc::Watch(Watch::key("key")))]).unwrap();
         assert_eq!(connection.next_of_watch(), (1, WatchReply::Created));
         connection
     };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::{
-    AnyReply, BackupPiece, ClusterCommand, Command, Consistency, Difference, Error, FEATURE_LEVEL,
-    Header, LeaseCommand, Limits, MemberCommand, Put, Range, Reply, Write,
+    BackupPiece, ClusterCommand, Command, Consistency, Difference, FEATURE_LEVEL, Header,
+    LeaseCommand, Limits, MemberCommand, Put, Range, RpcError, RpcReply, Write,
 };
 use kv_server::testing::{
     ApplyWork, Call, ClusterCommands, Effect, Event, KvApplication, MemberAddresses, Members,
@@ -52,7 +52,7 @@ struct Node {
     log_rooms_freed: usize,
     /// The index up to which the log was compacted.
     cut: Option<Index>,
-    answers: BTreeMap<u64, Result<Answer, Error>>,
+    answers: BTreeMap<u64, Result<Answer, RpcError>>,
     has_stopped: bool,
     /// The messages about its disk.
     notices: Vec<DiskNotice>,
@@ -62,7 +62,7 @@ struct Node {
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) header: Header,
-    pub(crate) reply: Reply,
+    pub(crate) reply: RpcReply,
 }
 
 impl Cluster {
@@ -206,19 +206,19 @@ impl Cluster {
     }
 
     /// Returns the answer to a request, which must exist.
-    pub(crate) fn answer(&self, node: u64, request: u64) -> Result<Answer, Error> {
+    pub(crate) fn answer(&self, node: u64, request: u64) -> Result<Answer, RpcError> {
         let answer = self.nodes[&node].answers.get(&request);
         answer.unwrap_or_else(|| panic!("request {request} was not answered")).clone()
     }
 
-    pub(crate) fn error(&self, node: u64, request: u64) -> Error {
+    pub(crate) fn error(&self, node: u64, request: u64) -> RpcError {
         self.answer(node, request).expect_err("it should have failed")
     }
 
     /// Returns the value of a read.
     pub(crate) fn found(&self, node: u64, request: u64) -> Option<Vec<u8>> {
         match self.answer(node, request).expect("it was answered").reply {
-            Reply::Range(range) => range.kvs.first().map(|kv| kv.value.to_vec()),
+            RpcReply::Range(range) => range.kvs.first().map(|kv| kv.value.to_vec()),
             other => panic!("another kind of reply: {other:?}"),
         }
     }
@@ -462,13 +462,10 @@ impl Node {
                     };
                     let applied = self.store.apply(at, command).expect("it has no disk");
                     let waiter = waiters.remove(&entry.at.index);
-                    let is_lease = matches!(applied.result, Ok(AnyReply::Lease(_)));
+                    let is_lease = matches!(applied.result, Ok(RpcReply::Lease(_)));
                     if let Some(request_id) = waiter.filter(|_| !is_lease) {
                         let header = Header { revision: applied.revision, ..Header::default() };
-                        let answer = applied.result.map(|reply| match reply {
-                            AnyReply::Reply(reply) => Answer { header, reply },
-                            other => panic!("nothing asks for {other:?}"),
-                        });
+                        let answer = applied.result.map(|reply| Answer { header, reply });
                         self.answered(request_id, answer);
                     }
                 }
@@ -488,16 +485,16 @@ impl Node {
         let reply = match query.query {
             Query::Range(query) => {
                 header.revision = self.store.revision();
-                self.store.range(&query.range).map(Reply::Range)
+                self.store.range(&query.range).map(RpcReply::Range)
             }
             Query::Status(status) => {
                 let mut status = status.expect("the replica has completed it");
                 status.node.applied_index = self.store.applied_index();
-                Ok(Reply::Status(*status))
+                Ok(RpcReply::Status(*status))
             }
             Query::Backup(_) => {
                 let bytes = Arc::from([]);
-                Ok(Reply::Backup(BackupPiece { bytes, is_last: true, done: 0, total: 0 }))
+                Ok(RpcReply::Backup(BackupPiece { bytes, is_last: true, done: 0, total: 0 }))
             }
             Query::Trace(..) => return,
             Query::Transaction(_)
@@ -507,16 +504,14 @@ impl Node {
             | Query::Admin(_)
             | Query::Health(_)
             | Query::CaughtUp
-            | Query::Report(..)
-            | Query::Revision(_)
-            | Query::ConfirmRead(_) => {
+            | Query::Inspect(..) => {
                 panic!("nobody asks for this here")
             }
         };
         self.answered(query.waiter, reply.map(|reply| Answer { header, reply }));
     }
 
-    fn answered(&mut self, request_id: RequestId, answer: Result<Answer, Error>) {
+    fn answered(&mut self, request_id: RequestId, answer: Result<Answer, RpcError>) {
         let before = self.answers.insert(request_id.request, answer);
         assert!(before.is_none(), "request {} was answered twice", request_id.request);
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_proto::{Consistency, DiskState, Error, Outcome, Reply};
+use kv_proto::{Consistency, DiskState, Outcome, RpcError, RpcReply};
 use kv_server::testing::Event;
 use raft_core::NodeId;
 use raft_node::replica::DiskNotice;
@@ -15,7 +15,7 @@ const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
 fn disk_of(cluster: &mut Cluster, node: u64, request: u64) -> DiskState {
     cluster.status(node, request);
     match cluster.answer(node, request).expect("a status").reply {
-        Reply::Status(status) => status.node.disk,
+        RpcReply::Status(status) => status.node.disk,
         other => panic!("another kind of reply: {other:?}"),
     }
 }
@@ -52,7 +52,7 @@ fn with_all_disks_full_writes_are_refused_reads_continue_and_leadership_stays() 
     for round in 0..20 {
         cluster.put(1, 100 + round, "key", "other");
         let refused = cluster.error(1, 100 + round);
-        assert_eq!(refused, Error::NoSpace { node: 1 });
+        assert_eq!(refused, RpcError::NoSpace { node: 1 });
         assert_eq!(refused.outcome(), Outcome::NotApplied);
         cluster.get(1, 200 + round, "key", Consistency::Linearizable);
         cluster.pass(Duration::from_secs(1));
@@ -260,7 +260,7 @@ fn a_read_on_a_follower_that_cannot_catch_up_is_redirected() {
     cluster.get(2, 2, "key", Consistency::Linearizable);
     cluster.pass(Duration::from_secs(2));
     let client_address = Some("node-1:9080".to_owned());
-    assert_eq!(cluster.error(2, 2), Error::NotLeader { leader: 1, client_address });
+    assert_eq!(cluster.error(2, 2), RpcError::NotLeader { leader: 1, client_address });
     cluster.set_room(2, Room::Ample);
     cluster.pass(Duration::from_secs(1));
     cluster.get(2, 3, "key", Consistency::Linearizable);

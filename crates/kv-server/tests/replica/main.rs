@@ -10,7 +10,7 @@ mod transfer;
 use std::time::Duration;
 
 use cluster::{Answer, Cluster, KEEP};
-use kv_proto::{Consistency, Error, Outcome, Reply, Revision};
+use kv_proto::{Consistency, Outcome, Revision, RpcError, RpcReply};
 use kv_server::testing::{Event, Notice};
 
 #[test]
@@ -19,7 +19,7 @@ fn a_write_is_answered_when_it_is_applied() {
     cluster.put(1, 7, "color", "blue");
     let Answer { header, reply } = cluster.answer(1, 7).expect("it is committed");
     assert_eq!(header.revision, Revision::new(2));
-    assert!(matches!(reply, Reply::Put(_)));
+    assert!(matches!(reply, RpcReply::Put(_)));
     // The followers learn of the commit with the next heartbeat.
     cluster.pass(Duration::from_millis(100));
     for node in 1..=3 {
@@ -48,14 +48,14 @@ fn a_follower_redirects_to_the_client_address_of_the_leader() {
     let mut cluster = Cluster::with_leader(1);
     cluster.put(2, 1, "key", "value");
     let client_address = Some("node-1:9080".to_owned());
-    assert_eq!(cluster.error(2, 1), Error::NotLeader { leader: 1, client_address });
+    assert_eq!(cluster.error(2, 1), RpcError::NotLeader { leader: 1, client_address });
 }
 
 #[test]
 fn without_a_leader_a_write_is_refused_at_once() {
     let mut cluster = Cluster::new(3);
     cluster.put(2, 1, "key", "value");
-    assert_eq!(cluster.error(2, 1), Error::NoLeader);
+    assert_eq!(cluster.error(2, 1), RpcError::NoLeader);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_write_without_a_majority_times_out_as_unknown() {
     cluster.pass(Duration::from_millis(150));
     let error = cluster.error(1, 1);
     assert!(
-        matches!(error, Error::Timeout { waited_millis: 100.., outcome: Outcome::Unknown }),
+        matches!(error, RpcError::Timeout { waited_millis: 100.., outcome: Outcome::Unknown }),
         "{error:?}"
     );
 }
@@ -113,7 +113,7 @@ fn a_write_that_was_overwritten_is_definitely_not_applied() {
     cluster.heal(1);
     cluster.put(leader, 2, "other", "value");
     cluster.pass(Duration::from_millis(200));
-    assert_eq!(cluster.error(1, 1), Error::Overwritten);
+    assert_eq!(cluster.error(1, 1), RpcError::Overwritten);
     assert_eq!(cluster.value(1, "key"), None);
 }
 
@@ -125,7 +125,7 @@ fn a_write_orphaned_by_a_lost_leadership_is_soon_unknown() {
     cluster.cut_off(1);
     cluster.put_within(1, 1, Duration::from_mins(1));
     cluster.pass(Duration::from_secs(2));
-    assert_eq!(cluster.error(1, 1), Error::LeadershipLost);
+    assert_eq!(cluster.error(1, 1), RpcError::LeadershipLost);
 }
 
 /// The write has reached another node before the old leader was disconnected. The next leader
@@ -156,7 +156,7 @@ fn a_stopping_node_finishes_requests_under_way_and_refuses_new_ones() {
     cluster.put_within(1, 1, Duration::from_mins(1));
     cluster.stop(1);
     cluster.put_within(1, 2, Duration::from_mins(1));
-    assert_eq!(cluster.error(1, 2), Error::ShuttingDown);
+    assert_eq!(cluster.error(1, 2), RpcError::ShuttingDown);
     cluster.release_disk(1);
     cluster.answer(1, 1).expect("it was under way");
     assert!(cluster.has_stopped(1));
@@ -173,7 +173,7 @@ fn a_stopping_node_answers_all_requests_after_a_time_limit() {
     cluster.stop(1);
     assert!(!cluster.has_stopped(1));
     cluster.get(1, 2, "key", Consistency::Stale);
-    assert_eq!(cluster.error(1, 2), Error::ShuttingDown);
+    assert_eq!(cluster.error(1, 2), RpcError::ShuttingDown);
     cluster.pass(Duration::from_secs(3));
     assert!(cluster.has_stopped(1));
     assert_eq!(cluster.error(1, 1).outcome(), Outcome::Unknown);
@@ -205,7 +205,7 @@ fn a_corrupt_leader_transfers_its_leadership_and_serves_no_reads() {
         cluster.get(1, request, "key", consistency);
     }
     for request in 2..=4 {
-        assert_eq!(cluster.error(1, request), Error::Diverged { node: 1, index: 64 });
+        assert_eq!(cluster.error(1, request), RpcError::Diverged { node: 1, index: 64 });
     }
     cluster.status(1, 5);
     cluster.answer(1, 5).expect("it still says how it is");
@@ -228,7 +228,7 @@ fn a_node_that_differs_without_being_corrupt_serves_clients() {
 fn status_has_the_role_and_every_member() {
     let mut cluster = Cluster::with_leader(1);
     cluster.status(2, 9);
-    let Answer { reply: Reply::Status(status), .. } = cluster.answer(2, 9).unwrap() else {
+    let Answer { reply: RpcReply::Status(status), .. } = cluster.answer(2, 9).unwrap() else {
         panic!("another kind of reply");
     };
     assert_eq!(status.node.leader, Some(1));
@@ -294,7 +294,7 @@ fn the_log_is_not_kept_for_a_disconnected_follower() {
 fn a_new_leader_removes_no_member_before_it_knows_the_removals_of_earlier_ones() {
     let mut cluster = Cluster::with_leader(1);
     cluster.remove(1, 1, 3);
-    assert_eq!(cluster.error(1, 1), Error::Busy);
+    assert_eq!(cluster.error(1, 1), RpcError::Busy);
     cluster.event(1, Event::Notice(Notice::AppliedTerm(cluster.term(1))));
     cluster.remove(1, 2, 3);
     cluster.answer(1, 2).expect("it is recorded");

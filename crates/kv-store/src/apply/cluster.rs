@@ -1,6 +1,6 @@
 //! Commands about the cluster itself.
 
-use kv_proto::{ClusterCommand, CompactReply, FEATURE_LEVEL};
+use kv_proto::{ClusterCommand, FEATURE_LEVEL};
 
 use crate::error::{Failure, StoreError};
 use crate::mvcc::retention::HISTORY_LEVEL;
@@ -10,10 +10,7 @@ use crate::tables::cluster::{ClusterState, Timeline};
 impl Store {
     /// Changes the state of the cluster. A repeated command changes nothing: two leaders may have
     /// proposed the same.
-    pub(super) fn command_cluster(
-        &mut self,
-        command: ClusterCommand,
-    ) -> Result<CompactReply, Failure> {
+    pub(super) fn command_cluster(&mut self, command: ClusterCommand) -> Result<(), Failure> {
         let before = self.cluster;
         match command {
             // The entries after this one may be unknown to this release.
@@ -48,6 +45,6 @@ impl Store {
             // The timeline was named before.
             _ => {}
         }
-        Ok(CompactReply { compacted: self.compacted_revision(), overdue: 0 })
+        Ok(())
     }
 }

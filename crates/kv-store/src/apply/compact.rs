@@ -1,6 +1,6 @@
 //! Compactions that a client asks for.
 
-use kv_proto::{Compact, CompactReply, Error, Revision};
+use kv_proto::{Compact, CompactReply, Revision, RpcError};
 
 use crate::error::Failure;
 use crate::store::Store;
@@ -12,10 +12,10 @@ impl Store {
         let (current, compacted) = (self.revision, self.compacted_revision());
         match compact {
             Compact::Revision(asked) if asked > current => {
-                return Err(Error::FutureRevision { asked, current }.into());
+                return Err(RpcError::FutureRevision { asked, current }.into());
             }
             Compact::Revision(asked) if asked <= compacted => {
-                return Err(Error::Compacted { asked, compacted }.into());
+                return Err(RpcError::Compacted { asked, compacted }.into());
             }
             Compact::Revision(asked) => self.links.compact(asked),
             Compact::Keep(revisions) => {

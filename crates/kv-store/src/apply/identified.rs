@@ -5,13 +5,15 @@
 //! is forgotten, no copy can be new any more. "Not applied" is final: a client that
 //! receives this answer may send the same write under another identity.
 //!
-//! An outcome enters the digest as it is encoded. So every error with a sentence that an admitted
-//! write can get must be a `kv_proto::rejection::Rejection`, whose wording is frozen.
+//! An outcome enters the digest as it is encoded. So the error of an admitted write must be a typed
+//! one, without prose. Below feature level 5 it is stored as the frozen sentence of the releases.
 
-use kv_proto::identity::MAX_VALID_MILLIS;
+use kv_proto::hello::TYPED_ERRORS_SINCE_VERSION;
+use kv_proto::log_command::TYPED_OUTCOMES_LEVEL;
+use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    AnyReply, AnyResponse, Error, HEADER_BYTES, Header, Identity, OperationReply, PutReply, Reply,
-    Response, TransactionReply, Write, WriteOutcome,
+    HEADER_BYTES, Header, OperationReply, PutReply, RpcError, RpcReply, RpcResponse,
+    TransactionReply, Write, WriteId, WriteOutcome,
 };
 
 use crate::error::Failure;
@@ -28,11 +30,11 @@ const KEPT_MILLIS: u64 = 600_000;
 
 impl Store {
     /// Checks whether a write is to be applied now. If not, the error has its answer.
-    pub(super) fn admit(&mut self, identity: &Identity, write: &Write<'_>) -> Result<(), Failure> {
-        if !write.can_have_identity() {
+    pub(super) fn admit(&mut self, identity: &WriteId, write: &Write<'_>) -> Result<(), Failure> {
+        if !write.can_have_id() {
             let reason = "compactions, renewals, imports and transactions that change nothing have \
                           no identity: send them without";
-            return Err(Error::InvalidOptions { reason: reason.to_owned() }.into());
+            return Err(RpcError::invalid(reason).into());
         }
         let (outcomes, now) = (&self.timed.outcomes, self.timed.now);
         // Nearly all writes. Their outcome confirms the earlier ones, without a change for that.
@@ -51,7 +53,7 @@ impl Store {
     }
 
     /// Refuses an `until` that is too far ahead: nothing could remove its outcome before then.
-    fn check_until(&self, identity: &Identity) -> Result<(), Error> {
+    fn check_until(&self, identity: &WriteId) -> Result<(), RpcError> {
         let (now, until) = (self.timed.now, identity.until_millis);
         if until > now.saturating_add(MAX_VALID_MILLIS) {
             let seconds = MAX_VALID_MILLIS / 1000;
@@ -59,31 +61,31 @@ impl Store {
                 "the write is valid until {until}, more than {seconds} s after the time of the \
                  store, {now}: ask for that time"
             );
-            return Err(Error::InvalidOptions { reason });
+            return Err(RpcError::invalid(reason));
         }
         Ok(())
     }
 
     /// Answers what became of a write. One that was not applied never will be after this.
-    pub(super) fn settle(&mut self, identity: &Identity) -> Result<AnyReply, Failure> {
+    pub(super) fn settle(&mut self, identity: &WriteId) -> Result<RpcReply, Failure> {
         if let Some(outcome) = self.known(identity)? {
             return Err(Failure::Repeated(outcome.into()));
         }
         self.check_until(identity)?;
         self.make_room(0)?;
         self.change_table(TableChange::Outcome(*identity, Outcome::NotApplied));
-        Ok(AnyReply::Outcome(WriteOutcome::NotApplied))
+        Ok(RpcReply::Outcome(WriteOutcome::NotApplied))
     }
 
     /// Returns what is known of a write already. Forgets the outcomes that its client has.
-    fn known(&mut self, identity: &Identity) -> Result<Option<Applied>, Failure> {
+    fn known(&mut self, identity: &WriteId) -> Result<Option<Applied>, Failure> {
         identity.validate()?;
-        let Identity { client, lowest_unanswered, .. } = *identity;
+        let WriteId { client, lowest_unanswered, .. } = *identity;
         if !self.timed.outcomes.is_confirmed(client, lowest_unanswered) {
             self.change_table(TableChange::Confirmed { client, lowest_unanswered });
         }
         let said =
-            |outcome| Applied { revision: self.revision, result: Ok(AnyReply::Outcome(outcome)) };
+            |outcome| Applied { revision: self.revision, result: Ok(RpcReply::Outcome(outcome)) };
         Ok(match self.timed.outcomes.find(identity, self.timed.now) {
             Known::New => None,
             Known::Forgotten => Some(said(WriteOutcome::Forgotten)),
@@ -91,11 +93,11 @@ impl Store {
                 Some(said(WriteOutcome::NotApplied))
             }
             Known::Outcome(Outcome::Put(revision)) => {
-                let reply = Reply::Put(PutReply { prev: None });
-                Some(Applied { revision: *revision, result: Ok(reply.into()) })
+                let reply = RpcReply::Put(PutReply { prev: None });
+                Some(Applied { revision: *revision, result: Ok(reply) })
             }
             Known::Outcome(Outcome::Answer(bytes)) => {
-                let result = AnyResponse::decode(bytes).and_then(AnyResponse::into_result);
+                let result = RpcResponse::decode(bytes).and_then(RpcResponse::into_result);
                 let revision = result.as_ref().map_or(self.revision, |(header, _)| header.revision);
                 Some(Applied { revision, result: result.map(|(_, reply)| reply) })
             }
@@ -111,7 +113,7 @@ impl Store {
                 Ok(())
             }
             // This speaks of one copy only: a later one may find room.
-            Err(NoRoom) => Err(Error::Busy.into()),
+            Err(NoRoom) => Err(RpcError::Busy.into()),
         }
     }
 
@@ -131,37 +133,37 @@ impl Store {
     }
 
     /// Keeps the outcome of a write that [`admit`](Self::admit) has admitted.
-    pub(crate) fn keep_outcome(&mut self, identity: &Identity, result: &Result<AnyReply, Error>) {
+    pub(crate) fn keep_outcome(&mut self, identity: &WriteId, result: &Result<RpcReply, RpcError>) {
         let outcome = match result {
-            Ok(AnyReply::Reply(Reply::Put(PutReply { prev: None }))) => Outcome::Put(self.revision),
+            Ok(RpcReply::Put(PutReply { prev: None })) => Outcome::Put(self.revision),
             _ => Outcome::Answer(self.encode_answer(result)),
         };
         self.change_table(TableChange::Outcome(*identity, outcome));
     }
 
-    fn encode_answer(&self, result: &Result<AnyReply, Error>) -> Box<[u8]> {
+    fn encode_answer(&self, result: &Result<RpcReply, RpcError>) -> Box<[u8]> {
         let header = Header { revision: self.revision, ..Header::default() };
-        let response = match result {
-            Ok(reply) => AnyResponse::done(0, header, reply.clone()),
-            Err(error) => Response::Failed { id: 0, error: error.clone() }.into(),
-        };
+        let mut response = RpcResponse::new(0, result.clone().map(|reply| (header, reply)));
+        if self.cluster.feature_level < TYPED_OUTCOMES_LEVEL {
+            response = response.for_version(TYPED_ERRORS_SINCE_VERSION - 1);
+        }
         let mut frame = Vec::new();
         let is_encoded = response.write(&mut frame).is_ok();
         if !is_encoded || frame.len() > HEADER_BYTES + MAX_ANSWER_BYTES {
             frame.clear();
-            let reply = AnyReply::Outcome(without_pairs(result));
+            let reply = RpcReply::Outcome(without_pairs(result));
             // A few numbers always fit.
-            let _ = AnyResponse::done(0, header, reply).write(&mut frame);
+            let _ = RpcResponse::new(0, Ok((header, reply))).write(&mut frame);
         }
         frame.drain(..HEADER_BYTES.min(frame.len()));
         frame.into()
     }
 }
 
-fn without_pairs(result: &Result<AnyReply, Error>) -> WriteOutcome {
+fn without_pairs(result: &Result<RpcReply, RpcError>) -> WriteOutcome {
     let (succeeded, deleted) = match result {
-        Ok(AnyReply::Reply(Reply::Delete(delete))) => (true, delete.deleted),
-        Ok(AnyReply::Transaction(reply)) => (reply.succeeded, deleted_by(reply)),
+        Ok(RpcReply::Delete(delete)) => (true, delete.deleted),
+        Ok(RpcReply::Transaction(reply)) => (reply.succeeded, deleted_by(reply)),
         _ => (true, 0),
     };
     WriteOutcome::WithoutPairs { succeeded, deleted }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_proto::span::Span;
-use kv_proto::{CompactReply, Error, Import, ImportedChange, ImportedPut, LeaseChange, Revision};
+use kv_proto::{Import, ImportedChange, ImportedPut, LeaseChange, Revision, RpcError};
 
 use crate::error::Failure;
 use crate::read::left_over::LeftOver;
@@ -15,7 +15,7 @@ use crate::value_log::{PutRecord, Record};
 impl Store {
     /// Makes the changes of an import, or none of them. What the other store was at earlier
     /// revisions is not known, so only the current revision can be read.
-    pub(super) fn import(&mut self, import: &Import<'_>) -> Result<CompactReply, Failure> {
+    pub(super) fn import(&mut self, import: &Import<'_>) -> Result<(), Failure> {
         self.check_import(import)?;
         for change in &import.changes {
             let ImportedChange { revision: modified, sub, key, put, .. } = *change;
@@ -37,20 +37,20 @@ impl Store {
             self.change_table(TableChange::ClusterBegan);
         }
         self.set_cluster(ClusterState { is_importing: !import.is_last, ..self.cluster });
-        Ok(CompactReply { compacted: self.compacted_revision(), overdue: 0 })
+        Ok(())
     }
 
-    fn check_import(&self, import: &Import<'_>) -> Result<(), Error> {
+    fn check_import(&self, import: &Import<'_>) -> Result<(), RpcError> {
         let current = self.revision;
         if !self.cluster.is_importing && current > Revision::FRESH {
-            return Err(refused(format!(
+            return Err(RpcError::invalid(format!(
                 "only a store without any write can import, and this one is at revision \
                  {current}: import into a new cluster"
             )));
         }
         let first = import.changes.first().map_or(import.revision, |change| change.revision);
         if first < current {
-            return Err(refused(format!(
+            return Err(RpcError::invalid(format!(
                 "the store has imported everything before revision {current}: continue there, not \
                  at revision {first}"
             )));
@@ -66,13 +66,13 @@ impl Store {
                 last.map_or((Revision::ZERO, false), |last| (last.modified, last.is_live()))
             });
             if last >= *revision {
-                return Err(refused(format!(
+                return Err(RpcError::invalid(format!(
                     "revision {revision} changes the key \"{}\" twice",
                     key.escape_ascii()
                 )));
             }
             if put.is_none() && !exists {
-                return Err(refused(format!(
+                return Err(RpcError::invalid(format!(
                     "revision {revision} deletes the key \"{}\", which does not exist",
                     key.escape_ascii()
                 )));
@@ -81,8 +81,4 @@ impl Store {
         }
         Ok(())
     }
-}
-
-fn refused(reason: String) -> Error {
-    Error::InvalidOptions { reason }
 }

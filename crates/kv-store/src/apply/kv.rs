@@ -1,9 +1,9 @@
 //! Puts and deletes.
 
-use kv_proto::rejection::Rejection;
+use kv_proto::LimitKind;
 use kv_proto::span::Span;
 use kv_proto::{
-    Bytes, Delete, DeleteReply, Error, KeyValue, LeaseChange, Part, Put, PutReply, Revision,
+    Bytes, Delete, DeleteReply, KeyValue, LeaseChange, Part, Put, PutReply, Revision, RpcError,
 };
 
 use super::too_large;
@@ -36,19 +36,19 @@ impl Store {
 
     /// Returns the id of the key of a put. Inserts a new key only if the put cannot be refused for
     /// a missing key any more: a refused put must leave nothing in the index.
-    fn key_id_for(&mut self, put: &Put<'_>, hint: Option<KeyHint>) -> Result<KeyId, Error> {
+    fn key_id_for(&mut self, put: &Put<'_>, hint: Option<KeyHint>) -> Result<KeyId, RpcError> {
         self.check_lease(put.lease)?;
         if put.value.is_none() || put.lease == LeaseChange::Keep {
-            return self.index.find(put.key).ok_or(Error::KeyNotFound);
+            return self.index.find(put.key).ok_or(RpcError::KeyNotFound);
         }
         Ok(self.index.find_or_insert(put.key, hint))
     }
 
     /// Checks that the lease exists that a put attaches its key to.
-    pub(super) fn check_lease(&self, change: LeaseChange) -> Result<(), Error> {
+    pub(super) fn check_lease(&self, change: LeaseChange) -> Result<(), RpcError> {
         match change {
             LeaseChange::Attach(lease) if self.timed.leases.get(lease).is_none() => {
-                Err(Error::LeaseNotFound { lease })
+                Err(RpcError::LeaseNotFound { lease })
             }
             _ => Ok(()),
         }
@@ -85,7 +85,7 @@ impl Store {
         }
         if count > limits.max_reply_pairs.max(1) {
             let limit = limits.max_reply_pairs;
-            return Err(Rejection::TooManyDeletedPairs { count, limit }.into());
+            return Err(LimitKind::DeletedPairs.exceeded(count.into(), limit.into()).into());
         }
         let values = self.values.reader();
         let pair = |found: LiveKey<'_>| Ok(found.to_key_value(found.value(&values)?));
@@ -113,7 +113,7 @@ pub(super) fn read_old(
     let kept = match (put.value, old) {
         (Some(_), _) => None,
         (None, Some(old)) => Some(old.value(values)?),
-        (None, None) => return Err(Error::KeyNotFound.into()),
+        (None, None) => return Err(RpcError::KeyNotFound.into()),
     };
     Ok((prev, kept))
 }
@@ -124,14 +124,14 @@ pub(super) fn successor<'a>(
     old: Option<&LiveVersion>,
     modified: Revision,
     value: &'a [u8],
-) -> Result<PutRecord<'a>, Error> {
+) -> Result<PutRecord<'a>, RpcError> {
     Ok(PutRecord {
         created: old.map_or(modified, |old| old.created),
         version: old.map_or(1, |old| old.version.saturating_add(1)),
         lease: match put.lease {
             LeaseChange::Detach => None,
             LeaseChange::Attach(lease) => Some(lease),
-            LeaseChange::Keep => old.ok_or(Error::KeyNotFound)?.lease,
+            LeaseChange::Keep => old.ok_or(RpcError::KeyNotFound)?.lease,
         },
         value,
     })

@@ -4,8 +4,8 @@
 //! leader puts a tick in front of each batch with such a command, so that this time includes all
 //! that the leader has counted.
 
-use kv_proto::rejection::Rejection;
-use kv_proto::{Error, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Setting};
+use kv_proto::LimitKind;
+use kv_proto::{LeaseCommand, LeaseId, LeaseQuery, LeaseReply, RpcError, Setting};
 
 use crate::error::Failure;
 use crate::mvcc::key::Key;
@@ -91,7 +91,7 @@ impl Store {
     pub(super) fn change_leases(&mut self, command: &LeaseCommand) -> Result<LeaseReply, Failure> {
         let now = self.timed.now;
         match *command {
-            LeaseCommand::Grant { id: None, .. } => Err(Rejection::LeaseWithoutId.into()),
+            LeaseCommand::Grant { id: None, .. } => Err(RpcError::MissingLeaseId.into()),
             LeaseCommand::Grant { id: Some(id), .. } if self.timed.leases.get(id).is_some() => {
                 Ok(LeaseReply::Exists { id })
             }
@@ -105,23 +105,23 @@ impl Store {
                 Ok(LeaseReply::Renewed { ttl_millis: self.renew(ids) })
             }
             LeaseCommand::Revoke { id } if self.timed.leases.get(id).is_none() => {
-                Err(Error::LeaseNotFound { lease: id }.into())
+                Err(RpcError::LeaseNotFound { lease: id }.into())
             }
             LeaseCommand::Revoke { id } => {
                 Ok(LeaseReply::Revoked { deleted: self.end_leases(&[id]) })
             }
-            _ => Err(Error::malformed("an unknown change of leases").into()),
+            _ => Err(RpcError::malformed("an unknown change of leases").into()),
         }
     }
 
     /// The limit is part of the replicated state, so every replica refuses the same grants.
-    fn check_room_for_lease(&self) -> Result<(), Error> {
+    fn check_room_for_lease(&self) -> Result<(), RpcError> {
         let count = self.timed.leases.len() as u64 + 1;
         let limit = self.settings().limit(Setting::MaxLeases);
         if count <= limit {
             return Ok(());
         }
-        Err(Rejection::TooManyLeases { count, limit }.into())
+        Err(LimitKind::Leases.exceeded(count, limit))
     }
 
     /// Returns the time to live of each lease, or 0 if there is none.

@@ -14,10 +14,8 @@ mod kv;
 mod lease;
 mod transaction;
 
-use kv_proto::rejection::Rejection;
 use kv_proto::{
-    AnyReply, Command, Error, Identity, LeaseCommand, LogCommand, LogCommandError, Part, Reply,
-    Write,
+    Command, LeaseCommand, LogCommand, LogCommandError, Part, RpcError, RpcReply, Write, WriteId,
 };
 
 use crate::error::{Failure, StoreError};
@@ -31,8 +29,8 @@ impl Store {
     pub(crate) fn execute(
         &mut self,
         command: &[u8],
-        admitted: &mut Option<Identity>,
-    ) -> Result<AnyReply, Failure> {
+        admitted: &mut Option<WriteId>,
+    ) -> Result<RpcReply, Failure> {
         let hint = self.ahead.next();
         let limit_bytes = self.limits.max_request_bytes;
         if command.len() > limit_bytes as usize {
@@ -47,14 +45,16 @@ impl Store {
             }
             Ok(LogCommand::Outcome(identity)) => return self.settle(&identity),
             Ok(LogCommand::Cluster(command)) => {
-                return Ok(Reply::Compact(self.command_cluster(command)?).into());
+                return self.command_cluster(command).map(|()| RpcReply::Applied);
             }
             Err(LogCommandError::Refused(error)) => return Err(error.into()),
             // To skip an unknown command would make this replica differ from those that know it.
             Err(LogCommandError::NeedsLevel(level)) => {
                 return Err(StoreError::NeedsLevel(level).into());
             }
-            Ok(_) | Err(_) => return Err(Error::malformed("a command of an unknown kind").into()),
+            Ok(_) | Err(_) => {
+                return Err(RpcError::malformed("a command of an unknown kind").into());
+            }
         };
         match admitted {
             Some(_) => write.validate(&self.limits.with_long_values())?,
@@ -66,23 +66,19 @@ impl Store {
             _ => false,
         };
         if self.cluster.is_importing && !imports {
-            return Err(Rejection::Importing.into());
+            return Err(RpcError::Importing.into());
         }
-        let reply = match write {
-            Write::Command(Command::Put(put)) => Reply::Put(self.put(&put, hint)?),
-            Write::Command(Command::Delete(delete)) => Reply::Delete(self.delete(&delete)?),
-            Write::Command(Command::Compact(compact)) => Reply::Compact(self.compact(compact)?),
-            Write::Import(import) => Reply::Compact(self.import(&import)?),
-            Write::Transaction(transaction) => {
-                return self.transaction(&transaction).map(AnyReply::Transaction);
-            }
-            Write::Lease(command) => return self.change_leases(&command).map(AnyReply::Lease),
-            _ => return Err(Error::malformed("a write of an unknown kind").into()),
-        };
-        Ok(reply.into())
+        Ok(match write {
+            Write::Command(Command::Put(put)) => RpcReply::Put(self.put(&put, hint)?),
+            Write::Command(Command::Delete(delete)) => RpcReply::Delete(self.delete(&delete)?),
+            Write::Command(Command::Compact(compact)) => RpcReply::Compact(self.compact(compact)?),
+            Write::Import(import) => self.import(&import).map(|()| RpcReply::Applied)?,
+            Write::Transaction(txn) => RpcReply::Transaction(self.transaction(&txn)?),
+            Write::Lease(command) => RpcReply::Lease(self.change_leases(&command)?),
+        })
     }
 }
 
-fn too_large(part: Part, size_bytes: usize, limit_bytes: u32) -> Error {
-    Error::TooLarge { part, size_bytes: size_bytes as u64, limit_bytes: u64::from(limit_bytes) }
+fn too_large(part: Part, size_bytes: usize, limit_bytes: u32) -> RpcError {
+    RpcError::TooLarge { part, size_bytes: size_bytes as u64, limit_bytes: u64::from(limit_bytes) }
 }

@@ -8,12 +8,12 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::iter;
 
-use kv_proto::rejection::Rejection;
+use kv_proto::LimitKind;
 use kv_proto::span::Span;
 use kv_proto::{
-    Bytes, Compare, Delete, DeleteReply, Direction, Error, LeaseId, Limits, Operation,
-    OperationReply, Operator, Put, PutReply, Query, RangeOptions, RangeReply, Revision, Setting,
-    SortBy, Target, Transaction, TransactionReply,
+    Bytes, Compare, Delete, DeleteReply, Direction, LeaseId, Limits, Operation, OperationReply,
+    Operator, Put, PutReply, Query, RangeOptions, RangeReply, Revision, RpcError, Setting, SortBy,
+    Target, Transaction, TransactionReply,
 };
 
 use super::kv::{read_old, successor};
@@ -41,7 +41,7 @@ impl Store {
     pub fn read_transaction(
         &self,
         transaction: &Transaction<'_>,
-    ) -> Result<TransactionReply, Error> {
+    ) -> Result<TransactionReply, RpcError> {
         transaction.validate(&self.limits)?;
         transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
         Plan::new(self).run(transaction).map_err(Failure::of_read)
@@ -312,7 +312,7 @@ impl Plan<'_, '_> {
         let reply = pending.complete()?;
         let is_limited = range.options.limit.or(range.options.max_bytes).is_some();
         if reply.more && !is_limited {
-            return Err(Rejection::ReplyTooLong.into());
+            return Err(reply_too_large().into());
         }
         for kv in &reply.kvs {
             budget.answer(kv.key.len() + kv.value.len())?;
@@ -462,20 +462,20 @@ impl Budget {
     }
 
     /// Counts a visited key against the limit.
-    fn visit(&mut self) -> Result<(), Error> {
+    fn visit(&mut self) -> Result<(), RpcError> {
         self.visit_all(1)
     }
 
     /// Counts this number of visited keys against the limit.
-    fn visit_all(&mut self, keys: u64) -> Result<(), Error> {
+    fn visit_all(&mut self, keys: u64) -> Result<(), RpcError> {
         let left = self.keys.checked_sub(keys);
-        self.keys = left.ok_or(Rejection::TooManyVisitedKeys { limit: MAX_VISITED_KEYS })?;
+        self.keys = left.ok_or_else(|| LimitKind::TxnVisitedKeys.reached(MAX_VISITED_KEYS))?;
         Ok(())
     }
 
     /// Accounts for a pair of an old revision. What was superseded since may have to be read from
     /// the disk. Some replicas have it in memory, but all must account for the same.
-    fn read(&mut self, found: &KeyAt<'_>) -> Result<(), Error> {
+    fn read(&mut self, found: &KeyAt<'_>) -> Result<(), RpcError> {
         const LEAST_BYTES: usize = 4 << 10;
         match found {
             KeyAt::Latest(_) => Ok(()),
@@ -484,25 +484,29 @@ impl Budget {
     }
 
     /// Accounts for a value that is loaded to compare or to keep it.
-    fn load(&mut self, live: &LiveVersion) -> Result<(), Error> {
+    fn load(&mut self, live: &LiveVersion) -> Result<(), RpcError> {
         self.load_bytes(live.value_bytes as usize)
     }
 
-    fn load_bytes(&mut self, bytes: usize) -> Result<(), Error> {
+    fn load_bytes(&mut self, bytes: usize) -> Result<(), RpcError> {
         let left = self.value_bytes.checked_sub(bytes as u64);
-        self.value_bytes = left.ok_or(Rejection::TooManyLoadedBytes { limit: MAX_SORT_BYTES })?;
+        self.value_bytes = left.ok_or_else(|| LimitKind::TxnLoadedBytes.reached(MAX_SORT_BYTES))?;
         Ok(())
     }
 
     /// Accounts for a pair in the answer.
-    fn answer(&mut self, bytes: usize) -> Result<(), Error> {
+    fn answer(&mut self, bytes: usize) -> Result<(), RpcError> {
         let left = self.reply_pairs.checked_sub(1).zip(self.reply_bytes.checked_sub(bytes));
-        (self.reply_pairs, self.reply_bytes) = left.ok_or(Rejection::ReplyTooLong)?;
+        (self.reply_pairs, self.reply_bytes) = left.ok_or_else(reply_too_large)?;
         Ok(())
     }
 }
 
+fn reply_too_large() -> RpcError {
+    LimitKind::TxnReplyBytes.reached(Limits::default().max_reply_bytes.into())
+}
+
 /// `kv-proto` may name more than this release of the store was built for.
-fn unknown() -> Error {
-    Error::malformed("a transaction with an unknown operation or comparison")
+fn unknown() -> RpcError {
+    RpcError::malformed("a transaction with an unknown operation or comparison")
 }

@@ -12,9 +12,9 @@ mod old;
 mod page;
 pub(crate) mod pending;
 
-use kv_proto::rejection::Rejection;
+use kv_proto::LimitKind;
 use kv_proto::span::Span;
-use kv_proto::{Direction, Error, Filters, Range, RangeReply, Revision, SortBy};
+use kv_proto::{Direction, Filters, Range, RangeReply, Revision, RpcError, SortBy};
 
 use self::page::Page;
 use self::pending::{PageLimits, PendingRange, Selection, directed, first_of};
@@ -39,14 +39,14 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`], [`Error::TooLarge`] or [`Error::InvalidOptions`] as in
-    /// [`Range::validate`]; [`Error::FutureRevision`] above the current revision and
-    /// [`Error::Compacted`] below the compacted one; [`Error::InvalidOptions`] also for a sort of
-    /// more than 64 MiB of values; [`Error::Internal`] if a value cannot be read: then
+    /// [`RpcError::EmptyKey`], [`RpcError::TooLarge`] or [`RpcError::InvalidArgument`] as in
+    /// [`Range::validate`]; [`RpcError::FutureRevision`] above the current revision and
+    /// [`RpcError::Compacted`] below the compacted one; [`RpcError::LimitExceeded`] for a sort of
+    /// over 64 MiB of values; [`RpcError::Internal`] if a value cannot be read: then
     /// [`check`](Self::check) returns the same error from now on.
-    pub fn range(&self, range: &Range) -> Result<RangeReply, Error> {
+    pub fn range(&self, range: &Range) -> Result<RangeReply, RpcError> {
         let found = self.find(range)?.complete();
-        found.map_err(|error| Error::Internal { reason: error.to_string() })
+        found.map_err(|error| RpcError::Internal { reason: error.to_string() })
     }
 
     /// As [`range`](Self::range), but does not wait for the disk. The result lacks the values that
@@ -57,7 +57,7 @@ impl Store {
     /// # Errors
     ///
     /// As [`range`](Self::range).
-    pub fn find(&self, range: &Range) -> Result<PendingRange, Error> {
+    pub fn find(&self, range: &Range) -> Result<PendingRange, RpcError> {
         self.find_filtered(range, &Filters::default())
     }
 
@@ -66,7 +66,11 @@ impl Store {
     /// # Errors
     ///
     /// As [`range`](Self::range).
-    pub fn find_filtered(&self, range: &Range, filters: &Filters) -> Result<PendingRange, Error> {
+    pub fn find_filtered(
+        &self,
+        range: &Range,
+        filters: &Filters,
+    ) -> Result<PendingRange, RpcError> {
         self.pending(range, filters).map_err(Failure::of_read)
     }
 
@@ -130,12 +134,12 @@ impl Store {
     }
 
     /// Returns the revision to read at.
-    fn readable(&self, asked: Option<Revision>) -> Result<Revision, Error> {
+    fn readable(&self, asked: Option<Revision>) -> Result<Revision, RpcError> {
         self.check_readable(asked.unwrap_or(self.revision), self.compacted_revision())
     }
 
     /// As [`readable`](Self::readable), with the same result on all replicas.
-    pub(crate) fn readable_everywhere(&self, asked: Revision) -> Result<Revision, Error> {
+    pub(crate) fn readable_everywhere(&self, asked: Revision) -> Result<Revision, RpcError> {
         self.check_readable(asked, self.compacted_everywhere())
     }
 
@@ -144,11 +148,11 @@ impl Store {
         self.compacted_revision().max(self.cluster.history_since)
     }
 
-    fn check_readable(&self, asked: Revision, compacted: Revision) -> Result<Revision, Error> {
+    fn check_readable(&self, asked: Revision, compacted: Revision) -> Result<Revision, RpcError> {
         let current = self.revision;
         match asked {
-            _ if asked > current => Err(Error::FutureRevision { asked, current }),
-            _ if asked < compacted => Err(Error::Compacted { asked, compacted }),
+            _ if asked > current => Err(RpcError::FutureRevision { asked, current }),
+            _ if asked < compacted => Err(RpcError::Compacted { asked, compacted }),
             _ => Ok(asked),
         }
     }
@@ -166,9 +170,9 @@ pub(crate) fn rank(modified: Revision, live: &LiveVersion, sort_by: SortBy) -> u
 }
 
 /// Checks that a sort does not need too much memory for values.
-fn check_sortable(value_bytes: u64) -> Result<(), Error> {
+fn check_sortable(value_bytes: u64) -> Result<(), RpcError> {
     if value_bytes <= MAX_SORT_BYTES {
         return Ok(());
     }
-    Err(Rejection::TooManySortedBytes { limit: MAX_SORT_BYTES }.into())
+    Err(LimitKind::SortedBytes.reached(MAX_SORT_BYTES))
 }

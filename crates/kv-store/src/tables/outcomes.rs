@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use kv_proto::{Identity, Revision};
+use kv_proto::{Revision, WriteId};
 
 /// The memory for a client and for an outcome without its answer, in bytes: rather too much.
 const CLIENT_BYTES: usize = 256;
@@ -155,8 +155,8 @@ impl Outcomes {
     }
 
     /// Returns what is known of a write at this time.
-    pub(crate) fn find(&self, identity: &Identity, now: u64) -> Known<'_> {
-        let Identity { client, number, until_millis: until, .. } = *identity;
+    pub(crate) fn find(&self, identity: &WriteId, now: u64) -> Known<'_> {
+        let WriteId { client, number, until_millis: until, .. } = *identity;
         if let Some(client) = self.clients.get(&client) {
             if let Ok(place) = client.find(number) {
                 return Known::Outcome(&client.outcomes[place].outcome);
@@ -188,8 +188,8 @@ impl Outcomes {
     }
 
     /// Adds the outcome of a write, or replaces it.
-    pub(crate) fn add(&mut self, identity: &Identity, outcome: Outcome) {
-        let Identity { client: id, number, lowest_unanswered, until_millis: until, .. } = *identity;
+    pub(crate) fn add(&mut self, identity: &WriteId, outcome: Outcome) {
+        let WriteId { client: id, number, lowest_unanswered, until_millis: until, .. } = *identity;
         let (client, ages) = self.raised(id, lowest_unanswered, until);
         // Nearly all writes have the latest `until` of their client, which is listed already.
         if until != client.until {
@@ -296,8 +296,8 @@ impl Outcomes {
 mod tests {
     use super::*;
 
-    fn identity(client: u64, until_millis: u64) -> Identity {
-        Identity::new(client, 1, 1, until_millis)
+    fn identity(client: u64, until_millis: u64) -> WriteId {
+        WriteId::new(client, 1, 1, until_millis)
     }
 
     /// Clients that come once, send a write and go.
@@ -330,10 +330,10 @@ mod tests {
         let until = |number: u64| 10 * number - 15 * u64::from(number.is_multiple_of(3));
         for number in 1..=5000 {
             let lowest_unanswered = if number < 5000 { 1 } else { number };
-            let identity = Identity::new(7, number, lowest_unanswered, until(number));
+            let identity = WriteId::new(7, number, lowest_unanswered, until(number));
             outcomes.add(&identity, Outcome::NotApplied);
         }
-        fresh.add(&Identity::new(7, 5000, 5000, until(5000)), Outcome::NotApplied);
+        fresh.add(&WriteId::new(7, 5000, 5000, until(5000)), Outcome::NotApplied);
         assert_eq!(outcomes, fresh);
         assert!(outcomes.clients[&7].outcomes.capacity() <= 20);
     }

@@ -4,7 +4,7 @@
 //! whole. It has a journal of their [changes](TableChange). To load them is to apply the journal to
 //! empty tables, with the code that changed them first: the result cannot differ.
 
-use kv_proto::{Identity, LeaseId, Revision};
+use kv_proto::{LeaseId, Revision, WriteId};
 
 use super::leases::{Lease, Leases};
 use super::outcomes::{Entry, Outcome, Outcomes};
@@ -33,7 +33,7 @@ pub(crate) enum TableChange {
     /// again, because their owners have yet to find that cluster.
     ClusterBegan,
     /// A write has an outcome. Its identity confirms earlier ones.
-    Outcome(Identity, Outcome),
+    Outcome(WriteId, Outcome),
     /// A client has the answers of all its writes below this number.
     Confirmed { client: u64, lowest_unanswered: u64 },
     /// A client whose outcomes follow.
@@ -73,7 +73,7 @@ impl TableChange {
             Self::LeaseEnded(id) => put(LEASE_ENDED, &[id.get()]),
             Self::ClusterBegan => put(CLUSTER_BEGAN, &[]),
             Self::Outcome(
-                Identity { client, number, lowest_unanswered, until_millis, .. },
+                WriteId { client, number, lowest_unanswered, until_millis, .. },
                 outcome,
             ) => {
                 let numbers = [*client, *number, *lowest_unanswered, *until_millis];
@@ -126,7 +126,7 @@ impl TableChange {
             PUT_OUTCOME | NOT_APPLIED_OUTCOME | ANSWER_OUTCOME => {
                 let (client, number) = (cursor.number()?, cursor.number()?);
                 let (lowest_unanswered, until) = (cursor.number()?, cursor.number()?);
-                let identity = Identity::new(client, number, lowest_unanswered, until);
+                let identity = WriteId::new(client, number, lowest_unanswered, until);
                 let outcome = match kind {
                     PUT_OUTCOME => Outcome::Put(Revision::new(cursor.number()?)),
                     ANSWER_OUTCOME => Outcome::Answer(cursor.bytes()?.into()),
@@ -233,7 +233,7 @@ impl TimedTables {
             let (lowest_unanswered, until) = (client.lowest_unanswered, client.until);
             TableChange::Client { client: id, lowest_unanswered, until }.encode(out);
             for Entry { number, until, outcome } in &client.outcomes {
-                let identity = Identity::new(id, *number, lowest_unanswered, *until);
+                let identity = WriteId::new(id, *number, lowest_unanswered, *until);
                 TableChange::Outcome(identity, outcome.clone()).encode(out);
             }
             progress.client = Some(id);

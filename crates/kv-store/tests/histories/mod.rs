@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kv_proto::{
-    AnyReply, ClusterCommand, Command, Compact, Event, EventKind, FEATURE_LEVEL, Identity, Import,
-    ImportedChange, ImportedPut, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Reply,
-    Revision, Write,
+    ClusterCommand, Command, Compact, Event, EventKind, FEATURE_LEVEL, Import, ImportedChange,
+    ImportedPut, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Revision, RpcReply,
+    Write, WriteId,
 };
 use kv_store::snapshot::Restore;
 use kv_store::{Applied, FeedError, Options, Steps, Store};
@@ -75,7 +75,7 @@ struct Run {
     writer: Steps,
     /// Every command with its answer.
     log: Vec<(Vec<u8>, Applied)>,
-    identified: Vec<(Identity, Change)>,
+    identified: Vec<(WriteId, Change)>,
 }
 
 fn open(disk: &SimDisk) -> (Store, Steps) {
@@ -116,7 +116,7 @@ impl Run {
                 let (place, until_millis) = (self.identified.len(), naive.now + valid_millis);
                 let number = place as u64 + 1;
                 let lowest_unanswered = number.saturating_sub(unanswered);
-                let identity = Identity::new(client, number, lowest_unanswered, until_millis);
+                let identity = WriteId::new(client, number, lowest_unanswered, until_millis);
                 self.identified.push((identity, change.clone()));
                 if !is_delayed {
                     self.deliver(place, false);
@@ -175,10 +175,10 @@ impl Run {
         let mut applied = self.append(command);
         match &mut applied.result {
             // The model never frees anything.
-            Ok(AnyReply::Reply(Reply::Compact(reply))) => reply.overdue = 0,
+            Ok(RpcReply::Compact(reply)) => reply.overdue = 0,
             // It keeps answers of any size as well.
-            Ok(AnyReply::Outcome(kv_proto::WriteOutcome::WithoutPairs { succeeded, .. })) => {
-                let Ok(AnyReply::Transaction(whole)) = &expected.result else {
+            Ok(RpcReply::Outcome(kv_proto::WriteOutcome::WithoutPairs { succeeded, .. })) => {
+                let Ok(RpcReply::Transaction(whole)) = &expected.result else {
                     panic!("only transactions have large answers here: {expected:?}");
                 };
                 assert_eq!(*succeeded, whole.succeeded);

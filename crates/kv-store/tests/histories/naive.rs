@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::identity::MAX_VALID_MILLIS;
+use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    AnyReply, Compact, CompactReply, Error, Identity, Import, KeyValue, LeaseId, LeaseReply, Reply,
-    Revision, WriteOutcome,
+    Compact, CompactReply, Import, KeyValue, LeaseId, LeaseReply, Revision, RpcError, RpcReply,
+    WriteId, WriteOutcome,
 };
 use kv_store::{Applied, Clock};
 
 use super::steps::Change;
 use crate::model::{Model, Write, compacted_by};
 
-type Answer = Result<AnyReply, Error>;
+type Answer = Result<RpcReply, RpcError>;
 
 /// A whole store at the latest feature level.
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(super) struct Naive {
     pub(super) now: u64,
     compacted: Revision,
     is_importing: bool,
-    outcomes: Vec<(Identity, Applied)>,
+    outcomes: Vec<(WriteId, Applied)>,
     /// The lowest unanswered number and the latest `until` of each client.
     clients: BTreeMap<u64, (u64, u64)>,
     /// The latest `until` that was dropped for its age.
@@ -29,7 +29,7 @@ pub(super) struct Naive {
 }
 
 /// The model does not say why a command is invalid.
-const INVALID: Answer = Err(Error::InvalidOptions { reason: String::new() });
+const INVALID: Answer = Err(RpcError::InvalidArgument { reason: String::new() });
 
 impl Naive {
     pub(super) fn revision(&self) -> Revision {
@@ -44,11 +44,6 @@ impl Naive {
         Applied { revision: self.revision(), result }
     }
 
-    /// The answer of commands that have none of their own.
-    fn done(&self) -> AnyReply {
-        Reply::Compact(CompactReply { compacted: self.compacted(), overdue: 0 }).into()
-    }
-
     pub(super) fn change(&mut self, change: &Change) -> Answer {
         let reply = match *change {
             Change::Grant(id, _) if self.keys.leases.contains_key(&id) => LeaseReply::Exists { id },
@@ -58,21 +53,21 @@ impl Naive {
             }
             _ if self.is_importing => return INVALID,
             Change::Revoke(lease) if !self.keys.leases.contains_key(&lease) => {
-                return Err(Error::LeaseNotFound { lease });
+                return Err(RpcError::LeaseNotFound { lease });
             }
             Change::Revoke(id) => LeaseReply::Revoked { deleted: self.end_leases(&[id]) },
             Change::Keys(ref write) => return self.keys.apply(write, self.compacted()),
         };
-        Ok(AnyReply::Lease(reply))
+        Ok(RpcReply::Lease(reply))
     }
 
-    pub(super) fn renew(&mut self, ids: &[LeaseId]) -> AnyReply {
+    pub(super) fn renew(&mut self, ids: &[LeaseId]) -> RpcReply {
         let renew = |id| {
             let Some((ttl, renewed)) = self.keys.leases.get_mut(id) else { return 0 };
             *renewed = self.now;
             *ttl
         };
-        AnyReply::Lease(LeaseReply::Renewed { ttl_millis: ids.iter().map(renew).collect() })
+        RpcReply::Lease(LeaseReply::Renewed { ttl_millis: ids.iter().map(renew).collect() })
     }
 
     pub(super) fn compact(&mut self, compact: Compact) -> Answer {
@@ -80,13 +75,13 @@ impl Naive {
             return INVALID;
         }
         self.compacted = compacted_by(compact, self.revision(), self.compacted())?;
-        Ok(self.done())
+        Ok(RpcReply::Compact(CompactReply { compacted: self.compacted(), overdue: 0 }))
     }
 
-    pub(super) fn tick(&mut self, millis: u64) -> AnyReply {
+    pub(super) fn tick(&mut self, millis: u64) -> RpcReply {
         self.now += millis;
         if self.is_importing {
-            return self.done();
+            return RpcReply::Applied;
         }
         let ended = self.ends().filter(|(_, end)| *end <= self.now).map(|(id, _)| id);
         self.end_leases(&ended.collect::<Vec<_>>());
@@ -99,7 +94,7 @@ impl Naive {
         };
         self.outcomes.retain(|(identity, _)| stays(identity.until_millis));
         self.clients.retain(|_, (_, until)| stays(*until));
-        self.done()
+        RpcReply::Applied
     }
 
     /// A lease ends when more than its time to live has passed.
@@ -141,8 +136,8 @@ impl Naive {
     }
 
     /// Takes a copy of a write, or without a change the question about its outcome.
-    pub(super) fn identified(&mut self, identity: Identity, change: Option<&Change>) -> Applied {
-        let Identity { client, number, lowest_unanswered, until_millis: until, .. } = identity;
+    pub(super) fn identified(&mut self, identity: WriteId, change: Option<&Change>) -> Applied {
+        let WriteId { client, number, lowest_unanswered, until_millis: until, .. } = identity;
         if matches!(change, Some(Change::Keys(Write::Txn(txn))) if txn.borrowed().is_read_only()) {
             return self.applied(INVALID);
         }
@@ -152,14 +147,14 @@ impl Naive {
         });
         self.outcomes.retain(|(it, _)| it.client != client || it.number >= lowest);
         let kept = self.outcomes.iter().find(|(it, _)| (it.client, it.number) == (client, number));
-        let not_applied = Ok(AnyReply::Outcome(WriteOutcome::NotApplied));
+        let not_applied = Ok(RpcReply::Outcome(WriteOutcome::NotApplied));
         let result = match kept {
             Some((_, first)) if first.result.is_ok() && first.result != not_applied => {
                 return first.clone();
             }
             Some((_, first)) => first.result.clone(),
             None if number < lowest || until <= self.forgotten => {
-                Ok(AnyReply::Outcome(WriteOutcome::Forgotten))
+                Ok(RpcReply::Outcome(WriteOutcome::Forgotten))
             }
             None if until < self.now => not_applied,
             None if until > self.now + MAX_VALID_MILLIS => INVALID,
@@ -181,7 +176,7 @@ impl Naive {
         }
         let mut leases = import.changes.iter().filter_map(|change| change.put?.lease);
         if let Some(lease) = leases.find(|id| !self.keys.leases.contains_key(id)) {
-            return Err(Error::LeaseNotFound { lease });
+            return Err(RpcError::LeaseNotFound { lease });
         }
         for change in &import.changes {
             let pair = change.put.map(|put| KeyValue {
@@ -199,6 +194,6 @@ impl Naive {
         if import.is_last {
             self.keys.leases.values_mut().for_each(|(_, renewed)| *renewed = self.now);
         }
-        Ok(self.done())
+        Ok(RpcReply::Applied)
     }
 }

@@ -6,8 +6,8 @@ pub(crate) mod sim_disk;
 pub(crate) mod workload;
 
 use kv_proto::{
-    AnyReply, ClusterCommand, Command, Delete, DeleteReply, Error, Identity, KeyValue, Limits, Put,
-    PutReply, Range, RangeReply, Reply, Revision, Write,
+    ClusterCommand, Command, Delete, DeleteReply, KeyValue, Limits, Put, PutReply, Range,
+    RangeReply, Revision, RpcError, RpcReply, Write, WriteId,
 };
 use kv_store::{Applied, Position, Retention, Store};
 
@@ -53,16 +53,16 @@ impl Fed {
         self.apply_bytes(&encode(&command))
     }
 
-    pub(crate) fn try_put(&mut self, put: Put<'_>) -> Result<PutReply, Error> {
+    pub(crate) fn try_put(&mut self, put: Put<'_>) -> Result<PutReply, RpcError> {
         match self.apply(Command::Put(put)).result? {
-            AnyReply::Reply(Reply::Put(reply)) => Ok(reply),
+            RpcReply::Put(reply) => Ok(reply),
             other => panic!("a put was answered with {other:?}"),
         }
     }
 
-    pub(crate) fn try_delete(&mut self, delete: Delete<'_>) -> Result<DeleteReply, Error> {
+    pub(crate) fn try_delete(&mut self, delete: Delete<'_>) -> Result<DeleteReply, RpcError> {
         match self.apply(Command::Delete(delete)).result? {
-            AnyReply::Reply(Reply::Delete(reply)) => Ok(reply),
+            RpcReply::Delete(reply) => Ok(reply),
             other => panic!("a delete was answered with {other:?}"),
         }
     }
@@ -92,7 +92,7 @@ impl Fed {
     }
 
     /// The value of `key` at a revision.
-    pub(crate) fn value_at(&self, key: &str, revision: u64) -> Result<Option<String>, Error> {
+    pub(crate) fn value_at(&self, key: &str, revision: u64) -> Result<Option<String>, RpcError> {
         let reply = self.store.range(&at(Range::key(key), revision))?;
         Ok(reply.kvs.first().map(|kv| text(&kv.value)))
     }
@@ -115,7 +115,7 @@ pub(crate) fn encode(command: &Command<'_>) -> Vec<u8> {
 }
 
 /// A write as the log has it.
-pub(crate) fn enclose(write: &Write<'_>, identity: Option<Identity>) -> Vec<u8> {
+pub(crate) fn enclose(write: &Write<'_>, identity: Option<WriteId>) -> Vec<u8> {
     let (mut bytes, mut command) = (Vec::new(), Vec::new());
     let enclosed = write.encode(&mut bytes).and_then(|()| match identity {
         Some(identity) => identity.enclose(&bytes, &mut command),

@@ -3,8 +3,8 @@
 #![allow(dead_code, reason = "every test file uses some of it")]
 
 use kv_proto::{
-    ClusterCommand, Command, Delete, Identity, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, Put,
-    Range, Write,
+    ClusterCommand, Command, Delete, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, Put, Range,
+    Write, WriteId,
 };
 use kv_store::{Options, Retention, Store, StoreError};
 
@@ -53,7 +53,7 @@ pub(crate) fn command(index: u64) -> Vec<u8> {
         }
         15..=17 => {
             let number = index / 4;
-            let identity = Identity::new(
+            let identity = WriteId::new(
                 index % 3,
                 number,
                 number.saturating_sub(dice.roll(20)),

@@ -1,9 +1,9 @@
 //! What clients ask, and the calls that a server gets for it.
 
 use kv_proto::{
-    ClusterCommand, Command, Compact, Compare, Consistency, Delete, Identity, LeaseChange,
-    LeaseCommand, LeaseId, LeaseQuery, MemberCommand, NewMember, Operator, Put, Range, Revision,
-    Target, Transaction, Write,
+    ClusterCommand, Command, Compact, Compare, Consistency, Delete, LeaseChange, LeaseCommand,
+    LeaseId, LeaseQuery, MemberCommand, NewMember, Operator, Put, Range, Revision, Target,
+    Transaction, Write, WriteId,
 };
 use kv_server::testing::{Call, Query};
 use raft_core::NodeId;
@@ -83,7 +83,7 @@ pub(super) enum Change {
 /// A write with an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identified {
-    pub(super) identity: Identity,
+    pub(super) identity: WriteId,
     /// A number that no other write has. It stays when the write gets another identity.
     pub(super) name: u64,
     pub(super) change: Change,
@@ -141,7 +141,7 @@ impl What {
 }
 
 impl Change {
-    fn call(self, number: u64, identity: Option<Identity>) -> Call {
+    fn call(self, number: u64, identity: Option<WriteId>) -> Call {
         let name = &number.to_le_bytes()[..];
         let command = |command: Command<'_>| write(&Write::Command(command), identity);
         let transaction = |it: Transaction<'_>| write(&Write::Transaction(it), identity);
@@ -195,7 +195,7 @@ fn not_put_after(key: &[u8], revision: Revision) -> Compare<'_> {
     Compare::new(key, Operator::Less, Target::ModRevision(revision.next()))
 }
 
-fn write(write: &Write<'_>, identity: Option<Identity>) -> Call {
+fn write(write: &Write<'_>, identity: Option<WriteId>) -> Call {
     let bytes = encoded(|out| write.encode(out));
     let command = encoded(|out| match identity {
         Some(identity) => identity.enclose(&bytes, out),

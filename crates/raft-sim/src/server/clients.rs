@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_proto::{AnyReply, Consistency, Error, Header, Outcome, Reply as ProtoReply, Revision};
+use kv_proto::{Consistency, Header, Outcome, Revision, RpcError, RpcReply};
 use kv_server::testing::{Call, Event, Reply, Request, RequestId};
 use kv_store::Applied;
 use raft_core::{NodeId, Time};
@@ -185,16 +185,16 @@ impl World {
             format!("#{number} is answered with {result:?}, and was {:?}", asked.fate)
         })?;
         let hint = match &result {
-            Err(Error::NotLeader { leader, client_address }) => {
+            Err(RpcError::NotLeader { leader, client_address }) => {
                 self.check_redirect(*leader, client_address.as_ref())?;
                 usize::try_from(*leader - 1).ok()
             }
             // The store has answered, so the node works.
             Err(
-                Error::Compacted { .. }
-                | Error::FutureRevision { .. }
-                | Error::KeyNotFound
-                | Error::LeaseNotFound { .. },
+                RpcError::Compacted { .. }
+                | RpcError::FutureRevision { .. }
+                | RpcError::KeyNotFound
+                | RpcError::LeaseNotFound { .. },
             )
             | Ok(_) => Some(at),
             Err(_) => None,
@@ -207,10 +207,7 @@ impl World {
             Err(error) => self.check_failure(&asked, error)?,
         };
         self.ledger.close(number, fate == Fate::Refused)?;
-        // A refusal speaks of one copy only.
-        if let What::Identified(write) | What::Outcome(write) = asked.what
-            && matches!(fate, Fate::Answered | Fate::Failed)
-        {
+        if let What::Identified(write) | What::Outcome(write) = asked.what {
             self.sessions.hear(&write.identity, &answer.result);
         }
         let asked = &mut self.clients.asked[number];
@@ -237,22 +234,19 @@ impl World {
         let Asked { number, what, .. } = *asked;
         let detail = || format!("#{number} {what:?} is answered with {answer:?}");
         match (what, &answer.result) {
-            (What::Status, Ok(AnyReply::Reply(ProtoReply::Status(_)))) => return Ok(()),
-            (What::Digests, Ok(AnyReply::Reply(ProtoReply::Digests(digests)))) => {
+            (What::Status, Ok(RpcReply::Status(_))) => return Ok(()),
+            (What::Digests, Ok(RpcReply::Digests(digests))) => {
                 let mut all = digests.checkpoints.iter().chain([&digests.applied]);
                 return all
                     .try_for_each(|it| self.ledger.check_digest(asked.at, (it.index, it.digest)));
             }
-            (What::Time, Ok(AnyReply::Time(time))) => {
+            (What::Time, Ok(RpcReply::Time(time))) => {
                 if let Some(client) = asked.client {
                     self.sessions.learn_time(client, *time);
                 }
                 return Ok(());
             }
-            (
-                What::Read { key, revision, consistency },
-                Ok(AnyReply::Reply(ProtoReply::Range(range))),
-            ) => {
+            (What::Read { key, revision, consistency }, Ok(RpcReply::Range(range))) => {
                 let all = self.ledger.history().at(revision.unwrap_or(answer.revision));
                 let held = all.iter().filter(|pair| key.is_none_or(|key| *pair.key == [key]));
                 check(held.eq(&range.kvs), "a read shows one state that there was", detail)?;
@@ -264,7 +258,7 @@ impl World {
                     return Ok(());
                 }
             }
-            (What::Write(_), Ok(AnyReply::Transaction(reply))) => {
+            (What::Write(_), Ok(RpcReply::Transaction(reply))) => {
                 self.tally.reach(if reply.succeeded { "guards held" } else { "guards failed" });
             }
             _ if what.changes_members() => self.tally.reach("changes of members accepted"),
@@ -280,46 +274,47 @@ impl World {
     }
 
     /// The request failed, for this reason.
-    fn check_failure(&mut self, asked: &Asked, error: &Error) -> Result<Fate, Violation> {
+    fn check_failure(&mut self, asked: &Asked, error: &RpcError) -> Result<Fate, Violation> {
         let (number, is_write) = (asked.number, asked.is_write);
         let deposed = self.process(asked.at).map_or(0, |it| it.deposed_at) >= asked.invoked;
         let stops = self.process(asked.at).is_some_and(|it| it.is_stopping);
         let is_late = self.now.since(asked.since) >= asked.timeout;
         let fate = match error {
-            Error::NotLeader { .. } | Error::NoLeader | Error::Busy => Some(Fate::Refused),
-            Error::ShuttingDown if stops => Some(Fate::Refused),
-            Error::NoSpace { .. } if is_write => {
+            RpcError::NotLeader { .. }
+            | RpcError::NoLeader
+            | RpcError::Busy
+            | RpcError::LevelMissing(_) => Some(Fate::Refused),
+            RpcError::ShuttingDown if stops => Some(Fate::Refused),
+            RpcError::NoSpace { .. } if is_write => {
                 self.tally.reach("writes refused for room");
                 Some(Fate::Refused)
             }
-            Error::Overwritten if is_write => {
+            RpcError::Overwritten if is_write => {
                 self.tally.reach("writes overwritten");
                 Some(Fate::Refused)
             }
-            Error::Timeout { outcome: Outcome::NotApplied, .. } if is_late || stops => {
+            RpcError::Timeout { outcome: Outcome::NotApplied, .. } if is_late || stops => {
                 Some(Fate::Refused)
             }
-            Error::Timeout { outcome: Outcome::Unknown, .. } if is_write => {
+            RpcError::Timeout { outcome: Outcome::Unknown, .. } if is_write => {
                 (is_late || stops || deposed).then_some(Fate::Unknown)
             }
-            Error::LeadershipLost if is_write && deposed => {
+            RpcError::LeadershipLost if is_write && deposed => {
                 self.tally.reach("writes unknown: leadership lost");
                 Some(Fate::Unknown)
             }
-            // Such as too few voters that run, or a feature level that has not risen yet.
-            Error::InvalidOptions { .. } if asked.what.changes_members() => {
+            // Such as too few voters that run.
+            RpcError::InvalidArgument { .. } if asked.what.changes_members() => {
                 self.tally.reach("changes of members refused");
                 Some(Fate::Failed)
             }
             // The single copy has not failed like this, so only a stale read may.
-            Error::Compacted { .. } | Error::FutureRevision { .. } => {
+            RpcError::Compacted { .. } | RpcError::FutureRevision { .. } => {
                 let is_stale =
                     matches!(asked.what, What::Read { consistency: Consistency::Stale, .. });
                 check(is_stale, LINEARIZABLE, || format!("#{number} fails with {error:?}"))?;
                 Some(Fate::Failed)
             }
-            // The nodes have yet to agree on a feature level.
-            error if error.is_level_missing() => Some(Fate::Refused),
             _ => None,
         };
         let rule = "a failure is of a kind that was promised";
@@ -359,7 +354,7 @@ impl World {
 }
 
 /// An answer in few words.
-fn brief(result: &Result<(Header, AnyReply), Error>) -> String {
+fn brief(result: &Result<(Header, RpcReply), RpcError>) -> String {
     match result {
         Ok((header, reply)) => {
             let mut words = format!("{reply:?}");

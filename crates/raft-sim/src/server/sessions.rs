@@ -1,13 +1,15 @@
-//! [`Sessions`]: the clients' side of writes with an identity.
+//! [`Sessions`]: the clients' side of writes with an ID, driven by the product's retry policy.
 //!
-//! A session repeats a write, or asks for its outcome, until it has a final answer. Some sessions
-//! are cut off before the answer arrives, and come back much later. The network keeps every copy,
-//! and delivers old ones again.
+//! A session retries a write, or requests its outcome, until the policy stops. If the policy says
+//! that the write was not applied, the session submits it again under a new ID, so the ledger sees
+//! a wrong decision as a write that is applied twice. Some sessions are cut off before the response
+//! arrives, and come back much later. The network keeps every copy, and delivers old ones again.
 
 use std::collections::BTreeMap;
 
-use kv_proto::identity::MAX_VALID_MILLIS;
-use kv_proto::{AnyReply, Error, Identity, WriteOutcome};
+use kv_proto::retry::{Attempt, Decision, Retry};
+use kv_proto::write_id::MAX_VALID_MILLIS;
+use kv_proto::{Rpc, RpcError, RpcReply, WriteId};
 
 use super::asked::{Change, Identified, What};
 use super::plan::Plan;
@@ -26,6 +28,7 @@ pub(super) struct Sessions {
     current: Vec<u64>,
     /// The first copy of every write.
     sent: Vec<Identified>,
+    last_name: u64,
 }
 
 #[derive(Debug, Default)]
@@ -33,16 +36,25 @@ struct Session {
     /// The time of the store, as some node has told it.
     time: Option<u64>,
     last_number: u64,
-    unanswered: BTreeMap<u64, Identified>,
+    unanswered: BTreeMap<u64, Pending>,
     /// The writes that were not applied, and need another identity.
     not_applied: Vec<(u64, Change)>,
+}
+
+/// A write for which the policy has not stopped.
+#[derive(Debug)]
+struct Pending {
+    write: Identified,
+    retry: Retry,
+    /// The last attempt has no response yet.
+    is_in_flight: bool,
 }
 
 impl Sessions {
     pub(super) fn new(plan: &Plan) -> Self {
         let mut rng = Rng::new(plan.seed, "sessions");
         let current = (0..plan.workload.clients).map(|_| rng.next()).collect();
-        Self { rng, all: BTreeMap::new(), current, sent: Vec::new() }
+        Self { rng, all: BTreeMap::new(), current, sent: Vec::new(), last_name: 0 }
     }
 
     /// Returns the request of a client that wants to make this change. Earlier writes may come
@@ -62,36 +74,48 @@ impl Sessions {
             return session.repeat(&mut self.rng);
         }
         let Some(time) = session.time else { return What::Time };
-        let (name, change) = session.not_applied.pop().unwrap_or((self.sent.len() as u64, change));
+        self.last_name += 1;
+        let (name, change) = session.not_applied.pop().unwrap_or((self.last_name, change));
         session.last_number += 1;
         let number = session.last_number;
         let lowest_unanswered = session.unanswered.keys().next().copied().unwrap_or(number);
         let until_millis = time + self.rng.pick(&[2000, MAX_VALID_MILLIS, MAX_VALID_MILLIS]);
-        let identity = Identity::new(client, number, lowest_unanswered, until_millis);
+        let identity = WriteId::new(client, number, lowest_unanswered, until_millis);
         let write = Identified { identity, name, change };
-        session.unanswered.insert(number, write);
+        // Native clients can fail over, and the gateway cannot.
+        let retry = Retry::new(&Rpc::WriteOnce(identity, &[]), self.rng.coin());
+        session.unanswered.insert(number, Pending { write, retry, is_in_flight: true });
         self.sent.push(write);
         What::Identified(write)
     }
 
     /// Returns a copy of any earlier write.
     pub(super) fn late_duplicate(&mut self) -> Option<What> {
-        self.sent.get(self.rng.place(self.sent.len())).copied().map(What::Identified)
+        let write = *self.sent.get(self.rng.place(self.sent.len()))?;
+        let WriteId { client, number, .. } = write.identity;
+        // A client knows of every copy that may still arrive: it had no response to it.
+        if let Some(pending) = self.all.get_mut(&client)?.unanswered.get_mut(&number) {
+            pending.retry.after(Attempt::NoResponse);
+        }
+        Some(What::Identified(write))
     }
 
     /// Returns the next request of any session that lacks an answer.
     pub(super) fn repetition(&mut self) -> Option<What> {
-        let waiting: Vec<_> = self.all.values().filter(|it| !it.unanswered.is_empty()).collect();
-        Some(waiting.get(self.rng.place(waiting.len()))?.repeat(&mut self.rng))
+        let mut waiting: Vec<_> =
+            self.all.values_mut().filter(|it| !it.unanswered.is_empty()).collect();
+        let place = self.rng.place(waiting.len());
+        Some(waiting.get_mut(place)?.repeat(&mut self.rng))
     }
 
     pub(super) fn learn_time(&mut self, client: usize, time: Option<u64>) {
         self.all.entry(self.current[client]).or_default().time = time;
     }
 
-    /// Takes the store's answer about a write, unless the answer is lost.
-    pub(super) fn hear(&mut self, identity: &Identity, answer: &Result<AnyReply, Error>) {
-        if self.rng.chance(100) {
+    /// Takes a response about a write, unless it is lost.
+    pub(super) fn hear(&mut self, identity: &WriteId, answer: &Result<RpcReply, RpcError>) {
+        let is_temporary = answer.as_ref().is_err_and(RpcError::is_temporary);
+        if !is_temporary && self.rng.chance(100) {
             // The client goes on with a new session, and the old one is cut off.
             let current = self.current.iter_mut().find(|it| **it == identity.client);
             if let Some(current) = current.filter(|_| self.rng.coin()) {
@@ -100,20 +124,39 @@ impl Sessions {
             return;
         }
         let session = self.all.entry(identity.client).or_default();
-        let Some(write) = session.unanswered.remove(&identity.number) else { return };
-        let Ok(AnyReply::Outcome(outcome)) = answer else { return };
-        session.time = None;
-        if *outcome == WriteOutcome::NotApplied {
-            session.not_applied.push((write.name, write.change));
+        let Some(pending) = session.unanswered.get_mut(&identity.number) else { return };
+        pending.is_in_flight = false;
+        let write = pending.write;
+        match pending.retry.after(Attempt::Response(answer.as_ref())) {
+            Decision::Retry => return,
+            Decision::NewId => {
+                session.time = None;
+                session.not_applied.push((write.name, write.change));
+            }
+            // The caller has a promise that nothing was applied. No copy is left in the network.
+            Decision::Return if is_temporary => {
+                self.sent.retain(|sent| sent.identity != write.identity);
+                session.not_applied.push((write.name, write.change));
+            }
+            Decision::Unknown => session.time = None,
+            Decision::Return => {}
         }
+        session.unanswered.remove(&identity.number);
     }
 }
 
 impl Session {
-    /// Sends the oldest write without an answer again, or asks for its outcome.
-    fn repeat(&self, rng: &mut Rng) -> What {
-        let mut write = *self.unanswered.values().next().expect("the caller has checked");
+    /// Makes the next attempt for the oldest pending write.
+    fn repeat(&mut self, rng: &mut Rng) -> What {
+        let Pending { write, retry, is_in_flight } =
+            self.unanswered.values_mut().next().expect("the caller has checked");
+        if std::mem::replace(is_in_flight, true) {
+            retry.after(Attempt::NoResponse);
+        }
+        let mut write = *write;
         write.identity.lowest_unanswered = write.identity.number;
-        if rng.chance(400) { What::Outcome(write) } else { What::Identified(write) }
+        // A program may also request the outcome by itself.
+        let resolves = retry.is_resolving() || retry.is_in_doubt() && rng.chance(400);
+        if resolves { What::Outcome(write) } else { What::Identified(write) }
     }
 }

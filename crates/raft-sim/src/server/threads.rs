@@ -81,7 +81,7 @@ impl World {
             Effect::FreeLogRoom => self.ask_log(at, LogRequest::FreeRoom),
             Effect::Apply(work) => self.ask_applier(at, work)?,
             Effect::Fail(request_id, error) => {
-                let is_untold = matches!(error, kv_proto::Error::LeadershipLost)
+                let is_untold = matches!(error, kv_proto::RpcError::LeadershipLost)
                     && self.plan.has(DriverMutation::FailureUntold);
                 let is_stopping = self.process(at).is_some_and(|it| it.is_stopping);
                 if !(is_untold || is_stopping && self.plan.has(DriverMutation::StoppedUntold)) {
@@ -284,8 +284,8 @@ impl World {
         {
             self.ledger.note(at, entries, self.now, &mut self.tally)?;
             for (_, request_id) in std::mem::take(waiters) {
-                let reply = kv_proto::Reply::Put(kv_proto::PutReply { prev: None });
-                let result = Ok((kv_proto::Header::default(), reply.into()));
+                let reply = kv_proto::RpcReply::Put(kv_proto::PutReply { prev: None });
+                let result = Ok((kv_proto::Header::default(), reply));
                 self.answered(at, Reply { request_id, result })?;
             }
         }
@@ -422,9 +422,7 @@ impl World {
             | Query::Health(_)
             | Query::CaughtUp
             | Query::Trace(..)
-            | Query::Report(..)
-            | Query::Revision(_)
-            | Query::ConfirmRead(_) => {}
+            | Query::Inspect(..) => {}
         }
         Ok(())
     }
@@ -501,7 +499,7 @@ impl World {
 }
 
 /// Whether a read is still waited for.
-fn may_read(deadline: Deadline, now: Time) -> Result<(), kv_proto::Error> {
+fn may_read(deadline: Deadline, now: Time) -> Result<(), kv_proto::RpcError> {
     deadline.check(now).map_err(|why| read_error(&why))
 }
 

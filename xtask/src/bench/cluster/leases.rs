@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::{AnyCall, AnyReply, Call, LeaseCommand, LeaseId, LeaseReply};
+use kv_client::kv_proto::{LeaseCommand, LeaseId, LeaseReply, Rpc, RpcReply};
 use kv_client::{Connection, Deadline};
 
 use super::nodes::{Nodes, TIMEOUT};
@@ -74,13 +74,13 @@ fn ask(connection: &mut Connection, commands: &[LeaseCommand]) -> Result<Vec<Lea
     for command in commands {
         let mut bytes = Vec::new();
         command.encode(&mut bytes).context(failed)?;
-        connection.send_any(AnyCall::Call(Call::Write(&bytes)), &deadline).context(failed)?;
+        connection.queue(Rpc::Write(&bytes), &deadline).context(failed)?;
     }
     connection.flush(&deadline).context(failed)?;
     let receive = |_| {
-        let response = connection.receive_any(&deadline).context(failed)?;
+        let response = connection.next_response(&deadline).context(failed)?;
         match response.into_result().context(failed)? {
-            (_, AnyReply::Lease(reply)) => Ok(reply),
+            (_, RpcReply::Lease(reply)) => Ok(reply),
             (_, other) => Err(unexpected(&other)),
         }
     };

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::{AnyCall, AnyResponse, Revision, Watch, WatchReply};
+use kv_client::kv_proto::{Revision, Rpc, RpcReply, RpcResponse, Watch, WatchReply};
 use kv_client::{Connection, Deadline};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -61,10 +61,10 @@ fn watch(nodes: &Nodes, watch: Watch) -> Result<Connection, Failure> {
     let deadline = Deadline::after(TIMEOUT);
     let failed = || "cannot begin a watch".to_owned();
     let mut connection = Connection::open(&nodes.leader, &deadline).context(failed)?;
-    connection.send_any(AnyCall::Watch(watch), &deadline).context(failed)?;
+    connection.queue(Rpc::Watch(watch), &deadline).context(failed)?;
     connection.flush(&deadline).context(failed)?;
-    match connection.receive_any(&deadline).context(failed)? {
-        AnyResponse::Watch { reply: WatchReply::Created, .. } => Ok(connection),
+    match connection.next_response(&deadline).context(failed)? {
+        RpcResponse::Done { reply: RpcReply::Watch(WatchReply::Created), .. } => Ok(connection),
         other => Err(Failure::new(format!("a watch was refused: {other:?}"))),
     }
 }
@@ -75,10 +75,11 @@ fn delays(nodes: &Nodes, readers: &mut [Connection]) -> Result<Vec<Duration>, Fa
     for number in (0..HALF).cycle().take(ROUNDS * HALF) {
         let began = Instant::now();
         let put = put(nodes, number)?;
-        let answer = readers[number].receive_any(&Deadline::after(TIMEOUT));
+        let answer = readers[number].next_response(&Deadline::after(TIMEOUT));
         match answer.context(|| "a watcher got no event".into())? {
-            AnyResponse::Watch { reply: WatchReply::Events { events, .. }, .. }
-                if events.iter().map(|event| event.kv.mod_revision).eq([put]) => {}
+            RpcResponse::Done {
+                reply: RpcReply::Watch(WatchReply::Events { events, .. }), ..
+            } if events.iter().map(|event| event.kv.mod_revision).eq([put]) => {}
             other => return Err(Failure::new(format!("not the event of {put}: {other:?}"))),
         }
         delays.push(began.elapsed());

@@ -1,6 +1,6 @@
 //! Changes of the members, in etcd's order: a member is added before it starts.
 
-use kv_gateway::etcd::client::Failure;
+use crate::etcd::client::Failure;
 use kv_gateway::etcd::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,

@@ -1,6 +1,7 @@
 //! etcd's API, from its clients to real nodes. `cargo xtask etcd` has the tests that need etcd's
 //! own programs.
 
+pub(crate) mod client;
 mod failover;
 mod json;
 mod kv;
@@ -13,7 +14,7 @@ mod streams;
 mod transactions;
 mod watches;
 
-use kv_gateway::etcd::client::{Client, Failure};
+use crate::etcd::client::{Client, Failure};
 use kv_gateway::etcd::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use kv_proto::Setting;
 

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use kv_gateway::etcd::client::{Client, Failure};
+use crate::etcd::client::{Client, Failure};
 use kv_gateway::etcd::messages::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, LeaseGrantRequest,
     LeaseGrantResponse, LockRequest, LockResponse, ProclaimRequest, ProclaimResponse,

@@ -1,6 +1,6 @@
 //! Transactions.
 
-use kv_gateway::etcd::client::Failure;
+use crate::etcd::client::Failure;
 use kv_gateway::etcd::messages::{
     Compare, CompareResult, CompareTarget, CompareTargetUnion, DeleteRangeRequest,
     DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, RequestOpRequest,

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use kv_gateway::etcd::client::Stream;
+use crate::etcd::client::Stream;
 use kv_gateway::etcd::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, EventType,
     FilterType, PutRequest, PutResponse, WatchCancelRequest, WatchCreateRequest,

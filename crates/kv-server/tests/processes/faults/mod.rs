@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_client::{Error, Kv, Settled, Unanswered};
+use kv_client::{Error, Kv, Resolution, Unanswered};
 use kv_proto::{FrameReader, Outcome};
 
 use crate::node::{Cluster, send_signal, wait_for};
@@ -120,20 +120,20 @@ fn carry(caller: &TcpStream, node: &TcpStream, cut_off: &AtomicU64) -> io::Resul
 }
 
 /// Asks for the outcome of a write until the cluster answers.
-pub(crate) fn outcome(kv: &Kv, write: &Unanswered) -> Settled {
-    wait_for("the outcome of a write", || kv.outcome(write).ok())
+pub(crate) fn outcome(kv: &Kv, write: &Unanswered) -> Resolution {
+    wait_for("the outcome of a write", || kv.resolve(write).ok())
 }
 
 /// Makes a call. If it fails, returns its final outcome.
 pub(crate) fn call_or_settle<T>(
     kv: &Kv,
     call: impl FnOnce(&Kv) -> Result<T, Error>,
-) -> Result<T, Box<Settled>> {
+) -> Result<T, Box<Resolution>> {
     let (result, unanswered) = kv.track(call);
     let settle = |error: Error| match (error.outcome(), &*unanswered, error) {
         (Outcome::Unknown, [write], _) => outcome(kv, write),
-        (Outcome::NotApplied, [], Error::Server(error)) => Settled::Failed(error),
-        (Outcome::NotApplied, [], _) => Settled::NotApplied,
+        (Outcome::NotApplied, [], Error::Server(error)) => Resolution::Failed(error.into()),
+        (Outcome::NotApplied, [], _) => Resolution::NotApplied,
         other => panic!("{other:?}"),
     };
     result.map_err(settle).map_err(Box::new)

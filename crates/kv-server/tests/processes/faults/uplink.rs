@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kv_client::{Kv, Options};
 use kv_proto::limits::MAX_FRAME_BYTES;
-use kv_proto::{AnyResponse, Error, FrameReader, Reply, Response};
+use kv_proto::{FrameReader, RpcReply, RpcResponse};
 
 use super::NODES;
 use super::relay::{Relay, carry_both_ways, hold_while, next_frame, send_frame};
@@ -103,7 +103,7 @@ impl State {
             loop {
                 let body = next_frame(&mut frames, node);
                 hold_while(is_cut);
-                let mut answer = AnyResponse::decode(&body?).unwrap();
+                let mut answer = RpcResponse::decode(&body?).unwrap();
                 if self.loses(&answer) {
                     self.lost.fetch_add(1, SeqCst);
                     return Ok(());
@@ -116,12 +116,10 @@ impl State {
         })
     }
 
-    fn loses(&self, answer: &AnyResponse) -> bool {
+    fn loses(&self, answer: &RpcResponse) -> bool {
         let is_applied = match answer {
-            AnyResponse::Response(Response::Done { reply, .. }) => {
-                matches!(reply, Reply::Put(_) | Reply::Delete(_))
-            }
-            AnyResponse::Transaction { reply, .. } => reply.succeeded,
+            RpcResponse::Done { reply: RpcReply::Put(_) | RpcReply::Delete(_), .. } => true,
+            RpcResponse::Done { reply: RpcReply::Transaction(reply), .. } => reply.succeeded,
             _ => false,
         };
         is_applied
@@ -129,16 +127,18 @@ impl State {
                 .is_multiple_of(self.loss_interval.load(SeqCst))
     }
 
-    fn replace_addresses(&self, answer: &mut AnyResponse) {
+    fn replace_addresses(&self, answer: &mut RpcResponse) {
         let replace = |address: &mut Option<String>| {
             *address = address.as_ref().map(|node| self.addresses.wait()[node].clone());
         };
-        let AnyResponse::Response(answer) = answer else { return };
         match answer {
-            Response::Failed { error: Error::NotLeader { client_address, .. }, .. } => {
+            RpcResponse::Failed {
+                error: kv_proto::RpcError::NotLeader { client_address, .. },
+                ..
+            } => {
                 replace(client_address);
             }
-            Response::Done { reply: Reply::Status(status), .. } => {
+            RpcResponse::Done { reply: RpcReply::Status(status), .. } => {
                 status.members.iter_mut().for_each(|member| replace(&mut member.client_address));
             }
             _ => {}

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_client::{Answer, Error, Kv, Options, Settled};
+use kv_client::{Answer, Error, Kv, Options, Resolution};
 use kv_proto::{
-    AnyReply, Compact, Compare, Consistency, Delete, DeleteReply, EventKind, LeaseChange,
-    LeaseCommand, LeaseId, LeaseReply, Operation, OperationReply, Operator, Put, Range, Reply,
-    Revision, Target, Transaction, Watch,
+    Compact, Compare, Consistency, Delete, DeleteReply, EventKind, LeaseChange, LeaseCommand,
+    LeaseId, LeaseReply, Operation, OperationReply, Operator, Put, Range, Revision, RpcReply,
+    Target, Transaction, Watch,
 };
 
 use crate::faults::{
@@ -40,9 +40,9 @@ impl History {
         let began = self.start.elapsed();
         let Answer { header, reply } =
             match call_or_settle(kv, |kv| send(kv, &action)).map_err(|it| *it) {
-                Ok(answer) | Err(Settled::Applied(answer)) => answer,
-                Err(Settled::NotApplied) => return None,
-                Err(Settled::Failed(kv_proto::Error::Compacted { asked, compacted }))
+                Ok(answer) | Err(Resolution::Applied(answer)) => answer,
+                Err(Resolution::NotApplied) => return None,
+                Err(Resolution::Failed(kv_proto::RpcError::Compacted { asked, compacted }))
                     if asked < compacted =>
                 {
                     return None;
@@ -50,11 +50,11 @@ impl History {
                 Err(other) => panic!("{action:?}: {other:?}"),
             };
         let reply = match reply {
-            AnyReply::Reply(Reply::Put(put)) => OperationReply::Put(put),
-            AnyReply::Reply(Reply::Delete(delete)) => OperationReply::Delete(delete),
-            AnyReply::Reply(Reply::Range(range)) => OperationReply::Range(range),
-            AnyReply::Transaction(transaction) => OperationReply::Transaction(transaction),
-            AnyReply::Lease(LeaseReply::Revoked { deleted }) => {
+            RpcReply::Put(put) => OperationReply::Put(put),
+            RpcReply::Delete(delete) => OperationReply::Delete(delete),
+            RpcReply::Range(range) => OperationReply::Range(range),
+            RpcReply::Transaction(transaction) => OperationReply::Transaction(transaction),
+            RpcReply::Lease(LeaseReply::Revoked { deleted }) => {
                 OperationReply::Delete(DeleteReply { deleted, prev: Vec::new() })
             }
             other => panic!("{action:?}: {other:?}"),
@@ -137,19 +137,19 @@ fn draw(lease: LeaseId, seen: Revision) -> Action {
     })
 }
 
-fn send(kv: &Kv, action: &Action) -> Result<Answer<AnyReply>, Error> {
-    fn any<T, R: Into<AnyReply>>(answer: Answer<T>, kind: fn(T) -> R) -> Answer<AnyReply> {
+fn send(kv: &Kv, action: &Action) -> Result<Answer<RpcReply>, Error> {
+    fn any<T, R: Into<RpcReply>>(answer: Answer<T>, kind: fn(T) -> R) -> Answer<RpcReply> {
         Answer { header: answer.header, reply: kind(answer.reply).into() }
     }
     Ok(match action {
         Action::Revoke(id) => {
-            any(kv.change_leases(&LeaseCommand::Revoke { id: *id })?, AnyReply::Lease)
+            any(kv.change_leases(&LeaseCommand::Revoke { id: *id })?, RpcReply::Lease)
         }
         Action::Operation(operation) => match operation {
-            Operation::Put(put) => any(kv.put_with(*put)?, Reply::Put),
-            Operation::Delete(delete) => any(kv.delete_with(*delete)?, Reply::Delete),
-            Operation::Range(query) => any(kv.range(&query.range)?, Reply::Range),
-            Operation::Transaction(it) => any(kv.transaction(it)?, AnyReply::Transaction),
+            Operation::Put(put) => any(kv.put_with(*put)?, RpcReply::Put),
+            Operation::Delete(delete) => any(kv.delete_with(*delete)?, RpcReply::Delete),
+            Operation::Range(query) => any(kv.range(&query.range)?, RpcReply::Range),
+            Operation::Transaction(it) => any(kv.transaction(it)?, RpcReply::Transaction),
             other => panic!("no client draws {other:?}"),
         },
     })

@@ -1,7 +1,7 @@
 //! Writes that can be repeated. [`crate::repeats`] has the client library's part.
 
-use kv_proto::identity::MAX_UNANSWERED;
-use kv_proto::{AnyCall, AnyReply, Call, Command, Error, Identity, Put, Write, WriteOutcome};
+use kv_proto::write_id::MAX_UNANSWERED;
+use kv_proto::{Command, Error, Put, Rpc, RpcReply, Write, WriteId, WriteOutcome};
 
 use super::{Answer, HOUR_MILLIS, Servers, assert_refused, check, encoded};
 use crate::node::wait_for;
@@ -24,19 +24,19 @@ fn swap(key: &str) -> Vec<u8> {
     encoded(&Write::Command(Command::Put(Put { prev: true, ..Put::new(key.as_bytes(), b"") })))
 }
 
-fn numbered(mut identity: Identity, number: u64, lowest_unanswered: u64) -> Identity {
+fn numbered(mut identity: WriteId, number: u64, lowest_unanswered: u64) -> WriteId {
     (identity.number, identity.lowest_unanswered) = (number, lowest_unanswered);
     identity
 }
 
-fn send(servers: &Servers, identity: Identity, key: &str) -> Answer {
-    servers.ask(&AnyCall::Write(identity, &swap(key)))
+fn send(servers: &Servers, identity: WriteId, key: &str) -> Answer {
+    servers.ask(&Rpc::WriteOnce(identity, &swap(key)))
 }
 
 /// Asks for the outcome and sends a copy. Both have the same answer, and change nothing.
-fn again(servers: &Servers, identity: Identity, key: &str) -> Answer {
+fn again(servers: &Servers, identity: WriteId, key: &str) -> Answer {
     let before = servers.revision();
-    let outcome = servers.ask(&AnyCall::Outcome(identity));
+    let outcome = servers.ask(&Rpc::Outcome(identity));
     assert_eq!(send(servers, identity, key), outcome);
     assert_eq!(servers.revision(), before);
     outcome
@@ -44,7 +44,7 @@ fn again(servers: &Servers, identity: Identity, key: &str) -> Answer {
 
 #[track_caller]
 fn assert_outcome(answer: Answer, outcome: WriteOutcome) {
-    assert_eq!(answer.unwrap().1, AnyReply::Outcome(outcome));
+    assert_eq!(answer.unwrap().1, RpcReply::Outcome(outcome));
 }
 
 fn an_identity_reaches_only_so_far(servers: &mut Servers) {
@@ -68,7 +68,7 @@ fn a_copy_gets_the_first_answer_also_from_the_next_leader(servers: &mut Servers)
 fn a_copy_gets_the_first_error(servers: &mut Servers) {
     let touch =
         encoded(&Write::Command(Command::Put(Put { value: None, ..Put::new(b"new", b"") })));
-    let write = AnyCall::Write(servers.identity(), &touch);
+    let write = Rpc::WriteOnce(servers.identity(), &touch);
     assert_eq!(servers.ask(&write), Err(Error::KeyNotFound));
     servers.put("new", "");
     assert_eq!(servers.ask(&write), Err(Error::KeyNotFound));
@@ -78,7 +78,7 @@ fn large_pairs_are_not_kept(servers: &mut Servers) {
     servers.put("key", &"v".repeat(4000));
     let identity = servers.identity();
     let (revision, _) = send(servers, identity, "key").unwrap();
-    let outcome = AnyReply::Outcome(WriteOutcome::WithoutPairs { succeeded: true, deleted: 0 });
+    let outcome = RpcReply::Outcome(WriteOutcome::WithoutPairs { succeeded: true, deleted: 0 });
     assert_eq!(again(servers, identity, "key"), Ok((revision, outcome)));
 }
 
@@ -102,7 +102,7 @@ fn after_its_until_a_write_is_known_but_never_applied(servers: &mut Servers) {
     let (applied, answer) = wait_for("a write in time", || {
         let brief = servers.identity_until(servers.cluster.store_time() + 500);
         let answer = send(servers, brief, "key").unwrap();
-        matches!(answer.1, AnyReply::Reply(_)).then_some((brief, answer))
+        matches!(answer.1, RpcReply::Put(_)).then_some((brief, answer))
     });
     let until_millis = applied.until_millis;
     // The end of this lease makes the clock tick.
@@ -116,7 +116,7 @@ fn after_its_until_a_write_is_known_but_never_applied(servers: &mut Servers) {
 
 fn each_copy_without_an_identity_is_applied(servers: &mut Servers) {
     let bytes = swap("key");
-    let write = AnyCall::Call(Call::Write(&bytes));
+    let write = Rpc::Write(&bytes);
     let [first, second] = [(); 2].map(|()| servers.ask(&write).unwrap().0);
     assert!(first < second);
 }

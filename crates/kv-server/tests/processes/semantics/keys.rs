@@ -2,8 +2,8 @@
 
 use kv_client::{Connection, Deadline};
 use kv_proto::{
-    AnyCall, AnyReply, Call, Command, Consistency, Direction, Error, Filters, LeaseChange, LeaseId,
-    Put, PutReply, Query, Range, RangeOptions, RangeReply, Reply, Revision, Setting, SortBy, Write,
+    Command, Consistency, Direction, Error, Filters, LeaseChange, LeaseId, Put, PutReply, Query,
+    Range, RangeOptions, RangeReply, Revision, Rpc, RpcReply, Setting, SortBy, Write,
 };
 
 use super::{HOUR_MILLIS, Servers, assert_refused, check, encoded, leased};
@@ -87,7 +87,7 @@ fn every_node_serves_every_consistency(servers: &mut Servers) {
     // A stale read needs no other node.
     servers.cluster.kill(2);
     servers.cluster.kill(3);
-    let stale = AnyCall::Call(Call::Range(all_with(|it| it.consistency = Consistency::Stale)));
+    let stale = Rpc::Range(all_with(|it| it.consistency = Consistency::Stale));
     assert!(matches!(servers.try_at(1, &stale), Some(Ok(_))));
     servers.cluster.restart(2);
     servers.cluster.restart(3);
@@ -139,7 +139,7 @@ fn a_put_returns_the_previous_pair_or_changes_nothing(servers: &mut Servers) {
         (servers.put("key", "old"), servers.get("key"), LeaseId::new(404));
     assert_eq!(servers.put_with(leased(b"key", lease)), Err(Error::LeaseNotFound { lease }));
     let answer = servers.put_with(Put { prev: true, ..Put::new(b"key", b"new") });
-    assert_eq!(answer, Ok((revision.next(), Reply::Put(PutReply { prev }).into())));
+    assert_eq!(answer, Ok((revision.next(), RpcReply::Put(PutReply { prev }).into())));
 }
 
 fn sizes_are_limited_as_the_handshake_says(servers: &mut Servers) {
@@ -155,10 +155,7 @@ fn sizes_are_limited_as_the_handshake_says(servers: &mut Servers) {
     let largest = limits.max_value_bytes as usize;
     put(1, largest + 1).unwrap();
     let plain = encoded(&Write::Command(Command::Put(Put::new(b"z", &vec![0; largest + 1]))));
-    assert_refused(
-        servers.ask(&AnyCall::Call(Call::Write(&plain))),
-        &format!("limit of {largest}"),
-    );
+    assert_refused(servers.ask(&Rpc::Write(&plain)), &format!("limit of {largest}"));
 }
 
 fn the_leader_compacts_old_revisions_on_every_node(servers: &mut Servers) {
@@ -181,8 +178,8 @@ fn filters_choose_pairs_by_their_revisions(servers: &mut Servers) {
     let chosen = |choose: &dyn Fn(&mut Filters)| {
         let mut query = Query::from(Range::prefix(b"filter/"));
         choose(&mut query.filters);
-        let (_, reply) = servers.ask(&AnyCall::Query(Box::new(query))).unwrap();
-        let AnyReply::Reply(Reply::Range(range)) = reply else { panic!("{reply:?}") };
+        let (_, reply) = servers.ask(&Rpc::Query(Box::new(query))).unwrap();
+        let RpcReply::Range(range) = reply else { panic!("{reply:?}") };
         range.kvs.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>()
     };
     assert_eq!(chosen(&|it| it.min_mod_revision = Some(third)), [third]);

@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    AnyCall, AnyReply, AnyRequest, AnyResponse, Call, Error, LeaseCommand, LeaseId, LeaseQuery,
-    LeaseReply, Revision, Transaction, Watch, Write,
+    Error, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Revision, Rpc, RpcReply, RpcRequest,
+    RpcResponse, Transaction, Watch, Write,
 };
 
 use super::watches::Watching;
@@ -29,15 +29,15 @@ fn rules_of_time_and_leases() {
 
 fn change(servers: &Servers, command: LeaseCommand) -> LeaseReply {
     match servers.write(&Write::Lease(command)) {
-        Ok((_, AnyReply::Lease(reply))) => reply,
+        Ok((_, RpcReply::Lease(reply))) => reply,
         other => panic!("{other:?}"),
     }
 }
 
 fn remaining_millis(servers: &Servers, id: LeaseId) -> Option<u64> {
-    match servers.ask(&AnyCall::Lease(LeaseQuery::TimeToLive { id, keys: false })).unwrap().1 {
-        AnyReply::Lease(LeaseReply::Remaining { remaining_millis, .. }) => Some(remaining_millis),
-        AnyReply::Lease(LeaseReply::Unknown) => None,
+    match servers.ask(&Rpc::Lease(LeaseQuery::TimeToLive { id, keys: false })).unwrap().1 {
+        RpcReply::Lease(LeaseReply::Remaining { remaining_millis, .. }) => Some(remaining_millis),
+        RpcReply::Lease(LeaseReply::Unknown) => None,
         other => panic!("{other:?}"),
     }
 }
@@ -104,7 +104,7 @@ fn renewals_of_one_moment_share_an_entry(servers: &mut Servers) {
     let mut frames = Vec::new();
     for id in 0..RENEWALS {
         let renew = encoded(&Write::Lease(LeaseCommand::Renew { ids: vec![lease(id).0] }));
-        AnyRequest::new(id, 30_000, AnyCall::Call(Call::Write(&renew))).write(&mut frames).unwrap();
+        RpcRequest::new(id, 30_000, Rpc::Write(&renew)).write(&mut frames).unwrap();
     }
     let entries = wait_for("a leader that stays", || {
         let leader = servers.cluster.leader();
@@ -112,9 +112,9 @@ fn renewals_of_one_moment_share_an_entry(servers: &mut Servers) {
         let mut connection = Stranger::greeted(&servers.cluster.client_address(leader));
         connection.say(&frames);
         for _ in 0..RENEWALS {
-            let answer = AnyResponse::decode(&connection.hear()?).unwrap();
+            let answer = RpcResponse::decode(&connection.hear()?).unwrap();
             let renewed = LeaseReply::Renewed { ttl_millis: vec![lease(answer.id().unwrap()).1] };
-            assert_eq!(answer.into_result().ok()?.1, AnyReply::Lease(renewed));
+            assert_eq!(answer.into_result().ok()?.1, RpcReply::Lease(renewed));
         }
         Some(servers.cluster.applied(leader)?.0 - before)
     });

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kv_proto::{
-    AnyCall, AnyReply, AnyRequest, AnyResponse, Command, Error, LeaseCommand, LeaseReply, Put,
-    Transaction, Write,
+    Command, LeaseCommand, LeaseReply, Put, Rpc, RpcReply, RpcRequest, RpcResponse, Transaction,
+    Write,
 };
 
 use super::{HOUR_MILLIS, Servers, check, encoded, leased};
@@ -48,23 +48,23 @@ fn outcomes_without_room_refuse_new_identities_but_no_renewal(servers: &mut Serv
     let swap =
         encoded(&Write::Command(Command::Put(Put { prev: true, ..Put::new(b"key", &[0; 1900]) })));
     let first = servers.identity();
-    let answer = servers.ask(&AnyCall::Write(first, &swap));
+    let answer = servers.ask(&Rpc::WriteOnce(first, &swap));
     let is_refused = |_| {
         let mut leader =
             Stranger::greeted(&servers.cluster.client_address(servers.cluster.leader()));
         let mut frames = Vec::new();
         for id in 0..100 {
-            let write = AnyCall::Write(servers.identity_until(first.until_millis), &swap);
-            AnyRequest::new(id, 30_000, write).write(&mut frames).unwrap();
+            let write = Rpc::WriteOnce(servers.identity_until(first.until_millis), &swap);
+            RpcRequest::new(id, 30_000, write).write(&mut frames).unwrap();
         }
         leader.say(&frames);
         let answers =
-            (0..100).map(|_| AnyResponse::decode(&leader.hear().unwrap()).unwrap().into_result());
-        answers.filter(|answer| *answer == Err(Error::Busy)).count() == 100
+            (0..100).map(|_| RpcResponse::decode(&leader.hear().unwrap()).unwrap().into_result());
+        answers.filter(|answer| *answer == Err(kv_proto::RpcError::Busy)).count() == 100
     };
     assert!((0..500).any(is_refused), "there is no limit");
-    assert_eq!(servers.ask(&AnyCall::Write(first, &swap)), answer);
+    assert_eq!(servers.ask(&Rpc::WriteOnce(first, &swap)), answer);
     let (_, renewed) =
         servers.write(&Write::Lease(LeaseCommand::Renew { ids: vec![lease] })).unwrap();
-    assert_eq!(renewed, AnyReply::Lease(LeaseReply::Renewed { ttl_millis: vec![HOUR_MILLIS] }));
+    assert_eq!(renewed, RpcReply::Lease(LeaseReply::Renewed { ttl_millis: vec![HOUR_MILLIS] }));
 }

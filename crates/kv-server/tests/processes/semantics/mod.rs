@@ -13,11 +13,10 @@ mod watches;
 use std::cell::Cell;
 use std::fmt::Debug;
 
-use kv_proto::identity::MAX_VALID_MILLIS;
+use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    AnyCall, AnyReply, Call, Command, Compact, Delete, Error, Identity, KeyValue, LeaseChange,
-    LeaseCommand, LeaseId, LeaseReply, Put, Range, RangeReply, Reply, Revision, Transaction,
-    TransactionReply, Write,
+    Command, Compact, Delete, Error, KeyValue, LeaseChange, LeaseCommand, LeaseId, LeaseReply, Put,
+    Range, RangeReply, Revision, Rpc, RpcReply, Transaction, TransactionReply, Write, WriteId,
 };
 
 use crate::node::{Cluster, wait_for};
@@ -27,7 +26,7 @@ use crate::stranger::Stranger;
 const HOUR_MILLIS: u64 = 3_600_000;
 
 /// A reply with the revision of its header.
-type Answer<T = AnyReply> = Result<(Revision, T), Error>;
+type Answer<T = RpcReply> = Result<(Revision, T), Error>;
 
 struct Servers {
     cluster: Cluster,
@@ -49,14 +48,14 @@ fn check(rules: &[fn(&mut Servers)]) {
 
 impl Servers {
     /// Returns the answer of one node, unless another attempt may get a better one.
-    fn try_at(&self, id: usize, call: &AnyCall<'_>) -> Option<Answer> {
+    fn try_at(&self, id: usize, call: &Rpc<'_>) -> Option<Answer> {
         match Stranger::ask(&self.cluster.client_address(id), call.clone()) {
             Err(error) if error.is_temporary() || error.is_level_missing() => None,
             answer => Some(answer.map(|(header, reply)| (header.revision, reply))),
         }
     }
 
-    fn ask(&self, call: &AnyCall<'_>) -> Answer {
+    fn ask(&self, call: &Rpc<'_>) -> Answer {
         wait_for("an answer", || {
             self.try_at(self.node.get(), call).or_else(|| {
                 self.node.set(self.node.get() % 3 + 1);
@@ -66,20 +65,20 @@ impl Servers {
     }
 
     /// Returns the identity of the first write of a new client.
-    fn identity(&self) -> Identity {
+    fn identity(&self) -> WriteId {
         self.identity_until(self.cluster.store_time() + MAX_VALID_MILLIS)
     }
 
-    fn identity_until(&self, until_millis: u64) -> Identity {
+    fn identity_until(&self, until_millis: u64) -> WriteId {
         self.clients.set(self.clients.get() + 1);
-        Identity::new(self.clients.get(), 1, 1, until_millis)
+        WriteId::new(self.clients.get(), 1, 1, until_millis)
     }
 
     fn write(&self, write: &Write<'_>) -> Answer {
-        if write.can_have_identity() {
-            return self.ask(&AnyCall::Write(self.identity(), &encoded(write)));
+        if write.can_have_id() {
+            return self.ask(&Rpc::WriteOnce(self.identity(), &encoded(write)));
         }
-        self.ask(&AnyCall::Call(Call::Write(&encoded(write))))
+        self.ask(&Rpc::Write(&encoded(write)))
     }
 
     fn put_with(&self, put: Put<'_>) -> Answer {
@@ -107,26 +106,26 @@ impl Servers {
 
     fn transaction(&self, transaction: Transaction<'_>) -> Answer<TransactionReply> {
         match self.write(&Write::Transaction(transaction))? {
-            (revision, AnyReply::Transaction(reply)) => Ok((revision, reply)),
+            (revision, RpcReply::Transaction(reply)) => Ok((revision, reply)),
             other => panic!("{other:?}"),
         }
     }
 
     fn grant(&self, ttl_millis: u64) -> LeaseId {
         match self.write(&Write::Lease(LeaseCommand::Grant { id: None, ttl_millis })) {
-            Ok((_, AnyReply::Lease(LeaseReply::Granted { id, .. }))) => id,
+            Ok((_, RpcReply::Lease(LeaseReply::Granted { id, .. }))) => id,
             other => panic!("{other:?}"),
         }
     }
 
     /// Reads at every node, and returns their common answer.
     fn range(&self, range: Range) -> Answer<RangeReply> {
-        let call = AnyCall::Call(Call::Range(range));
+        let call = Rpc::Range(range);
         let [first, others @ ..] =
             [1, 2, 3].map(|id| wait_for("a read", || self.try_at(id, &call)));
         assert!(others.iter().all(|other| *other == first), "{first:?}, but {others:?}");
         match first? {
-            (revision, AnyReply::Reply(Reply::Range(reply))) => Ok((revision, reply)),
+            (revision, RpcReply::Range(reply)) => Ok((revision, reply)),
             other => panic!("{other:?}"),
         }
     }

@@ -80,7 +80,10 @@ fn a_comparison_over_a_range_must_hold_for_each_key(servers: &mut Servers) {
 
 fn a_branch_changes_a_key_once(servers: &mut Servers) {
     for second in [put("key"), delete("key"), Transaction::new([], [put("key")]).into()] {
-        assert_refused(servers.transaction(Transaction::new([], [put("key"), second])), "twice");
+        assert_refused(
+            servers.transaction(Transaction::new([], [put("key"), second])),
+            "duplicate key",
+        );
     }
     let allowed = Transaction::new([], [delete("key"), delete("key")]).or_else([put("key")]);
     servers.transaction(allowed).unwrap();
@@ -102,7 +105,7 @@ fn branches_and_nesting_are_limited(servers: &mut Servers) {
         })
     };
     servers.transaction(deep(MAX_DEPTH)).unwrap();
-    assert_refused(servers.transaction(deep(MAX_DEPTH + 1)), "inside each other");
+    assert_refused(servers.transaction(deep(MAX_DEPTH + 1)), "nesting depth");
 }
 
 fn a_transaction_without_a_change_makes_no_revision(servers: &mut Servers) {

@@ -1,8 +1,8 @@
 //! Single watches. [`crate::watches`] has those that stall, and those that resume elsewhere.
 
 use kv_proto::{
-    AnyCall, AnyRequest, AnyResponse, Delete, Event, EventKind, Import, ImportedChange,
-    ImportedPut, LeaseCommand, Put, Revision, Transaction, Watch, WatchEnd, WatchReply, Write,
+    Delete, Event, EventKind, Import, ImportedChange, ImportedPut, LeaseCommand, Put, Revision,
+    Rpc, RpcReply, RpcRequest, RpcResponse, Transaction, Watch, WatchEnd, WatchReply, Write,
 };
 
 use super::{HOUR_MILLIS, Servers, check, leased};
@@ -32,7 +32,7 @@ fn no_watch_overlaps_an_import() {
         };
         let assert_ended = |reply| {
             let WatchReply::Ended(WatchEnd::Failed(why)) = reply else { panic!("{reply:?}") };
-            assert!(why.to_string().contains("watch when that has ended"), "{why}");
+            assert_eq!(kv_proto::RpcError::from(why), kv_proto::RpcError::Importing);
         };
         let mut before = Watching::start(servers, Watch::key("second"));
         servers.write(&Write::Import(import(0, b"first"))).unwrap();
@@ -60,19 +60,21 @@ impl Watching {
         servers.revision();
         let follower = servers.cluster.client_address(servers.cluster.leader() % 3 + 1);
         let mut watching = Self(Stranger::greeted(&follower));
-        watching.send(AnyCall::Watch(watch));
+        watching.send(Rpc::Watch(watch));
         watching
     }
 
-    fn send(&mut self, call: AnyCall<'_>) {
+    fn send(&mut self, call: Rpc<'_>) {
         let mut frame = Vec::new();
-        AnyRequest::new(1, 30_000, call).write(&mut frame).unwrap();
+        RpcRequest::new(1, 30_000, call).write(&mut frame).unwrap();
         self.0.say(&frame);
     }
 
     pub(super) fn next(&mut self) -> (Revision, WatchReply) {
-        match AnyResponse::decode(&self.0.hear().expect("an answer")).unwrap() {
-            AnyResponse::Watch { header, reply, .. } => (header.revision, reply),
+        match RpcResponse::decode(&self.0.hear().expect("an answer")).unwrap() {
+            RpcResponse::Done { header, reply: RpcReply::Watch(reply), .. } => {
+                (header.revision, reply)
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -132,7 +134,7 @@ fn a_deletion_has_its_previous_pair_until_that_is_compacted(servers: &mut Server
 fn progress_comes_after_all_events_up_to_it(servers: &mut Servers) {
     let [changed, current] = ["key", "other"].map(|key| servers.put(key, ""));
     let mut watching = Watching::start(servers, Watch::key("key").from_revision(changed));
-    watching.send(AnyCall::WatchProgress);
+    watching.send(Rpc::WatchProgress);
     assert_eq!(watching.expect(&["key"]), changed);
     assert_eq!(watching.next(), (current, WatchReply::Progress));
 }

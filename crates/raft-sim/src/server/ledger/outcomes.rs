@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_proto::{AnyReply, Identity, WriteOutcome};
+use kv_proto::{RpcReply, WriteId, WriteOutcome};
 use kv_store::Applied;
 
 use crate::server::Tally;
@@ -41,16 +41,16 @@ impl Outcomes {
     ) -> Checked {
         let (What::Identified(write) | What::Outcome(write)) = what else { return Ok(()) };
         let Identified { identity, name, .. } = write;
-        let Identity { client, number, lowest_unanswered, until_millis, .. } = identity;
+        let WriteId { client, number, lowest_unanswered, until_millis, .. } = identity;
         let confirmed = self.confirmed.entry(client).or_default();
         *confirmed = lowest_unanswered.max(*confirmed);
         let first = self.first.get(&(client, number)).cloned();
         let detail = || format!("{what:?} at {clock} ms gets {answer:?}, and first got {first:?}");
-        let not_applied = Ok(AnyReply::Outcome(WriteOutcome::NotApplied));
+        let not_applied = Ok(RpcReply::Outcome(WriteOutcome::NotApplied));
         let was_applied = first.as_ref().is_some_and(|first| first.result != not_applied);
         let is_late = clock > until_millis;
         match (&answer.result, &first) {
-            (Ok(AnyReply::Outcome(WriteOutcome::Forgotten)), _) => {
+            (Ok(RpcReply::Outcome(WriteOutcome::Forgotten)), _) => {
                 let is_confirmed = number < *confirmed;
                 if was_applied && !is_confirmed {
                     tally.reach("applied writes repeated after ten minutes");
@@ -58,7 +58,7 @@ impl Outcomes {
                 let may = is_confirmed || clock >= until_millis + KEPT_MILLIS;
                 check(may, "an outcome is kept until its client has it, or it is old", detail)?;
             }
-            (Ok(AnyReply::Outcome(WriteOutcome::NotApplied)), _) => {
+            (Ok(RpcReply::Outcome(WriteOutcome::NotApplied)), _) => {
                 tally.reach(if is_late { "writes too late" } else { "writes settled unapplied" });
                 check(!was_applied, "\"not applied\" is never said of an applied write", detail)?;
                 self.first.insert((client, number), answer.clone());
@@ -70,7 +70,7 @@ impl Outcomes {
                     "applied writes repeated in time"
                 });
                 check(was_applied, "\"not applied\" is final", detail)?;
-                let is_short = matches!(result, Ok(AnyReply::Outcome(_))) && first.result.is_ok();
+                let is_short = matches!(result, Ok(RpcReply::Outcome(_))) && first.result.is_ok();
                 // The answer of a write that failed has no revision.
                 let is_same = (is_short || *result == first.result)
                     && (result.is_err() || answer.revision == first.revision);

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_proto::{AnyReply, Reply, Transaction};
+use kv_proto::{RpcReply, Transaction};
 use kv_server::testing::{Call, Query};
 use kv_store::{Applied, Store};
 use raft_core::Command;
@@ -92,11 +92,12 @@ impl Requests {
 
 fn read(copy: &Store, query: &Query) -> Applied {
     let result = match query {
-        Query::Range(query) => copy.range(&query.range).map(|it| Reply::Range(it).into()),
+        Query::Range(query) => copy.range(&query.range).map(|it| RpcReply::Range(it)),
         Query::Transaction(bytes) => Transaction::decode(bytes)
+            .map_err(Into::into)
             .and_then(|transaction| copy.read_transaction(&transaction))
-            .map(AnyReply::Transaction),
-        Query::Lease(query, _) => Ok(AnyReply::Lease(copy.find_lease(query, 0))),
+            .map(RpcReply::Transaction),
+        Query::Lease(query, _) => Ok(RpcReply::Lease(copy.find_lease(query, 0))),
         other => unreachable!("no simulated client asks for {other:?}"),
     };
     Applied { revision: copy.revision(), result }

@@ -1,5 +1,4 @@
-//! [`Client`]: a blocking client of this API, for tests and measurements. It has one connection,
-//! and repeats nothing.
+//! [`Client`]: a blocking client of etcd's gRPC API. It has one connection, and never retries.
 
 use std::fmt;
 use std::io;
@@ -10,18 +9,16 @@ use h2::{RecvStream, SendStream};
 use hyper::header::HeaderMap;
 use hyper::{Request, Response};
 use prost::Message;
-use prost::bytes::Bytes;
+use prost::bytes::{Buf, Bytes, BytesMut};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
-
-use super::grpc::{Arrived, encode};
 
 /// How much may arrive before it is read.
 const WINDOW_BYTES: u32 = 16 << 20;
 
 /// A client with one connection.
 #[derive(Debug)]
-pub struct Client {
+pub(crate) struct Client {
     runtime: Runtime,
     requests: SendRequest<Bytes>,
     address: String,
@@ -29,11 +26,11 @@ pub struct Client {
 
 /// The status of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The code of gRPC.
-    pub code: u16,
+    pub(crate) code: u16,
     /// The text, as it is on the wire.
-    pub message: String,
+    pub(crate) message: String,
 }
 
 impl fmt::Display for Failure {
@@ -46,11 +43,7 @@ impl std::error::Error for Failure {}
 
 impl Client {
     /// Connects to `HOST:PORT`.
-    ///
-    /// # Errors
-    ///
-    /// If nothing answers there with HTTP/2.
-    pub fn connect(address: &str) -> io::Result<Self> {
+    pub(crate) fn connect(address: &str) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let connected = async {
             let stream = TcpStream::connect(address).await?;
@@ -69,11 +62,7 @@ impl Client {
     }
 
     /// Calls a method with one request and one answer: `/etcdserverpb.KV/Put`.
-    ///
-    /// # Errors
-    ///
-    /// The status, or code 14 if the connection breaks.
-    pub fn call<A: Message + Default>(
+    pub(crate) fn call<A: Message + Default>(
         &mut self,
         method: &str,
         request: &impl Message,
@@ -91,11 +80,7 @@ impl Client {
     }
 
     /// Opens a stream of requests and answers, with additional headers.
-    ///
-    /// # Errors
-    ///
-    /// As [`call`](Self::call).
-    pub fn open(
+    pub(crate) fn open(
         &mut self,
         method: &str,
         headers: &[(&'static str, &str)],
@@ -104,11 +89,11 @@ impl Client {
     }
 
     /// Opens several streams. The connection is read only while one of them waits for an answer.
-    ///
-    /// # Errors
-    ///
-    /// As [`call`](Self::call).
-    pub fn open_many(&mut self, method: &str, count: usize) -> Result<Vec<Stream<'_>>, Failure> {
+    pub(crate) fn open_many(
+        &mut self,
+        method: &str,
+        count: usize,
+    ) -> Result<Vec<Stream<'_>>, Failure> {
         (0..count).map(|_| self.begin(method, &[])).collect()
     }
 
@@ -126,18 +111,18 @@ impl Client {
             runtime: &self.runtime,
             sender,
             answers: Answers::Awaited(response),
-            arrived: Arrived::default(),
+            arrived: BytesMut::new(),
         })
     }
 }
 
 /// A stream of requests and answers. It is reset when this is dropped.
 #[derive(Debug)]
-pub struct Stream<'c> {
+pub(crate) struct Stream<'c> {
     runtime: &'c Runtime,
     sender: SendStream<Bytes>,
     answers: Answers,
-    arrived: Arrived,
+    arrived: BytesMut,
 }
 
 #[derive(Debug)]
@@ -148,33 +133,25 @@ enum Answers {
 
 impl Stream<'_> {
     /// Sends a request.
-    pub fn send(&mut self, request: &impl Message) {
+    pub(crate) fn send(&mut self, request: &impl Message) {
         // If the server has ended the stream, its status says why.
         let _ = self.sender.send_data(encode(request), false);
     }
 
     /// Tells the server that there are no more requests.
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         let _ = self.sender.send_data(Bytes::new(), true);
     }
 
     /// Waits for the next answer. Returns `None` if the server has ended the stream in order.
-    ///
-    /// # Errors
-    ///
-    /// The status, or code 14 if the connection breaks.
-    pub fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
+    pub(crate) fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
         let message = self.runtime.block_on(next(&mut self.answers, &mut self.arrived))?;
         message.map(|message| A::decode(message).map_err(broken)).transpose()
     }
 
     /// As [`receive`](Self::receive), but gives up after some time. `None` means that nothing has
     /// come.
-    ///
-    /// # Errors
-    ///
-    /// As [`receive`](Self::receive).
-    pub fn receive_within<A: Message + Default>(
+    pub(crate) fn receive_within<A: Message + Default>(
         &mut self,
         time: Duration,
     ) -> Option<Result<Option<A>, Failure>> {
@@ -187,7 +164,7 @@ impl Stream<'_> {
     }
 }
 
-async fn next(answers: &mut Answers, arrived: &mut Arrived) -> Result<Option<Bytes>, Failure> {
+async fn next(answers: &mut Answers, arrived: &mut BytesMut) -> Result<Option<Bytes>, Failure> {
     if let Answers::Awaited(response) = answers {
         let (head, body) = response.await.map(Response::into_parts).map_err(broken)?;
         if head.headers.contains_key("grpc-status") {
@@ -197,9 +174,10 @@ async fn next(answers: &mut Answers, arrived: &mut Arrived) -> Result<Option<Byt
     }
     let Answers::Begun(body) = answers else { return Ok(None) };
     loop {
-        let message = arrived.take(usize::MAX).map_err(|status| broken(status.message))?;
-        if message.is_some() {
-            return Ok(message);
+        // A message follows a compression flag and its length.
+        let length = arrived.get(1..5).map(|mut length| length.get_u32() as usize);
+        if let Some(length) = length.filter(|length| arrived.len() >= 5 + length) {
+            return Ok(Some(arrived.split_to(5 + length).split_off(5).freeze()));
         }
         let Some(data) = body.data().await else {
             let trailers = body.trailers().await.map_err(broken)?;
@@ -207,7 +185,7 @@ async fn next(answers: &mut Answers, arrived: &mut Arrived) -> Result<Option<Byt
         };
         let data = data.map_err(broken)?;
         body.flow_control().release_capacity(data.len()).map_err(broken)?;
-        arrived.push(data);
+        arrived.extend_from_slice(&data);
     }
 }
 
@@ -225,4 +203,9 @@ fn status(headers: &HeaderMap) -> Result<Option<Bytes>, Failure> {
 
 fn broken(why: impl fmt::Display) -> Failure {
     Failure { code: 14, message: why.to_string() }
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
+    [&[0], &length[..], &message.encode_to_vec()].concat().into()
 }

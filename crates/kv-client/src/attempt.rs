@@ -1,0 +1,105 @@
+//! Why an attempt failed, and which failure of a call is the one to report.
+
+use kv_proto::RpcError;
+use kv_proto::retry::Attempt;
+
+use crate::error::{ConnectionError, with_hint};
+use crate::pin::Mismatch;
+
+/// A failed attempt and its endpoint.
+#[derive(Debug)]
+pub(crate) struct FailedAttempt {
+    pub(crate) address: String,
+    pub(crate) failure: Failure,
+}
+
+impl FailedAttempt {
+    /// Returns this attempt, or an earlier one that tells the user more.
+    pub(crate) fn or(self, earlier: Option<Self>) -> Self {
+        earlier.filter(|earlier| earlier.failure.rank() > self.failure.rank()).unwrap_or(self)
+    }
+}
+
+/// Reason why an attempt failed.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// The time was over before the request was sent.
+    TimedOut,
+    /// The server certainly did not receive the request.
+    NotSent(String),
+    /// The request was not sent, because the node may not be one of this client's cluster.
+    Mismatch(Mismatch),
+    /// The server has named a leader that this client could not reach.
+    DeadEnd(String),
+    /// The server answered with an error.
+    Rejected(RpcError),
+    /// The request was sent, but no valid answer came.
+    NoResponse(String),
+}
+
+/// Converts an error that occurred before the request was sent completely.
+impl From<ConnectionError> for Failure {
+    fn from(error: ConnectionError) -> Self {
+        match error {
+            ConnectionError::Refused(error) => Self::Rejected(error.into()),
+            ConnectionError::TimedOut => Self::TimedOut,
+            other => Self::NotSent(other.to_string()),
+        }
+    }
+}
+
+impl Failure {
+    /// Returns what the retry policy needs to know.
+    pub(crate) fn as_attempt(&self) -> Attempt<'_> {
+        match self {
+            Self::Rejected(error) => Attempt::Response(Err(error)),
+            Self::NoResponse(_) => Attempt::NoResponse,
+            Self::TimedOut | Self::NotSent(_) | Self::Mismatch(_) | Self::DeadEnd(_) => {
+                Attempt::NotSent
+            }
+        }
+    }
+
+    /// Ranks failures by how much they explain.
+    fn rank(&self) -> u8 {
+        match self {
+            // The end of the call cuts the last attempt short, which says nothing about the server.
+            Self::TimedOut => 0,
+            Self::NotSent(_) => 1,
+            Self::Mismatch(_) => 2,
+            // A redirect only says that a leader exists, not why that leader did not answer.
+            Self::Rejected(RpcError::NotLeader { .. }) => 3,
+            Self::DeadEnd(_) => 4,
+            Self::NoResponse(_) => 5,
+            Self::Rejected(_) => 6,
+        }
+    }
+
+    /// Returns the reason if the attempt has not reached a node of the cluster.
+    pub(crate) fn why_not_reached(&self) -> Option<String> {
+        match self {
+            Self::TimedOut => Some(ConnectionError::TimedOut.to_string()),
+            Self::NotSent(reason) => Some(reason.clone()),
+            Self::Mismatch(mismatch) => Some(mismatch.to_string()),
+            Self::DeadEnd(_) | Self::Rejected(_) | Self::NoResponse(_) => None,
+        }
+    }
+
+    /// Returns the leader's address, if the server named it.
+    pub(crate) fn redirect(&self) -> Option<&str> {
+        match self {
+            Self::Rejected(RpcError::NotLeader { client_address, .. }) => client_address.as_deref(),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn reason(self) -> String {
+        match self {
+            Self::TimedOut => with_hint(&ConnectionError::TimedOut.to_string()),
+            Self::NotSent(reason) => with_hint(&reason),
+            Self::Mismatch(mismatch) => mismatch.to_string(),
+            Self::DeadEnd(reason) | Self::NoResponse(reason) => reason,
+            Self::Rejected(error) => error.to_string(),
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The typed calls of a [`Client`]: each validates and encodes a request, and unpacks its reply.
+
+use kv_proto::admin::{Membership, Trace};
+use kv_proto::{
+    AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, CompactReply, Delete,
+    DeleteReply, Import, KeyValue, LeaseCommand, LeaseQuery, LeaseReply, MemberCommand, Put,
+    PutReply, Range, RangeReply, Rpc, RpcReply, SettingsChange, Transaction, TransactionReply,
+    Write,
+};
+
+use crate::answer::Answer;
+use crate::client::Client;
+use crate::error::Error;
+
+/// Builds the function that unpacks one kind of reply.
+macro_rules! reply {
+    ($kind:ident) => {
+        |reply| if let RpcReply::$kind(reply) = reply { Some(reply) } else { None }
+    };
+}
+
+impl Client {
+    /// Reads the pair at `key`, linearizably.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]. A missing key is no error.
+    pub fn get(&mut self, key: &[u8]) -> Result<Answer<Option<KeyValue>>, Error> {
+        let Answer { header, reply } = self.range(&Range::key(key))?;
+        Ok(Answer { header, reply: reply.kvs.into_iter().next() })
+    }
+
+    /// Stores `value` at `key`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]. Its [`outcome`](Error::outcome) tells whether the write may have been applied.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer<PutReply>, Error> {
+        self.put_with(Put::new(key, value))
+    }
+
+    /// As [`put`](Self::put), with all options.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn put_with(&mut self, put: Put<'_>) -> Result<Answer<PutReply>, Error> {
+        self.write(&Write::Command(Command::Put(put)), reply!(Put))
+    }
+
+    /// Deletes `key`. A missing key is no error.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn delete(&mut self, key: &[u8]) -> Result<Answer<DeleteReply>, Error> {
+        self.delete_with(Delete::key(key))
+    }
+
+    /// As [`delete`](Self::delete), with all options.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn delete_with(&mut self, delete: Delete<'_>) -> Result<Answer<DeleteReply>, Error> {
+        self.write(&Write::Command(Command::Delete(delete)), reply!(Delete))
+    }
+
+    /// Compares keys, and carries out the operations that depend on it, as one change.
+    ///
+    /// ```
+    /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
+    /// # use kv_client::kv_proto::{Compare, Put, Transaction};
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = fake::Fake::real_store();
+    /// # let address = server.address.as_str();
+    /// # let mut client = kv_client::Client::new([address], Default::default())?;
+    /// let lock = Put::new(b"lock", b"me");
+    /// let create = Transaction::new([Compare::missing(b"lock")], [lock.into()]);
+    /// let is_mine = client.transaction(&create)?.reply.succeeded;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put). A comparison that does not hold is no error.
+    pub fn transaction(
+        &mut self,
+        transaction: &Transaction<'_>,
+    ) -> Result<Answer<TransactionReply>, Error> {
+        self.write(&Write::Transaction(transaction.clone()), reply!(Transaction))
+    }
+
+    /// Discards old revisions. Repeating a successful compaction can be an error.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn compact(&mut self, compact: Compact) -> Result<Answer<CompactReply>, Error> {
+        self.write(&Write::Command(Command::Compact(compact)), reply!(Compact))
+    }
+
+    /// Changes the members of the cluster. The cluster records what is wanted, and the leader then
+    /// carries it out step by step.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn change_members(&mut self, command: MemberCommand) -> Result<Answer<()>, Error> {
+        self.change_cluster(&ClusterCommand::Members(command))
+    }
+
+    /// Creates, renews or ends leases. A renewal is repeated whatever happens, because that changes
+    /// nothing else.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn change_leases(&mut self, command: &LeaseCommand) -> Result<Answer<LeaseReply>, Error> {
+        self.write(&Write::Lease(command.clone()), reply!(Lease))
+    }
+
+    /// Asks about leases.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]. An unknown lease is no error.
+    pub fn query_leases(&mut self, query: LeaseQuery) -> Result<Answer<LeaseReply>, Error> {
+        self.call(&Rpc::Lease(query), reply!(Lease))
+    }
+
+    /// Takes over content of another store.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn import(&mut self, import: &Import<'_>) -> Result<Answer<()>, Error> {
+        self.write(&Write::Import(import.clone()), applied)
+    }
+
+    /// Reads a range once. The server's limits can truncate the answer: [`pages`](Self::pages)
+    /// reads everything.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`].
+    pub fn range(&mut self, range: &Range) -> Result<Answer<RangeReply>, Error> {
+        range.validate(&self.limits).map_err(Error::Server)?;
+        self.call(&Rpc::Range(range.clone()), reply!(Range))
+    }
+
+    /// Changes settings that all nodes of the cluster follow.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn change_settings(&mut self, change: SettingsChange) -> Result<Answer<()>, Error> {
+        self.change_cluster(&ClusterCommand::Settings(change))
+    }
+
+    /// Returns the settings that the cluster stores, and those that the answering node follows: its
+    /// own flags where the cluster stores none.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`].
+    pub fn settings(&mut self) -> Result<Answer<[ClusterSettings; 2]>, Error> {
+        self.call(&Rpc::Admin(AdminCall::Settings), |reply| match admin(reply)? {
+            AdminReply::Settings { set, in_force } => Some([set, in_force]),
+            _ => None,
+        })
+    }
+
+    /// Returns the roles of the members, as the answering node knows them. Needs no majority.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`].
+    pub fn membership(&mut self) -> Result<Answer<Membership>, Error> {
+        self.call(&Rpc::Admin(AdminCall::Membership), |reply| match admin(reply)? {
+            AdminReply::Membership(membership) => Some(membership),
+            _ => None,
+        })
+    }
+
+    /// Stores `value` at `key`, and returns how the write went through the cluster.
+    ///
+    /// # Errors
+    ///
+    /// As [`put`](Self::put).
+    pub fn trace_put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer<Trace>, Error> {
+        let mut bytes = Vec::new();
+        Command::Put(Put::new(key, value)).encode(&mut bytes).map_err(Error::Server)?;
+        self.call(&Rpc::Trace(&bytes), |reply| match admin(reply)? {
+            AdminReply::Traced(trace) => Some(trace),
+            _ => None,
+        })
+    }
+
+    /// Lets another node lead: the one with this id, or else the voter that has most of the log.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`], for example if that node is down. Then the leader goes on.
+    pub fn transfer_leadership(&mut self, to: Option<u64>) -> Result<Answer<()>, Error> {
+        self.call(&Rpc::Admin(AdminCall::TransferLeadership { to }), |reply| admin(reply).map(drop))
+    }
+
+    fn change_cluster(&mut self, command: &ClusterCommand) -> Result<Answer<()>, Error> {
+        let mut bytes = Vec::new();
+        command.encode(&mut bytes).map_err(Error::Server)?;
+        self.call(&Rpc::Write(&bytes), applied)
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "the signature of every unpacker")]
+fn applied(reply: RpcReply) -> Option<()> {
+    matches!(reply, RpcReply::Applied | RpcReply::Compact(_)).then_some(())
+}
+
+fn admin(reply: RpcReply) -> Option<AdminReply> {
+    if let RpcReply::Admin(reply) = reply { Some(*reply) } else { None }
+}

@@ -1,0 +1,49 @@
+//! The configuration of a client, and the options of a single call.
+
+use std::time::Duration;
+
+/// The configuration of a client. Start with the default, and set the fields that you need.
+///
+/// ```
+/// # use std::time::Duration;
+/// let mut config = kv_client::Config::default();
+/// config.connect_timeout = Some(Duration::from_millis(200));
+/// let kv = kv_client::Kv::with_config(["10.0.0.1:9080"], config)?;
+/// # Ok::<(), kv_client::Error>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Config {
+    /// The maximum duration of one call, including all retries. The default is five seconds.
+    pub timeout: Duration,
+    /// The maximum time to connect to one node, including the handshake. By default, a third of the
+    /// time that the call has left.
+    pub connect_timeout: Option<Duration>,
+    /// How long a connection is idle before TCP keepalive probes begin. The default is 30 seconds.
+    pub keepalive: Duration,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Options::default().into()
+    }
+}
+
+/// The part of a [`Config`] that may differ between the calls of one client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// See [`Config::timeout`].
+    pub timeout: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { timeout: Duration::from_secs(5) }
+    }
+}
+
+impl From<Options> for Config {
+    fn from(Options { timeout }: Options) -> Self {
+        Self { timeout, connect_timeout: None, keepalive: Duration::from_secs(30) }
+    }
+}

@@ -1,0 +1,363 @@
+//! [`Calls`]: executes the operations of one caller on this node, or on the leader.
+//!
+//! Clients of etcd expect every node to accept every request, and they do not retry a write that
+//! may have been applied. So the gateway acts as a native client for them: it forwards to the
+//! leader, gives each write an ID, and drives the same [retry policy](kv_proto::retry).
+
+#[cfg(test)]
+mod tests;
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kv_proto::retry::{Attempt, Decision, Retry};
+use kv_proto::write_id::WriteIds;
+use kv_proto::{
+    Caller, Filters, Header, Query, Range, RangeReply, Rpc, RpcError, RpcReply, RpcRequest,
+    RpcResult, StatusReply, Write, WriteId, WriteOutcome,
+};
+use tokio::sync::Mutex as AsyncMutex;
+use tokio::time::{Instant, sleep};
+
+use crate::dispatch::Dispatcher;
+use crate::leader::{Leader, Target};
+use crate::node::Node;
+
+/// Most writes fit in this size, so encoding them takes one allocation.
+const USUAL_WRITE_BYTES: usize = 512;
+
+/// The interval for polling the node while it catches up.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long the node's view of the leader is cached: much less than an election takes.
+const LEADER_KNOWN: Duration = Duration::from_millis(50);
+
+/// How long a call that cannot be retried waits for a leader after its successor is known. A leader
+/// that has handed over still responds to what it had accepted.
+const HANDOVER_GRACE: Duration = Duration::from_millis(250);
+
+/// An attempt that can be retried gets this fraction of the timeout.
+const ATTEMPT_PARTS: u32 = 3;
+
+/// But at least this long.
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Executes operations on behalf of one caller.
+pub(crate) struct Calls<N: Node> {
+    pub(crate) caller: Caller,
+    shared: Arc<Shared<N>>,
+}
+
+/// What the calls of all callers share.
+struct Shared<N: Node> {
+    dispatcher: Dispatcher<N>,
+    leader: Leader,
+    /// The maximum duration of an operation.
+    timeout: Duration,
+    started_at: Instant,
+    state: Mutex<State>,
+    /// The leader according to the status of this node. The lock lets all calls that wait for a
+    /// slow leader share one request for it.
+    known_leader: AsyncMutex<Recent<Option<u64>>>,
+    /// The highest revision in a response to a forwarded request. This node may not have it yet.
+    written: AtomicU64,
+    /// The highest revision that this node is known to have.
+    applied: AtomicU64,
+}
+
+struct State {
+    write_ids: WriteIds,
+    named_leader: Recent<Target>,
+    had_leader: Recent<()>,
+}
+
+/// A value that is cached for [`LEADER_KNOWN`].
+struct Recent<T>(Option<(T, Instant)>);
+
+impl<T: Clone> Recent<T> {
+    fn new(value: T) -> Self {
+        Self(Some((value, Instant::now())))
+    }
+
+    fn fresh(&self) -> Option<T> {
+        let (value, at) = self.0.as_ref()?;
+        (at.elapsed() < LEADER_KNOWN).then(|| value.clone())
+    }
+}
+
+/// Releases a write ID, also if the client cancels the request.
+struct Allocated<'a, N: Node>(WriteId, &'a Calls<N>);
+
+impl<N: Node> Drop for Allocated<'_, N> {
+    fn drop(&mut self) {
+        self.1.state().write_ids.release(self.0);
+    }
+}
+
+impl<N: Node> Calls<N> {
+    /// Creates the calls of the node itself.
+    pub(crate) fn new(node: Arc<N>, timeout: Duration) -> Self {
+        let (named_leader, had_leader) = (Recent(None), Recent(None));
+        let shared = Shared {
+            dispatcher: Dispatcher::new(node),
+            leader: Leader::default(),
+            timeout,
+            started_at: Instant::now(),
+            state: Mutex::new(State { write_ids: WriteIds::default(), named_leader, had_leader }),
+            known_leader: AsyncMutex::new(Recent(None)),
+            written: AtomicU64::new(0),
+            applied: AtomicU64::new(0),
+        };
+        Self { caller: Caller::Local, shared: Arc::new(shared) }
+    }
+
+    pub(crate) fn for_caller(&self, caller: Caller) -> Self {
+        Self { caller, shared: Arc::clone(&self.shared) }
+    }
+
+    pub(crate) fn dispatcher(&self) -> &Dispatcher<N> {
+        &self.shared.dispatcher
+    }
+
+    pub(crate) fn node(&self) -> &Arc<N> {
+        &self.shared.dispatcher.node
+    }
+
+    /// Executes a write. It is retried across leader changes, and applied at most once.
+    pub(crate) async fn write(&self, write: &Write<'_>) -> RpcResult {
+        let mut bytes = Vec::with_capacity(USUAL_WRITE_BYTES);
+        write.encode(&mut bytes)?;
+        let now = Instant::now();
+        let deadline = now + self.shared.timeout;
+        let mut needs_time = self.state().write_ids.needs_time(now - self.shared.started_at);
+        while write.can_have_id() {
+            if needs_time {
+                Box::pin(self.learn_time(self.call(&Rpc::Time))).await;
+            }
+            // Every `RandomState` has different keys.
+            let id = self.state().write_ids.allocate(|| RandomState::new().hash_one(0));
+            let Some(id) = id.map(|id| Allocated(id, self)) else { break };
+            if let Some(result) = self.execute(&Rpc::WriteOnce(id.0, &bytes), deadline).await {
+                return result;
+            }
+            // The ID had the time of a node that lags far behind, so give that time to catch up.
+            if Instant::now() + POLL_INTERVAL >= deadline {
+                return Err(RpcError::Overwritten);
+            }
+            sleep(POLL_INTERVAL).await;
+            needs_time = true;
+        }
+        self.execute(&Rpc::Write(&bytes), deadline).await.unwrap_or_else(|| Err(unexpected()))
+    }
+
+    /// If the request fails, the write goes without an ID, and the next one tries again.
+    #[cold]
+    async fn learn_time(&self, request: impl Future<Output = RpcResult>) {
+        let requested_at = self.shared.started_at.elapsed();
+        if let Ok((_, RpcReply::Time(millis))) = request.await {
+            self.state().write_ids.learn_time(millis, requested_at);
+        }
+    }
+
+    /// Reads keys.
+    pub(crate) async fn read(&self, query: Query) -> Result<(Header, RangeReply), RpcError> {
+        let is_plain = query.filters == Filters::default();
+        let call = if is_plain { Rpc::Range(query.range) } else { Rpc::Query(Box::new(query)) };
+        match self.execute(&call, Instant::now() + self.shared.timeout).await.transpose()? {
+            Some((header, RpcReply::Range(reply))) => Ok((header, reply)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Returns what this node knows of itself and of the cluster.
+    pub(crate) async fn status(&self) -> Result<(Header, StatusReply), RpcError> {
+        match self.call(&Rpc::Status).await? {
+            (header, RpcReply::Status(status)) => Ok((header, status)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Waits until this node has every write that any node has acknowledged.
+    pub(crate) async fn confirm(&self) -> Result<(), RpcError> {
+        let mut nothing = Range::key(*b"\0");
+        nothing.options.count_only = true;
+        self.read(nothing.into()).await.map(|_| ())
+    }
+
+    /// Executes an operation that has no write ID, with retries.
+    pub(crate) async fn call(&self, call: &Rpc<'_>) -> RpcResult {
+        let result = self.execute(call, Instant::now() + self.shared.timeout).await;
+        result.unwrap_or_else(|| Err(unexpected()))
+    }
+
+    /// Makes one attempt, for a caller that retries by itself.
+    pub(crate) async fn call_once(&self, call: &Rpc<'_>, timeout: Duration) -> RpcResult {
+        self.attempt(call, Retry::new(call, false), timeout).await
+    }
+
+    /// Sends one request to this node, and never forwards it.
+    pub(crate) async fn call_here(&self, call: Rpc<'_>) -> RpcResult {
+        self.dispatcher().send(self.caller, call, self.shared.timeout).await
+    }
+
+    /// Makes attempts until the policy stops, or the deadline passes. Returns `None` if the write
+    /// needs a new ID.
+    async fn execute(&self, call: &Rpc<'_>, deadline: Instant) -> Option<RpcResult> {
+        let mut retry = Retry::new(call, false);
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let pause = {
+                let result = match call {
+                    Rpc::WriteOnce(id, _) if retry.is_resolving() => {
+                        Box::pin(async { self.attempt(&Rpc::Outcome(*id), retry, left).await })
+                            .await
+                    }
+                    _ => self.attempt(call, retry, left).await,
+                };
+                match retry.after(Attempt::Response(result.as_ref().map(|(_, reply)| reply))) {
+                    Decision::Return => return Some(result),
+                    Decision::NewId => return None,
+                    Decision::Unknown => break,
+                    Decision::Retry => {}
+                }
+                match retry.next_pause() {
+                    pause if Instant::now() + pause < deadline => pause,
+                    _ if retry.is_in_doubt() => break,
+                    _ => return Some(result),
+                }
+            };
+            sleep(pause).await;
+        }
+        // Clients of etcd know this error as "may have been applied".
+        Some(Err(RpcError::LeadershipLost))
+    }
+
+    /// Sends a request to this node, or to the leader that it names.
+    async fn attempt(&self, call: &Rpc<'_>, retry: Retry, left: Duration) -> RpcResult {
+        // A leader transfer ends with the very leader change that makes other calls start over.
+        let may_abandon = retry.may_resend() && !matches!(call, Rpc::Admin(_));
+        // Another node may be the leader by the time of the next attempt.
+        let part = (self.shared.timeout / ATTEMPT_PARTS).max(MIN_ATTEMPT_TIMEOUT);
+        let timeout = if may_abandon { left.min(part) } else { left };
+        let has_id = matches!(call, Rpc::WriteOnce(..));
+        // Under load, this saves most writes at a follower the trip through its own event loop.
+        let known = if has_id { self.state().named_leader.fresh() } else { None };
+        // A long read on this node needs all of the time.
+        let own_timeout = if has_id { timeout } else { left };
+        let leader = match known {
+            Some(leader) => {
+                self.node().admit(self.caller, RpcRequest::new(0, 0, call.clone()))?;
+                leader
+            }
+            None => match self.dispatcher().send(self.caller, call.clone(), own_timeout).await {
+                Err(RpcError::NotLeader { leader: id, client_address }) => {
+                    let leader = Target { id, client_address: client_address.map(Arc::from) };
+                    self.state().named_leader = Recent::new(leader.clone());
+                    leader
+                }
+                result => {
+                    if let Ok((header, _)) = &result {
+                        self.shared.applied.fetch_max(header.revision.get(), Ordering::Relaxed);
+                    }
+                    return result;
+                }
+            },
+        };
+        // Boxed, so that requests at the leader do not carry its memory.
+        Box::pin(self.forward(leader, call, may_abandon, timeout)).await
+    }
+
+    async fn forward(
+        &self,
+        leader: Target,
+        call: &Rpc<'_>,
+        may_abandon: bool,
+        timeout: Duration,
+    ) -> RpcResult {
+        // A frozen or partitioned leader closes no connection, so only this node's own view tells
+        // that waiting is useless.
+        let superseded = || async {
+            self.wait_for_successor(leader.id).await;
+            if !may_abandon {
+                sleep(HANDOVER_GRACE).await;
+            }
+        };
+        let ask = |call| self.shared.leader.ask(self.node(), &leader, call, timeout, superseded());
+        let (header, reply) = ask(call.clone()).await?;
+        self.shared.written.fetch_max(header.revision.get(), Ordering::Relaxed);
+        if let RpcReply::Outcome(WriteOutcome::NotApplied | WriteOutcome::Forgotten) = reply {
+            // This node may take long to reach the leader's time, and the next ID needs it.
+            Box::pin(self.learn_time(ask(Rpc::Time))).await;
+        }
+        Ok((header, reply))
+    }
+
+    /// Waits until this node knows of another leader than that with this id.
+    async fn wait_for_successor(&self, id: u64) {
+        loop {
+            // Nearly all calls are over before this.
+            sleep(LEADER_KNOWN).await;
+            if Box::pin(self.known_leader()).await.is_some_and(|leader| leader != id) {
+                self.state().named_leader.0.take_if(|(named, _)| named.id == id);
+                return;
+            }
+        }
+    }
+
+    async fn known_leader(&self) -> Option<u64> {
+        let mut known = self.shared.known_leader.lock().await;
+        if let Some(leader) = known.fresh() {
+            return leader;
+        }
+        let leader = self.status().await.ok().and_then(|(_, status)| status.node.leader);
+        *known = Recent::new(leader);
+        leader
+    }
+
+    /// Returns whether this node knows a leader. Some clients ask that with every request.
+    pub(crate) async fn has_leader(&self) -> bool {
+        if self.state().had_leader.fresh().is_some() {
+            return true;
+        }
+        let status = Box::pin(self.status()).await;
+        let has_leader = status.is_ok_and(|(_, status)| status.node.leader.is_some());
+        if has_leader {
+            self.state().had_leader = Recent::new(());
+        }
+        has_leader
+    }
+
+    /// Waits until this node has every write that it has acknowledged. Clients expect that of
+    /// serializable reads and of watches.
+    pub(crate) async fn catch_up(&self) {
+        let written = self.shared.written.load(Ordering::Relaxed);
+        if self.shared.applied.load(Ordering::Relaxed) < written {
+            // If it fails, the node has lost the others, and the client gets what there is.
+            Box::pin(self.confirm_while_led()).await;
+        }
+    }
+
+    async fn confirm_while_led(&self) {
+        let leader_lost = async {
+            sleep(POLL_INTERVAL).await;
+            while self.has_leader().await {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            _ = self.confirm() => {}
+            () = leader_lost => {}
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The error for a reply that does not match its request.
+pub(crate) fn unexpected() -> RpcError {
+    RpcError::Internal { reason: "a response of an unexpected kind".to_owned() }
+}

@@ -1,0 +1,220 @@
+//! Retries and forwarding, with scripted nodes.
+
+use std::io::Write as _;
+use std::net::{TcpListener, TcpStream};
+
+use kv_proto::write_id::MAX_VALID_MILLIS;
+use kv_proto::{
+    Command, DiskState, FrameReader, LeaseCommand, LeaseReply, Limits, Member, NodeStatus, Outcome,
+    PROTOCOL_VERSION, Put, PutReply, Revision, Role, RpcResponse, Welcome,
+};
+
+use super::*;
+use crate::{Action, Answer, Connections, MemberConnection, Report, WatchCall};
+
+/// A node that fails with these errors in turn, and from then on with the last one.
+struct Failing(Mutex<Vec<RpcError>>);
+
+impl Node for Failing {
+    type Request = ();
+
+    fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
+        let mut errors = self.0.lock().unwrap();
+        Err(if errors.len() > 1 { errors.remove(0) } else { errors[0].clone() })
+    }
+
+    fn submit(&self, _: Vec<()>) {}
+    fn report(&self, _: Caller, _: Answer<Report>) {}
+    fn confirm_read(&self, _: Caller, _: Answer<()>) {}
+
+    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
+        Ok(())
+    }
+
+    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
+    use RpcError::{Busy, KeyNotFound, LeadershipLost, NoLeader, ShuttingDown};
+    let (short, long) = (4 * POLL_INTERVAL, Duration::from_mins(1));
+    for (errors, timeout, right) in [
+        (vec![Busy], long, Busy),
+        (vec![LeadershipLost, Busy], short, LeadershipLost),
+        (vec![LeadershipLost, NoLeader], short, LeadershipLost),
+        (vec![LeadershipLost, ShuttingDown], long, LeadershipLost),
+        (vec![LeadershipLost, Busy, KeyNotFound], long, KeyNotFound),
+    ] {
+        let calls = Calls::new(Arc::new(Failing(Mutex::new(errors))), timeout);
+        calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
+        let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
+        assert_eq!(calls.write(&put).await.unwrap_err(), right);
+    }
+}
+
+const HEADER: Header = Header { cluster_id: 7, node_id: 1, revision: Revision::FRESH, term: 1 };
+
+/// The id and the address of a leader.
+type Led = Arc<Mutex<(u64, String)>>;
+
+/// A node that names a leader for every write. Its store stays at the time 0.
+struct Follower(Connections, Led);
+
+impl Node for Follower {
+    type Request = RpcResponse;
+
+    fn admit(&self, _: Caller, request: RpcRequest<'_>) -> Result<RpcResponse, RpcError> {
+        let leader = self.1.lock().unwrap().0;
+        let reply = match request.call {
+            Rpc::Time => RpcReply::Time(Some(0)),
+            Rpc::Status => {
+                let node = NodeStatus {
+                    member: Member { id: 1, raft_address: String::new(), client_address: None },
+                    role: Role::Follower,
+                    term: 1,
+                    leader: Some(leader),
+                    commit_index: 0,
+                    applied_index: 0,
+                    last_index: 0,
+                    state_digest: 0,
+                    version: String::new(),
+                    disk: DiskState::Fine,
+                    sending: Vec::new(),
+                };
+                RpcReply::Status(StatusReply { node, members: Vec::new() })
+            }
+            _ => return Err(RpcError::NotLeader { leader, client_address: None }),
+        };
+        Ok(RpcResponse::new(request.id, Ok((HEADER, reply))))
+    }
+
+    fn connect(&self, id: u64, _: Option<String>, answer: Answer<MemberConnection>) {
+        let (node_id, address) = self.1.lock().unwrap().clone();
+        assert_eq!(id, node_id);
+        let (version, cluster_id) = (PROTOCOL_VERSION, HEADER.cluster_id);
+        let (limits, server) = (Limits::default(), String::new());
+        let welcome = Welcome { version, cluster_id, node_id, limits, server };
+        answer.send(MemberConnection { stream: TcpStream::connect(address).unwrap(), welcome });
+    }
+
+    fn submit(&self, responses: Vec<RpcResponse>) {
+        self.0.answer(responses, ());
+    }
+
+    fn report(&self, _: Caller, _: Answer<Report>) {}
+    fn confirm_read(&self, _: Caller, _: Answer<()>) {}
+
+    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
+        Ok(())
+    }
+
+    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
+        Ok(())
+    }
+}
+
+/// Carries out a write at a [`Follower`]. No attempt times out before the test does.
+async fn write_at_follower(led: Led, write: &Write<'_>) -> Result<RpcReply, RpcError> {
+    let (connections, arrivals) = crate::connections();
+    let calls = Calls::new(Arc::new(Follower(connections, led)), Duration::from_hours(1));
+    tokio::select! {
+        done = calls.write(write) => done.map(|(_, reply)| reply),
+        () = calls.dispatcher().submit() => unreachable!(),
+        () = calls.dispatcher().deliver(arrivals.answers) => unreachable!(),
+        () = sleep(Duration::from_secs(30)) => panic!("the write has no answer"),
+    }
+}
+
+/// Starts a leader, and returns its address. `None` stands for no answer.
+fn start_leader(
+    mut script: impl FnMut(Rpc<'_>) -> Option<Result<RpcReply, RpcError>> + Send + 'static,
+) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let serve = move |mut socket: TcpStream| {
+        let (mut frames, mut out) = (FrameReader::new(1024), Vec::new());
+        while frames.fill(&mut socket).is_ok_and(|count| count > 0) {
+            while let Some(body) = frames.next_frame().unwrap() {
+                let RpcRequest { id, call, .. } = RpcRequest::decode(body).unwrap();
+                let Rpc::Forward(forward) = call else { panic!("{call:?} has no caller") };
+                let call = RpcRequest::decode(forward.request).unwrap().call;
+                let Some(result) = script(call) else { continue };
+                let response = RpcResponse::new(id, result.map(|reply| (HEADER, reply)));
+                response.write(&mut out).unwrap();
+            }
+            let _ = socket.write_all(&std::mem::take(&mut out));
+        }
+    };
+    std::thread::spawn(move || listener.incoming().flatten().for_each(serve));
+    address
+}
+
+#[tokio::test]
+async fn a_renewal_leaves_a_silent_leader_and_is_repeated_until_it_has_an_answer() {
+    let renewed = || RpcReply::Lease(LeaseReply::Renewed { ttl_millis: Vec::new() });
+    let timed_out = RpcError::Timeout { waited_millis: 1, outcome: Outcome::Unknown };
+    let mut errors = vec![RpcError::LeadershipLost, timed_out, RpcError::LeadershipLost];
+    let next = start_leader(move |_| Some(errors.pop().map_or_else(|| Ok(renewed()), Err)));
+    let led = Led::default();
+    let elected = Arc::clone(&led);
+    let silent = start_leader(move |_| {
+        *elected.lock().unwrap() = (3, next.clone());
+        None
+    });
+    *led.lock().unwrap() = (2, silent);
+    let renew = Write::Lease(LeaseCommand::Renew { ids: Vec::new() });
+    assert_eq!(write_at_follower(led, &renew).await, Ok(renewed()));
+}
+
+#[tokio::test]
+async fn no_write_waits_for_a_silent_leader_once_its_successor_is_known() {
+    let stored = || RpcReply::Put(PutReply::default());
+    let put = Command::Put(Put::new(b"k", b"v"));
+    let without_identity = Command::Compact(kv_proto::Compact::Keep(1));
+    for (command, right) in [(put, Ok(stored())), (without_identity, Err(RpcError::LeadershipLost))]
+    {
+        let next = start_leader(move |_| Some(Ok(stored())));
+        let led = Led::default();
+        let elected = Arc::clone(&led);
+        let silent = start_leader(move |_| {
+            *elected.lock().unwrap() = (3, next.clone());
+            None
+        });
+        *led.lock().unwrap() = (2, silent);
+        assert_eq!(write_at_follower(led, &Write::Command(command)).await, right);
+    }
+}
+
+#[tokio::test]
+async fn a_write_with_the_time_of_a_node_far_behind_is_sent_again_unless_it_may_be_applied() {
+    use WriteOutcome::{Forgotten, NotApplied};
+    const NOW_MILLIS: u64 = 10 * MAX_VALID_MILLIS;
+    let stored = || RpcReply::Put(PutReply::default());
+    for (too_late, mut loses_answer, right) in [
+        (NotApplied, false, Ok(stored())),
+        (NotApplied, true, Ok(stored())),
+        (Forgotten, false, Ok(stored())),
+        (Forgotten, true, Err(RpcError::LeadershipLost)),
+    ] {
+        let applied = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&applied);
+        let leader = start_leader(move |call| {
+            Some(match call {
+                Rpc::Time => Ok(RpcReply::Time(Some(NOW_MILLIS))),
+                _ if std::mem::take(&mut loses_answer) => Err(RpcError::LeadershipLost),
+                Rpc::WriteOnce(identity, _) if identity.until_millis < NOW_MILLIS => {
+                    Ok(RpcReply::Outcome(too_late))
+                }
+                _ => {
+                    counted.fetch_add(1, Ordering::SeqCst);
+                    Ok(stored())
+                }
+            })
+        });
+        let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
+        assert_eq!(write_at_follower(Arc::new(Mutex::new((2, leader))), &put).await, right);
+        assert_eq!(applied.load(Ordering::SeqCst), u64::from(right.is_ok()));
+    }
+}

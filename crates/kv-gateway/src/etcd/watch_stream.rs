@@ -1,0 +1,72 @@
+//! [`WatchStream`]: the watches of one client at the node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kv_proto::{Caller, RpcError, Watch};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+use crate::calls::Calls;
+use crate::node::Node;
+use crate::watches::{WatchAnswer, WatchCall, WatchSender};
+
+/// The number of the next stream. The numbers are unique in the process, so that several gateways
+/// can share a node.
+static NEXT_STREAM: AtomicU64 = AtomicU64::new(0);
+
+/// The watches of one client. All of them end when this is dropped.
+#[derive(Debug)]
+pub(super) struct WatchStream<N: Node> {
+    node: Arc<N>,
+    caller: Caller,
+    id: u64,
+    sender: WatchSender,
+    /// In boxes, because a channel keeps room for 32 items, and there are thousands of streams.
+    answers: UnboundedReceiver<Box<WatchAnswer>>,
+}
+
+impl<N: Node> WatchStream<N> {
+    /// Creates a stream without watches.
+    pub(super) fn new(calls: &Calls<N>) -> Self {
+        let (sender, answers) = unbounded_channel();
+        let id = NEXT_STREAM.fetch_add(1, Ordering::Relaxed);
+        Self {
+            node: Arc::clone(calls.node()),
+            caller: calls.caller,
+            id,
+            sender: WatchSender(sender),
+            answers,
+        }
+    }
+
+    /// Begins a watch under a number that no other watch of this stream has.
+    pub(super) fn create(&self, id: u64, watch: Watch) -> Result<(), RpcError> {
+        let answers = self.sender.clone();
+        self.node.watch(self.caller, self.id, WatchCall::Create { id, watch, answers })
+    }
+
+    /// Asks for a progress notification.
+    pub(super) fn request_progress(&self, id: u64) {
+        _ = self.node.watch(self.caller, self.id, WatchCall::Progress(id));
+    }
+
+    /// Ends a watch. Its last response says so.
+    pub(super) fn cancel(&self, id: u64) {
+        _ = self.node.watch(self.caller, self.id, WatchCall::Cancel(id));
+    }
+
+    /// Waits for the next answer to any of the watches. Loses none if it is cancelled.
+    pub(super) async fn next(&mut self) -> WatchAnswer {
+        match self.answers.recv().await {
+            Some(answer) => *answer,
+            // Never: the stream has a sender itself.
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl<N: Node> Drop for WatchStream<N> {
+    fn drop(&mut self) {
+        _ = self.node.watch(self.caller, self.id, WatchCall::Close);
+    }
+}

@@ -1,0 +1,24 @@
+//! [`Settings`]: the configuration of the gateway.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// What the gateway must know of its node.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The names under which browsers may reach the node, besides `localhost` and IP addresses.
+    pub names: Vec<String>,
+    /// Other origins whose web pages may use the node, such as `https://admin.example`.
+    pub allowed_origins: Vec<String>,
+    /// The id of the cluster.
+    pub cluster_id: u64,
+    /// The id of the node.
+    pub node_id: u64,
+    /// A folder for temporary files, which are as large as the store.
+    pub scratch_dir: PathBuf,
+    /// How long the node may take to answer a question.
+    pub answer_timeout: Duration,
+    /// How long a client may take to send the head of a request. After that time, a connection
+    /// without a request is closed too.
+    pub head_timeout: Duration,
+}

@@ -1,0 +1,158 @@
+//! Write IDs, which make it safe to retry a write.
+//!
+//! A client gives every write a [`WriteId`], and sends the same one with every retry. The store
+//! applies the write at most once, records the outcome, and returns it for every duplicate.
+//!
+//! [`WriteIds`] allocates them. It picks a random client number, numbers the writes from 1, and
+//! lets each expire at most [`MAX_VALID_MILLIS`] after the store's logical time, which the client
+//! requests with [`Rpc::Time`](crate::Rpc::Time) about once a minute.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, RpcError};
+
+/// The feature level from which a cluster supports write IDs.
+pub const WRITE_ID_LEVEL: u32 = 3;
+
+/// How long a known logical time is used for new IDs.
+const TIME_LIFETIME: Duration = Duration::from_millis(MAX_VALID_MILLIS / 2);
+
+/// How long to assume that the cluster still lacks write IDs. An upgrade may change that soon.
+const ABSENCE_LIFETIME: Duration = Duration::from_secs(1);
+
+/// How far the numbers of a client may be ahead of its lowest unanswered one.
+pub const MAX_UNANSWERED: u64 = 10_000;
+
+/// How long a write may be applied after the time of the store that its client knew, in
+/// milliseconds.
+pub const MAX_VALID_MILLIS: u64 = 120_000;
+
+/// Identifies a write. The order of the fields is the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WriteId {
+    /// The random number of the client.
+    pub client: u64,
+    /// The client's number for the write.
+    pub number: u64,
+    /// The client's lowest number without an answer. The store forgets the outcomes of all lower
+    /// ones, and never applies those.
+    pub lowest_unanswered: u64,
+    /// The last time of the store's clock at which the write may be applied, in milliseconds.
+    pub until_millis: u64,
+}
+
+impl WriteId {
+    /// Creates an identity.
+    pub const fn new(client: u64, number: u64, lowest_unanswered: u64, until_millis: u64) -> Self {
+        Self { client, number, lowest_unanswered, until_millis }
+    }
+
+    /// Checks everything that does not depend on the contents of the store.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidOptions`] if the number is below the lowest unanswered one, or more than
+    /// [`MAX_UNANSWERED`] above it.
+    pub fn validate(&self) -> Result<(), Error> {
+        let Self { number, lowest_unanswered, .. } = self;
+        match number.checked_sub(*lowest_unanswered) {
+            Some(0..=MAX_UNANSWERED) => Ok(()),
+            _ => Err(RpcError::invalid(format!(
+                "write {number} must be 0 to {MAX_UNANSWERED} after the client's oldest pending \
+                 write, {lowest_unanswered}: wait for that response"
+            ))
+            .into()),
+        }
+    }
+}
+
+/// The outcome of a write with an identity, where no ordinary answer tells it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum WriteOutcome {
+    /// The write was not applied, and never will be.
+    NotApplied,
+    /// It is no longer known whether the write was applied.
+    Forgotten,
+    /// The write was applied with the revision in the header. The pairs that it returned are no
+    /// longer there, because they were too large to keep.
+    WithoutPairs {
+        /// As [`TransactionReply::succeeded`](crate::TransactionReply). True for other writes.
+        succeeded: bool,
+        /// The number of deleted keys.
+        deleted: u64,
+    },
+}
+
+/// Allocates the write IDs of one client. It has no clock: `now` is any monotonic time.
+#[derive(Debug, Default)]
+pub struct WriteIds {
+    /// The store's time, if the cluster supports write IDs, and when the client requested it.
+    time: Option<(Option<u64>, Duration)>,
+    /// New IDs come from the last series. The others still have pending writes.
+    series: Vec<Series>,
+}
+
+/// The IDs with one client number. A slow write limits how far the numbers may advance, so a busy
+/// client continues with another series.
+#[derive(Debug)]
+struct Series {
+    client: u64,
+    next: u64,
+    pending: BTreeSet<u64>,
+}
+
+impl WriteIds {
+    /// Returns whether the client must request the store's time before the next write.
+    pub fn needs_time(&self, now: Duration) -> bool {
+        self.time.is_none_or(|(time, at)| {
+            now.saturating_sub(at) >= if time.is_some() { TIME_LIFETIME } else { ABSENCE_LIFETIME }
+        })
+    }
+
+    /// Records the response to a request for the time that was sent at `requested_at`.
+    pub fn learn_time(&mut self, millis: Option<u64>, requested_at: Duration) {
+        // The store's time never goes back, but the responding node may lag behind.
+        let (known, at) = self.time.unwrap_or_default();
+        self.time = Some((millis.max(known), requested_at.max(at)));
+    }
+
+    /// Adopts the time that another client of the same cluster has learned.
+    pub fn follow(&mut self, other: &Self) {
+        other.time.into_iter().for_each(|(millis, at)| self.learn_time(millis, at));
+    }
+
+    /// Returns the ID for a new write, or `None` if no time is known. `random` supplies client
+    /// numbers. Pass the ID to [`release`](Self::release) or [`abandon`](Self::abandon) later.
+    pub fn allocate(&mut self, random: impl FnOnce() -> u64) -> Option<WriteId> {
+        let until_millis = self.time?.0?.saturating_add(MAX_VALID_MILLIS);
+        let is_full =
+            |it: &Series| it.pending.first().is_some_and(|n| it.next - n >= MAX_UNANSWERED);
+        if self.series.last().is_none_or(is_full) {
+            self.series.push(Series { client: random(), next: 1, pending: BTreeSet::new() });
+        }
+        let series = self.series.last_mut()?;
+        let number = series.next;
+        series.next += 1;
+        series.pending.insert(number);
+        Some(WriteId::new(series.client, number, *series.pending.first()?, until_millis))
+    }
+
+    /// Lets the store forget the outcome of a write, with the next write of its series.
+    pub fn release(&mut self, id: WriteId) {
+        if let Some(series) = self.series.iter_mut().find(|series| series.client == id.client) {
+            series.pending.remove(&id.number);
+        }
+        let last = self.series.last().map(|last| last.client);
+        self.series.retain(|it| !it.pending.is_empty() || Some(it.client) == last);
+    }
+
+    /// Ends the series of a write, so that the store keeps its outcome for a later query.
+    pub fn abandon(&mut self, id: WriteId) {
+        self.series.retain(|series| series.client != id.client);
+    }
+}

@@ -1,0 +1,93 @@
+//! The retry policy, and the allocation of write IDs.
+
+use std::time::Duration;
+
+use kv_proto::retry::{Attempt, Decision, Retry};
+use kv_proto::write_id::{MAX_UNANSWERED, MAX_VALID_MILLIS, WriteIds};
+use kv_proto::{Feature, LimitKind, Range, Rpc, RpcError, RpcReply, WriteId, WriteOutcome};
+
+const WRITE: Rpc<'static> = Rpc::WriteOnce(WriteId::new(1, 1, 1, 1), &[]);
+
+fn failed(error: &RpcError) -> Attempt<'_> {
+    Attempt::Response(Err(error))
+}
+
+/// Returns the decision after the last attempt. All earlier ones must be retried.
+fn decide(call: &Rpc<'_>, can_fail_over: bool, attempts: &[Attempt<'_>]) -> Decision {
+    let mut retry = Retry::new(call, can_fail_over);
+    let (last, earlier) = attempts.split_last().unwrap();
+    for attempt in earlier {
+        assert_eq!(retry.after(*attempt), Decision::Retry, "{attempt:?}");
+    }
+    retry.after(*last)
+}
+
+#[test]
+fn a_write_without_an_id_is_resent_only_if_it_was_not_applied() {
+    let write = Rpc::Write(&[]);
+    let harmless = [Attempt::NotSent, failed(&RpcError::NoLeader), failed(&RpcError::Overwritten)];
+    assert_eq!(decide(&write, true, &harmless), Decision::Retry);
+    assert_eq!(decide(&write, true, &[Attempt::NoResponse]), Decision::Unknown);
+    assert_eq!(decide(&write, true, &[failed(&RpcError::LeadershipLost)]), Decision::Return);
+    let read = Rpc::Range(Range::key("k"));
+    assert_eq!(decide(&read, false, &[Attempt::NoResponse]), Decision::Retry);
+}
+
+#[test]
+fn the_problem_of_one_node_is_returned_only_without_failover_and_without_doubt() {
+    for error in [RpcError::Busy, RpcError::NoSpace { node: 1 }, RpcError::ShuttingDown] {
+        assert_eq!(decide(&WRITE, true, &[failed(&error)]), Decision::Retry);
+        assert_eq!(decide(&WRITE, false, &[failed(&error)]), Decision::Return);
+        assert_ne!(decide(&WRITE, false, &[Attempt::NoResponse, failed(&error)]), Decision::Return);
+    }
+}
+
+#[test]
+fn a_rejection_after_a_lost_response_is_checked_against_the_log() {
+    let rejection = LimitKind::TxnOperations.exceeded(3, 2);
+    assert_eq!(decide(&WRITE, true, &[failed(&rejection)]), Decision::Return);
+    let mut retry = Retry::new(&WRITE, true);
+    retry.after(Attempt::NoResponse);
+    assert_eq!(retry.after(failed(&rejection)), Decision::Retry);
+    assert!(retry.is_resolving());
+    assert_eq!({ retry }.after(failed(&rejection)), Decision::Return);
+    assert_eq!({ retry }.after(failed(&RpcError::NotPermitted)), Decision::Unknown);
+}
+
+#[test]
+fn a_new_id_is_used_only_if_the_old_one_was_certainly_not_applied() {
+    let [not_applied, forgotten] =
+        [WriteOutcome::NotApplied, WriteOutcome::Forgotten].map(RpcReply::Outcome);
+    let (lost, reply) = (Attempt::NoResponse, |reply| Attempt::Response(Ok(reply)));
+    assert_eq!(decide(&WRITE, true, &[lost, reply(&not_applied)]), Decision::NewId);
+    assert_eq!(decide(&WRITE, true, &[reply(&forgotten)]), Decision::NewId);
+    assert_eq!(decide(&WRITE, true, &[lost, reply(&forgotten)]), Decision::Unknown);
+}
+
+#[test]
+fn only_a_write_with_an_id_waits_for_the_feature_level() {
+    let missing = RpcError::LevelMissing(Feature::Leases);
+    assert_eq!(decide(&WRITE, false, &[failed(&missing)]), Decision::Retry);
+    assert_eq!(decide(&Rpc::Write(&[]), false, &[failed(&missing)]), Decision::Return);
+}
+
+#[test]
+fn a_slow_write_does_not_hold_up_the_next_ones() {
+    let (mut ids, mut clients) = (WriteIds::default(), 1..);
+    let mut allocate = |ids: &mut WriteIds| ids.allocate(|| clients.next().unwrap());
+    assert!(ids.needs_time(Duration::ZERO) && allocate(&mut ids).is_none());
+    ids.learn_time(Some(5000), Duration::ZERO);
+    ids.learn_time(Some(4000), Duration::ZERO);
+    assert!(!ids.needs_time(Duration::from_secs(59)) && ids.needs_time(Duration::from_mins(1)));
+    let slow = allocate(&mut ids).unwrap();
+    assert_eq!(slow.until_millis, 5000 + MAX_VALID_MILLIS);
+    for _ in 0..3 * MAX_UNANSWERED {
+        let id = allocate(&mut ids).unwrap();
+        id.validate().unwrap();
+        ids.release(id);
+    }
+    let later = allocate(&mut ids).unwrap();
+    assert_eq!((later.client, later.lowest_unanswered), (2, later.number));
+    ids.abandon(later);
+    assert_ne!(allocate(&mut ids).unwrap().client, later.client);
+}

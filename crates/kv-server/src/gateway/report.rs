@@ -1,0 +1,149 @@
+//! Collects the [`Report`] behind `/metrics`, the probes and etcd's `Status`.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kv_gateway::{
+    ClientReport, Connections, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report,
+    RequestReport, StoreReport,
+};
+use kv_store::LeaseCounts;
+use raft_core::{NodeId, RoleKind};
+use raft_net_tcp::PeerStats;
+use raft_node::replica::{DiskState, NodeStatus};
+use raft_node::{Histogram, Meters};
+
+use crate::clients::{Bounds, ClientCounters};
+use crate::replica::Inspection;
+use crate::watches::Watches;
+
+/// The parts of a node that have metrics which any thread can read.
+#[derive(Debug)]
+pub(crate) struct Reporter {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) state_file: PathBuf,
+    pub(crate) meters: Meters,
+    pub(crate) clients: Arc<ClientCounters>,
+    pub(crate) bounds: Bounds,
+    pub(crate) http: Connections,
+    pub(crate) watches: Watches,
+}
+
+impl Reporter {
+    /// Returns a report that lacks what [`complete`] adds.
+    pub(super) fn collect(&self) -> Report {
+        let (peers, peer_connections_refused) = self.peers();
+        Report {
+            version: env!("CARGO_PKG_VERSION"),
+            peers,
+            peer_connections_refused,
+            log: LogReport {
+                size_bytes: self.log_size_bytes(),
+                syncs: durations(&self.meters.log_syncs),
+                ..LogReport::default()
+            },
+            store: StoreReport {
+                size_bytes: fs::metadata(&self.state_file).map_or(0, |file| file.len()),
+                free_bytes: self.free_bytes(),
+                ..StoreReport::default()
+            },
+            clients: self.clients(),
+            watches: self.watches.report(),
+            ..Report::default()
+        }
+    }
+
+    fn peers(&self) -> (Vec<PeerReport>, u64) {
+        let stats = self.meters.network.stats();
+        let peer = |(id, peer): (&NodeId, &PeerStats)| PeerReport {
+            id: id.get(),
+            is_connected: peer.connected,
+            is_learner: false,
+            lag_entries: None,
+            sent_bytes: peer.sent_bytes,
+            received_bytes: peer.received_bytes,
+            failed_messages: peer.dropped_queue_full + peer.dropped_unreachable,
+        };
+        (stats.peers.iter().map(peer).collect(), stats.connections_refused)
+    }
+
+    fn clients(&self) -> ClientReport {
+        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let request =
+            |(operation, histogram)| RequestReport { operation, durations: durations(histogram) };
+        ClientReport {
+            connections: count(&self.clients.connections),
+            http_connections: self.http.open() as u64,
+            max_connections: self.bounds.max_connections as u64,
+            refused_connections: count(&self.clients.refused_connections),
+            received_bytes: count(&self.clients.received_bytes),
+            sent_bytes: count(&self.clients.sent_bytes),
+            requests: self.clients.requests().map(request).collect(),
+            failures: self.clients.failures().collect(),
+        }
+    }
+
+    /// Returns the size of the log's files.
+    fn log_size_bytes(&self) -> u64 {
+        let files = fs::read_dir(&self.data_dir).into_iter().flatten().flatten();
+        let logs = files.filter(|file| file.path().extension().is_some_and(|end| end == "log"));
+        logs.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(&self.data_dir).ok()?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+}
+
+/// Adds what the event loop and the store know.
+pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
+    let Inspection { replica, store, is_complete, commits } = node;
+    let NodeStatus { raft, counters, disk, .. } = &replica.status;
+    report.node_id = raft.id.get();
+    report.members = Arc::clone(&replica.members);
+    report.raft = RaftReport {
+        is_leader: raft.role == RoleKind::Leader,
+        is_learner: !raft.cluster.voters.contains(&raft.id),
+        leader: raft.leader.map(NodeId::get),
+        term: raft.term.get(),
+        last_index: raft.last.index.get(),
+        commit_index: raft.commit.get(),
+        applied_index: store.applied_index(),
+        pending_proposals: raft.pending_proposals as u64,
+        failed_proposals: counters.overwritten + counters.unknown,
+        leader_changes: counters.leader_changes,
+        elections: counters.campaigns,
+        elections_won: counters.elections_won,
+        quorums_lost: counters.quorums_lost,
+        dropped_messages: raft.dropped_messages,
+    };
+    for peer in &mut report.peers {
+        peer.is_learner = raft.cluster.learners.contains(&NodeId::new(peer.id));
+        let known = raft.peers.iter().find(|known| known.id.get() == peer.id);
+        peer.lag_entries = known.map(|it| raft.last.index.get().saturating_sub(it.matched.get()));
+    }
+    report.log.written_bytes = counters.entry_bytes_written;
+    let stats = store.stats();
+    report.store = StoreReport {
+        keys: stats.live_keys,
+        old_versions: stats.superseded_versions,
+        history_bytes: stats.superseded_bytes,
+        revision: store.revision().get(),
+        compacted_revision: store.compacted_revision().get(),
+        is_disk_full: *disk == DiskState::Full,
+        is_corrupt: replica.is_corrupt,
+        is_incomplete: !is_complete,
+        ..report.store
+    };
+    report.commits = durations(commits);
+    let LeaseCounts { live, granted, renewed, ended, expired } = store.lease_counts();
+    report.leases = LeaseReport { live, granted, renewed, ended, expired };
+    report
+}
+
+fn durations(histogram: &Histogram) -> Durations {
+    Durations { counts: histogram.counts(), total_seconds: histogram.total().as_secs_f64() }
+}
