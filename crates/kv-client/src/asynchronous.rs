@@ -1,7 +1,7 @@
-//! The client for asynchronous programs, with the feature `async`.
+//! The asynchronous client, enabled by the `async` feature.
 //!
-//! It works with every executor, and has none of its own: each call runs on a thread of the pool of
-//! the crate `blocking`, which grows with the number of calls that wait, up to 500.
+//! It works with any executor: each call runs on the thread pool of the `blocking` crate, which
+//! grows with the number of pending calls, up to 500 threads.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -18,9 +18,8 @@ use crate::lease::Lease;
 use crate::recipes::Held;
 use crate::watch::Watcher;
 
-/// A [`Kv`] whose calls are futures. Cloning it is cheap.
-///
-/// A call that was started goes on when its future is dropped.
+/// A [`Kv`] whose methods return futures. Cheap to clone. Dropping a future does not cancel a call
+/// that has started.
 #[derive(Clone, Debug)]
 pub struct AsyncKv {
     kv: Kv,
@@ -33,7 +32,7 @@ impl From<Kv> for AsyncKv {
 }
 
 impl AsyncKv {
-    /// Runs any calls of the blocking client.
+    /// Runs a closure with the blocking client.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -53,21 +52,21 @@ impl AsyncKv {
         unblock(move || calls(&kv)).await
     }
 
-    /// As [`Kv::get`].
+    /// Asynchronous version of [`Kv::get`].
     ///
     /// # Errors
     ///
-    /// As [`Kv::get`].
+    /// Same as [`Kv::get`].
     pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<KeyValue>, Error> {
         let key = key.into();
         self.run(move |kv| kv.get(key)).await
     }
 
-    /// As [`Kv::put`].
+    /// Asynchronous version of [`Kv::put`].
     ///
     /// # Errors
     ///
-    /// As [`Kv::put`].
+    /// Same as [`Kv::put`].
     pub async fn put(
         &self,
         key: impl Into<Vec<u8>>,
@@ -77,40 +76,40 @@ impl AsyncKv {
         self.run(move |kv| kv.put(key, value)).await
     }
 
-    /// As [`Kv::delete`].
+    /// Asynchronous version of [`Kv::delete`].
     ///
     /// # Errors
     ///
-    /// As [`Kv::delete`].
+    /// Same as [`Kv::delete`].
     pub async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<bool, Error> {
         let key = key.into();
         self.run(move |kv| kv.delete(key)).await
     }
 
-    /// As [`Kv::lease`].
+    /// Asynchronous version of [`Kv::lease`].
     ///
     /// # Errors
     ///
-    /// As [`Kv::lease`].
+    /// Same as [`Kv::lease`].
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         self.run(move |kv| kv.lease(ttl)).await
     }
 
-    /// As [`Kv::lock`].
+    /// Asynchronous version of [`Kv::lock`].
     ///
     /// # Errors
     ///
-    /// As [`Kv::lock`].
+    /// Same as [`Kv::lock`].
     pub async fn lock(&self, name: impl Into<Vec<u8>>, ttl: Duration) -> Result<Held, Error> {
         let name = name.into();
         self.run(move |kv| kv.lock(name, ttl)).await
     }
 
-    /// As [`Kv::watch`], with a stream of the changes. It occupies one thread of the pool.
+    /// Like [`Kv::watch`], but returns a stream of events. It occupies one thread of the pool.
     ///
     /// # Errors
     ///
-    /// As [`Kv::watch`].
+    /// Same as [`Kv::watch`].
     pub async fn watch(&self, watch: Watch) -> Result<AsyncWatcher, Error> {
         let watcher = self.run(move |kv| kv.watch(watch)).await?;
         let reader = Arc::new(());
@@ -125,7 +124,7 @@ const READ_AHEAD: usize = 16;
 /// A thread notices after this time that its stream was dropped.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
-/// A running watch, as a stream. Taking the next change can be cancelled without losing it.
+/// A stream of watch events. Waiting for the next event is cancel safe.
 #[derive(Debug)]
 pub struct AsyncWatcher {
     events: Unblock<Received>,

@@ -1,4 +1,4 @@
-//! Backups: the whole store, fetched from one node in pieces while the node keeps serving.
+//! Online backups: the whole store, fetched from one node in chunks.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,19 +21,16 @@ const MAX_IN_FLIGHT: usize = 4;
 /// First protocol version with backups.
 const SINCE_VERSION: u16 = 2;
 
-/// Options of a backup.
+/// Backup options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupOptions {
-    /// Required freshness of the state. By default, the backup contains every write that was
-    /// acknowledged before it began. With [`Consistency::Stale`], a node without contact to the
-    /// others can be backed up as well.
+    /// The required consistency. By default, the backup contains every write acknowledged before it
+    /// started. [`Consistency::Stale`] also allows backing up a partitioned node.
     pub consistency: Consistency,
 }
 
-/// A running backup. Yields the pieces in order, each within the client's timeout, and ends after
-/// the last piece or the first error.
-///
-/// The concatenated pieces are the file. This type does not verify them.
+/// A backup in progress. Yields chunks in order, each within the client's timeout, and stops at the
+/// first error. Concatenated, they form the backup file; this type does not verify them.
 #[derive(Debug)]
 pub struct Backup {
     connection: Connection,
@@ -54,11 +51,10 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Error::Unavailable`] with the reason of the last node, or [`Error::Server`] if a retry is
-    /// useless.
+    /// [`Error::Unavailable`] with the last node's error, or [`Error::Server`] if not retryable.
     pub fn backup(&self, options: BackupOptions) -> Result<Backup, Error> {
         let deadline = Deadline::after(self.options().timeout);
-        let mut last_failure = (String::new(), "there was no time to try".to_owned());
+        let mut last_failure = (String::new(), "timed out before the first attempt".to_owned());
         let addresses = self.endpoints().all();
         for (address, left) in addresses.iter().zip((1..=addresses.len()).rev()) {
             let attempt_deadline = deadline.part(u32::try_from(left).unwrap_or(u32::MAX));
@@ -119,8 +115,7 @@ impl Backup {
         })
     }
 
-    /// Returns the origin of the backup, and the revision of the store when the backup began. The
-    /// backup contains that revision or a later one.
+    /// Returns the source of the backup and its starting revision. It may contain later ones too.
     pub fn header(&self) -> &Header {
         &self.header
     }

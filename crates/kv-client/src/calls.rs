@@ -20,11 +20,11 @@ macro_rules! reply {
 }
 
 impl Client {
-    /// Reads the pair at `key`, linearizably.
+    /// Reads the key-value pair at `key` with linearizable consistency.
     ///
     /// # Errors
     ///
-    /// [`Error`]. A missing key is no error.
+    /// Fails if the request fails. A missing key is not an error.
     pub fn get(&mut self, key: &[u8]) -> Result<Answer<Option<KeyValue>>, Error> {
         let Answer { header, reply } = self.range(&Range::key(key))?;
         Ok(Answer { header, reply: reply.kvs.into_iter().next() })
@@ -34,39 +34,39 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Error`]. Its [`outcome`](Error::outcome) tells whether the write may have been applied.
+    /// Fails if the request fails. [`Error::outcome`] tells whether the write may have applied.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer<PutReply>, Error> {
         self.put_with(Put::new(key, value))
     }
 
-    /// As [`put`](Self::put), with all options.
+    /// Like [`put`](Self::put), with all options.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn put_with(&mut self, put: Put<'_>) -> Result<Answer<PutReply>, Error> {
         self.write(&Write::Command(Command::Put(put)), reply!(Put))
     }
 
-    /// Deletes `key`. A missing key is no error.
+    /// Deletes `key`. A missing key is not an error.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn delete(&mut self, key: &[u8]) -> Result<Answer<DeleteReply>, Error> {
         self.delete_with(Delete::key(key))
     }
 
-    /// As [`delete`](Self::delete), with all options.
+    /// Like [`delete`](Self::delete), with all options.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn delete_with(&mut self, delete: Delete<'_>) -> Result<Answer<DeleteReply>, Error> {
         self.write(&Write::Command(Command::Delete(delete)), reply!(Delete))
     }
 
-    /// Compares keys, and carries out the operations that depend on it, as one change.
+    /// Atomically evaluates the comparisons and executes the corresponding operations.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -84,7 +84,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put). A comparison that does not hold is no error.
+    /// Same as [`put`](Self::put). A failed comparison is not an error.
     pub fn transaction(
         &mut self,
         transaction: &Transaction<'_>,
@@ -92,79 +92,76 @@ impl Client {
         self.write(&Write::Transaction(transaction.clone()), reply!(Transaction))
     }
 
-    /// Discards old revisions. Repeating a successful compaction can be an error.
+    /// Discards old revisions. Repeating a successful compaction may fail.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn compact(&mut self, compact: Compact) -> Result<Answer<CompactReply>, Error> {
         self.write(&Write::Command(Command::Compact(compact)), reply!(Compact))
     }
 
-    /// Changes the members of the cluster. The cluster records what is wanted, and the leader then
-    /// carries it out step by step.
+    /// Requests a membership change. The cluster records it, and the leader executes it in steps.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn change_members(&mut self, command: MemberCommand) -> Result<Answer<()>, Error> {
         self.change_cluster(&ClusterCommand::Members(command))
     }
 
-    /// Creates, renews or ends leases. A renewal is repeated whatever happens, because that changes
-    /// nothing else.
+    /// Grants, renews or revokes leases. Renewals are idempotent, so they are always retried.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn change_leases(&mut self, command: &LeaseCommand) -> Result<Answer<LeaseReply>, Error> {
         self.write(&Write::Lease(command.clone()), reply!(Lease))
     }
 
-    /// Asks about leases.
+    /// Queries leases.
     ///
     /// # Errors
     ///
-    /// [`Error`]. An unknown lease is no error.
+    /// Fails if the request fails. An unknown lease is not an error.
     pub fn query_leases(&mut self, query: LeaseQuery) -> Result<Answer<LeaseReply>, Error> {
         self.call(&Rpc::Lease(query), reply!(Lease))
     }
 
-    /// Takes over content of another store.
+    /// Imports data from another store.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn import(&mut self, import: &Import<'_>) -> Result<Answer<()>, Error> {
         self.write(&Write::Import(import.clone()), applied)
     }
 
-    /// Reads a range once. The server's limits can truncate the answer: [`pages`](Self::pages)
-    /// reads everything.
+    /// Reads a range in one request, which the server may truncate. [`Self::pages`] reads it all.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn range(&mut self, range: &Range) -> Result<Answer<RangeReply>, Error> {
         range.validate(&self.limits).map_err(Error::Server)?;
         self.call(&Rpc::Range(range.clone()), reply!(Range))
     }
 
-    /// Changes settings that all nodes of the cluster follow.
+    /// Changes cluster-wide settings.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn change_settings(&mut self, change: SettingsChange) -> Result<Answer<()>, Error> {
         self.change_cluster(&ClusterCommand::Settings(change))
     }
 
-    /// Returns the settings that the cluster stores, and those that the answering node follows: its
-    /// own flags where the cluster stores none.
+    /// Returns the cluster's stored settings and the responding node's effective settings, in which
+    /// its flags fill the gaps.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn settings(&mut self) -> Result<Answer<[ClusterSettings; 2]>, Error> {
         self.call(&Rpc::Admin(AdminCall::Settings), |reply| match admin(reply)? {
             AdminReply::Settings { set, in_force } => Some([set, in_force]),
@@ -172,11 +169,11 @@ impl Client {
         })
     }
 
-    /// Returns the roles of the members, as the answering node knows them. Needs no majority.
+    /// Returns the members' roles, as known to the responding node. Does not need a quorum.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn membership(&mut self) -> Result<Answer<Membership>, Error> {
         self.call(&Rpc::Admin(AdminCall::Membership), |reply| match admin(reply)? {
             AdminReply::Membership(membership) => Some(membership),
@@ -184,11 +181,11 @@ impl Client {
         })
     }
 
-    /// Stores `value` at `key`, and returns how the write went through the cluster.
+    /// Stores `value` at `key` and returns a trace of the write through the cluster.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn trace_put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer<Trace>, Error> {
         let mut bytes = Vec::new();
         Command::Put(Put::new(key, value)).encode(&mut bytes).map_err(Error::Server)?;
@@ -198,11 +195,11 @@ impl Client {
         })
     }
 
-    /// Lets another node lead: the one with this id, or else the voter that has most of the log.
+    /// Transfers leadership to node `to`, or by default to the most up-to-date voter.
     ///
     /// # Errors
     ///
-    /// [`Error`], for example if that node is down. Then the leader goes on.
+    /// Fails if the target is down, for example. The current leader then remains in place.
     pub fn transfer_leadership(&mut self, to: Option<u64>) -> Result<Answer<()>, Error> {
         self.call(&Rpc::Admin(AdminCall::TransferLeadership { to }), |reply| admin(reply).map(drop))
     }

@@ -39,8 +39,8 @@ const FREE_REDIRECTS: u32 = 2;
 /// them again.
 const MEMBERS_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A client of one cluster. It connects on first use, stays connected to the node that answered
-/// last, and finds another one when that node fails.
+/// A single-threaded client. It connects lazily, stays on the node that last responded, and fails
+/// over to another when that node fails.
 #[derive(Debug)]
 pub struct Client {
     options: Options,
@@ -80,13 +80,12 @@ enum Route {
 }
 
 impl Client {
-    /// Creates a client for the cluster whose nodes serve clients at these addresses (`HOST:PORT`).
-    /// One address is enough, because the client learns the others from it. Opens no connection
-    /// yet.
+    /// Creates a client from the nodes' client addresses (`HOST:PORT`), without connecting. One
+    /// address is enough: the client discovers the others.
     ///
     /// # Errors
     ///
-    /// [`Error::BadEndpoint`] and [`Error::NoEndpoints`].
+    /// Returns [`Error::BadEndpoint`] or [`Error::NoEndpoints`] for an invalid or empty list.
     pub fn new(
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: Options,
@@ -471,7 +470,7 @@ impl Client {
             && let Some(reason) = self.endpoints.dead_end(*leader)
         {
             return Failure::DeadEnd(format!(
-                "{error}, but this client does not reach the leader at that address ({reason}); \
+                "{error}, but this client cannot reach the leader at that address ({reason}); \
                  check that node and its --client-advertise"
             ));
         }

@@ -28,20 +28,20 @@ const DIGESTS_SINCE_VERSION: u16 = 2;
 /// Status of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// The id of the cluster.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// Every configured node, in the order of their ids.
+    /// All configured nodes, ordered by ID.
     pub nodes: Vec<NodeRow>,
 }
 
 /// Status of a configured node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRow {
-    /// The id and the addresses of the node.
+    /// The node's ID and addresses.
     pub member: Member,
     /// The status that the node reported, or the reason why it is missing.
     pub status: Result<NodeStatus, String>,
-    /// The difference to the state of other nodes, if the node has detected one.
+    /// How the node's state diverges from that of other nodes, if it has detected a divergence.
     pub difference: Option<Difference>,
 }
 
@@ -50,18 +50,18 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Error::Unavailable`], or [`Error::Server`] if the node refuses to answer.
+    /// [`Error::Unavailable`], or [`Error::Server`] if the node rejects the request.
     pub fn status(&self, address: &str) -> Result<Answer<StatusReply>, Error> {
         let deadline = Deadline::after(self.options().timeout);
         let answer = ask(&self.connector, address, &deadline).map(|answer| answer.status);
         answer.map_err(|error| failed(error, address, &deadline))
     }
 
-    /// Returns the digests of the state of the node at `address`.
+    /// Returns the state digests of the node at `address`.
     ///
     /// # Errors
     ///
-    /// As [`status`](Self::status).
+    /// Same as [`status`](Self::status).
     pub fn digests(&self, address: &str) -> Result<Answer<DigestsReply>, Error> {
         let deadline = Deadline::after(self.options().timeout);
         let digests = |connection: &mut Connection| digests(connection, &deadline);
@@ -70,13 +70,12 @@ impl Client {
         answer.map_err(|error| failed(error, address, &deadline))
     }
 
-    /// Returns the health of the node at `address`, even if it belongs to another cluster. The
-    /// reply is `None` if the node runs an earlier release, which does not report it; the header
-    /// then has only the ids of the cluster and the node.
+    /// Returns the health of the node at `address`, even if it belongs to another cluster. For an
+    /// older release, the reply is `None` and the header holds only the cluster and node IDs.
     ///
     /// # Errors
     ///
-    /// As [`status`](Self::status).
+    /// Same as [`status`](Self::status).
     pub fn health(&self, address: &str) -> Result<Answer<Option<Health>>, Error> {
         let deadline = Deadline::after(self.options().timeout);
         let answer = self.connector.open(address, &deadline).and_then(|mut node| {
@@ -93,12 +92,12 @@ impl Client {
         answer.map_err(|error| failed(error, address, &deadline))
     }
 
-    /// Returns how long the node at `address` took to write and sync an entry of the log, if that
-    /// was a moment ago. [`trace_put`](Self::trace_put) tells the index.
+    /// Returns how long the node at `address` took to write and sync a log entry, if the entry is
+    /// recent. [`trace_put`](Self::trace_put) returns the index.
     ///
     /// # Errors
     ///
-    /// As [`status`](Self::status).
+    /// Same as [`status`](Self::status).
     pub fn sync_time(&self, address: &str, index: u64) -> Result<Option<Duration>, Error> {
         let deadline = Deadline::after(self.options().timeout.min(NODE_TIMEOUT));
         let answer = self.connector.open(address, &deadline).and_then(|mut node| {
@@ -110,15 +109,14 @@ impl Client {
         answer.map_err(|error| failed(error, address, &deadline))
     }
 
-    /// Returns the status of every configured node. Asks all known addresses in parallel, then the
-    /// addresses that it learned from the answers, so that unreachable nodes cost little time.
+    /// Returns the status of every configured node. Queries all known addresses in parallel, then
+    /// any newly discovered ones, so that unreachable nodes add little delay.
     ///
-    /// A node of another founding than this client's has no status in the result. A client that
-    /// knows no timeline yet takes that of most nodes.
+    /// Nodes of a different timeline have no status. A client without one adopts the most common.
     ///
     /// # Errors
     ///
-    /// [`Error::Unavailable`] if no node answers.
+    /// Returns [`Error::Unavailable`] if no node responds.
     pub fn cluster_status(&mut self) -> Result<ClusterStatus, Error> {
         let deadline = Deadline::after(self.options().timeout);
         let mut survey = Survey::default();
@@ -183,8 +181,8 @@ impl Survey {
         let cluster_id = *self.cluster_id.get_or_insert(header.cluster_id);
         if cluster_id != header.cluster_id {
             warn!(
-                "the node at {address} belongs to cluster {:x}, the others to {cluster_id:x}: it \
-                 is left out",
+                "ignoring the node at {address}: it belongs to cluster {:x}, but the others belong \
+                 to {cluster_id:x}",
                 header.cluster_id
             );
             return;
@@ -242,7 +240,9 @@ fn ask_all(
             .map(|address| scope.spawn(move || ask(connector, address, &node_deadline)))
             .collect();
         let answers = askers.into_iter().map(|asker| {
-            asker.join().unwrap_or_else(|_| Err(ConnectionError::Lost("asking it failed".into())))
+            asker
+                .join()
+                .unwrap_or_else(|_| Err(ConnectionError::Lost("the thread panicked".into())))
         });
         answers.collect()
     })

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The configuration of a client. Start with the default, and set the fields that you need.
+/// Client configuration. Start with the default and set the fields that you need.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -16,8 +16,7 @@ use std::time::Duration;
 pub struct Config {
     /// The maximum duration of one call, including all retries. The default is five seconds.
     pub timeout: Duration,
-    /// The maximum time to connect to one node, including the handshake. By default, a third of the
-    /// time that the call has left.
+    /// The timeout to connect and handshake with one node. Defaults to a third of the time left.
     pub connect_timeout: Option<Duration>,
     /// How long a connection is idle before TCP keepalive probes begin. The default is 30 seconds.
     pub keepalive: Duration,

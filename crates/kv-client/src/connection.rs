@@ -1,11 +1,10 @@
 //! One socket to one node, with any number of requests in flight.
 //!
-//! 1. A request counts as *sent* once [`flush`](Connection::flush) returned `Ok`. After an error of
-//!    `flush`, the server has not received the last queued request whole, and never will.
-//! 2. Any error of [`Connection::next_response`] but a timeout closes the connection.
-//! 3. On a [non-blocking](Connection::set_nonblocking) connection, only
-//!    [`Connection::try_flush`] and [`Connection::try_next_response`] may be
-//!    called. One thread can then serve many connections and wait for all of them at once.
+//! 1. A request counts as *sent* once [`flush`](Connection::flush) returns `Ok`. If `flush` fails,
+//!    the server has not received the last queued request in full, and never will.
+//! 2. Any error from [`Connection::next_response`] except a timeout closes the connection.
+//! 3. A [non-blocking](Connection::set_nonblocking) connection, which lets one thread poll many,
+//!    supports only [`Connection::try_flush`] and [`Connection::try_next_response`] for I/O.
 
 use std::fmt::Display;
 use std::io::{self, Read, Write};
@@ -64,7 +63,7 @@ impl Connector {
     }
 }
 
-/// A connection after its handshake.
+/// A connection that has completed its handshake.
 #[derive(Debug)]
 pub struct Connection {
     address: String,
@@ -79,14 +78,12 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to `address` (`HOST:PORT`) and performs the handshake.
-    ///
-    /// If a host name resolves to several socket addresses, they are tried in order and share the
-    /// time.
+    /// Connects to `address` (`HOST:PORT`) and performs the handshake. If the host resolves to
+    /// several addresses, they are tried in order and share the deadline.
     ///
     /// # Errors
     ///
-    /// [`ConnectionError`]. Nothing but the handshake was sent.
+    /// Fails if connecting or the handshake fails. No request has been sent.
     pub fn open(address: &str, deadline: &Deadline) -> Result<Self, ConnectionError> {
         Self::open_with(address, &Config::default(), deadline)
     }
@@ -132,11 +129,11 @@ impl Connection {
         Err(failure)
     }
 
-    /// Performs the handshake on a blocking stream that already leads to a server.
+    /// Performs the handshake on a blocking stream that is already connected to a server.
     ///
     /// # Errors
     ///
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub fn over(stream: TcpStream, deadline: &Deadline) -> Result<Self, ConnectionError> {
         Self::greet(stream.peer_addr()?.to_string(), stream, &Config::default(), deadline)
     }
@@ -165,7 +162,7 @@ impl Connection {
         Ok(Self { address, stream, frames, out, welcome, timeline, awaited: None, next_id: 1 })
     }
 
-    /// Returns the address of the server, as it was given to [`open`](Self::open).
+    /// Returns the server address that was passed to [`open`](Self::open).
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -175,8 +172,8 @@ impl Connection {
         &self.welcome
     }
 
-    /// Returns the timeline that the server has named in the handshake. Servers with different
-    /// timelines belong to different clusters, even if their cluster ids are equal.
+    /// Returns the timeline that the server reported in the handshake. Servers with different
+    /// timelines belong to different clusters, even if their cluster IDs are equal.
     pub fn timeline(&self) -> Option<u64> {
         self.timeline
     }
@@ -185,8 +182,8 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// [`ConnectionError::Refused`] with the server's error if the request has failed. After any
-    /// other error, a write may or may not have been applied.
+    /// Returns [`ConnectionError::Refused`] with the server's error if the request failed. After
+    /// any other error, a write may or may not have been applied.
     pub fn call(
         &mut self,
         call: Rpc<'_>,
@@ -204,15 +201,13 @@ impl Connection {
         }
     }
 
-    /// Queues a request and returns its id. Writes nothing before [`flush`](Self::flush), so that
-    /// many requests share one write. The caller keeps the number of unanswered requests within
-    /// [`Limits::max_in_flight`](kv_proto::Limits). An older server closes the connection if it
-    /// does not know the operation: see [`welcome`](Self::welcome).
+    /// Queues a request and returns its ID. Requests are batched until [`flush`](Self::flush). The
+    /// caller must stay within [`Limits::max_in_flight`](kv_proto::Limits). An older server closes
+    /// the connection on an unknown operation: check [`welcome`](Self::welcome).
     ///
     /// # Errors
     ///
-    /// [`ConnectionError::Refused`] if the request is larger than the server's limit. The
-    /// connection stays usable.
+    /// [`ConnectionError::Refused`] if the request is too large. The connection remains usable.
     pub fn queue(&mut self, call: Rpc<'_>, deadline: &Deadline) -> Result<u64, ConnectionError> {
         let id = self.next_id;
         self.queue_as(id, call, deadline)?;
@@ -220,8 +215,8 @@ impl Connection {
         Ok(id)
     }
 
-    /// As [`queue`](Self::queue), with this id. Asks for the progress of the watch with the
-    /// same id, or ends it.
+    /// As [`queue`](Self::queue), with this ID. Asks for the progress of the watch with the
+    /// same ID, or ends it.
     pub(crate) fn queue_as(
         &mut self,
         id: u64,
@@ -237,7 +232,7 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// The first rule of this module says what has been sent after an error.
+    /// Fails on an I/O error or a timeout. The last queued request was then not sent in full.
     pub fn flush(&mut self, deadline: &Deadline) -> Result<(), ConnectionError> {
         let written = write_all(&self.stream, &mut self.out, deadline);
         if written.is_err() {
@@ -248,41 +243,39 @@ impl Connection {
         written
     }
 
-    /// Waits for the next answer. Answers can come in any order.
+    /// Waits for the next response. Responses may arrive in any order.
     ///
     /// # Errors
     ///
-    /// After [`ConnectionError::TimedOut`] the caller can wait again. Any other error ends the
-    /// connection.
+    /// Any error except [`ConnectionError::TimedOut`] closes the connection.
     pub fn next_response(&mut self, deadline: &Deadline) -> Result<RpcResponse, ConnectionError> {
         read_response(&self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
     }
 
-    /// Returns the next answer if it was already read from the socket together with an earlier one.
+    /// Returns the next response if it is already buffered, without reading from the socket.
     ///
     /// # Errors
     ///
-    /// As [`next_response`](Self::next_response), but never a timeout.
+    /// Same as [`next_response`](Self::next_response), but never times out.
     pub fn buffered_response(&mut self) -> Result<Option<RpcResponse>, ConnectionError> {
         next_frame(&mut self.frames, RpcResponse::decode)
     }
 
-    /// Makes the connection non-blocking, for callers that poll many file descriptors at once. This
-    /// cannot be undone.
+    /// Permanently switches to non-blocking mode, for callers that poll many file descriptors.
     ///
     /// # Errors
     ///
-    /// If the operating system refuses.
+    /// Fails if the operating system cannot change the mode.
     pub fn set_nonblocking(&mut self) -> Result<(), ConnectionError> {
         Ok(self.stream.set_nonblocking(true)?)
     }
 
-    /// Writes as many queued requests as the socket accepts. Returns `false` if some are left: call
-    /// it again when the socket is writable.
+    /// Writes queued requests until the socket would block. Returns `false` if some remain: call it
+    /// again when the socket is writable.
     ///
     /// # Errors
     ///
-    /// As [`flush`](Self::flush), but never a timeout.
+    /// Same as [`flush`](Self::flush), but never times out.
     pub fn try_flush(&mut self) -> Result<bool, ConnectionError> {
         while !self.out.is_empty() {
             match (&self.stream).write(&self.out) {
@@ -296,11 +289,11 @@ impl Connection {
         Ok(true)
     }
 
-    /// Returns the next answer that has arrived, or `None` when the socket has no more data.
+    /// Returns the next available response, or `None` if the socket would block.
     ///
     /// # Errors
     ///
-    /// As [`next_response`](Self::next_response), but never a timeout.
+    /// Same as [`next_response`](Self::next_response), but never times out.
     pub fn try_next_response(&mut self) -> Result<Option<RpcResponse>, ConnectionError> {
         loop {
             if let Some(response) = self.buffered_response()? {

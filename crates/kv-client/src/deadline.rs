@@ -1,4 +1,4 @@
-//! Deadlines: the end of an operation, and its start.
+//! Deadlines for operations.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ const LONGEST: Duration = Duration::from_hours(365 * 24);
 /// Minimum duration that [`Deadline::part`] leaves for one attempt.
 const SHORTEST_PART: Duration = Duration::from_millis(100);
 
-/// The end of an operation, and its start.
+/// The time by which an operation must finish, together with its start time.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline {
     began: Instant,
@@ -16,7 +16,7 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// Creates a deadline this far in the future, at most a year.
+    /// Creates a deadline `allowed` from now, capped at one year.
     pub fn after(allowed: Duration) -> Self {
         Self { began: Instant::now(), allowed: allowed.min(LONGEST) }
     }
@@ -26,16 +26,14 @@ impl Deadline {
         self.allowed.checked_sub(self.began.elapsed()).filter(|left| !left.is_zero())
     }
 
-    /// Returns the remaining time in whole milliseconds, rounded up, for the timeout field of a
-    /// request.
+    /// Returns the remaining milliseconds, rounded up, for a request's timeout field.
     pub fn remaining_millis(&self) -> u32 {
         let left = self.remaining().unwrap_or_default();
         u32::try_from(left.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
     }
 
-    /// Returns an earlier deadline after a fraction of the remaining time, so that time is left for
-    /// another attempt. The fraction is never too short for an attempt, unless the remaining time
-    /// is.
+    /// Returns a deadline after `1 / parts` of the remaining time, to leave time for a retry. It is
+    /// long enough for one attempt, unless the remaining time is not.
     #[must_use]
     pub fn part(&self, parts: u32) -> Self {
         let left = self.remaining().unwrap_or_default();

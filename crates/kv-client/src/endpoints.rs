@@ -25,9 +25,7 @@ struct DeadEnd {
     found_at: Instant,
 }
 
-/// The known client addresses and the current one.
-///
-/// Invariant: there is at least one address, and no duplicate.
+/// The known client addresses (at least one, without duplicates) and the current one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoints {
     addresses: Vec<String>,
@@ -36,7 +34,7 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Creates the list from the addresses that the user configured, as `HOST:PORT`.
+    /// Creates the list from configured `HOST:PORT` addresses.
     ///
     /// # Errors
     ///
@@ -61,7 +59,7 @@ impl Endpoints {
         Ok(Self { addresses, current: 0, dead_end: None })
     }
 
-    /// Returns the address to use now.
+    /// Returns the current address.
     pub fn current(&self) -> &str {
         &self.addresses[self.current]
     }

@@ -1,30 +1,29 @@
-//! Errors of a call, and whether the call changed anything.
+//! Client errors, and whether a failed write may have been applied.
 
 use std::time::Duration;
 use std::{fmt, io};
 
 use kv_proto::{ExitCode, Outcome, RpcError};
 
-/// Reason why a call failed.
+/// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// A server answered with an error, and a retry would fail again or could apply the write
-    /// twice.
+    /// A server returned an error, and a retry would fail again or could apply the write twice.
     Server(kv_proto::Error),
     /// No server could serve the call within the timeout. Nothing was changed.
     Unavailable {
-        /// Duration of all attempts together.
+        /// The total duration of all attempts.
         waited: Duration,
         /// Address of the most informative attempt.
         address: String,
-        /// Reason of that attempt.
+        /// Why that attempt failed.
         reason: String,
     },
-    /// A write was sent, but no answer tells whether it was applied.
+    /// A write was sent, but it is unknown whether it was applied.
     NoAnswer {
         /// Address of the server.
         address: String,
-        /// What happened instead of an answer.
+        /// Why no response was received.
         reason: String,
     },
     /// An address is invalid.
@@ -55,7 +54,7 @@ impl Error {
         if let Self::Server(error) = self { Some(error.clone().into()) } else { None }
     }
 
-    /// Returns the exit code for a program that ends with this error.
+    /// Returns the exit code for a process that fails with this error.
     pub fn exit_code(&self) -> ExitCode {
         match self {
             Self::Server(error) => ExitCode::of(error),
@@ -74,7 +73,7 @@ impl From<RpcError> for Error {
 
 /// Adds what to check to the reason why an address is unreachable.
 pub(crate) fn with_hint(reason: &str) -> String {
-    format!("{reason}; is a server running, and is this its address for clients?")
+    format!("{reason}; is a server running, and is this its client address?")
 }
 
 impl fmt::Display for Error {
@@ -89,13 +88,13 @@ impl fmt::Display for Error {
             }
             Self::NoAnswer { address, reason } => write!(
                 f,
-                "the write was sent to {address}, but no answer came ({reason}): it may or may \
-                 not have been applied, so read before repeating it"
+                "no response from {address} ({reason}): the write may or may not have been \
+                 applied, so read before retrying it"
             ),
             Self::BadEndpoint { address, reason } => {
-                write!(f, "{address:?} is not an address of a server: {reason}")
+                write!(f, "{address:?} is not a valid server address: {reason}")
             }
-            Self::NoEndpoints => f.write_str("no server address was given: name at least one"),
+            Self::NoEndpoints => f.write_str("no server address was given: specify at least one"),
         }
     }
 }
@@ -109,17 +108,16 @@ impl std::error::Error for Error {
     }
 }
 
-/// Reason why a connection could not be opened, or ended.
+/// The reason why a connection could not be opened, or was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectionError {
-    /// Nothing listens at the address, or the network does not reach it.
+    /// Nothing is listening on the address, or there is no route to it.
     Unreachable(String),
-    /// The server refused the connection or the request and gave the reason, or the request is too
-    /// large to send.
+    /// The server rejected the connection or the request, or the request is too large to send.
     Refused(kv_proto::Error),
-    /// The connection was open and broke.
+    /// An established connection was lost.
     Lost(String),
-    /// The other side does not speak this protocol, or violates it.
+    /// The peer does not speak this protocol, or violated it.
     Foreign(String),
     /// The deadline passed.
     TimedOut,
@@ -152,11 +150,10 @@ impl fmt::Display for ConnectionError {
         match self {
             Self::Unreachable(reason) | Self::Lost(reason) => f.write_str(reason),
             Self::Refused(error) => error.fmt(f),
-            Self::Foreign(reason) => write!(
-                f,
-                "what answers there is not this store ({reason}): is it the client address?"
-            ),
-            Self::TimedOut => f.write_str("no answer in time"),
+            Self::Foreign(reason) => {
+                write!(f, "not a Quorate server ({reason}): is this the client address?")
+            }
+            Self::TimedOut => f.write_str("timed out waiting for a response"),
         }
     }
 }

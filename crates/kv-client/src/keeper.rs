@@ -105,7 +105,7 @@ impl Keeper {
         let thread = thread::Builder::new().name("kv-client leases".into());
         match thread.spawn(move || kept.renew_all(&pool, options)) {
             Ok(_) => leases.is_running = true,
-            Err(error) => warn!("leases are not renewed, because there is no thread: {error}"),
+            Err(error) => warn!("cannot start the lease renewal thread: {error}"),
         }
     }
 }
@@ -170,7 +170,7 @@ pub(crate) fn renew(pool: &Pool, options: Options, due: &[Arc<State>], shortest_
                 }
                 state.times().is_gone = true;
                 if !state.end() {
-                    warn!("lease {} has ended, and its keys are deleted", state.id);
+                    warn!("lease {} has expired or was revoked; its keys are deleted", state.id);
                 }
             }
         }
@@ -180,7 +180,7 @@ pub(crate) fn renew(pool: &Pool, options: Options, due: &[Arc<State>], shortest_
                 let mut times = state.times();
                 times.renew_at = now + state.ttl / ATTEMPTS_PER_LIFE;
                 if times.remaining() < state.ttl / 2 {
-                    warn!("lease {} may end, because it cannot be renewed: {failed:?}", state.id);
+                    warn!("lease {} cannot be renewed and may expire: {failed:?}", state.id);
                 }
             }
         }

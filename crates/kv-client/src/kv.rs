@@ -1,4 +1,4 @@
-//! A client for all threads of a program.
+//! [`Kv`]: a thread-safe client.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, mpsc};
@@ -16,11 +16,9 @@ use crate::keeper::Keeper;
 use crate::pool::Pool;
 use crate::resolve::{Resolution, Unanswered};
 
-/// A client that many threads use at the same time. Cloning it is cheap, and all clones share their
-/// connections, one to each node that serves them.
+/// A thread-safe client. Clones are cheap and share one connection to each node in use.
 ///
-/// A call blocks its thread until the answer has come, at most for the [timeout](Options::timeout).
-/// Retries are as the [documentation of the crate](crate#retries) says.
+/// Calls block for up to the [timeout](Options::timeout), including [retries](crate#retries).
 ///
 /// ```
 /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -50,22 +48,21 @@ pub struct Kv {
 }
 
 impl Kv {
-    /// Creates a client for the cluster whose nodes serve clients at these addresses (`HOST:PORT`).
-    /// One address is enough, because the client learns the others from it. Opens no connection
-    /// yet.
+    /// Creates a client from the nodes' client addresses (`HOST:PORT`), without connecting. One
+    /// address is enough: the client discovers the others.
     ///
     /// # Errors
     ///
-    /// [`Error::BadEndpoint`] and [`Error::NoEndpoints`].
+    /// Returns [`Error::BadEndpoint`] or [`Error::NoEndpoints`] for an invalid or empty list.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<Self, Error> {
         Self::with_options(endpoints, Options::default())
     }
 
-    /// As [`new`](Self::new), with options.
+    /// Like [`new`](Self::new), with options.
     ///
     /// # Errors
     ///
-    /// As [`new`](Self::new).
+    /// Same as [`new`](Self::new).
     pub fn with_options(
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: Options,
@@ -87,7 +84,7 @@ impl Kv {
         Ok(Self { pool, keeper: Keeper::default(), options, unanswered: None })
     }
 
-    /// Returns a clone whose calls have other options.
+    /// Returns a clone that uses different options.
     #[must_use]
     pub fn and_options(&self, options: Options) -> Self {
         Self { options, ..self.clone() }
@@ -98,7 +95,7 @@ impl Kv {
         &self.options
     }
 
-    /// Lends a [`Client`] that uses the shared connections, for calls that this type does not have.
+    /// Lends a [`Client`] on the shared connections, for operations that this type lacks.
     pub fn with<T>(&self, call: impl FnOnce(&mut Client) -> T) -> T {
         self.pool.with(self.options, |client| {
             let result = call(client);
@@ -112,8 +109,8 @@ impl Kv {
         })
     }
 
-    /// Runs `calls`, and also returns those of their writes that got no answer in time. Ask for the
-    /// [outcome](Self::resolve) of these when the cluster can be reached again.
+    /// Runs `calls` and also returns the writes among them that got no response in time. Pass these
+    /// to [`resolve`](Self::resolve) once the cluster is reachable again.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -138,20 +135,20 @@ impl Kv {
         (result, unanswered.try_iter().collect())
     }
 
-    /// Asks what became of a write. If it has not been applied yet, it never will be.
+    /// Returns the outcome of a write. If it has not been applied yet, it never will be.
     ///
     /// # Errors
     ///
-    /// As [`Client::resolve`].
+    /// Same as [`Client::resolve`].
     pub fn resolve(&self, write: &Unanswered) -> Result<Resolution, Error> {
         self.with(|client| client.resolve(write))
     }
 
-    /// Reads the pair at `key`, linearizably.
+    /// Reads the key-value pair at `key` with linearizable consistency.
     ///
     /// # Errors
     ///
-    /// [`Error`]. A missing key is no error.
+    /// Fails if the request fails. A missing key is not an error.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
         self.with(|client| client.get(key.as_ref())).map(|answer| answer.reply)
     }
@@ -160,17 +157,17 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// [`Error`]. Its [`outcome`](Error::outcome) tells whether the write may have been applied.
+    /// Fails if the request fails. [`Error::outcome`] tells whether the write may have applied.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision, Error> {
         let put = Put::new(key.as_ref(), value.as_ref());
         self.put_with(put).map(|answer| answer.header.revision)
     }
 
-    /// As [`put`](Self::put), with all options.
+    /// Like [`put`](Self::put), with all options.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn put_with(&self, put: Put<'_>) -> Result<Answer<PutReply>, Error> {
         self.with(|client| client.put_with(put))
     }
@@ -179,25 +176,25 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.delete_with(Delete::key(key.as_ref())).map(|answer| answer.reply.deleted > 0)
     }
 
-    /// As [`delete`](Self::delete), with all options.
+    /// Like [`delete`](Self::delete), with all options.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn delete_with(&self, delete: Delete<'_>) -> Result<Answer<DeleteReply>, Error> {
         self.with(|client| client.delete_with(delete))
     }
 
-    /// Carries out a transaction that was built elsewhere.
+    /// Executes a prebuilt transaction.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put). A comparison that does not hold is no error.
+    /// Same as [`put`](Self::put). A failed comparison is not an error.
     pub fn transaction(
         &self,
         transaction: &Transaction<'_>,
@@ -205,22 +202,21 @@ impl Kv {
         self.with(|client| client.transaction(transaction))
     }
 
-    /// Reads every pair whose key begins with `prefix`, in the order of the keys and at one
-    /// revision. Fetches the next pairs when they are needed.
+    /// Lazily reads all key-value pairs under `prefix`, in key order and at a single revision.
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> Pairs {
         self.pairs(Range::prefix(prefix.as_ref()))
     }
 
-    /// As [`list`](Self::list), for any range.
+    /// Like [`list`](Self::list), for any range.
     pub fn pairs(&self, range: Range) -> Pairs {
         Pairs { kv: self.clone(), next: Some(range), fetched: VecDeque::new() }
     }
 
-    /// Reads a range once. The server's limits can truncate the answer.
+    /// Reads a range in one request. The server's limits may truncate the result.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn range(&self, range: &Range) -> Result<Answer<RangeReply>, Error> {
         self.with(|client| client.range(range))
     }
@@ -229,7 +225,7 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn count(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
         let mut range = Range::prefix(prefix.as_ref());
         range.options.count_only = true;
@@ -240,7 +236,7 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn revision(&self) -> Result<Revision, Error> {
         let mut range = Range::key(*b"\0");
         range.options.count_only = true;
@@ -251,7 +247,7 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn oldest_revision(&self) -> Result<Revision, Error> {
         let mut range = Range::key(*b"\0");
         range.options.count_only = true;
@@ -267,31 +263,31 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn compact(&self, compact: Compact) -> Result<Answer<CompactReply>, Error> {
         self.with(|client| client.compact(compact))
     }
 
-    /// Creates, renews or ends leases.
+    /// Grants, renews or revokes leases.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn change_leases(&self, command: &LeaseCommand) -> Result<Answer<LeaseReply>, Error> {
         self.with(|client| client.change_leases(command))
     }
 
-    /// Asks about leases.
+    /// Queries leases.
     ///
     /// # Errors
     ///
-    /// [`Error`]. An unknown lease is no error.
+    /// Fails if the request fails. An unknown lease is not an error.
     pub fn query_leases(&self, query: LeaseQuery) -> Result<Answer<LeaseReply>, Error> {
         self.with(|client| client.query_leases(query))
     }
 }
 
-/// The pairs of a range, one after the other. Ends after the last pair or the first error.
+/// An iterator over the key-value pairs of a range. Stops after the first error.
 #[derive(Debug)]
 pub struct Pairs {
     kv: Kv,

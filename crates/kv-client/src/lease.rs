@@ -15,11 +15,10 @@ use crate::kv::Kv;
 /// Time limit of the request that revokes a dropped lease.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A lease: keys that are attached to it exist only as long as this program is alive and in contact
-/// with the cluster.
+/// A lease. Its keys exist only while this process is alive and in contact with the cluster.
 ///
-/// It is renewed in the background. Cloning it is cheap. It is revoked, and its keys are deleted,
-/// when [`revoke`](Self::revoke) is called or the last clone is dropped.
+/// The lease is renewed in the background and is cheap to clone. Calling [`revoke`](Self::revoke)
+/// or dropping the last clone revokes it and deletes its keys.
 ///
 /// ```
 /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -31,7 +30,7 @@ const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// let lease = kv.lease(Duration::from_secs(10))?;
 /// kv.put_leased("services/web/1", "10.0.0.7:80", &lease)?;
 /// while lease.is_alive() {
-///     // Serves requests.
+///     // Serve requests.
 /// #   break;
 /// }
 /// # Ok(())
@@ -49,21 +48,20 @@ struct Holder {
 }
 
 impl Kv {
-    /// Creates a lease that lives for `ttl` after this program has stopped or lost contact. Until
-    /// then it is renewed in the background.
+    /// Grants a lease that is renewed until this client exits or is cut off, then lasts for `ttl`.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Same as [`put`](Self::put).
     pub fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         Lease::grant(self, ttl)
     }
 
-    /// As [`put`](Self::put). The key is deleted when the lease ends.
+    /// Like [`put`](Self::put), but the key is deleted when the lease expires or is revoked.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put), and [`LeaseNotFound`](kv_proto::Error::LeaseNotFound).
+    /// Same as [`put`](Self::put), plus [`LeaseNotFound`](kv_proto::RpcError::LeaseNotFound).
     pub fn put_leased(
         &self,
         key: impl AsRef<[u8]>,
@@ -96,28 +94,28 @@ impl Lease {
         Ok(Self { holder: Arc::new(Holder { kv: kv.clone(), state }) })
     }
 
-    /// Returns the id, to attach keys to the lease.
+    /// Returns the lease ID, which is used to attach keys.
     pub fn id(&self) -> LeaseId {
         self.holder.state.id
     }
 
-    /// Returns the time to live that the server has granted. It may be longer than requested.
+    /// Returns the TTL that the server granted, which may be longer than requested.
     pub fn ttl(&self) -> Duration {
         self.holder.state.ttl
     }
 
-    /// Returns whether the lease certainly lives at this moment.
+    /// Returns whether the lease is guaranteed to be alive right now.
     pub fn is_alive(&self) -> bool {
         !self.remaining().is_zero()
     }
 
-    /// Returns how long the lease certainly lives on, even if no renewal succeeds any more.
+    /// Returns how long the lease is guaranteed to stay alive without further renewals.
     pub fn remaining(&self) -> Duration {
         self.holder.state.times().remaining()
     }
 
-    /// Waits until the lease may have ended, at most for `timeout`. Returns whether it may have.
-    /// If it may have, stop all work that depends on the lease.
+    /// Waits up to `timeout` and returns `true` as soon as the lease may have expired. All work
+    /// that depends on the lease must then stop.
     pub fn wait_for_end(&self, timeout: Duration) -> bool {
         let state = &self.holder.state;
         let until = since_boot().saturating_add(timeout);
@@ -133,12 +131,12 @@ impl Lease {
         }
     }
 
-    /// Ends the lease and deletes its keys.
+    /// Revokes the lease and deletes its keys.
     ///
     /// # Errors
     ///
-    /// [`Error`]. The lease is not renewed any more. It ends after its time to live, or when
-    /// another call succeeds.
+    /// Fails if the request fails. Renewal stops regardless, so the lease expires after its TTL
+    /// unless a later call revokes it.
     pub fn revoke(&self) -> Result<(), Error> {
         self.holder.revoke(self.holder.kv.options())
     }
@@ -166,11 +164,11 @@ impl Drop for Holder {
     fn drop(&mut self) {
         let timeout = REVOKE_TIMEOUT.min(self.kv.options().timeout);
         if let Err(error) = self.revoke(&Options { timeout }) {
-            debug!("lease {} ends after its time to live: {error}", self.state.id);
+            debug!("lease {} will expire after its TTL: {error}", self.state.id);
         }
     }
 }
 
 pub(crate) fn unexpected(reply: &LeaseReply) -> Error {
-    Error::Server(kv_proto::Error::malformed(format!("an unexpected answer: {reply:?}")))
+    Error::Server(kv_proto::Error::malformed(format!("unexpected response: {reply:?}")))
 }

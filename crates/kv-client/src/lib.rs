@@ -1,8 +1,7 @@
-//! A blocking client for the key-value store. It finds the leader, retries every request for which
-//! that is safe, and reports for all others whether they were applied.
+//! A blocking client for Quorate. It finds the leader, retries requests whenever that is safe, and
+//! otherwise reports whether they were applied.
 //!
-//! Most programs need only [`Kv`]: one value for all threads, with typed calls that each end within
-//! the [timeout](Options::timeout).
+//! Most applications need only [`Kv`], a thread-safe client with a [timeout](Options::timeout).
 //!
 //! ```
 //! # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -18,13 +17,12 @@
 //! # }
 //! ```
 //!
-//! On it are built [transactions](Kv::txn), [watches](Kv::watch), [leases](Kv::lease) that are kept
-//! alive in the background, and the [`recipes`]: [locks](Kv::lock), [elections](Kv::election),
+//! It also provides [transactions](Kv::txn), [watches](Kv::watch), automatically renewed
+//! [leases](Kv::lease), and the [`recipes`]: [locks](Kv::lock), [elections](Kv::election),
 //! [barriers](Kv::barrier) and [counters](Kv::counter).
 //!
-//! [`Client`] has the same calls for a single thread, without a thread in the background.
-//! [`Connection`] is for load generators and tools: one socket to one node, with many requests in
-//! flight and without retries.
+//! [`Client`] is the single-threaded equivalent, without a background thread. [`Connection`] is for
+//! load generators and tools: one socket to one node, with pipelining and no retries.
 //!
 //! # Retries
 //!
@@ -42,14 +40,14 @@
 //!
 //! # One cluster
 //!
-//! A client stays with the cluster that it has reached first. It sends no request to a node with
-//! another cluster id or another timeline, such as one that was founded again on empty directories.
+//! A client is pinned to the first cluster that it reaches. It sends no request to a node with a
+//! different cluster ID or timeline, such as a cluster bootstrapped again from empty directories.
 //! To use such a cluster, create a new client.
 //!
-//! If the leader's address does not lead to the leader, for example because it is a loopback
-//! address or that of a load balancer, the client asks a follower to forward its writes.
+//! If the leader cannot be reached at its advertised address, for example because that is a
+//! loopback or load balancer address, the client asks a follower to forward its writes.
 //!
-//! With the feature `async`, `AsyncKv` has the same calls as futures, for any executor.
+//! With the `async` feature, `AsyncKv` provides the same calls as futures, for any executor.
 
 mod answer;
 #[cfg(feature = "async")]

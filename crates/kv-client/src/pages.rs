@@ -1,4 +1,4 @@
-//! Reads of whole ranges, although the size of one answer is limited.
+//! Pagination of ranges that exceed the response size limit.
 
 use kv_proto::{Range, RangeReply};
 
@@ -6,10 +6,8 @@ use crate::answer::Answer;
 use crate::client::Client;
 use crate::error::Error;
 
-/// Iterator over the answers to one range. All answers are of the same revision, so together they
-/// are a consistent snapshot of the range. It ends after the last answer or the first error.
-///
-/// Only ranges in ascending order of their keys can be continued. All others yield one answer.
+/// An iterator over the pages of a range, which share one revision and so form a consistent
+/// snapshot. Stops after the first error. Any order but ascending by key yields only one page.
 #[derive(Debug)]
 pub struct Pages<'a> {
     client: &'a mut Client,
@@ -18,13 +16,12 @@ pub struct Pages<'a> {
 }
 
 impl Client {
-    /// Reads a range to its end, in several answers at the revision of the first one. Each answer
-    /// has its own timeout.
+    /// Reads a whole range in pages, at the first page's revision. Each page has its own timeout.
     pub fn pages(&mut self, range: Range) -> Pages<'_> {
         Pages { client: self, next: Some(range) }
     }
 
-    /// Reads every pair whose key begins with `prefix`, in pages.
+    /// Reads all key-value pairs under `prefix`, in pages.
     pub fn list(&mut self, prefix: &[u8]) -> Pages<'_> {
         self.pages(Range::prefix(prefix))
     }

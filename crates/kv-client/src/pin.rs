@@ -1,6 +1,6 @@
 //! [`Pin`]: the one cluster that a client talks to.
 //!
-//! 1. The first handshake fixes the cluster id. Two foundings with the same flags share that id, so
+//! 1. The first handshake fixes the cluster ID. Two foundings with the same flags share that ID, so
 //!    the first timeline that the client learns is fixed too.
 //! 2. From then on, no request goes to a node with another timeline, or with none: that one may be
 //!    about to found another cluster.
@@ -14,7 +14,7 @@ use kv_proto::{AdminReply, RpcReply, RpcResponse};
 
 use crate::error::ConnectionError;
 
-/// The id of the request for the timeline. Other requests count up from 1.
+/// The ID of the request for the timeline. Other requests count up from 1.
 pub(crate) const TIMELINE_REQUEST: u64 = u64::MAX;
 
 /// The identity of a cluster, as far as it is known. Clones share it.

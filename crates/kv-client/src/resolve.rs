@@ -54,7 +54,7 @@ impl Client {
         if pin.admit(cluster_id, timeline.or(pin.timeline())).is_err() {
             let timeline = timeline.map(|id| format!(", timeline {id:x}")).unwrap_or_default();
             let reason =
-                format!("the write was sent to cluster {cluster_id:x}{timeline}: ask there");
+                format!("the write was sent to cluster {cluster_id:x}{timeline}: resolve it there");
             return Err(RpcError::invalid(reason).into());
         }
         Ok(match self.execute(&Rpc::Outcome(id), &Deadline::after(self.options().timeout))? {

@@ -109,7 +109,7 @@ impl SharedConnection {
         thread::Builder::new()
             .name("kv-client receive".into())
             .spawn(move || receiving.serve(receiver))
-            .map_err(|error| ConnectionError::Lost(format!("no thread for it: {error}")))?;
+            .map_err(|error| ConnectionError::Lost(format!("cannot start a thread: {error}")))?;
         let (socket, buffer) = (connection.socket()?, Vec::new());
         Ok(Arc::new(Self {
             address: connection.address().to_owned(),
@@ -135,7 +135,7 @@ impl SharedConnection {
         self.awaited.iter().try_for_each(AwaitedTimeline::check)
     }
 
-    /// Queues a request. Returns its id, and the number of bytes that were ever queued then.
+    /// Queues a request. Returns its ID, and the number of bytes that were ever queued then.
     fn send(
         &self,
         call: Rpc<'_>,

@@ -1,4 +1,4 @@
-//! Transactions, written as a sentence.
+//! A builder for transactions.
 
 use kv_proto::{
     Compare, Delete, Operation, Operator, Put, Range, Revision, Target, Transaction,
@@ -9,11 +9,10 @@ use crate::answer::Answer;
 use crate::error::Error;
 use crate::kv::Kv;
 
-/// A transaction that is being built: comparisons, operations, and after
-/// [`otherwise`](Self::otherwise) the operations for the case that a comparison does not hold.
+/// A transaction builder: comparisons, then the success and [failure](Self::otherwise) operations.
 ///
-/// All comparisons see the store before the transaction, and each operation sees the effects of
-/// those before it. All changes have one revision.
+/// Comparisons see the store as it was before the transaction, and each operation sees the effects
+/// of earlier ones. All changes share one revision.
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing before `commit`"]
 pub struct Txn<'a> {
@@ -23,7 +22,7 @@ pub struct Txn<'a> {
 }
 
 impl Kv {
-    /// Begins a transaction: comparisons, and the operations that depend on them, as one change.
+    /// Starts building an atomic transaction of comparisons and conditional operations.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -53,18 +52,18 @@ impl<'a> Txn<'a> {
         self
     }
 
-    /// Holds if the key does not exist.
+    /// Requires that the key does not exist.
     pub fn if_missing(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
         self.compare(Compare::missing(key.as_ref()))
     }
 
-    /// Holds if the key exists.
+    /// Requires that the key exists.
     pub fn if_exists(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
         let created = Target::CreateRevision(Revision::ZERO);
         self.compare(Compare::new(key.as_ref(), Operator::Greater, created))
     }
 
-    /// Holds if this revision was the last to change the key.
+    /// Requires that the key was last modified at this revision.
     pub fn if_unchanged(
         self,
         key: &'a (impl AsRef<[u8]> + ?Sized),
@@ -73,7 +72,7 @@ impl<'a> Txn<'a> {
         self.compare(Compare::unchanged_since(key.as_ref(), mod_revision))
     }
 
-    /// Holds if the key has this value.
+    /// Requires that the key has this value.
     pub fn if_value(
         self,
         key: &'a (impl AsRef<[u8]> + ?Sized),
@@ -102,7 +101,7 @@ impl<'a> Txn<'a> {
         self.then(Range::key(key.as_ref()))
     }
 
-    /// Carries out any operation.
+    /// Adds an arbitrary operation.
     pub fn then(mut self, operation: impl Into<Operation<'a>>) -> Self {
         let Transaction { then, otherwise, .. } = &mut self.transaction;
         let branch = if self.is_otherwise { otherwise } else { then };
@@ -110,18 +109,17 @@ impl<'a> Txn<'a> {
         self
     }
 
-    /// The operations after this one are carried out if a comparison does not hold.
+    /// Starts the operations that are executed if a comparison fails.
     pub fn otherwise(mut self) -> Self {
         self.is_otherwise = true;
         self
     }
 
-    /// Carries out the transaction.
+    /// Executes the transaction.
     ///
     /// # Errors
     ///
-    /// [`Error`]. A comparison that does not hold is no error: see
-    /// [`succeeded`](TransactionReply::succeeded).
+    /// Fails if the request fails. For a failed comparison, see [`TransactionReply::succeeded`].
     pub fn commit(self) -> Result<Answer<TransactionReply>, Error> {
         self.kv.transaction(&self.transaction)
     }

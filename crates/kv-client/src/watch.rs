@@ -1,4 +1,4 @@
-//! Watches that go on over every change of the connection.
+//! Watches that survive reconnects and failovers.
 //!
 //! 1. A watch knows the revision up to which it has everything, and continues after it at another
 //!    node. Of a revision that came in part, it knows the number of changes, and skips these.
@@ -38,13 +38,11 @@ const PROGRESS_WAIT: Duration = Duration::from_millis(100);
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// A running watch: an iterator over the changes of some keys, in the order of their revisions.
-/// Each change comes exactly once.
+/// An iterator that yields each change to the watched keys exactly once, in revision order.
 ///
-/// [`next`](Iterator::next) waits for the next change. While no node can be reached, it goes on
-/// trying. The watch ends after an error. The usual one is
-/// [`Compacted`](kv_proto::Error::Compacted): changes were discarded before this watch could report
-/// them. Read the keys again then, and begin a new watch.
+/// [`next`](Iterator::next) blocks until the next event, and keeps retrying while no node is
+/// reachable. An error ends the watch. The usual one is [`kv_proto::RpcError::Compacted`]: events
+/// were discarded before they could be delivered. Read the keys again and start a new watch.
 #[derive(Debug)]
 pub struct Watcher {
     watch: Watch,
@@ -85,7 +83,7 @@ struct OpenWatch {
 }
 
 impl Kv {
-    /// Reports every change of some keys, from now on or from a given revision on.
+    /// Watches keys for changes, starting now or at a given revision.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -108,16 +106,16 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn watch(&self, watch: Watch) -> Result<Watcher, Error> {
         Watcher::start(self, watch)
     }
 
-    /// Reports the keys as they are now, as if they were put, and then every change.
+    /// Yields the existing keys as put events, followed by every later change.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn follow(
         &self,
         watch: Watch,
@@ -129,11 +127,11 @@ impl Kv {
         Ok(present.chain(self.watch(watch.from_revision(revision.next()))?))
     }
 
-    /// Returns the changes that a watch would report up to now, and then ends.
+    /// Returns the events that a watch would yield up to the current revision.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn changes(&self, watch: Watch) -> Result<Changes, Error> {
         let last = self.revision()?;
         Ok(Changes { watcher: Watcher::start(self, watch)?, last })
@@ -162,8 +160,7 @@ impl Watcher {
         })
     }
 
-    /// Returns the revision from which another watch would continue this one, once all changes that
-    /// have arrived are handled.
+    /// Returns the revision at which a new watch resumes once all received events are handled.
     pub fn next_revision(&self) -> Revision {
         self.events.front().map_or(self.place.next, |event| event.kv.mod_revision)
     }
@@ -173,11 +170,11 @@ impl Watcher {
         self.has_ended
     }
 
-    /// Waits for the next change, at most for `timeout`. Returns `None` if there was none.
+    /// Waits up to `timeout` for the next event. Returns `None` on timeout.
     ///
     /// # Errors
     ///
-    /// As the iterator. The watch has ended then.
+    /// Same as the iterator. An error ends the watch.
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Event>, Error> {
         let deadline = Deadline::after(timeout);
         while self.events.is_empty() && !self.has_ended && deadline.remaining().is_some() {
@@ -363,7 +360,7 @@ impl Watcher {
             _ => self.refusals = 0,
         }
         let address = self.endpoints.current();
-        debug!("the watch at {address} ended, and continues at another node: {error}");
+        debug!("the watch at {address} failed, resuming on another node: {error}");
         self.endpoints.advance();
         let left = deadline.remaining().unwrap_or_default();
         thread::sleep(self.backoff.next_wait().min(left));
@@ -371,8 +368,7 @@ impl Watcher {
     }
 }
 
-/// The changes of some keys up to a revision, in their order. Ends after the last one or the first
-/// error.
+/// An iterator over the changes to some keys, in order, up to a revision or the first error.
 #[derive(Debug)]
 pub struct Changes {
     watcher: Watcher,

@@ -341,7 +341,7 @@ fn garbage_and_a_frame_of_4_gib_end_the_connection_not_the_client() {
         for server in &servers {
             let mut client = client_within(&[&server.address], Duration::from_millis(300));
             let failure = client.get(b"k").expect_err("that is no answer");
-            assert!(failure.to_string().contains("not this store"), "{failure}");
+            assert!(failure.to_string().contains("not a Quorate server"), "{failure}");
         }
     }
 }
@@ -378,7 +378,7 @@ fn addresses_that_cannot_be_are_refused_before_anything_else() {
     assert_eq!(bad.exit_code(), ExitCode::Usage);
     assert_eq!(
         bad.to_string(),
-        "\"nowhere\" is not an address of a server: it has no port; use HOST:PORT"
+        "\"nowhere\" is not a valid server address: it has no port; use HOST:PORT"
     );
     let none: [&str; 0] = [];
     assert_eq!(Client::new(none, Options::default()).expect_err("none"), Error::NoEndpoints);

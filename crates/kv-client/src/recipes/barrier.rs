@@ -1,4 +1,4 @@
-//! Barriers: many programs wait until one lets them pass.
+//! Barriers: clients wait until one of them opens the barrier.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::kv::Kv;
 use crate::recipes::{Wait, queue};
 
-/// A barrier. It is closed while its key exists.
+/// A barrier, which is closed while its key exists.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     kv: Kv,
@@ -23,12 +23,11 @@ impl Kv {
 }
 
 impl Barrier {
-    /// Closes the barrier. Returns the fencing token of this closure, or `None` if the barrier was
-    /// closed already.
+    /// Closes the barrier and returns the fencing token, or `None` if it was already closed.
     ///
     /// # Errors
     ///
-    /// As [`Kv::put`].
+    /// Same as [`Kv::put`].
     pub fn close(&self) -> Result<Option<Revision>, Error> {
         let answer = self.kv.txn().if_missing(&self.key).put(&self.key, b"").commit()?;
         Ok(answer.reply.succeeded.then_some(answer.header.revision))
@@ -38,16 +37,16 @@ impl Barrier {
     ///
     /// # Errors
     ///
-    /// As [`Kv::put`].
+    /// Same as [`Kv::put`].
     pub fn open(&self) -> Result<(), Error> {
         self.kv.delete(&self.key).map(drop)
     }
 
-    /// Waits until the barrier is open, at most for `timeout`. Returns whether it is.
+    /// Waits up to `timeout` for the barrier to open. Returns whether it is open.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn wait(&self, timeout: Duration) -> Result<bool, Error> {
         let wait = Wait::at_most(timeout);
         let mut closure = None;

@@ -1,11 +1,11 @@
-//! Counters that many programs change at the same time.
+//! Counters that many clients can update concurrently.
 
 use kv_proto::{Compare, OperationReply, Put, Range, Revision, Transaction};
 
 use crate::error::Error;
 use crate::kv::Kv;
 
-/// A whole number, stored as text. A missing key counts as 0.
+/// An integer counter, stored as text. A missing key counts as 0.
 #[derive(Clone, Debug)]
 pub struct Counter {
     kv: Kv,
@@ -24,25 +24,23 @@ impl Counter {
     ///
     /// # Errors
     ///
-    /// [`Error`], also if the value of the key is no whole number.
+    /// Fails if the request fails or the value of the key is not an integer.
     pub fn get(&self) -> Result<i64, Error> {
         let pair = self.kv.get(&self.key)?;
         pair.map_or(Ok(0), |pair| number(&self.key, &pair.value))
     }
 
-    /// Adds `amount`. Returns the new value, and the revision of this change as a fencing token:
-    /// the next change has a higher one.
+    /// Adds `amount`. Returns the new value and its revision, which serves as a fencing token.
     ///
     /// # Errors
     ///
-    /// As [`Kv::put`], also if the value of the key is no whole number, or becomes too large.
+    /// Same as [`Kv::put`]. Also fails if the value is not an integer or would overflow.
     pub fn add(&self, amount: i64) -> Result<(i64, Revision), Error> {
         // Guesses that the key is missing. The answer tells what is there.
         let (mut value, mut changed) = (0, Revision::ZERO);
         loop {
-            let sum = i64::checked_add(value, amount).ok_or_else(|| {
-                invalid(&self.key, format!("{value} and {amount} together are too large"))
-            })?;
+            let sum = i64::checked_add(value, amount)
+                .ok_or_else(|| invalid(&self.key, format!("{value} + {amount} overflows")))?;
             let text = sum.to_string();
             let put = Put::new(&self.key, text.as_bytes());
             let add =
@@ -66,10 +64,10 @@ impl Counter {
 
 fn number(key: &[u8], value: &[u8]) -> Result<i64, Error> {
     let number = str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok());
-    number.ok_or_else(|| invalid(key, format!("\"{}\" is no whole number", value.escape_ascii())))
+    number.ok_or_else(|| invalid(key, format!("\"{}\" is not an integer", value.escape_ascii())))
 }
 
 fn invalid(key: &[u8], reason: impl std::fmt::Display) -> Error {
-    let reason = format!("the counter \"{}\" cannot change: {reason}", key.escape_ascii());
+    let reason = format!("cannot update counter \"{}\": {reason}", key.escape_ascii());
     kv_proto::RpcError::invalid(reason).into()
 }

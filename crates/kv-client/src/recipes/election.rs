@@ -1,4 +1,4 @@
-//! Elections: one of several programs leads, and all others learn which one.
+//! Leader election: one client leads, and the others can observe which one.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::kv::Kv;
 use crate::recipes::{Held, Wait, queue};
 use crate::watch::Watcher;
 
-/// An election. Each candidate has a value, which tells the others how to reach it.
+/// An election. Each candidate has a value, such as its address, for the others to read.
 #[derive(Clone, Debug)]
 pub struct Election {
     kv: Kv,
@@ -21,13 +21,13 @@ pub struct Election {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// The value with which it was elected, or the last one that it has announced since.
+    /// The value that it campaigned with, or the last one that it announced.
     pub value: Vec<u8>,
     /// Its fencing token. Each new leader has a higher one.
     pub token: Revision,
 }
 
-/// The leadership of this program, until this value is dropped or its lease ends.
+/// This client's leadership, held until the value is dropped or its lease expires.
 #[derive(Debug)]
 #[must_use = "the leadership ends when this value is dropped"]
 pub struct Leadership(Held);
@@ -40,8 +40,7 @@ impl Kv {
 }
 
 impl Election {
-    /// Waits until this program leads. If it stops or loses contact, another one can lead after
-    /// `ttl`.
+    /// Blocks until elected. If this client exits or is cut off, another can lead after `ttl`.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -51,7 +50,7 @@ impl Election {
     /// # let kv = kv_client::Kv::new([server.address.as_str()])?;
     /// let leadership = kv.election("scheduler").campaign("10.0.0.7:80", Duration::from_secs(10))?;
     /// while leadership.held().is_held() {
-    ///     // Does what only the leader may do.
+    ///     // Do the leader's work.
     /// #   break;
     /// }
     /// # Ok(())
@@ -60,17 +59,17 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// [`Error`]. The candidacy is given up then.
+    /// Fails if a request fails, and withdraws the candidacy.
     pub fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Leadership, Error> {
         let line = queue::prefix(&self.name);
         queue::stand_in(&self.kv, &self.name, &line, value.as_ref(), ttl).map(Leadership)
     }
 
-    /// As [`campaign`](Self::campaign), but gives up when `wait` is over. Returns `None` then.
+    /// Like [`campaign`](Self::campaign), but returns `None` if `wait` runs out first.
     ///
     /// # Errors
     ///
-    /// As [`campaign`](Self::campaign).
+    /// Same as [`campaign`](Self::campaign).
     pub fn campaign_with(
         &self,
         value: impl AsRef<[u8]>,
@@ -82,20 +81,20 @@ impl Election {
         Ok(is_first.then_some(Leadership(held)))
     }
 
-    /// Returns the present leader.
+    /// Returns the current leader.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn leader(&self) -> Result<Option<Leader>, Error> {
         Ok(self.oldest()?.0.map(|kv| Leader::of(&kv)))
     }
 
-    /// Reports the present leader, then each new one and each new value.
+    /// Yields the current leader, then each new leader and each announced value.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn observe(&self) -> Result<Observer, Error> {
         let (leader, revision) = self.oldest()?;
         let watch = Watch::prefix(&queue::prefix(&self.name)).from_revision(revision.next());
@@ -127,11 +126,11 @@ impl Leadership {
         &self.0
     }
 
-    /// Changes the value that the others see.
+    /// Updates the value that observers see.
     ///
     /// # Errors
     ///
-    /// [`Error`], also if this program does not lead any more.
+    /// Fails if the request fails or this client is no longer the leader.
     pub fn announce(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
         let held = &self.0;
         let lease = LeaseChange::Attach(held.lease().id());
@@ -140,11 +139,11 @@ impl Leadership {
         if answer.reply.succeeded { Ok(()) } else { Err(queue::ended(held.lease())) }
     }
 
-    /// Gives up the leadership. Dropping the value does the same, without telling about errors.
+    /// Resigns the leadership. Dropping the value does the same, but ignores errors.
     ///
     /// # Errors
     ///
-    /// [`Error`]. Another program then leads when the lease has ended.
+    /// Fails if the request fails. Another client can then lead once the lease expires.
     pub fn resign(self) -> Result<(), Error> {
         self.0.release()
     }
@@ -160,11 +159,11 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Waits for the next leader, at most for `timeout`. Returns `None` if there was none.
+    /// Waits up to `timeout` for the next leader. Returns `None` on timeout.
     ///
     /// # Errors
     ///
-    /// [`Error`].
+    /// Returns an [`Error`] if a request fails.
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Leader>, Error> {
         let deadline = Deadline::after(timeout);
         loop {

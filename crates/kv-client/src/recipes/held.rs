@@ -1,4 +1,4 @@
-//! A lock that this program holds, or waits for.
+//! A lock that this client holds or is waiting for.
 
 use std::time::Duration;
 
@@ -9,11 +9,10 @@ use crate::kv::Kv;
 use crate::lease::Lease;
 use crate::recipes::queue;
 
-/// A lock that this program holds until this value is dropped or its lease ends.
+/// A lock that is held until this value is dropped or its lease expires.
 ///
-/// The store cannot stop a holder that has lost its lease. So look at [`is_held`](Self::is_held) or
-/// [`wait_for_loss`](Self::wait_for_loss) while you work, and protect writes by the
-/// [token](Self::token).
+/// The store cannot stop a holder that has lost its lease, so check [`Self::is_held`] or
+/// [`Self::wait_for_loss`] while working, and guard writes with the [token](Self::token).
 #[derive(Debug)]
 #[must_use = "the lock is released when this value is dropped"]
 pub struct Held {
@@ -32,7 +31,7 @@ impl Held {
         &self.kv
     }
 
-    /// Returns the key that stands for this holder.
+    /// Returns the key that represents this holder.
     pub fn key(&self) -> &[u8] {
         &self.key
     }
@@ -42,23 +41,23 @@ impl Held {
         self.token
     }
 
-    /// Returns the lease that keeps the lock.
+    /// Returns the lease that backs the lock.
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
 
-    /// Returns whether the lock is certainly held at this moment.
+    /// Returns whether the lock is guaranteed to be held right now.
     pub fn is_held(&self) -> bool {
         self.lease.is_alive()
     }
 
-    /// Waits until the lock may be lost, at most for `timeout`. Returns whether it may be.
+    /// Waits up to `timeout` and returns `true` as soon as the lock may have been lost.
     pub fn wait_for_loss(&self, timeout: Duration) -> bool {
         self.lease.wait_for_end(timeout)
     }
 
-    /// Returns a comparison that holds only while the lock is held. A transaction with it is
-    /// refused when another one holds the lock, however late it arrives.
+    /// Returns a comparison that is true only while the lock is held. A transaction guarded by it
+    /// does not succeed once another client holds the lock, however late it arrives.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -76,11 +75,11 @@ impl Held {
         queue::still_there(&self.key, self.token)
     }
 
-    /// Releases the lock. Dropping the value does the same, without telling about errors.
+    /// Releases the lock. Dropping the value does the same, but ignores errors.
     ///
     /// # Errors
     ///
-    /// [`Error`]. The lock is then released when its lease ends.
+    /// Fails if the request fails. The lock is then released when its lease expires.
     pub fn release(self) -> Result<(), Error> {
         self.lease.revoke()
     }

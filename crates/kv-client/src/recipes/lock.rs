@@ -1,4 +1,4 @@
-//! Locks: for one holder, for many readers or one writer, and for a number of holders.
+//! Mutexes, reader-writer locks and semaphores.
 
 use std::time::Duration;
 
@@ -9,10 +9,9 @@ use crate::kv::Kv;
 use crate::recipes::{Held, Wait, queue};
 
 impl Kv {
-    /// Waits for the lock `name`, which one program holds at a time. Those that wait get it in the
-    /// order in which they came.
+    /// Acquires the exclusive lock `name`, blocking until it is free. Waiters are served in order.
     ///
-    /// If this program stops or loses contact, others can get the lock after `ttl`.
+    /// If this client exits or is cut off, others can acquire the lock after `ttl`.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -29,17 +28,17 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// [`Error`]. The place in the line is given up then.
+    /// Fails if a request fails, and leaves the wait queue.
     pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Held, Error> {
         let line = queue::prefix(name.as_ref());
         queue::stand_in(self, name.as_ref(), &line, b"", ttl)
     }
 
-    /// As [`lock`](Self::lock), but gives up when `wait` is over. Returns `None` then.
+    /// Like [`lock`](Self::lock), but returns `None` if `wait` runs out first.
     ///
     /// # Errors
     ///
-    /// As [`lock`](Self::lock).
+    /// Same as [`lock`](Self::lock).
     pub fn lock_with(
         &self,
         name: impl AsRef<[u8]>,
@@ -50,32 +49,31 @@ impl Kv {
         Ok(queue::wait_for_older(&held, &queue::prefix(name.as_ref()), wait)?.then_some(held))
     }
 
-    /// Waits until no program holds `name` for writing, and holds it for reading. Many can do so at
-    /// the same time.
+    /// Acquires `name` for shared reading, blocking while a writer holds it.
     ///
     /// # Errors
     ///
-    /// As [`lock`](Self::lock).
+    /// Same as [`lock`](Self::lock).
     pub fn read_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Held, Error> {
         let [readers, writers] = sides(name.as_ref());
         queue::stand_in(self, &readers, &queue::prefix(&writers), b"", ttl)
     }
 
-    /// Waits until no program holds `name`, and holds it for writing. Readers that come later wait.
+    /// Acquires `name` for writing, blocking while anyone holds it. Later readers wait.
     ///
     /// # Errors
     ///
-    /// As [`lock`](Self::lock).
+    /// Same as [`lock`](Self::lock).
     pub fn write_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Held, Error> {
         let [_, writers] = sides(name.as_ref());
         queue::stand_in(self, &writers, &queue::prefix(name.as_ref()), b"", ttl)
     }
 
-    /// Waits for one of `permits` places of `name`. All programs have to give the same number.
+    /// Acquires one of the `permits` permits of `name`. All clients must pass the same number.
     ///
     /// # Errors
     ///
-    /// As [`lock`](Self::lock).
+    /// Same as [`lock`](Self::lock).
     pub fn semaphore(
         &self,
         name: impl AsRef<[u8]>,

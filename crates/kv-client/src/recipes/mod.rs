@@ -1,15 +1,15 @@
-//! Locks, elections and other things that programs build of leases, transactions and watches.
+//! Locks, elections and other coordination primitives built on leases, transactions and watches.
 //!
-//! 1. Who waits has a key of its own, attached to its lease: `NAME/` and the id of the lease in
-//!    hexadecimal. The keys are served in the order of their creation. etcd's clients use the same
-//!    keys, so they and this crate exclude each other. No other keys may begin with `NAME/`.
-//! 2. Each waits only for the key before its own, so a release wakes one of them.
-//! 3. The create revision of the key is the fencing token. Each new holder has a higher one. A
-//!    holder that was paused for too long may still believe that it holds the lock, so whatever the
-//!    lock protects should refuse a lower token than it has seen. A write to this store is refused
-//!    if it is a transaction with the comparison [`Held::compare`].
+//! 1. Each waiter creates a key attached to its lease: `NAME/` followed by the lease ID in hex.
+//!    Waiters are served in creation order. etcd's clients use the same keys, so their locks and
+//!    this crate's are mutually exclusive. No other keys may start with `NAME/`.
+//! 2. Each waiter watches only the preceding key, so a release wakes only one of them.
+//! 3. The key's create revision is the fencing token, which increases with each holder. A holder
+//!    that was paused for too long may still believe that it holds the lock, so the protected
+//!    resource should reject tokens lower than the highest it has seen. To fence a write to this
+//!    store, use a transaction with [`Held::compare`].
 //!
-//! # A service with one leader
+//! # Leader election
 //!
 //! ```
 //! # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -20,7 +20,7 @@
 //! # let kv = Kv::new([server.address.as_str()])?;
 //! let leadership = kv.election("scheduler").campaign("10.0.0.7:80", Duration::from_secs(10))?;
 //! while leadership.held().is_held() {
-//!     // Does what only the leader may do.
+//!     // Do the leader's work.
 //! #   break;
 //! }
 //! # Ok(())
@@ -38,14 +38,14 @@
 //! # let kv = Kv::new([server.address.as_str()])?;
 //! let at_once = Wait::at_most(Duration::ZERO);
 //! if let Some(lock) = kv.lock_with("jobs/nightly", Duration::from_secs(10), &at_once)? {
-//!     // Works, and writes the result only if no other machine has taken over meanwhile.
+//!     // Do the work, then write the result only if the lock is still held.
 //!     kv.txn().compare(lock.compare()).put("report", "42").commit()?;
 //! }
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! # A configuration that reloads itself
+//! # Reloading configuration
 //!
 //! ```
 //! # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -63,7 +63,7 @@
 //! # }
 //! ```
 //!
-//! # Services that find each other
+//! # Service discovery
 //!
 //! ```
 //! # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -73,7 +73,7 @@
 //! # let server = fake::Fake::real_store();
 //! # let kv = Kv::new([server.address.as_str()])?;
 //! # use std::collections::BTreeSet;
-//! // Each instance has a key that exists as long as the instance does.
+//! // Each instance registers a key that exists as long as the instance does.
 //! let lease = kv.lease(Duration::from_secs(10))?;
 //! kv.put_leased("services/web/10.0.0.7:80", "", &lease)?;
 //! // The others follow these keys.
@@ -100,7 +100,7 @@
 //! # fn main() -> Result<(), Error> {
 //! # let server = fake::Fake::real_store();
 //! # let kv = Kv::new([server.address.as_str()])?;
-//! /// Takes the oldest job, or waits for one. Each job is given to one program.
+//! /// Takes the oldest job, or waits for one. Each job goes to exactly one client.
 //! fn take(kv: &Kv) -> Result<KeyValue, Error> {
 //!     let mut oldest = Range::prefix(b"queue/");
 //!     oldest.options.sort_by = SortBy::CreateRevision;
@@ -137,7 +137,7 @@
 //! # let kv = Kv::new([server.address.as_str()])?;
 //! let lock = kv.lock("migration", Duration::from_secs(10))?;
 //! if kv.get("schema")?.is_none_or(|schema| &*schema.value < b"7") {
-//!     // Migrates. If this program is stopped half way, the next one does it again.
+//!     // Migrate. If this process is interrupted, the next one starts over.
 //!     let done = kv.txn().compare(lock.compare()).put("schema", "7").commit()?;
 //!     assert!(done.reply.succeeded, "another program has taken over");
 //! }

@@ -1,4 +1,4 @@
-//! The waiting line that all locks and elections share.
+//! The wait queue shared by all locks and elections.
 
 use std::time::Duration;
 
@@ -135,5 +135,5 @@ pub(super) fn ended(lease: &Lease) -> Error {
 }
 
 fn unexpected() -> Error {
-    Error::Server(kv_proto::Error::malformed("an unexpected answer to a transaction"))
+    Error::Server(kv_proto::Error::malformed("unexpected response to a transaction"))
 }

@@ -1,11 +1,11 @@
-//! How long to wait for other programs.
+//! Timeouts and cancellation for lock acquisition.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::deadline::Deadline;
 
-/// How long to wait for other programs that hold a lock.
+/// How long to wait for a lock that another client holds.
 #[derive(Clone, Copy)]
 pub struct Wait<'a> {
     /// `None` waits forever.
@@ -14,19 +14,19 @@ pub struct Wait<'a> {
 }
 
 impl Wait<'static> {
-    /// Waits at most this long, from now on.
+    /// Waits up to `timeout`, measured from now.
     pub fn at_most(timeout: Duration) -> Self {
         Self { deadline: Some(Deadline::after(timeout)), ..Self::forever() }
     }
 
-    /// Waits until there is no need to.
+    /// Waits indefinitely.
     pub fn forever() -> Self {
         Self { deadline: None, is_cancelled: &|| false }
     }
 }
 
 impl<'a> Wait<'a> {
-    /// Also ends the wait soon after `is_cancelled` returns `true`.
+    /// Also stops waiting shortly after `is_cancelled` returns `true`.
     #[must_use]
     pub fn unless(self, is_cancelled: &'a dyn Fn() -> bool) -> Self {
         Self { is_cancelled, ..self }
