@@ -1,4 +1,4 @@
-//! Requests of operators that concern the cluster and not its keys.
+//! Administrative requests, which concern the cluster rather than its keys.
 
 use std::collections::BTreeMap;
 
@@ -7,85 +7,83 @@ use serde::{Deserialize, Serialize};
 use crate::members::MemberRecords;
 use crate::settings::ClusterSettings;
 
-/// A request of an operator. The order of the variants and fields is the format.
+/// An administrative request. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum AdminCall {
-    /// Lets another node lead. Only the leader carries this out.
+    /// Transfers leadership. Only the leader executes this.
     TransferLeadership {
-        /// The next leader. `None` lets the leader choose the voter that has most of the log.
+        /// The new leader. `None` selects the most up-to-date voter.
         to: Option<u64>,
     },
-    /// Requests the settings of the cluster.
+    /// Requests the cluster settings.
     Settings,
-    /// Requests the roles of the members. A node answers from its own state.
+    /// Requests the members' roles. A node responds from its local state.
     Membership,
-    /// Asks a node how long its own disk took for an entry of the log.
+    /// Requests the time that a node took to sync a log entry to its disk.
     SyncTime {
         /// The entry: see [`Trace::index`].
         index: u64,
     },
-    /// Requests the [`Health`] of a node, which responds from its own state, whatever that is.
-    /// Since protocol version 6.
+    /// Requests a node's [`Health`], whatever state it is in. Since protocol version 6.
     Health,
     /// Requests the timeline from a node whose handshake had none. The response has no timeout: it
     /// precedes the first other response after the node has a timeline. Since protocol version 6.
     Timeline,
 }
 
-/// Answers an [`AdminCall`]. The order of the variants and fields is the format.
+/// The reply to an [`AdminCall`]. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AdminReply {
-    /// Another node leads.
+    /// Leadership was transferred.
     LeadershipTransferred,
-    /// The settings of the cluster.
+    /// The cluster settings.
     Settings {
         /// The values that the cluster stores.
         set: ClusterSettings,
-        /// The values that the answering node follows: its own flags where none is set.
+        /// The responding node's effective values: its flags apply where nothing is set.
         in_force: ClusterSettings,
     },
     /// A traced write was applied.
     Traced(Trace),
     /// The roles of the members.
     Membership(Membership),
-    /// The time to write and sync the batch with an entry.
+    /// The time taken to write and sync the batch that contains an entry.
     SyncTime {
-        /// In microseconds. `None` if the node lacks the entry, or has forgotten the time.
+        /// In microseconds. `None` if the node lacks the entry or no longer has its timing.
         micros: Option<u64>,
     },
     /// The health of a node.
     Health(Health),
-    /// The id of the cluster's timeline.
+    /// The ID of the cluster's timeline.
     Timeline(u64),
 }
 
 /// What a node reports in addition to its [status](crate::NodeStatus): which cluster it belongs to,
-/// and why it may reject requests. The order of the fields is the format.
+/// and why it may reject requests. The order of the fields is the wire format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Health {
-    /// The id of the cluster's timeline, if the node's state has one. Nodes with different
-    /// timelines belong to different clusters, even if the cluster id is the same.
+    /// The ID of the cluster's timeline, if the node's state has one. Nodes with different
+    /// timelines belong to different clusters, even if the cluster ID is the same.
     pub timeline: Option<u64>,
     /// The feature level of the cluster, according to the node's state.
     pub feature_level: u32,
     /// The highest feature level that the node supports.
     pub supported_level: u32,
-    /// The highest feature level that each other member supports, by id. `None` if the member has
+    /// The highest feature level that each other member supports, by ID. `None` if the member has
     /// not connected since this node started.
     pub member_levels: BTreeMap<u64, Option<u32>>,
-    /// False while a node is still receiving or replaying the state for the first time. Its
-    /// timeline and the feature level of the cluster are not reliable then.
+    /// False during the node's initial sync or replay: its timeline and level are unreliable.
     pub has_complete_state: bool,
-    /// An import has begun and is not finished, so the cluster rejects other writes.
+    /// An import is in progress, so the cluster rejects other writes.
     pub is_importing: bool,
-    /// The alarms that clients of etcd's API have raised on this node, which rejects their writes.
+    /// The alarms raised on this node through etcd's API. They block that API's writes.
     pub alarms: Vec<Alarm>,
 }
 
-/// An alarm of etcd's API. The order of the variants is the format.
+/// An alarm of etcd's API. The order of the variants is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Alarm {
@@ -105,22 +103,22 @@ impl Alarm {
     }
 }
 
-/// The roles of the members of a cluster. The order of the fields is the format.
+/// The roles of the members of a cluster. The order of the fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Membership {
-    /// The last index that the answering node has applied. Of two answers, the higher one counts.
+    /// The responding node's last applied index. Of two replies, the higher one is current.
     pub index: u64,
-    /// The members that vote.
+    /// The voting members.
     pub voters: Vec<u64>,
-    /// The members that only follow.
+    /// The non-voting members.
     pub learners: Vec<u64>,
-    /// The members that were added, removed or moved since the cluster began.
+    /// The members that were added, removed or moved since bootstrap.
     pub records: MemberRecords,
 }
 
 impl Membership {
-    /// Creates the answer.
+    /// Creates a membership reply.
     pub const fn new(
         index: u64,
         voters: Vec<u64>,
@@ -131,30 +129,30 @@ impl Membership {
     }
 }
 
-/// The way of a write through the cluster. The order of the fields is the format.
+/// The trace of a write through the cluster. The order of the fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Trace {
-    /// The index of its entry in the log.
+    /// The index of its log entry.
     pub index: u64,
-    /// Its stages, in their order.
+    /// Its stages, in order.
     pub stages: Vec<Stage>,
 }
 
 impl Trace {
-    /// Creates the answer.
+    /// Creates a trace.
     pub const fn new(index: u64, stages: Vec<Stage>) -> Self {
         Self { index, stages }
     }
 }
 
-/// A step of a write on its way through the cluster.
+/// One stage in the [`Trace`] of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Stage {
-    /// What has happened.
+    /// The event that occurred.
     pub event: StageEvent,
-    /// How long after the leader has taken the write, in microseconds of its clock.
+    /// Microseconds since the leader accepted the write, by the leader's clock.
     pub after_micros: u64,
 }
 
@@ -165,16 +163,16 @@ impl Stage {
     }
 }
 
-/// What happens to a write. The order of the variants is the format.
+/// An event in the life of a write. The order of the variants is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StageEvent {
-    /// It is on the disk of this node. For a follower, the leader has heard of it.
+    /// It is durable on this node. For a follower, the leader has received the acknowledgment.
     Durable {
         /// The node.
         node: u64,
     },
-    /// A majority has it on disk.
+    /// It is durable on a quorum.
     Committed,
     /// The leader applies it.
     Applied,

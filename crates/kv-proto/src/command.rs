@@ -1,4 +1,4 @@
-//! Writes, in the form in which the log stores them.
+//! Write commands, as they are stored in the log.
 //!
 //! A command is encoded as a format byte, its metadata, and the raw key, followed by the raw value
 //! (of a put) or range end (of a delete). The bytes stay in the log for years, so a released layout
@@ -18,8 +18,7 @@ const FORMAT: u8 = 1;
 
 const VALUE_KEPT_AND_GIVEN: &str = "a put cannot both keep the value and set a new one";
 
-/// A write. It borrows its keys and values: from the caller when a request is built, from the log
-/// when the entry is applied.
+/// A write. It borrows its keys and values from the caller or from the log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command<'a> {
     /// Stores a value at a key.
@@ -39,7 +38,7 @@ pub struct Put<'a> {
     pub value: Option<&'a [u8]>,
     /// Effect on the lease of the key.
     pub lease: LeaseChange,
-    /// Whether the answer contains the previous pair.
+    /// Whether to return the previous key-value pair.
     pub prev: bool,
 }
 
@@ -56,8 +55,7 @@ pub enum LeaseChange {
     /// Removes the lease from the key.
     #[default]
     Detach,
-    /// Attaches the key to this lease, which deletes the key when it ends. An error if the lease
-    /// does not exist.
+    /// Attaches the key to this lease, which must exist. The key is deleted along with the lease.
     Attach(LeaseId),
     /// Keeps the current lease, if any. An error if the key does not exist.
     Keep,
@@ -70,7 +68,7 @@ pub struct Delete<'a> {
     pub key: &'a [u8],
     /// The end of the range, exclusive. Empty for a single key.
     pub range_end: &'a [u8],
-    /// Whether the answer contains the deleted pairs. If they do not fit one reply, nothing is
+    /// Whether to return the deleted key-value pairs. If they do not fit in one reply, nothing is
     /// deleted and the error is [`Error::TooLarge`].
     pub prev: bool,
 }
@@ -82,19 +80,17 @@ impl<'a> Delete<'a> {
     }
 }
 
-/// Discards old revisions, which are then no longer readable. Changes no key and creates no
-/// revision.
+/// Discards old revisions, making them unreadable. Changes no key and creates no revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compact {
     /// Keeps this revision and all later ones. [`Error::Compacted`] if an earlier compaction
     /// already reached it, [`Error::FutureRevision`] if it does not exist yet.
     Revision(Revision),
-    /// Keeps the current revision and this number of revisions before it. Never fails: if there are
-    /// not more, nothing changes.
+    /// Keeps the current revision and up to this many before it. Never fails.
     Keep(u64),
 }
 
-/// Metadata before the raw bytes. The order of the variants and fields is the format.
+/// Metadata before the raw bytes. The order of the variants and fields is the wire format.
 #[derive(Serialize, Deserialize)]
 enum Meta {
     Put { key_bytes: u32, keep_value: bool, lease: LeaseChange, prev: bool },
@@ -112,7 +108,7 @@ impl<'a> Command<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::TooLarge`] for a key of 4 GiB or more. `out` is unchanged then.
+    /// [`Error::TooLarge`] for a key of 4 GiB or more, leaving `out` unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         let (meta, key, rest) = match self {
             Self::Put(put) => {
@@ -140,12 +136,12 @@ impl<'a> Command<'a> {
         Ok(())
     }
 
-    /// Decodes a command from exactly its bytes. It borrows the key and the value from them.
+    /// Decodes a command that spans all of `bytes`, borrowing its key and value.
     ///
     /// # Errors
     ///
     /// [`Error::Malformed`] if this release does not know the command, and
-    /// [`Error::InvalidOptions`] for a put that both keeps the value and contains a new one.
+    /// [`RpcError::InvalidArgument`] for a put that both keeps the value and sets a new one.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
             return Err(Error::malformed("a command in an unknown format"));

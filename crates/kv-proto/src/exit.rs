@@ -1,8 +1,8 @@
-//! Exit codes of command line programs.
+//! Exit codes of the command-line tools.
 
 use crate::error::{Error, Outcome, RpcError};
 
-/// The exit codes of the command line.
+/// The exit code of a command-line tool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum ExitCode {
@@ -10,20 +10,20 @@ pub enum ExitCode {
     Done = 0,
     /// The requested item does not exist.
     NotFound = 1,
-    /// The request is invalid. The same request fails again.
+    /// The request is invalid, so a retry would fail too.
     Usage = 2,
-    /// A comparison did not hold.
+    /// A comparison failed.
     ComparisonFailed = 3,
     /// Nothing was changed; the same request may succeed later.
     Unavailable = 4,
     /// A write may or may not have been applied.
     Unknown = 5,
-    /// The user lacks the permission.
+    /// Permission was denied.
     NotPermitted = 6,
 }
 
 impl ExitCode {
-    /// Returns the number for the operating system.
+    /// Returns the numeric exit code.
     pub fn code(self) -> u8 {
         self as u8
     }

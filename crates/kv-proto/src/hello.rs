@@ -1,7 +1,7 @@
 //! The handshake: one frame in each direction, before any request.
 //!
-//! Its layout is the same in every protocol version, so that two sides without a common version can
-//! still report that. Only a welcome, which has the common version, may have more at its end.
+//! Its layout is the same in every protocol version, so that peers without a common version can
+//! still report the mismatch. Only a welcome may have trailing, version-specific fields.
 
 use serde::{Deserialize, Serialize};
 use wire::codec;
@@ -21,20 +21,19 @@ use crate::limits::Limits;
 /// | 5 | write IDs, leases, watches, imports, filters and administrative requests |
 /// | 6 | typed errors, forwarding, health, and the [timeline](ServerHello::write_with_timeline) |
 ///
-/// A client never receives a response that its version does not have.
+/// A client never receives a response that its version does not define.
 pub const PROTOCOL_VERSION: u16 = 6;
 
 /// The oldest protocol version that this crate supports.
 pub const OLDEST_PROTOCOL_VERSION: u16 = 1;
 
-/// The first protocol version in which a server names its timeline.
+/// The first protocol version in which a server reports its timeline.
 pub const TIMELINE_SINCE_VERSION: u16 = 6;
 
 /// The first protocol version with typed errors and [`RpcReply::Applied`](crate::RpcReply).
 pub const TYPED_ERRORS_SINCE_VERSION: u16 = 6;
 
-/// Largest body of a handshake frame, in bytes. Both sides limit their frame reader to it until the
-/// handshake is complete.
+/// The maximum body size of a handshake frame, in bytes. Both peers' frame readers enforce it.
 pub const MAX_HELLO_BYTES: usize = 4 << 10;
 
 /// First bytes of a client's first frame.
@@ -72,8 +71,7 @@ impl ClientHello {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] if the body is no hello. The server answers with
-    /// [`ServerHello::Refused`] and closes the connection.
+    /// [`Error::Malformed`]. The server then sends [`ServerHello::Refused`] and disconnects.
     pub fn decode(body: &[u8]) -> Result<Self, Error> {
         let hello: Self = codec::decode_all(body)?;
         if hello.magic != MAGIC {
@@ -99,7 +97,7 @@ impl ClientHello {
     }
 }
 
-/// The server's answer to a [`ClientHello`].
+/// The server's response to a [`ClientHello`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServerHello {
     /// The server accepts the client.
@@ -113,9 +111,9 @@ pub enum ServerHello {
 pub struct Welcome {
     /// The protocol version of this connection.
     pub version: u16,
-    /// The id of the cluster.
+    /// The ID of the cluster.
     pub cluster_id: u64,
-    /// The id of the node.
+    /// The ID of the node.
     pub node_id: u64,
     /// The limits that the server enforces.
     pub limits: Limits,
@@ -128,17 +126,17 @@ impl ServerHello {
     ///
     /// # Errors
     ///
-    /// If a string is above the codec's limit. `out` is unchanged then.
+    /// Fails, and leaves `out` unchanged, if a string exceeds the codec's limit.
     pub fn write(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         self.write_with_timeline(None, out)
     }
 
-    /// As [`write`](Self::write), with the timeline of the server's cluster if the version of the
-    /// connection has one. The timeline tells apart two clusters with the same id.
+    /// Like [`write`](Self::write), but includes the cluster's timeline if the protocol version
+    /// supports it. The timeline distinguishes two clusters with the same ID.
     ///
     /// # Errors
     ///
-    /// As [`write`](Self::write).
+    /// Same as [`write`](Self::write).
     pub fn write_with_timeline(
         &self,
         timeline: Option<u64>,
@@ -154,23 +152,23 @@ impl ServerHello {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] if the body is no welcome.
+    /// [`Error::Malformed`] if the body is not a welcome.
     pub fn decode(body: &[u8]) -> Result<Self, Error> {
         Self::decode_with_timeline(body).map(|(hello, _)| hello)
     }
 
-    /// As [`decode`](Self::decode), and also returns the timeline if the server has named one.
+    /// Like [`decode`](Self::decode), but also returns the timeline if the server sent one.
     ///
     /// # Errors
     ///
-    /// As [`decode`](Self::decode).
+    /// Same as [`decode`](Self::decode).
     pub fn decode_with_timeline(body: &[u8]) -> Result<(Self, Option<u64>), Error> {
         match codec::decode::<Self>(body)? {
             (hello, []) => Ok((hello, None)),
             (hello, rest) if hello.may_have_timeline() => {
                 Ok((hello, Some(codec::decode_all(rest)?)))
             }
-            _ => Err(Error::malformed("bytes behind a handshake")),
+            _ => Err(Error::malformed("trailing bytes after a handshake")),
         }
     }
 

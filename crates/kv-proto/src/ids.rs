@@ -16,7 +16,7 @@ impl Revision {
     /// Lower than every revision: the revision of a key that does not exist.
     pub const ZERO: Self = Self(0);
 
-    /// The revision of a store without any write.
+    /// The revision of a store that has never been written to.
     pub const FRESH: Self = Self(1);
 
     /// Creates the revision with this number.
@@ -29,8 +29,7 @@ impl Revision {
         self.0
     }
 
-    /// Returns the next revision. The highest number is its own successor: 2^64 writes never
-    /// happen.
+    /// Returns the next revision, saturating at the maximum, which is unreachable in practice.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -43,12 +42,12 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Identifier of a lease. The keys attached to a lease are deleted when it ends.
+/// A lease ID. The keys attached to a lease are deleted when it expires or is revoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseId(u64);
 
 impl LeaseId {
-    /// Creates the id with this number.
+    /// Creates the ID with this number.
     pub const fn new(id: u64) -> Self {
         Self(id)
     }

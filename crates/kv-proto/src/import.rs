@@ -1,8 +1,8 @@
-//! Imports: the content of another store is taken over with its revisions.
+//! Imports: copying the data of another store, with its revisions.
 //!
-//! An import consists of any number of [`Import`] commands. The first ones have the pairs of the
-//! other store, and later ones may follow its changes until the clients switch. The last one ends
-//! the import. Leases are created before the keys that are attached to them.
+//! An import is a sequence of [`Import`] commands. The first ones carry the source's key-value
+//! pairs, later ones may replay its changes until the clients switch over, and the last one
+//! completes the import. Leases must be granted before the keys that are attached to them.
 
 use serde::{Deserialize, Serialize};
 use wire::codec;
@@ -18,21 +18,19 @@ pub(crate) const FORMAT: u8 = 5;
 /// is the type of revisions in etcd's API.
 const MAX_REVISION: u64 = 1 << 62;
 
-/// Changes of another store, with their revisions, versions and leases.
+/// A batch of changes from another store, with their revisions, versions and leases.
 ///
-/// Only a store without any write accepts the first one. Until the import ends, the store refuses
-/// all writes except further imports and new or renewed leases, and only its current revision can
-/// be read. Watches end when it begins, and are refused. No lease ends meanwhile, and each lives
-/// for its whole time afterwards.
+/// Only a store that has never been written to accepts the first batch. During the import, it
+/// rejects all writes except imports and lease grants or renewals, serves only its current
+/// revision, and cancels and rejects watches. Leases do not expire, and get a full TTL afterwards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Import<'a> {
-    /// The changes in the order of their revisions, all above those of earlier imports. Changes of
-    /// one revision may be split between two imports.
+    /// The changes in revision order, after all earlier ones. A revision may span two batches.
     pub changes: Vec<ImportedChange<'a>>,
-    /// The current revision afterwards: that of the last change, or a later one.
+    /// The store's revision afterwards: at least that of the last change.
     pub revision: Revision,
-    /// Whether the import ends with this command.
+    /// Whether this command completes the import.
     pub is_last: bool,
 }
 
@@ -62,7 +60,7 @@ impl<'a> ImportedChange<'a> {
     }
 }
 
-/// The value and the metadata of a pair.
+/// The value and metadata of an imported key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ImportedPut<'a> {
@@ -119,7 +117,7 @@ impl<'a> Import<'a> {
         Self { changes: changes.into(), revision, is_last: false }
     }
 
-    /// Returns the import as the last one.
+    /// Marks this command as the last one of the import.
     #[must_use]
     pub fn last(self) -> Self {
         Self { is_last: true, ..self }
@@ -129,8 +127,7 @@ impl<'a> Import<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] if it has more than 1 MiB of metadata, which is more than ten thousand
-    /// changes. `out` is unchanged then.
+    /// [`Error::Malformed`] above 1 MiB of metadata (over 10,000 changes). `out` is unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         let head = |change: &ImportedChange<'_>| ChangeHead {
             revision: change.revision,
@@ -157,7 +154,7 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
-    /// Decodes an import from exactly its bytes. It borrows the keys and values from them.
+    /// Decodes an import that spans all of `bytes`, borrowing its keys and values.
     ///
     /// # Errors
     ///
@@ -197,9 +194,8 @@ impl<'a> Import<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`], [`Error::TooLarge`] with the exceeded limit, or
-    /// [`Error::InvalidOptions`] for changes out of order, impossible metadata, and revisions above
-    /// 2^62.
+    /// [`Error::EmptyKey`], [`Error::TooLarge`], or [`RpcError::InvalidArgument`] for unordered
+    /// changes, inconsistent metadata or a revision above 2^62.
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
         if self.revision.get() > MAX_REVISION {
             return Err(invalid(format!(

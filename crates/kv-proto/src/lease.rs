@@ -1,7 +1,5 @@
-//! Leases: keys that are deleted unless their owner goes on renewing them.
-//!
-//! A put attaches a key to a lease ([`LeaseChange::Attach`](crate::LeaseChange)). When the lease
-//! ends, all its keys are deleted with one revision.
+//! Leases: keys that are deleted unless their owner keeps renewing them. A put
+//! [attaches](crate::LeaseChange) a key, and all keys of a lease are deleted in one revision.
 
 use serde::{Deserialize, Serialize};
 use wire::codec;
@@ -13,30 +11,29 @@ use crate::reply::Bytes;
 /// The first byte of every command of this layout.
 pub(crate) const FORMAT: u8 = 4;
 
-/// The most leases that one command can renew.
+/// The maximum number of leases that one command can renew.
 pub const MAX_RENEWALS: usize = 10_000;
 
-/// The longest time to live, in milliseconds: 9 billion seconds, as etcd has it.
+/// The maximum TTL, in milliseconds: 9 billion seconds, as in etcd.
 pub const MAX_TTL_MILLIS: u64 = 9_000_000_000_000;
 
-/// A write that changes leases. The order of the variants and fields is the format.
+/// A write that changes leases. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum LeaseCommand {
-    /// Creates a lease.
+    /// Grants a lease.
     Grant {
-        /// The id of the lease. `None` lets the server choose a free one.
+        /// The ID of the lease. `None` lets the server choose a free one.
         id: Option<LeaseId>,
-        /// How long the lease lives without being renewed, in milliseconds. The server raises it to
-        /// the shortest time that survives an election.
+        /// The TTL in milliseconds. The server raises it if it is too short to survive an election.
         ttl_millis: u64,
     },
-    /// Lets leases live for their whole time from now on. Several cost little more than one.
+    /// Resets the TTL of leases. A batch costs little more than a single renewal.
     Renew {
         /// The leases, at most [`MAX_RENEWALS`].
         ids: Vec<LeaseId>,
     },
-    /// Ends a lease and deletes its keys. [`Error::LeaseNotFound`] if there is none.
+    /// Revokes a lease and deletes its keys, or fails with [`Error::LeaseNotFound`].
     Revoke {
         /// The lease.
         id: LeaseId,
@@ -48,8 +45,7 @@ impl LeaseCommand {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] if it has more than 1 MiB, far above [`MAX_RENEWALS`]. `out` is
-    /// unchanged then.
+    /// [`Error::Malformed`] above 1 MiB, far beyond [`MAX_RENEWALS`]. `out` is unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         let start = out.len();
         codec::encode(out, &(FORMAT, self)).map_err(|error| {
@@ -58,7 +54,7 @@ impl LeaseCommand {
         })
     }
 
-    /// Decodes a command from exactly its bytes.
+    /// Decodes a command that spans all of `bytes`.
     ///
     /// # Errors
     ///
@@ -74,8 +70,7 @@ impl LeaseCommand {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOptions`] for too many renewals, for a time to live above
-    /// [`MAX_TTL_MILLIS`], and for the id 0, which stands for no lease.
+    /// [`RpcError::ZeroLeaseId`], or an exceeded [`MAX_RENEWALS`] or [`MAX_TTL_MILLIS`].
     pub fn validate(&self) -> Result<(), Error> {
         match self {
             Self::Grant { id: Some(id), .. } if id.get() == 0 => Err(RpcError::ZeroLeaseId.into()),
@@ -90,74 +85,73 @@ impl LeaseCommand {
     }
 }
 
-/// A question about leases. The order of the variants and fields is the format.
+/// A lease query. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum LeaseQuery {
-    /// Asks how long a lease still lives.
+    /// Requests the remaining TTL of a lease.
     TimeToLive {
         /// The lease.
         id: LeaseId,
-        /// Whether the answer contains its keys.
+        /// Whether to return its keys.
         keys: bool,
     },
-    /// Asks for the leases that exist, in the order of their ids.
+    /// Lists leases in ID order.
     List {
-        /// The last lease of the previous answer. `None` begins with the first one.
+        /// The last lease of the previous reply. `None` starts from the beginning.
         after: Option<LeaseId>,
     },
 }
 
-/// Answers a [`LeaseCommand`] or a [`LeaseQuery`].
+/// The reply to a [`LeaseCommand`] or a [`LeaseQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseReply {
-    /// The lease was created.
+    /// The lease was granted.
     Granted {
-        /// Its id.
+        /// Its ID.
         id: LeaseId,
-        /// Its time to live in milliseconds, which may be longer than requested.
+        /// Its TTL in milliseconds, which may be longer than requested.
         ttl_millis: u64,
     },
-    /// No lease was created, because there is one with this id.
+    /// No lease was granted, because the ID is in use.
     Exists {
-        /// The id.
+        /// The ID.
         id: LeaseId,
     },
     /// The leases were renewed, except those that do not exist.
     Renewed {
-        /// The time to live of each lease in milliseconds, in the order of the command. 0 for a
-        /// lease that does not exist.
+        /// The TTL of each lease in milliseconds, in request order; 0 if the lease does not exist.
         ttl_millis: Vec<u64>,
     },
-    /// The lease has ended.
+    /// The lease was revoked.
     Revoked {
         /// Number of keys that were deleted with it.
         deleted: u64,
     },
     /// The lease exists.
     Remaining {
-        /// Its time to live in milliseconds.
+        /// Its granted TTL in milliseconds.
         granted_millis: u64,
-        /// How much of it is left.
+        /// Its remaining TTL in milliseconds.
         remaining_millis: u64,
         /// Its keys in ascending order, if they were requested.
         keys: Vec<Bytes>,
-        /// Whether keys were left out, because they do not fit one answer.
+        /// Whether the keys were truncated to fit in one reply.
         more: bool,
     },
     /// There is no such lease.
     Unknown,
     /// The leases that exist.
     Leases {
-        /// Their ids in ascending order.
+        /// Their IDs in ascending order.
         ids: Vec<LeaseId>,
         /// Whether there are more.
         more: bool,
     },
 }
 
-/// The metadata of a [`LeaseReply`]. The order of the variants and fields is the format.
+/// The metadata of a [`LeaseReply`]. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Body {
     Granted {

@@ -16,7 +16,7 @@
 //! and values follow.** A write request contains exactly the bytes of the [`Command`], so a server
 //! validates that slice and appends it to the log unchanged.
 //!
-//! Node ids, cluster ids, terms and log indexes belong to Raft. Here they are only for display, so
+//! Node IDs, cluster IDs, terms and log indexes belong to Raft. Here they are only for display, so
 //! they are plain `u64`. [`Revision`] and [`LeaseId`] belong to the data model and have types.
 //!
 //! What this crate does not do: it opens no socket, knows no Raft, and stores nothing.

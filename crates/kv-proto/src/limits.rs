@@ -4,27 +4,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Part};
 
-/// Largest frame body that either side accepts, in bytes, whatever the handshake announced.
+/// The maximum frame body that either peer accepts, in bytes, regardless of the handshake.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
 
 /// Limits of one server. A request beyond a limit fails with an error that names the limit.
 ///
-/// Every replica validates commands against its own limits again when it applies them, so all
-/// servers of a cluster must have the same limits.
+/// Replicas revalidate commands when applying them, so all nodes must have the same limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Longest key, in bytes.
+    /// Maximum key size, in bytes.
     pub max_key_bytes: u32,
-    /// Longest value, in bytes.
+    /// Maximum value size, in bytes.
     pub max_value_bytes: u32,
-    /// Largest body of a request frame, in bytes.
+    /// Maximum body size of a request frame, in bytes.
     pub max_request_bytes: u32,
-    /// Largest total size of the keys and values in one reply, in bytes. A longer range is cut
-    /// there and can be continued. A single pair is always sent.
+    /// Maximum total size of the keys and values in one reply, in bytes. A longer range is
+    /// truncated and can be continued. At least one key-value pair is always sent.
     pub max_reply_bytes: u32,
-    /// Maximum number of pairs in one reply.
+    /// Maximum number of key-value pairs in one reply.
     pub max_reply_pairs: u32,
-    /// Maximum number of unanswered requests on one connection.
+    /// Maximum number of requests in flight on one connection.
     pub max_in_flight: u32,
 }
 
@@ -42,16 +41,16 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the largest frame body that a server with these limits sends, in bytes. A client
-    /// limits its frame reader to it. Never above [`MAX_FRAME_BYTES`].
+    /// Returns the largest frame body that a server with these limits sends, in bytes, capped at
+    /// [`MAX_FRAME_BYTES`]. A client limits its frame reader to this size.
     pub fn max_response_frame_bytes(&self) -> usize {
         let largest_pair = self.max_key_bytes as usize + self.max_value_bytes as usize;
         let raw = (self.max_reply_bytes as usize).max(largest_pair);
         raw.saturating_add(wire::codec::MAX_METADATA_BYTES).min(MAX_FRAME_BYTES)
     }
 
-    /// Returns the limits for imports and for writes with an identity: a value may fill the whole
-    /// request, as in etcd. Other writes may reach a replica that would refuse such a value.
+    /// Returns the limits for imports and writes with a write ID: a value may fill the whole
+    /// request, as in etcd. Other writes may reach a replica that would reject such a value.
     #[must_use]
     pub fn with_long_values(&self) -> Self {
         Self { max_value_bytes: self.max_request_bytes, ..*self }

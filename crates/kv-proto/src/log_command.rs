@@ -1,4 +1,4 @@
-//! The commands of the log: the writes of clients, and commands that the cluster issues itself.
+//! Log commands: client writes, and commands that the cluster issues itself.
 //!
 //! A release of feature level 0 treats an unknown command as a client's mistake and continues, so
 //! its state would diverge from the others. Every newer command is therefore wrapped in an envelope
@@ -9,13 +9,12 @@
 //!      0     1  2: an envelope. (1 is a command of feature level 0, see `command`.)
 //!      1     4  the feature level that a node needs to apply it, little endian
 //!      5     -  the kind, through the codec
-//!            -  of a client's write: its identity, if it has one, and its bytes, as the client
+//!            -  of a client's write: its write ID, if it has one, and its bytes, as the client
 //!               sent them
 //! ```
 //!
-//! The first five bytes keep their meaning in every release. A leader proposes a command only when
-//! every member supports its level. A node that finds a higher level than its own stops with an
-//! error.
+//! The first five bytes have the same meaning in every release. A leader proposes a command only if
+//! every member supports its level. A node that reads an unsupported level exits with an error.
 
 use std::fmt;
 
@@ -37,7 +36,7 @@ use crate::write_id::{WRITE_ID_LEVEL, WriteId};
 /// | 0 | puts, deletes and compactions |
 /// | 1 | envelopes, tables beside the members, timelines of restored clusters, changes of members |
 /// | 2 | transactions |
-/// | 3 | ticks of the clock, leases, imports, identities, settings, reads of old state in writes |
+/// | 3 | ticks of the clock, leases, imports, write IDs, settings, reads of old state in writes |
 /// | 4 | a timeline in every cluster |
 /// | 5 | typed errors in the outcomes of writes |
 pub const FEATURE_LEVEL: u32 = 5;
@@ -59,15 +58,15 @@ const IDENTIFIED: u8 = 1;
 /// which would take longer for them and the identity than for the write.
 const BEFORE_IDENTITY: [u8; 10] = [ENVELOPE, 3, 0, 0, 0, 3, 0, 0, 0, IDENTIFIED];
 
-/// A command of the log.
+/// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LogCommand<'a> {
-    /// A write of a client.
+    /// A client write.
     Write(Write<'a>),
     /// A write that is applied at most once.
     Identified(WriteId, Write<'a>),
-    /// Asks for the outcome of a write, which is not applied any more after this.
+    /// Queries the outcome of a write, and prevents it from being applied later.
     Outcome(WriteId),
     /// A command that the cluster issues itself.
     Cluster(ClusterCommand),
@@ -77,40 +76,36 @@ pub enum LogCommand<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClusterCommand {
-    /// Allows the log to contain everything up to this feature level, which every member supports.
-    /// Has no effect if the level is not above the current one.
+    /// Raises the feature level to one that every member supports. Never lowers it.
     RaiseFeatureLevel(u32),
-    /// Names the timeline of a restored or recovered cluster, and raises its revision above all
-    /// that the original cluster or an earlier restore can have reached. Has no effect if the
-    /// timeline already has a name.
+    /// Sets the timeline of a restored or recovered cluster, unless it has one, and raises its
+    /// revision above any that the original cluster or an earlier restore can have reached.
     BeginTimeline {
-        /// The random name.
+        /// The random timeline ID.
         id: u64,
-        /// The new current revision, if it is above the current one. Earlier revisions are no
-        /// longer readable then.
+        /// The new revision, if above the current one. Earlier revisions then become unreadable.
         revision: Revision,
     },
-    /// Changes the members. An operator issues it.
+    /// A membership change, issued by an operator.
     Members(MemberCommand),
-    /// Advances the clock of the store, which ends leases. The leader proposes ticks, and counts
-    /// the time for them; nothing else in the log knows of time.
+    /// Advances the store's logical clock, which expires leases. The leader measures the time and
+    /// proposes ticks; they are the log's only source of time.
     Tick {
-        /// The time that has passed since the last tick, in milliseconds.
+        /// The time since the last tick, in milliseconds.
         millis: u64,
     },
-    /// Changes settings that all nodes follow. An operator issues it.
+    /// A change of cluster-wide settings, issued by an operator.
     Settings(SettingsChange),
-    /// Names the timeline of a cluster that was not restored. Revisions and history stay as they
-    /// are. Has no effect if the timeline already has a name.
+    /// Sets the timeline of a non-restored cluster, unless it has one. Preserves all revisions.
     NameTimeline {
-        /// The random name.
+        /// The random timeline ID.
         id: u64,
-        /// The cluster is being founded: no client knows it without this timeline.
+        /// The cluster is bootstrapping, so no client has seen it without this timeline.
         is_founding: bool,
     },
 }
 
-/// The kind of command in an envelope. The order of the variants and fields is the format.
+/// The kind of command in an envelope. The order of the variants and fields is the wire format.
 #[derive(Serialize, Deserialize)]
 enum Kind {
     RaiseFeatureLevel(u32),
@@ -136,13 +131,13 @@ enum Kind {
     },
 }
 
-/// Reason why a command of the log cannot be applied.
+/// The reason why a log command cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LogCommandError {
-    /// The command needs a newer release. Without applying it, this node must not continue.
+    /// The command needs a newer release. This node must not skip it and continue.
     NeedsLevel(u32),
-    /// The bytes are no valid command. Every node of their feature level refuses them alike.
+    /// The command is invalid. Every node that supports its feature level rejects it.
     Refused(Error),
 }
 
@@ -155,14 +150,13 @@ impl<'a> LogCommand<'a> {
         }
     }
 
-    /// Returns the bytes of the put, delete or compaction in a command, with or without an
-    /// identity. Returns other commands as they are.
+    /// Unwraps a put, delete or compaction from its write ID, if any. Returns other commands as is.
     pub fn plain(bytes: &[u8]) -> &[u8] {
         let write = WriteId::split(bytes).map(|(_, write)| write);
         write.filter(|write| Command::has_format_of(write)).unwrap_or(bytes)
     }
 
-    /// Returns whether the command is a put, delete or compaction, with or without an identity.
+    /// Returns whether the command is a put, delete or compaction, with or without a write ID.
     pub fn is_plain(bytes: &[u8]) -> bool {
         Command::has_format_of(Self::plain(bytes))
     }
@@ -217,12 +211,11 @@ impl<'a> LogCommand<'a> {
 }
 
 impl Write<'_> {
-    /// Appends the command for the log to `out`. `bytes` are those of this write, as the client
-    /// sent them.
+    /// Appends this write's log command to `out`. `bytes` is the write as the client sent it.
     ///
     /// # Errors
     ///
-    /// Errors of the codec. The current writes cause none.
+    /// Returns codec errors, which no current write causes.
     pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
         let level = self.feature_level();
         // Nodes of level 0 read writes of level 0 without an envelope.
@@ -239,12 +232,11 @@ impl WriteId {
     /// The size of an encoded identity.
     const BYTES: usize = 32;
 
-    /// Appends the command for the log that applies a write with this identity to `out`. `bytes`
-    /// are those of the write.
+    /// Appends to `out` the log command that applies the encoded write `bytes` with this ID.
     ///
     /// # Errors
     ///
-    /// Errors of the codec. Identities cause none.
+    /// Returns codec errors, which no write ID causes.
     pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
         out.reserve(BEFORE_IDENTITY.len() + Self::BYTES + bytes.len());
         put_envelope(WRITE_ID_LEVEL, &Kind::Write { attributes: IDENTIFIED }, out)?;
@@ -264,11 +256,11 @@ impl WriteId {
         Some((Self::new(client, number, lowest_unanswered, until), write))
     }
 
-    /// Appends the command for the log that asks for the outcome of the write to `out`.
+    /// Appends to `out` the log command that queries the outcome of this write.
     ///
     /// # Errors
     ///
-    /// Errors of the codec. Identities cause none.
+    /// Returns codec errors, which no write ID causes.
     pub fn encode_question(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         put_envelope(WRITE_ID_LEVEL, &Kind::Outcome(*self), out)
     }
@@ -288,7 +280,7 @@ impl ClusterCommand {
     ///
     /// # Errors
     ///
-    /// Errors of the codec. The current commands cause none.
+    /// Returns codec errors, which no current command causes.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         let kind = match self.clone() {
             Self::Settings(change) => Kind::Settings(change),
@@ -323,8 +315,8 @@ impl fmt::Display for LogCommandError {
         match self {
             Self::NeedsLevel(level) => write!(
                 f,
-                "the log holds a command of feature level {level}, and this release knows levels \
-                 up to {FEATURE_LEVEL}: run the release that the other nodes run"
+                "the log contains a command of feature level {level}, but this release knows \
+                 levels up to {FEATURE_LEVEL}: run the same release as the other nodes"
             ),
             Self::Refused(error) => error.fmt(f),
         }

@@ -1,8 +1,7 @@
-//! Changes of the members of a cluster, and what the store records of them.
+//! Membership changes, and the store's record of them.
 //!
-//! A command records what is wanted. The leader then changes the members step by step, so that a
-//! change which was begun is finished whichever node leads: a new member first follows as a
-//! learner, and gets a vote when it has everything.
+//! A command records the desired state. Whichever node leads then converges on it step by step: a
+//! new member starts as a learner and is promoted once it has caught up.
 
 use std::collections::BTreeMap;
 
@@ -11,52 +10,52 @@ use wire::codec;
 
 use crate::error::{Error, RpcError};
 
-/// A command that changes the members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MemberCommand {
     /// Adds a member.
     Add {
-        /// Its id, which no member ever had.
+        /// Its ID, which must never have been used.
         id: u64,
-        /// Its address for the other nodes, as `HOST:PORT`.
+        /// Its Raft address, as `HOST:PORT`.
         raft_address: String,
-        /// Its address for clients, as `HOST:PORT`. Empty if the member is only announced: then it
-        /// repeats this command with the address when it starts, and has the announced role.
+        /// Its client address, as `HOST:PORT`. Empty for a member that is only announced: on
+        /// startup, it resends this command with its address and takes the announced role.
         client_address: String,
-        /// What it becomes.
+        /// Its desired role.
         role: NewMember,
     },
-    /// Gives a learner a vote as soon as it has caught up.
+    /// Promotes a learner to voter once it has caught up.
     Promote {
         /// The learner.
         id: u64,
     },
-    /// Removes a member. Its id is never used again.
+    /// Removes a member. Its ID is never used again.
     Remove {
         /// The member.
         id: u64,
     },
-    /// Records that a member is at other addresses.
+    /// Updates the addresses of a member.
     Move {
         /// The member.
         id: u64,
-        /// Its address for the other nodes, as `HOST:PORT`.
+        /// Its Raft address, as `HOST:PORT`.
         raft_address: String,
-        /// Its address for clients, as `HOST:PORT`. Empty if that stays.
+        /// Its client address, as `HOST:PORT`. Empty to keep the current one.
         client_address: String,
     },
 }
 
-/// What a new member becomes.
+/// The desired role of a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum NewMember {
-    /// It votes as soon as it has caught up.
+    /// Becomes a voter once it has caught up.
     Voter,
-    /// It follows, and never votes.
+    /// Replicates the log, but never votes.
     Learner,
-    /// It takes the place of this voter, in one step, as soon as it has caught up.
+    /// Atomically replaces this voter once it has caught up.
     ReplacementOf(u64),
 }
 
@@ -64,11 +63,11 @@ pub enum NewMember {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemberRecord {
-    /// Its address for the other nodes; empty if it is where it was when the cluster began.
+    /// Its Raft address; empty if unchanged since bootstrap.
     pub raft_address: String,
-    /// Its address for clients; empty if it is where it was when the cluster began.
+    /// Its client address; empty if unchanged since bootstrap.
     pub client_address: String,
-    /// What is wanted of it.
+    /// Its desired state.
     pub wanted: Wanted,
 }
 
@@ -79,19 +78,19 @@ impl MemberRecord {
     }
 }
 
-/// What is wanted of a member.
+/// The desired state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Wanted {
-    /// What it is since the cluster began.
+    /// It keeps the role that it had at bootstrap.
     Unchanged,
-    /// It is, or becomes, what a new member was added as.
+    /// It has, or will get, the role that it was added with.
     Member(NewMember),
-    /// It is no member any more.
+    /// It is no longer a member.
     Removed,
 }
 
-/// The records of all members that were added, removed or moved, by their ids.
+/// The records of all members that were added, removed or moved, by their IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecords(pub BTreeMap<u64, MemberRecord>);
 
@@ -100,7 +99,7 @@ impl MemberRecords {
     ///
     /// # Errors
     ///
-    /// If it contradicts what is recorded. Then nothing changes.
+    /// Fails, and changes nothing, if the command conflicts with the records.
     pub fn apply(&mut self, command: MemberCommand) -> Result<(), Error> {
         let refuse = |reason: String| Err(RpcError::invalid(reason).into());
         match command {
@@ -146,11 +145,11 @@ impl MemberRecords {
         Ok(())
     }
 
-    /// Encodes the records. None have no bytes.
+    /// Encodes the records. An empty set encodes to no bytes.
     ///
     /// # Errors
     ///
-    /// If there are more than the codec allows: several thousand.
+    /// Fails if the records exceed the codec's limit, which allows several thousand.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
         if !self.0.is_empty() {

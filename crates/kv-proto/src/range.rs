@@ -7,7 +7,7 @@ use crate::ids::Revision;
 use crate::limits::Limits;
 use crate::span::{Span, TO_THE_END, prefix_end};
 
-/// Reads the pairs of some keys at one revision.
+/// A read of key-value pairs at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
     /// The first key. [`Span::parse`] explains how it combines with `range_end`.
@@ -18,15 +18,13 @@ pub struct Range {
     pub options: RangeOptions,
 }
 
-/// Selection, order and limits of the pairs of a [`Range`]. By default, a range returns keys and
-/// values at the current revision, in the order of the keys, linearizably, up to the limits of one
-/// reply.
+/// Selection, order and limits of a [`Range`]. The default is a linearizable read of keys and
+/// values at the current revision, in key order, up to the limits of one reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeOptions {
     /// Revision to read at. `None` is the current revision.
     pub revision: Option<Revision>,
-    /// Maximum number of pairs. The server's own limit applies as well. Zero is an error: use
-    /// `count_only`.
+    /// Maximum number of pairs, within the server's limit. Zero is an error: use `count_only`.
     pub limit: Option<u32>,
     /// Maximum total size of the keys and values, in bytes. The server's own limit applies as well.
     /// At least one pair is always returned, so that continuing makes progress.
@@ -39,7 +37,7 @@ pub struct RangeOptions {
     pub keys_only: bool,
     /// Returns only the number of pairs.
     pub count_only: bool,
-    /// Required freshness of the answer.
+    /// The required consistency.
     pub consistency: Consistency,
 }
 
@@ -69,16 +67,15 @@ pub enum Direction {
     Descending,
 }
 
-/// Required freshness of an answer. Every node serves every level.
+/// The consistency level of a read. Every node serves every level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consistency {
     /// Sees every write that was acknowledged before the read began (ReadIndex, thesis §6.4).
     #[default]
     Linearizable,
-    /// As linearizable, provided that clock drift stays within the configured bound (thesis
-    /// §6.4.1).
+    /// Linearizable as long as clock drift stays within the configured bound (thesis §6.4.1).
     Lease,
-    /// Sees the state that this node has applied. Answers at once, possibly with old data.
+    /// Reads this node's applied state. Responds immediately, possibly with stale data.
     Stale,
 }
 
@@ -112,7 +109,7 @@ impl Range {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`], [`Error::TooLarge`], or [`Error::InvalidOptions`] for a limit of zero.
+    /// [`Error::EmptyKey`], [`Error::TooLarge`] or [`RpcError::ZeroLimit`].
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
         limits.check_key(&self.key)?;
         limits.check_range_end(&self.range_end)?;
@@ -130,15 +127,13 @@ impl RangeOptions {
         wanted.min(limits.max_reply_pairs) as usize
     }
 
-    /// Returns the maximum total size of the keys and values after the first pair, in bytes: the
-    /// requested one, within the server's limits.
+    /// Returns the requested byte limit, capped by the server's. The first pair is exempt.
     pub fn max_bytes(&self, limits: &Limits) -> usize {
         let wanted = self.max_bytes.unwrap_or(u32::MAX);
         wanted.min(limits.max_reply_bytes) as usize
     }
 
-    /// Returns whether the pairs are in ascending order of their keys. Only then can a truncated
-    /// answer be continued.
+    /// Returns whether the order is ascending by key, the only order that supports pagination.
     pub fn is_by_key_ascending(&self) -> bool {
         self.sort_by == SortBy::Key && self.direction == Direction::Ascending
     }

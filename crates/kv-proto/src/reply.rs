@@ -1,4 +1,4 @@
-//! Successful answers of a server.
+//! Replies to successful requests.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::transaction::TransactionReply;
 use crate::watch::WatchReply;
 use crate::write_id::WriteOutcome;
 
-/// A key or a value. It is shared, so that a store answers without copying it.
+/// A key or a value, shared so that the store can return it without copying.
 pub type Bytes = Arc<[u8]>;
 
 /// The result of a successful [`Rpc`](crate::Rpc).
@@ -42,7 +42,7 @@ pub enum RpcReply {
     Time(Option<u64>),
     /// The status of a node.
     Status(StatusReply),
-    /// A piece of a backup.
+    /// A chunk of a backup.
     Backup(BackupPiece),
     /// The state digests of a node.
     Digests(DigestsReply),
@@ -50,12 +50,12 @@ pub enum RpcReply {
     Admin(Box<AdminReply>),
 }
 
-/// Origin of an answer and revision of the store. Part of every successful answer.
+/// The source of a response and the store's revision. Part of every successful response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The id of the cluster.
+    /// The ID of the cluster.
     pub cluster_id: u64,
-    /// The id of the node that answered.
+    /// The ID of the responding node.
     pub node_id: u64,
     /// The current revision of the store on that node, also for reads at an older revision. For a
     /// write: the revision that it created, or the current one if it changed nothing.
@@ -81,57 +81,54 @@ pub struct KeyValue {
     pub lease: Option<LeaseId>,
 }
 
-/// Answer to a put.
+/// The result of a put.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PutReply {
     /// The previous pair, if it was requested and existed.
     pub prev: Option<KeyValue>,
 }
 
-/// Answer to a delete.
+/// The result of a delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteReply {
     /// Number of deleted keys.
     pub deleted: u64,
-    /// The deleted pairs in the order of their keys, if they were requested.
+    /// The deleted key-value pairs in key order, if requested.
     pub prev: Vec<KeyValue>,
 }
 
-/// Answer to a range.
+/// The result of a range read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeReply {
-    /// The pairs, in the requested order.
+    /// The key-value pairs, in the requested order.
     pub kvs: Vec<KeyValue>,
     /// Number of pairs in the whole range, regardless of limits.
     pub count: u64,
-    /// Whether a limit on pairs or bytes truncated the answer.
+    /// Whether a count or size limit truncated the result.
     pub more: bool,
-    /// The first key that was left out. To continue, request a range from it with the same end, at
-    /// the revision of the header or at the revision first requested. Only present if `more` is set
-    /// and the pairs are in ascending order of their keys.
+    /// The first omitted key, if `more` is set and the order is ascending by key. To continue, read
+    /// from it to the same end, at the header's revision or the one first requested.
     pub next_key: Option<Bytes>,
 }
 
-/// Answer to a compaction.
+/// The result of a compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompactReply {
     /// The oldest revision that is readable from now on.
     pub compacted: Revision,
-    /// Number of superseded versions before that revision which are not yet discarded. Each command
-    /// discards a few. [`Compact::Keep`](crate::Compact::Keep) of `u64::MAX` discards many and
-    /// changes nothing else.
+    /// Number of older superseded versions still to be discarded. Each command discards a few;
+    /// [`Compact::Keep`](crate::Compact::Keep) of `u64::MAX` discards many and does nothing else.
     pub overdue: u64,
 }
 
-/// Piece of a backup. All pieces concatenated are the file. `docs/format.md` describes its layout
-/// and its checksums.
+/// A chunk of a backup file. `docs/format.md` describes the file's layout and checksums.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupPiece {
-    /// The bytes of the piece.
+    /// The bytes of the chunk.
     pub bytes: Bytes,
-    /// Whether this is the last piece.
+    /// Whether this is the last chunk.
     pub is_last: bool,
-    /// Progress of the backup after this piece, out of `total`.
+    /// Progress of the backup after this chunk, out of `total`.
     pub done: u64,
     /// Estimated total, never below `done`. Only for progress displays.
     pub total: u64,
@@ -142,10 +139,9 @@ pub struct BackupPiece {
 pub struct DigestsReply {
     /// Digest at the last applied index.
     pub applied: StateDigest,
-    /// Digests at earlier indexes, in ascending order. The indexes are multiples of a number that
-    /// all nodes share.
+    /// Digests at earlier indexes, ascending. All nodes use the same checkpoint interval.
     pub checkpoints: Vec<StateDigest>,
-    /// The difference to other nodes, if this node has detected one.
+    /// The divergence from other nodes, if this node has detected one.
     pub difference: Option<Difference>,
 }
 
@@ -158,12 +154,12 @@ pub struct StateDigest {
     pub digest: u64,
 }
 
-/// Difference between a node's state and that of other nodes.
+/// A divergence between a node's state and that of other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
     /// Index at which the states were compared.
     pub index: u64,
-    /// The nodes with another digest at that index, in the order of their ids.
+    /// The nodes with a different digest at that index, ordered by ID.
     pub others: Vec<u64>,
     /// Whether a majority of the cluster agrees on another digest. The node then stops serving
     /// requests. Without such a majority, it is unknown which state is correct.
@@ -173,16 +169,16 @@ pub struct Difference {
 /// A node's view of itself and of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReply {
-    /// The node that answered.
+    /// The responding node.
     pub node: NodeStatus,
-    /// All configured members including the node itself, in the order of their ids.
+    /// All configured members, including the node itself, ordered by ID.
     pub members: Vec<Member>,
 }
 
 /// Status of a node, reported by itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its id and addresses.
+    /// Its ID and addresses.
     pub member: Member,
     /// Its role in Raft.
     pub role: Role,
@@ -200,12 +196,10 @@ pub struct NodeStatus {
     pub state_digest: u64,
     /// The software version.
     pub version: String,
-    /// State of the disk. Sent only if it is not fine, in a separate kind of answer, since protocol
-    /// version 2.
+    /// The disk state. Sent only if unhealthy, in a separate reply kind, since protocol version 2.
     #[serde(skip)]
     pub disk: DiskState,
-    /// The snapshots that this node is sending to others, in the order of their ids. Sent only if
-    /// there are any, in a separate kind of answer, since protocol version 3.
+    /// Outgoing snapshots, by node ID. Sent only if any, in a separate reply kind, since version 3.
     #[serde(skip)]
     pub sending: Vec<Sending>,
 }
@@ -222,15 +216,14 @@ impl NodeStatus {
     }
 }
 
-/// Progress of a snapshot that a node sends to another one, because its log no longer holds the
-/// entries that the other one lacks.
+/// Progress of a snapshot transfer to a node that needs entries which are no longer in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sending {
     /// The receiving node.
     pub to: u64,
-    /// Number of pieces sent so far, including repeated ones.
+    /// Number of chunks sent so far, including retransmissions.
     pub pieces: u64,
-    /// Number of bytes sent so far, including repeated ones.
+    /// Number of bytes sent so far, including retransmissions.
     pub bytes: u64,
     /// Progress within the state, out of `total`.
     pub done: u64,
@@ -244,11 +237,10 @@ pub enum DiskState {
     /// No problem is known.
     #[default]
     Fine,
-    /// A write has taken longer than an election. The node gives up leadership if another node can
-    /// lead.
+    /// A write took longer than an election. The node steps down if another node can lead.
     Slow,
-    /// The disk is full. The node accepts no writes and gives up leadership if another node can
-    /// lead. It still votes and answers reads.
+    /// The disk is full. The node rejects writes and steps down if another node can lead. It still
+    /// votes and serves reads.
     Full,
 }
 
@@ -266,11 +258,11 @@ impl DiskState {
 /// Addresses of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Member {
-    /// The id of the node.
+    /// The ID of the node.
     pub id: u64,
-    /// Address for other nodes, as `HOST:PORT`.
+    /// The Raft address, as `HOST:PORT`.
     pub raft_address: String,
-    /// Address for clients, as `HOST:PORT`. `None` while the answering node does not know it.
+    /// The client address, as `HOST:PORT`. `None` until the responding node learns it.
     pub client_address: Option<String>,
 }
 
@@ -279,9 +271,9 @@ pub struct Member {
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks for votes.
+    /// Requests votes in an election.
     Candidate,
-    /// Leads.
+    /// Accepts writes and replicates the log.
     Leader,
 }
 

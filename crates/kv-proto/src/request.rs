@@ -1,5 +1,4 @@
-//! Requests: the frames that a client sends after the handshake. A client may pipeline them, up to
-//! the server's limit.
+//! Requests: the frames a client sends after the handshake, pipelined up to the server's limit.
 
 use serde::{Deserialize, Serialize};
 use wire::codec::{self, CodecError};
@@ -18,8 +17,7 @@ use crate::write_id::WriteId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RpcRequest<'a> {
-    /// Chosen by the client and echoed in the response. It should be unique among the requests in
-    /// flight on the connection.
+    /// Chosen by the client and echoed back. Should be unique among the connection's open requests.
     pub id: u64,
     /// The time after which the server abandons the request, in milliseconds. Watches ignore it.
     pub timeout_millis: u32,
@@ -53,7 +51,7 @@ pub enum Rpc<'a> {
     EndWatch,
     /// Requests the status of the node.
     Status,
-    /// Requests a piece of a backup.
+    /// Requests a chunk of a backup.
     Backup(BackupRequest),
     /// Requests the node's state digests, which nodes compare to detect corruption.
     Digests,
@@ -73,11 +71,9 @@ pub enum Rpc<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Forward<'a> {
-    /// The original caller, as the forwarding node has identified it. Empty for an anonymous one,
-    /// which is the only kind so far.
+    /// The original caller, as the forwarder identified it. Currently always empty (anonymous).
     pub caller: &'a [u8],
-    /// The body of the request's frame. The id and the timeout of the outer request replace those
-    /// in it.
+    /// The body of the request's frame. The outer request's ID and timeout override its own.
     pub request: &'a [u8],
 }
 
@@ -88,21 +84,18 @@ impl<'a> Forward<'a> {
     }
 }
 
-/// Requests a piece of a backup.
-///
-/// Piece 0 starts a backup of the node's current state. A connection has at most one backup. The
-/// client requests the pieces in order, and may request a few in advance. The backup ends with its
-/// last piece, after half a minute without a request, or when piece 0 is requested again.
+/// Requests a chunk of a backup. Chunk 0 starts a backup of the node's current state, replacing any
+/// other on the connection. The client requests chunks in order, and may pipeline a few. The backup
+/// ends with its last chunk, or after 30 seconds without a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRequest {
-    /// The number of the piece.
+    /// The chunk number.
     pub piece: u64,
-    /// Required freshness of the state, evaluated for piece 0. With [`Consistency::Stale`], a node
-    /// answers even if it has no contact with the others.
+    /// The consistency for chunk 0. With [`Consistency::Stale`], even a partitioned node responds.
     pub consistency: Consistency,
 }
 
-/// Metadata before the raw bytes. The order of the variants and fields is the format.
+/// Metadata before the raw bytes. The order of the variants and fields is the wire format.
 #[derive(Serialize, Deserialize)]
 struct Meta {
     id: u64,

@@ -1,5 +1,4 @@
-//! Responses: the frames that a server sends after the handshake. Each request gets one, in any
-//! order.
+//! Responses: the frames that a server sends after the handshake, one per request, in any order.
 
 use std::borrow::Cow;
 use std::vec;
@@ -39,7 +38,7 @@ pub enum RpcResponse {
     Closing { error: RpcError },
 }
 
-/// Metadata before the raw bytes. The order of the variants and fields is the format.
+/// Metadata before the raw bytes. The order of the variants and fields is the wire format.
 #[derive(Serialize, Deserialize)]
 enum Meta<'a> {
     Done {
@@ -386,7 +385,7 @@ fn watch_body<'a>(reply: &'a WatchReply, raw: &mut Vec<&'a [u8]>) -> WatchBody {
 }
 
 fn misplaced() -> RpcError {
-    RpcError::malformed("an answer whose parts do not match their counts")
+    RpcError::malformed("a response whose parts do not match their counts")
 }
 
 fn pair<'a>(kv: &'a KeyValue, raw: &mut Vec<&'a [u8]>) -> Pair {
@@ -429,7 +428,7 @@ impl<'a> Raw<'a> {
             }),
             Body::Status(status) => RpcReply::Status(status.into_owned()),
             Body::StatusWithDisk(_, DiskState::Fine) => {
-                return Err(RpcError::malformed("trouble with a disk that is fine"));
+                return Err(RpcError::malformed("a disk warning for a healthy disk"));
             }
             Body::StatusWithDisk(status, disk) => {
                 let mut status = status.into_owned();
@@ -437,7 +436,7 @@ impl<'a> Raw<'a> {
                 RpcReply::Status(status)
             }
             Body::Sending(status) if status.sending.is_empty() => {
-                return Err(RpcError::malformed("snapshots on their way, and none of them"));
+                return Err(RpcError::malformed("an empty list of snapshot transfers"));
             }
             Body::Sending(status) => {
                 let SendingStatus { status, disk, sending } = *status;
@@ -514,7 +513,9 @@ impl<'a> Raw<'a> {
     fn end(&self) -> Result<(), RpcError> {
         match self.0 {
             [] => Ok(()),
-            rest => Err(RpcError::malformed(format!("{} bytes behind an answer", rest.len()))),
+            rest => {
+                Err(RpcError::malformed(format!("{} trailing bytes after a response", rest.len())))
+            }
         }
     }
 
@@ -537,7 +538,7 @@ impl<'a> Raw<'a> {
         let (taken, rest) = self
             .0
             .split_at_checked(bytes as usize)
-            .ok_or_else(|| RpcError::malformed("an answer shorter than its keys and values"))?;
+            .ok_or_else(|| RpcError::malformed("a truncated response"))?;
         self.0 = rest;
         Ok(taken)
     }

@@ -1,8 +1,6 @@
-//! Settings that all nodes of a cluster have alike. The cluster stores them, and each node follows
-//! them at once.
+//! Cluster-wide settings. The cluster stores them, and each node applies them immediately.
 //!
-//! A setting has a number, so that a node carries the settings of later releases without knowing
-//! them. All values are whole numbers, and any number is valid.
+//! Settings are numbered, so that a node preserves those of newer releases. Any integer is valid.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,39 +16,38 @@ use crate::error::Error;
 #[non_exhaustive]
 #[repr(u8)]
 pub enum Setting {
-    /// The number of revisions before the current one that can be read.
+    /// The number of past revisions that remain readable.
     KeepRevisions = 0,
     /// How long a superseded revision can be read; 0 for no time limit.
     KeepTime = 1,
-    /// The number of entries that stay in the log for nodes that are behind.
+    /// The number of log entries retained for lagging nodes.
     LogKeepEntries = 2,
-    /// The largest part of the log that stays for nodes that are behind.
+    /// The maximum size of the log retained for lagging nodes.
     LogKeepSize = 3,
-    /// The most bytes per second for sending a snapshot to another node; 0 for no limit.
+    /// The rate limit for sending a snapshot, in bytes per second; 0 for no limit.
     SnapshotRate = 4,
-    /// The most bytes of superseded versions. Beyond it the oldest are compacted.
+    /// The maximum size of superseded versions, in bytes. Beyond it, the oldest are compacted.
     KeepSize = 5,
-    /// The most comparisons of a transaction, and operations in each of its branches.
+    /// The maximum number of comparisons in a transaction, and of operations in each branch.
     MaxTxnOps = 6,
-    /// The most leases of the cluster.
+    /// The maximum number of leases in the cluster.
     MaxLeases = 7,
-    /// The most watches of a node.
+    /// The maximum number of watches per node.
     MaxWatches = 8,
-    /// The most watches of one connection, or its streams if it speaks HTTP/2.
+    /// The maximum number of watches per connection, or of streams per HTTP/2 connection.
     MaxStreams = 9,
-    /// The most bytes of incomplete requests on all native connections of a node.
+    /// The maximum bytes of incomplete requests on all native connections of a node.
     MaxRequestMemory = 10,
-    /// The most bytes of answers that the native clients of a node have not fetched. The
-    /// gateway has the same limit for its answers, and again for events that wait for the end of
-    /// their revision.
+    /// The maximum bytes of unread responses to a node's native clients. The gateway applies it to
+    /// its responses, and separately to events that wait for the rest of their revision.
     MaxAnswerMemory = 11,
 }
 
-/// What the value of a setting counts.
+/// The unit of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Unit {
-    /// Things.
+    /// A number of items.
     Count,
     /// Milliseconds.
     Millis,
@@ -75,7 +72,7 @@ impl Setting {
         Self::MaxAnswerMemory,
     ];
 
-    /// Returns the name. If a server has a flag for the setting, that has the same name.
+    /// Returns the name, which is also that of the corresponding server flag, if any.
     pub fn name(self) -> &'static str {
         match self {
             Self::KeepRevisions => "keep-revisions",
@@ -93,7 +90,7 @@ impl Setting {
         }
     }
 
-    /// Returns what the value counts.
+    /// Returns the unit of the value.
     pub fn unit(self) -> Unit {
         match self {
             Self::KeepRevisions
@@ -111,7 +108,7 @@ impl Setting {
         }
     }
 
-    /// Returns the value while the cluster has set none. `None` if a flag of each server gives it.
+    /// Returns the default value, or `None` if it comes from each server's flag.
     pub fn default_value(self) -> Option<u64> {
         match self {
             Self::KeepRevisions
@@ -165,7 +162,7 @@ impl ClusterSettings {
         self.get(setting).or(setting.default_value()).unwrap_or(u64::MAX)
     }
 
-    /// Returns these values, and those of `others` for settings that have none here.
+    /// Returns these values, falling back to `others` for unset settings.
     #[must_use]
     pub fn or(&self, others: &Self) -> Self {
         let mut all = others.0.clone();
@@ -173,7 +170,7 @@ impl ClusterSettings {
         Self(all)
     }
 
-    /// Carries out a change.
+    /// Applies a change.
     pub fn apply(&mut self, change: &SettingsChange) {
         for (setting, value) in &change.0 {
             match value {
@@ -183,11 +180,11 @@ impl ClusterSettings {
         }
     }
 
-    /// Encodes the values. None have no bytes.
+    /// Encodes the values. An empty set encodes to no bytes.
     ///
     /// # Errors
     ///
-    /// Errors of the codec. The 256 settings that are possible cause none.
+    /// Returns codec errors, which cannot occur with at most 256 settings.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
         if !self.0.is_empty() {
@@ -208,7 +205,7 @@ impl FromIterator<(Setting, u64)> for ClusterSettings {
     }
 }
 
-/// New values of settings. Without a value, each node follows its flag or the default again.
+/// New values of settings. A setting without a value reverts to each node's flag or the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsChange(BTreeMap<u8, Option<u64>>);
 

@@ -1,4 +1,4 @@
-//! The keys that a request selects: a key and a range end, with the meaning that etcd gives them.
+//! The keys that a request selects: a key and a range end, with etcd's semantics.
 
 use std::ops::Bound;
 
@@ -22,8 +22,8 @@ pub enum Span<'a> {
 }
 
 impl<'a> Span<'a> {
-    /// Parses the pair. An empty `range_end` selects the single key, `\0` selects everything to the
-    /// end of the key space. A `range_end` at or below `key` selects nothing, which is no error.
+    /// Parses a key and a range end. An empty `range_end` selects one key, and `\0` extends to the
+    /// end of the key space. A `range_end` at or below `key` is valid and selects nothing.
     ///
     /// # Errors
     ///
@@ -56,9 +56,8 @@ impl<'a> Span<'a> {
     }
 }
 
-/// Returns the range end that selects every key with this prefix: the smallest key above all of
-/// them. No such key exists if the prefix is empty or consists of `0xff` only. The range then
-/// extends to the end of the key space.
+/// Returns the range end for a prefix: the smallest key above all keys with that prefix. If the
+/// prefix is empty or all `0xff`, the range extends to the end of the key space.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let Some(last) = prefix.iter().rposition(|byte| *byte < u8::MAX) else {
         return TO_THE_END.to_vec();

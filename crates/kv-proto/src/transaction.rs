@@ -1,4 +1,4 @@
-//! Transactions: comparisons, and the operations that depend on them, as one change of the store.
+//! Transactions: comparisons and conditional operations, applied atomically.
 //!
 //! A transaction is encoded as a format byte, the metadata of its steps, and the raw keys and
 //! values of the steps in turn. Nested transactions lie in the same flat list, so that decoding
@@ -17,7 +17,7 @@ use crate::range::{Range, RangeOptions};
 use crate::reply::{DeleteReply, PutReply, RangeReply};
 use crate::span::Span;
 
-/// Maximum number of transactions inside each other, the outermost included.
+/// Maximum nesting depth of transactions, including the outermost.
 pub const MAX_DEPTH: usize = 8;
 
 /// Maximum number of comparisons and operations in all branches together.
@@ -26,11 +26,10 @@ pub const MAX_STEPS: usize = 4096;
 /// The first byte of every transaction.
 pub(crate) const FORMAT: u8 = 3;
 
-/// Compares keys, and then carries out one of two lists of operations. All changes have the same
-/// revision, and no other write comes in between.
+/// Evaluates comparisons, then atomically executes one of two branches at a single revision.
 ///
-/// All comparisons, those of nested transactions too, see the store before the transaction. Each
-/// operation sees the effects of those before it. If one of them fails, nothing is changed.
+/// All comparisons, including nested ones, see the store as it was before the transaction. Each
+/// operation sees the effects of earlier ones. If an operation fails, nothing is changed.
 ///
 /// ```
 /// use kv_proto::{Compare, Put, Transaction};
@@ -43,20 +42,19 @@ pub(crate) const FORMAT: u8 = 3;
 pub struct Transaction<'a> {
     /// The comparisons. Without any, the transaction succeeds.
     pub compare: Vec<Compare<'a>>,
-    /// The operations if all comparisons hold.
+    /// The operations to execute if all comparisons hold.
     pub then: Vec<Operation<'a>>,
-    /// The operations if a comparison does not hold.
+    /// The operations to execute if a comparison fails.
     pub otherwise: Vec<Operation<'a>>,
 }
 
 impl<'a> Transaction<'a> {
-    /// Creates a transaction that does nothing if a comparison does not hold. Guards a single put
-    /// or delete as well.
+    /// Creates a transaction with an empty failure branch, such as a conditional put or delete.
     pub fn new(compare: impl Into<Vec<Compare<'a>>>, then: impl Into<Vec<Operation<'a>>>) -> Self {
         Self { compare: compare.into(), then: then.into(), otherwise: Vec::new() }
     }
 
-    /// Returns the transaction with these operations if a comparison does not hold.
+    /// Sets the operations to execute if a comparison fails.
     #[must_use]
     pub fn or_else(self, otherwise: impl Into<Vec<Operation<'a>>>) -> Self {
         Self { otherwise: otherwise.into(), ..self }
@@ -73,7 +71,7 @@ pub enum Operation<'a> {
     Delete(Delete<'a>),
     /// Reads keys. Its consistency is that of the transaction.
     Range(Query),
-    /// Compares and carries out further operations.
+    /// Executes a nested transaction.
     Transaction(Transaction<'a>),
 }
 
@@ -107,7 +105,7 @@ impl<'a> From<Transaction<'a>> for Operation<'a> {
     }
 }
 
-/// A range with filters. A pair that does not pass them is not returned, but counted.
+/// A range with filters. Key-value pairs that are filtered out are still counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Query {
@@ -157,8 +155,7 @@ impl Filters {
     }
 }
 
-/// Compares a property of one key, or of every key in a range. A range without keys compares like a
-/// missing key.
+/// Compares a property of a key, or of every key in a range. An empty range acts as a missing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Compare<'a> {
@@ -183,26 +180,25 @@ impl<'a> Compare<'a> {
         Self::new(key, Operator::Equal, Target::CreateRevision(Revision::ZERO))
     }
 
-    /// Holds if this revision was the last to change the key.
+    /// Holds if the key was last modified at this revision.
     pub const fn unchanged_since(key: &'a [u8], revision: Revision) -> Self {
         Self::new(key, Operator::Equal, Target::ModRevision(revision))
     }
 
     /// Holds if the key was neither put nor deleted after this revision. Fails if the revision is
-    /// compacted. With [`up_to`](Self::up_to), it protects a whole range: what was deleted there
-    /// counts as well.
+    /// compacted. With [`up_to`](Self::up_to), it guards a whole range, including deletions.
     pub const fn untouched_since(key: &'a [u8], revision: Revision) -> Self {
         Self::new(key, Operator::Equal, Target::LastChange(revision))
     }
 
-    /// Returns the comparison for every key from its own up to `range_end`.
+    /// Extends the comparison to every key up to `range_end`.
     #[must_use]
     pub const fn up_to(self, range_end: &'a [u8]) -> Self {
         Self { range_end, ..self }
     }
 }
 
-/// How a property of a key has to compare with the target.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Operator {
@@ -217,7 +213,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    /// Returns whether the comparison holds if the property compares with the target like this.
+    /// Returns whether this ordering of property and target satisfies the operator.
     pub fn admits(self, ordering: Ordering) -> bool {
         match self {
             Self::Equal => ordering.is_eq(),
@@ -247,34 +243,34 @@ pub enum Target<'a> {
     LastChange(Revision),
 }
 
-/// Answer to a transaction.
+/// The result of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TransactionReply {
     /// Whether all comparisons held.
     pub succeeded: bool,
-    /// The answers to the operations that were carried out, in their order.
+    /// The results of the executed operations, in order.
     pub replies: Vec<OperationReply>,
 }
 
 impl TransactionReply {
-    /// Creates an answer.
+    /// Creates a transaction result.
     pub const fn new(succeeded: bool, replies: Vec<OperationReply>) -> Self {
         Self { succeeded, replies }
     }
 }
 
-/// Answer to an operation of a transaction.
+/// The result of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OperationReply {
-    /// Answers a put.
+    /// The result of a put.
     Put(PutReply),
-    /// Answers a delete.
+    /// The result of a delete.
     Delete(DeleteReply),
-    /// Answers a range.
+    /// The result of a range read.
     Range(RangeReply),
-    /// Answers a nested transaction.
+    /// The result of a nested transaction.
     Transaction(TransactionReply),
 }
 
@@ -331,8 +327,7 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] if it has more than 1 MiB of metadata, far above [`MAX_STEPS`]. `out`
-    /// is unchanged then.
+    /// [`Error::Malformed`] above 1 MiB of metadata, far beyond [`MAX_STEPS`]. `out` is unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         let (mut steps, mut raw) = (Vec::new(), Vec::new());
         self.write_steps(&mut steps, &mut raw);
@@ -406,11 +401,11 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Decodes a transaction from exactly its bytes. It borrows the keys and values from them.
+    /// Decodes a transaction that spans all of `bytes`, borrowing its keys and values.
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`], or [`Error::InvalidOptions`] if it exceeds [`MAX_DEPTH`].
+    /// [`Error::Malformed`], or [`RpcError::LimitExceeded`] if it exceeds [`MAX_DEPTH`].
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
             return Err(Error::malformed("a transaction in an unknown format"));
@@ -433,8 +428,8 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`], [`Error::TooLarge`] with the exceeded limit, or
-    /// [`Error::InvalidOptions`] for too many steps, and for a key that one branch changes twice.
+    /// [`Error::EmptyKey`], [`Error::TooLarge`], [`RpcError::LimitExceeded`] for too many steps, or
+    /// [`RpcError::DuplicateKey`] if one branch changes a key twice.
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
         let mut steps = 0;
         self.check_steps(limits, 1, &mut steps)?;
@@ -449,7 +444,7 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOptions`] with the number and the limit.
+    /// [`RpcError::LimitExceeded`] with the count and the limit.
     pub fn check_operations(&self, limit: u64) -> Result<(), Error> {
         let count = self.compare.len();
         if count as u64 > limit {
@@ -478,7 +473,7 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOptions`] with the key, or [`Error::EmptyKey`].
+    /// [`RpcError::DuplicateKey`] or [`Error::EmptyKey`].
     pub fn check_duplicates(&self) -> Result<(), Error> {
         self.check_writes().map(|_| ())
     }

@@ -1,8 +1,7 @@
-//! Watches: the changes of some keys, as they happen.
+//! Watches: streams of changes to keys.
 //!
-//! A watch is a request that gets many answers. [`WatchReply::Created`] is the first, and
-//! [`WatchReply::Ended`] the last. In between, every change comes exactly once, in the order of the
-//! revisions.
+//! A watch is a request with many responses: first [`WatchReply::Created`], then every change
+//! exactly once in revision order, and finally [`WatchReply::Ended`].
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +12,7 @@ use crate::range::Range;
 use crate::reply::KeyValue;
 use crate::span::Span;
 
-/// Reports the changes of some keys.
+/// A request to watch keys for changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Watch {
@@ -25,19 +24,17 @@ pub struct Watch {
     pub options: WatchOptions,
 }
 
-/// Which changes a [`Watch`] reports, and how. By default it reports all changes after its
-/// creation, without the previous pairs.
+/// Options of a [`Watch`]. The default is all changes after its creation, without previous values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WatchOptions {
     /// The first revision whose changes are reported. `None` is the one after the current revision.
     pub from: Option<Revision>,
-    /// Whether events contain the pair before the change, if it is not compacted.
+    /// Whether events include the previous key-value pair, unless it is compacted.
     pub prev: bool,
     /// Reports only changes of this kind.
     pub only: Option<EventKind>,
-    /// Reports progress from time to time while no key changes, so that the client can resume from
-    /// a recent revision.
+    /// Reports progress periodically while idle, so the client can resume at a recent revision.
     pub progress: bool,
 }
 
@@ -59,14 +56,14 @@ impl Watch {
         Self { key, range_end, options: WatchOptions::default() }
     }
 
-    /// Returns the watch with changes from this revision on.
+    /// Starts the watch at this revision.
     #[must_use]
     pub fn from_revision(mut self, revision: Revision) -> Self {
         self.options.from = Some(revision);
         self
     }
 
-    /// Returns the watch with the pairs before each change.
+    /// Includes the previous key-value pair in each event.
     #[must_use]
     pub fn with_previous(mut self) -> Self {
         self.options.prev = true;
@@ -93,21 +90,18 @@ impl Watch {
     }
 }
 
-/// Answer to a [`Watch`]. The header of each answer but the first has the revision up to which the
-/// watch has reported all changes. After a broken connection, a new watch begins at the revision
-/// after it, but not before [`WatchOptions::from`].
+/// A response to a [`Watch`]. Except in the first, all changes up to the header's revision have
+/// been reported. After a disconnect, resume after it, but not before [`WatchOptions::from`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchReply {
-    /// The watch exists from now on. The header has the current revision: a watch without
-    /// [`WatchOptions::from`] reports the changes after it.
+    /// The watch was created. By default, it starts after the revision in the header.
     Created,
     /// Some keys have changed.
     Events {
-        /// The changes in the order of their revisions, and of the operations within a revision.
+        /// The changes in revision order, and in operation order within a revision.
         events: Vec<Event>,
-        /// Whether the last revision may have more events. They come with the next answer, which
-        /// may also have none.
+        /// Whether the last revision may continue in the next response, which may be empty.
         continues: bool,
     },
     /// All changes up to the revision of the header were reported.
@@ -116,43 +110,39 @@ pub enum WatchReply {
     Ended(WatchEnd),
 }
 
-/// Reason why a watch has ended. The order of the variants and fields is the format.
+/// Reason why a watch has ended. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum WatchEnd {
-    /// The client has cancelled it.
+    /// The client cancelled it.
     Cancelled,
-    /// Changes that it should report were discarded by a compaction.
+    /// Undelivered changes were compacted.
     Compacted {
-        /// The oldest revision that a new watch can begin with.
+        /// The oldest revision at which a new watch can start.
         compacted: Revision,
     },
-    /// Another reason, for example that the server is stopping. A new watch may succeed, perhaps at
-    /// another node.
+    /// Another error, such as a shutdown. A new watch may succeed, possibly on another node.
     Failed(Error),
 }
 
-/// Change of one key.
+/// A change to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Event {
     /// What happened to the key.
     pub kind: EventKind,
-    /// The new pair. After a deletion it has only the key, and as `mod_revision` the revision of
-    /// the deletion.
+    /// The new key-value pair. For a deletion, only the key and `mod_revision` are set.
     pub kv: KeyValue,
-    /// The pair before the change, if it was requested, existed and is not compacted.
+    /// The previous key-value pair, if it was requested, existed and is not compacted.
     pub prev: Option<KeyValue>,
 }
 
-/// What happened to a key. The order of the variants is the format.
-///
-/// A key exists after a change or does not, so there will be no further variant.
+/// The kind of a change. No variants will be added, and their order is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
     /// It was put.
     Put,
-    /// It was deleted, or its lease has ended.
+    /// It was deleted, directly or along with its lease.
     Delete,
 }
 

@@ -15,19 +15,18 @@ pub enum Write<'a> {
     Command(Command<'a>),
     /// A transaction.
     Transaction(Transaction<'a>),
-    /// A change of leases.
+    /// A lease grant, renewal or revocation.
     Lease(LeaseCommand),
-    /// Content of another store.
+    /// Data imported from another store.
     Import(Import<'a>),
 }
 
 impl<'a> Write<'a> {
-    /// Decodes a write from exactly its bytes. It borrows the keys and values from them.
+    /// Decodes a write that spans all of `bytes`, borrowing its keys and values.
     ///
     /// # Errors
     ///
-    /// As [`Command::decode`], [`Transaction::decode`], [`LeaseCommand::decode`] and
-    /// [`Import::decode`].
+    /// Same as `decode` of [`Command`], [`Transaction`], [`LeaseCommand`] or [`Import`].
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
         match bytes.first() {
             Some(&(transaction::FORMAT | lease::FORMAT | import::FORMAT)) => {
@@ -51,8 +50,7 @@ impl<'a> Write<'a> {
     ///
     /// # Errors
     ///
-    /// As [`Command::encode`], [`Transaction::encode`], [`LeaseCommand::encode`] and
-    /// [`Import::encode`]. `out` is unchanged then.
+    /// Same as `encode` of [`Command`], [`Transaction`], [`LeaseCommand`] or [`Import`].
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         match self {
             Self::Command(command) => command.encode(out),
@@ -66,8 +64,7 @@ impl<'a> Write<'a> {
     ///
     /// # Errors
     ///
-    /// As [`Command::validate`], [`Transaction::validate`], [`LeaseCommand::validate`] and
-    /// [`Import::validate`].
+    /// Same as `validate` of [`Command`], [`Transaction`], [`LeaseCommand`] or [`Import`].
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
         match self {
             Self::Command(command) => command.validate(limits),
@@ -77,9 +74,8 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Returns whether an [`WriteId`](crate::WriteId) can make sure that the write is applied at
-    /// most once. It cannot if another copy does no harm, or if the answer may differ between
-    /// nodes: for compactions, renewals, imports, and transactions that change nothing.
+    /// Returns whether the write can carry a [`WriteId`](crate::WriteId). Compactions, renewals,
+    /// imports and read-only transactions cannot: they are idempotent, or results may vary by node.
     pub fn can_have_id(&self) -> bool {
         match self {
             Self::Command(command) => !matches!(command, Command::Compact(_)),
@@ -89,8 +85,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Returns the lowest feature level that can apply the write. Before the cluster has it, the
-    /// write must not enter the log.
+    /// Returns the feature level that the cluster must have before the write may enter the log.
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Command(_) => 0,

@@ -23,14 +23,13 @@ const TIME_LIFETIME: Duration = Duration::from_millis(MAX_VALID_MILLIS / 2);
 /// How long to assume that the cluster still lacks write IDs. An upgrade may change that soon.
 const ABSENCE_LIFETIME: Duration = Duration::from_secs(1);
 
-/// How far the numbers of a client may be ahead of its lowest unanswered one.
+/// How far a client's write numbers may run ahead of its lowest pending one.
 pub const MAX_UNANSWERED: u64 = 10_000;
 
-/// How long a write may be applied after the time of the store that its client knew, in
-/// milliseconds.
+/// How long a write ID is valid after the store time that its client last saw, in milliseconds.
 pub const MAX_VALID_MILLIS: u64 = 120_000;
 
-/// Identifies a write. The order of the fields is the format.
+/// Identifies a write. The order of the fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WriteId {
@@ -38,15 +37,14 @@ pub struct WriteId {
     pub client: u64,
     /// The client's number for the write.
     pub number: u64,
-    /// The client's lowest number without an answer. The store forgets the outcomes of all lower
-    /// ones, and never applies those.
+    /// The client's lowest pending number. The store forgets lower ones and never applies them.
     pub lowest_unanswered: u64,
-    /// The last time of the store's clock at which the write may be applied, in milliseconds.
+    /// The last logical time at which the write may be applied, in milliseconds.
     pub until_millis: u64,
 }
 
 impl WriteId {
-    /// Creates an identity.
+    /// Creates a write ID.
     pub const fn new(client: u64, number: u64, lowest_unanswered: u64, until_millis: u64) -> Self {
         Self { client, number, lowest_unanswered, until_millis }
     }
@@ -55,8 +53,8 @@ impl WriteId {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOptions`] if the number is below the lowest unanswered one, or more than
-    /// [`MAX_UNANSWERED`] above it.
+    /// [`RpcError::InvalidArgument`] unless the number is 0 to [`MAX_UNANSWERED`] above the lowest
+    /// pending one.
     pub fn validate(&self) -> Result<(), Error> {
         let Self { number, lowest_unanswered, .. } = self;
         match number.checked_sub(*lowest_unanswered) {
@@ -70,7 +68,7 @@ impl WriteId {
     }
 }
 
-/// The outcome of a write with an identity, where no ordinary answer tells it.
+/// The outcome of a write with an ID, where no ordinary reply describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum WriteOutcome {
@@ -78,10 +76,9 @@ pub enum WriteOutcome {
     NotApplied,
     /// It is no longer known whether the write was applied.
     Forgotten,
-    /// The write was applied with the revision in the header. The pairs that it returned are no
-    /// longer there, because they were too large to keep.
+    /// Applied at the header's revision, but the returned key-value pairs were too large to keep.
     WithoutPairs {
-        /// As [`TransactionReply::succeeded`](crate::TransactionReply). True for other writes.
+        /// See [`TransactionReply::succeeded`](crate::TransactionReply). True for other writes.
         succeeded: bool,
         /// The number of deleted keys.
         deleted: u64,
