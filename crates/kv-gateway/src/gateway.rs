@@ -74,7 +74,7 @@ impl Gateway {
     pub fn stop(self) {
         self.close();
         if self.thread.join().is_err() {
-            error!("the thread that serves HTTP panicked");
+            error!("the HTTP thread panicked");
         }
     }
 }

@@ -157,7 +157,7 @@ async fn serve(
         ended = write(writer, welcome.version, asked, &waiting) => ended,
         () = overdue(&waiting) => Err(io::ErrorKind::TimedOut.into()),
     };
-    debug!("the connection to the leader, node {id}, has ended: {ended:?}");
+    debug!("the connection to the leader, node {id}, was closed: {ended:?}");
 }
 
 /// Waits until an answer is overdue. The leader answers every request by its deadline, so the

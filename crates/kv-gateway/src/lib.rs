@@ -1,28 +1,25 @@
-//! Everything that a node says over HTTP, on the port of its clients:
+//! Quorate's HTTP endpoints, served on the client port:
 //!
-//! | path | answer |
+//! | path | response |
 //! | --- | --- |
-//! | `/metrics` | the numbers of the node, in the text format of Prometheus |
-//! | `/health` | whether the cluster serves requests through this node, as etcd says it |
-//! | `/livez`, `/readyz` | the same for the probes of Kubernetes |
-//! | `/version` | the version of etcd whose API the node follows |
-//! | `/etcdserverpb.KV/Put` and others | etcd's API with gRPC: see [`etcd`] |
+//! | `/metrics` | the node's metrics, in the Prometheus text format |
+//! | `/health` | whether the cluster serves requests through this node, in etcd's format |
+//! | `/livez`, `/readyz` | the same, for Kubernetes probes |
+//! | `/version` | the etcd version whose API the node implements |
+//! | `/etcdserverpb.KV/Put` and others | etcd's gRPC API: see [`etcd`] |
 //!
-//! `kv-server` accepts the connections, because the native protocol uses the same port. It hands
-//! over those that begin like HTTP, with the bytes that it has read ([`Connections::accept`]). One
-//! thread with an async runtime serves them all. No other crate may have a runtime.
+//! `kv-server` accepts the connections, because the native protocol shares the port, and passes
+//! those that look like HTTP to [`Connections::accept`] with the bytes already read. One thread
+//! with an async runtime serves them all. No other crate may have a runtime.
 //!
-//! The crate knows the node as a [`Node`], which answers questions later and from any thread.
-//! `calls` hands it the requests of etcd's clients in batches, and sends on to the leader
-//! (`leader`) what only that can do. The node's other threads do so through a [`Relay`].
+//! The gateway reaches the node through [`Node`], which responds asynchronously from any thread.
+//! `calls` submits etcd requests to it in batches, and `leader` forwards those that only the leader
+//! can execute. The node's other threads forward theirs through a [`Relay`].
 //!
-//! Limits: `kv-server` counts these connections with those of its other clients. A client has a
-//! limited time to send the head of a request ([`Settings::head_timeout`]), of 64 KiB at most. The
-//! body is read only for etcd's API, where each message has 2 MiB at most. At most
-//! [`MAX_QUESTIONS`] questions about the node are open at a time. `http2` limits streams and their
-//! memory.
-//!
-//! Not here: TLS.
+//! These connections count toward `kv-server`'s client limit. Request headers are limited to 64 KiB
+//! and must arrive within [`Settings::head_timeout`]. Bodies are read only for etcd's API, up to 2
+//! MiB per message. At most [`MAX_QUESTIONS`] queries about the node are pending at a time, and
+//! `http2` limits streams and their memory. TLS is not supported.
 
 mod body;
 mod calls;

@@ -42,7 +42,7 @@ impl Collector for Numbers {
         let Report { node_id, version, raft, peers, log, store, commits, clients, .. } =
             &self.report;
         let labels = [("version", *version)];
-        page.labelled_gauge("kv_build_info", "The version of the program", once((labels, 1)))?;
+        page.labelled_gauge("kv_build_info", "The version of the binary", once((labels, 1)))?;
         page.raft(raft)?;
         page.peers(*node_id, peers, self.report.peer_connections_refused)?;
         page.log(log)?;
@@ -71,16 +71,16 @@ impl Page<'_> {
         )?;
         self.gauge(
             &["kv_raft_is_leader", "etcd_server_is_leader"],
-            "Whether the node leads",
+            "Whether the node is the leader",
             u64::from(raft.is_leader),
         )?;
         self.gauge(
             &["kv_raft_is_learner", "etcd_server_is_learner"],
-            "Whether the node has no vote",
+            "Whether the node is a learner",
             u64::from(raft.is_learner),
         )?;
         self.gauge(&["kv_raft_term"], "The term of the node", raft.term)?;
-        self.gauge(&["kv_raft_last_index"], "The last index of the log", raft.last_index)?;
+        self.gauge(&["kv_raft_last_index"], "The last log index", raft.last_index)?;
         self.gauge(&["kv_raft_commit_index"], "The last committed index", raft.commit_index)?;
         self.gauge(&["kv_raft_applied_index"], "The last applied index", raft.applied_index)?;
         self.counter(
@@ -95,20 +95,20 @@ impl Page<'_> {
         )?;
         self.gauge(
             &["kv_raft_proposals_pending", "etcd_server_proposals_pending"],
-            "Writes of this node's clients without an outcome",
+            "Pending writes from this node's clients",
             raft.pending_proposals,
         )?;
         self.counter(
             &["kv_raft_proposals_failed", "etcd_server_proposals_failed"],
-            "Writes of this node's clients that were not applied, or whose outcome is unknown",
+            "Client writes on this node that failed or have an unknown outcome",
             raft.failed_proposals,
         )?;
         self.counter(
             &["kv_raft_leader_changes", "etcd_server_leader_changes_seen"],
-            "How often the known leader changed",
+            "Leader changes seen by the node",
             raft.leader_changes,
         )?;
-        self.counter(&["kv_raft_elections"], "Elections that the node began", raft.elections)?;
+        self.counter(&["kv_raft_elections"], "Elections that the node started", raft.elections)?;
         self.counter(
             &["kv_raft_elections_won"],
             "Elections that the node won",
@@ -116,12 +116,12 @@ impl Page<'_> {
         )?;
         self.counter(
             &["kv_raft_quorums_lost"],
-            "How often the node stopped leading because it heard from no majority",
+            "Times the node stepped down after losing contact with a quorum",
             raft.quorums_lost,
         )?;
         self.counter(
             &["kv_raft_messages_dropped"],
-            "Messages of other nodes that made no sense",
+            "Invalid messages received from peers",
             raft.dropped_messages,
         )
     }
@@ -130,13 +130,13 @@ impl Page<'_> {
         let lags = peers.iter().filter_map(|peer| Some((labels("peer", peer), peer.lag_entries?)));
         self.labelled_gauge(
             "kv_peer_lag_entries",
-            "Entries that the other node lacks; only the leader has this metric",
+            "Entries that the peer lacks; reported only by the leader",
             lags,
         )?;
         let connected = |peer: &PeerReport| u64::from(peer.is_connected);
         self.labelled_gauge(
             "kv_peer_connected",
-            "Whether the node can send to the other one",
+            "Whether the node can send to the peer",
             peers.iter().map(|peer| (labels("peer", peer), connected(peer))),
         )?;
         let own = format!("{own:x}");
@@ -144,25 +144,25 @@ impl Page<'_> {
             |peer: &PeerReport| [("Local", own.clone()), ("Remote", format!("{:x}", peer.id))];
         self.labelled_gauge(
             "etcd_network_active_peers",
-            "Whether the node can send to the other one",
+            "Whether the node can send to the peer",
             peers.iter().map(|peer| (both(peer), connected(peer))),
         )?;
         self.peer_counters(
             ["kv_peer_sent_bytes", "etcd_network_peer_sent_bytes"],
             "To",
-            "Bytes sent to the other node",
+            "Bytes sent to the peer",
             peers.iter().map(|peer| (peer, peer.sent_bytes)),
         )?;
         self.peer_counters(
             ["kv_peer_received_bytes", "etcd_network_peer_received_bytes"],
             "From",
-            "Bytes received from the other node",
+            "Bytes received from the peer",
             peers.iter().map(|peer| (peer, peer.received_bytes)),
         )?;
         self.peer_counters(
             ["kv_peer_messages_failed", "etcd_network_peer_sent_failures"],
             "To",
-            "Messages that were dropped because the other node was not reached or did not keep up",
+            "Messages dropped because the peer was unreachable or too slow",
             peers.iter().map(|peer| (peer, peer.failed_messages)),
         )?;
         self.counter(
@@ -173,7 +173,7 @@ impl Page<'_> {
     }
 
     fn log(&mut self, log: &LogReport) -> fmt::Result {
-        let help = "The time to write and sync a batch of the log";
+        let help = "The time to write and sync a log batch";
         for name in ["kv_log_sync_seconds", "etcd_disk_wal_fsync_duration_seconds"] {
             self.histogram(name, help, once((None, &log.syncs)))?;
         }
@@ -182,7 +182,7 @@ impl Page<'_> {
             "Bytes of entries written to the log",
             log.written_bytes,
         )?;
-        self.gauge(&["kv_log_size_bytes"], "The size of the log's files", log.size_bytes)
+        self.gauge(&["kv_log_size_bytes"], "The size of the log files", log.size_bytes)
     }
 
     fn store(&mut self, store: &StoreReport) -> fmt::Result {
@@ -194,7 +194,7 @@ impl Page<'_> {
         self.gauge(&["kv_store_history_bytes"], "The size of old versions", store.history_bytes)?;
         self.gauge(
             &["kv_store_old_versions"],
-            "Overwritten and deleted versions that are kept",
+            "Overwritten and deleted versions retained",
             store.old_versions,
         )?;
         self.gauge(
@@ -214,12 +214,12 @@ impl Page<'_> {
         )?;
         self.gauge(
             &["kv_disk_full"],
-            "Whether the node accepts no writes because its disk is full",
+            "Whether the node rejects writes because its disk is full",
             u64::from(store.is_disk_full),
         )?;
         self.gauge(
             &["kv_state_corrupt"],
-            "Whether a majority has another state than the node",
+            "Whether the node's state diverges from the majority's",
             u64::from(store.is_corrupt),
         )?;
         let Some(free_bytes) = store.free_bytes else { return Ok(()) };
@@ -236,17 +236,17 @@ impl Page<'_> {
         let connections = [("native", clients.connections), ("http", clients.http_connections)];
         self.labelled_gauge(
             "kv_client_connections",
-            "Open connections of clients",
+            "Open client connections",
             connections.map(|(protocol, count)| ([("protocol", protocol)], count)).into_iter(),
         )?;
         self.gauge(
             &["kv_client_connections_limit"],
-            "The most connections of clients",
+            "The client connection limit",
             clients.max_connections,
         )?;
         self.counter(
             &["kv_client_connections_refused"],
-            "Connections that were refused because there were too many",
+            "Connections refused at the connection limit",
             clients.refused_connections,
         )?;
         self.counter(
@@ -262,12 +262,12 @@ impl Page<'_> {
         let requests = clients.requests.iter();
         self.histogram(
             "kv_request_seconds",
-            "The time from a request of a client to its answer, if it succeeded",
+            "The latency of successful client requests",
             requests.map(|it| (Some(("operation", it.operation)), &it.durations)),
         )?;
         self.labelled_counter(
             "kv_requests_failed",
-            "Requests of clients that failed",
+            "Failed client requests",
             clients.failures.iter().map(|(reason, count)| ([("reason", *reason)], *count)),
         )
     }
@@ -285,7 +285,7 @@ impl Page<'_> {
         )?;
         self.gauge(
             &["kv_watches_stalled", "etcd_debugging_mvcc_slow_watcher_total"],
-            "Watches whose clients do not keep up",
+            "Watches whose clients are lagging",
             watches.stalled,
         )?;
         self.counter(
@@ -304,7 +304,7 @@ impl Page<'_> {
         )?;
         self.counter(
             &["kv_leases_renewed", "etcd_debugging_lease_renewed"],
-            "Renewals of leases",
+            "Lease renewals",
             leases.renewed,
         )?;
         self.counter(
@@ -322,20 +322,24 @@ impl Page<'_> {
     fn process(&mut self, process: &Process) -> fmt::Result {
         let mut encoder = self.0.encode_descriptor(
             "process_cpu_seconds",
-            "The time that the process used the processor",
+            "The CPU time used by the process",
             None,
             MetricType::Counter,
         )?;
         encoder.encode_counter::<NoLabelSet, f64, f64>(&process.cpu_seconds, None)?;
         self.gauge(
             &["process_start_time_seconds"],
-            "The start of the process in seconds since 1970",
+            "The process start time in Unix seconds",
             process.started_at,
         )?;
         let numbers = [
-            ("process_resident_memory_bytes", "The memory of the process", process.resident_bytes),
+            (
+                "process_resident_memory_bytes",
+                "The process's resident memory",
+                process.resident_bytes,
+            ),
             ("process_open_fds", "Open files and sockets", process.open_files),
-            ("process_max_fds", "The most open files and sockets", process.max_open_files),
+            ("process_max_fds", "The limit on open files and sockets", process.max_open_files),
         ];
         for (name, help, value) in numbers {
             if let Some(value) = value {

@@ -86,9 +86,8 @@ impl<N: Node> Routes<N> {
                 return refused;
             }
             Err(Refusal::Stranger) => {
-                let why = "this node serves no web pages of other origins: open it under its IP \
-                           address, or under the name in --client-advertise, or allow the origin \
-                           with --allow-origin\n";
+                let why = "cross-origin request denied: use the node's IP address or the name in \
+                           --client-advertise, or allow the origin with --allow-origin\n";
                 return response(StatusCode::FORBIDDEN, TEXT, why);
             }
         };
@@ -173,7 +172,7 @@ fn method_not_allowed(allowed: &'static str) -> Response<Body> {
 }
 
 fn not_found() -> Response<Body> {
-    let why = "not found: this node answers /metrics, /health, /livez, /readyz, /version, and \
+    let why = "not found: this node serves /metrics, /health, /livez, /readyz, /version, and \
                etcd's API under /v3/\n";
     response(StatusCode::NOT_FOUND, TEXT, why)
 }

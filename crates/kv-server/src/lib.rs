@@ -1,4 +1,4 @@
-//! The server: wires consensus, the log, the network and the store together.
+//! The Quorate server, which connects consensus, the log, the network and the store.
 //!
 //! ```text
 //!               +--------------- apply thread: kv-store -------------------------+
@@ -8,8 +8,8 @@
 //! clients --> clients thread (mio) ---+----> replies back through its waker
 //! ```
 //!
-//! `raft-node` provides the event loop and everything that any replicated program needs. This crate
-//! adds the key-value store. Each module imports only modules that are listed after it.
+//! `raft-node` provides the event loop and everything that any replicated service needs. This crate
+//! adds the key-value store. Each module imports only the modules listed after it.
 //!
 //! * [`demo`] runs a cluster in one process.
 //! * `server` starts and stops all parts of a node, and handles signals.
@@ -17,7 +17,7 @@
 //! * `startup` opens the data directory and restores the node's state.
 //! * `state` owns the store: the apply thread, the readers and backups.
 //! * `clients` serves the native protocol, for clients and for other nodes.
-//! * `admission` is the one way in: it checks the rights and limits of every request.
+//! * `admission` is the single entry point: it checks every request's permissions and limits.
 //! * `watches` streams changes to the clients that watch them.
 //! * `maintenance` runs periodic tasks: digest comparison and compaction.
 //! * `snapshots` sends and receives Raft snapshots.
@@ -26,12 +26,12 @@
 //!   restored or recovered cluster continues.
 //! * `replica` is the server's part of the event loop, without I/O: which requests a node rejects,
 //!   and what a leader proposes by itself.
-//! * `log_messages` has the texts for the log, and `config` turns flags into validated values.
+//! * `log_messages` has the log messages, and `config` turns flags into validated values.
 //! * `output` writes to standard output and standard error without blocking ([`console`]), and
 //!   formats the log ([`logging`]).
 //!
-//! A program needs only [`Options`], [`Settings`], [`Server`], [`console`] and [`offline`].
-//! Simulations and the tests of this crate take their parts of a node from [`testing`].
+//! A binary needs only [`Options`], [`Settings`], [`Server`], [`console`] and [`offline`].
+//! Simulations and this crate's tests get node components from [`testing`].
 //!
 //! This crate does not implement the rules of Raft (`raft-core`), the meaning of commands
 //! (`kv-store`), or any format (`wire`, `kv-proto`, `raft-storage`, `raft-net-tcp`).

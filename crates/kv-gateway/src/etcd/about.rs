@@ -68,7 +68,7 @@ impl<N: Node> Etcd<N> {
                     let error_code = Code::NotFound as i32;
                     Found::ErrorResponse(ErrorResponse {
                         error_code,
-                        error_message: "there is no such file or symbol".to_owned(),
+                        error_message: "file or symbol not found".to_owned(),
                     })
                 })),
             };

@@ -234,7 +234,7 @@ impl Arrived {
             return Ok(None);
         };
         if is_compressed != 0 {
-            let text = "grpc: the message is compressed, which this server does not understand";
+            let text = "grpc: compressed messages are not supported by this server";
             return Err(Status::new(Code::Unimplemented, text));
         }
         let length = u32::from_be_bytes([a, b, c, d]) as usize;

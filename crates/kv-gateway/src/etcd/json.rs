@@ -101,7 +101,7 @@ impl<N: Node> Etcd<N> {
     ) -> Response<Body> {
         let answer = async {
             let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|why| {
-                let text = format!("the request cannot be read: {why}");
+                let text = format!("cannot parse the request: {why}");
                 Status::with_text(Code::InvalidArgument, text)
             })?;
             let mut messages = parse(method, &body.to_bytes())?.into_iter();
@@ -220,7 +220,7 @@ fn camel(name: &str) -> String {
 }
 
 fn write_field(field: &Field, value: &Value, out: &mut Vec<u8>) -> Result<()> {
-    let wrong = || invalid(format!("{value} does not fit the field {}", field.name));
+    let wrong = || invalid(format!("invalid value {value} for field {}", field.name));
     let number = |value: &Value| match value {
         Value::String(text) => text.parse::<i128>().ok(),
         // Languages with one type of numbers may write 30 as 30.0.

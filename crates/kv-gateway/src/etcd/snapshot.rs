@@ -85,7 +85,7 @@ impl<N: Node> Etcd<N> {
 
 impl From<io::Error> for Status {
     fn from(why: io::Error) -> Self {
-        warn!("a snapshot for a client of etcd has failed: {why}");
+        warn!("a snapshot for an etcd client failed: {why}");
         let text = format!("etcdserver: the snapshot cannot be written: {why}");
         Self::with_text(Code::Unknown, text)
     }

@@ -96,7 +96,7 @@ impl<'a> Frame<'a> {
             return Err(Violation(Code::ProtocolError, "a frame is not allowed on its stream"));
         }
         if !has_right_length || length > MAX_PAYLOAD_BYTES {
-            return Err(Violation(Code::FrameSizeError, "a frame has a wrong length"));
+            return Err(Violation(Code::FrameSizeError, "invalid frame length"));
         }
         let Some((payload, rest)) = rest.split_at_checked(length) else { return Ok(None) };
         *input = rest;

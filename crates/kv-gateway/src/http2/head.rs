@@ -12,7 +12,7 @@ use super::hpack::Field;
 pub(super) const MAX_HEAD_BYTES: u32 = 64 << 10;
 
 pub(super) const TOO_LARGE: Violation =
-    Violation(Code::EnhanceYourCalm, "the head of a request has more than 64 KiB");
+    Violation(Code::EnhanceYourCalm, "the request headers exceed 64 KiB");
 
 /// The fields so far.
 #[derive(Debug, Default)]

@@ -131,7 +131,7 @@ impl<S: Service> Connection<S> {
         if let Some((_, timer)) = &mut self.head_timer
             && timer.as_mut().poll(context).is_ready()
         {
-            let late = Violation(Code::ProtocolError, "the handshake or a head takes too long");
+            let late = Violation(Code::ProtocolError, "handshake or request headers timed out");
             return Poll::Ready(Err(self.fail(late)));
         }
         if takes_input {

@@ -185,13 +185,13 @@ async fn abuse_costs_its_connection_and_nothing_else() {
         (opened_and_ended(RST_STREAM, &[0, 0, 0, 8]), NEVER, "too many resets"),
         (opened_and_ended(WINDOW_UPDATE, &[0x7f, 0xff, 0xff, 0xff]), NEVER, "too many resets"),
         (frames(settings), NEVER, "settings"),
-        (endless([0x90; 1000].as_slice(), 70), NEVER, "more than 64 KiB"),
-        (endless(&[], 8000), NEVER, "more than 64 KiB"),
-        (frames([(HEADERS, END_HEADERS, 1, &*repeated)]), NEVER, "more than 64 KiB"),
+        (endless([0x90; 1000].as_slice(), 70), NEVER, "exceed 64 KiB"),
+        (endless(&[], 8000), NEVER, "exceed 64 KiB"),
+        (frames([(HEADERS, END_HEADERS, 1, &*repeated)]), NEVER, "exceed 64 KiB"),
         (frames([(DATA, 0, 1, POST)]), NEVER, "unexpected frame"),
-        (frames([(PING, 0, 0, POST)]), NEVER, "wrong length"),
-        (endless(&[], 1), short, "too long"),
-        (PREFACE.to_vec(), short, "too long"),
+        (frames([(PING, 0, 0, POST)]), NEVER, "invalid frame length"),
+        (endless(&[], 1), short, "timed out"),
+        (PREFACE.to_vec(), short, "timed out"),
     ];
     let memory = Memory::default();
     let other = client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await;

@@ -238,7 +238,7 @@ impl Connection {
     }
 
     fn closed(&self, why: &str) -> Reading {
-        trace!("client {} is gone: {why}", self.peer);
+        trace!("client {} disconnected: {why}", self.peer);
         Reading::Closed
     }
 
@@ -336,7 +336,7 @@ impl Connection {
 
     pub(super) fn say_hello(&mut self, hello: &ServerHello) {
         if let Err(error) = hello.write_with_timeline(self.timeline.id(), &mut self.unsent) {
-            debug!("no hello to client {}: {error}", self.peer);
+            debug!("cannot send the hello to client {}: {error}", self.peer);
         }
     }
 
@@ -403,9 +403,9 @@ impl Connection {
         let response = response.for_version(self.version);
         let Err(error) = response.write(&mut self.unsent) else { return };
         let Some(id) = response.id() else { return };
-        let error = RpcError::Internal { reason: format!("the answer cannot be sent: {error}") };
+        let error = RpcError::Internal { reason: format!("cannot send the response: {error}") };
         if let Err(error) = (RpcResponse::Failed { id, error }).write(&mut self.unsent) {
-            debug!("no answer to client {}: {error}", self.peer);
+            debug!("cannot respond to client {}: {error}", self.peer);
         }
     }
 
@@ -501,7 +501,7 @@ impl Drop for Connection {
         if let Err(error) = self.stream.shutdown(Shutdown::Write)
             && error.kind() != io::ErrorKind::NotConnected
         {
-            debug!("client {} was not closed in order: {error}", self.peer);
+            debug!("client {} was not closed cleanly: {error}", self.peer);
         }
     }
 }

@@ -117,7 +117,7 @@ impl ClientCounters {
         let mut warnings = self.slow_warnings.lock().unwrap_or_else(PoisonError::into_inner);
         if warnings.is_due((), Instant::now()) {
             let (millis, bytes) = (took.as_millis(), reply_bytes(&reply.result));
-            warn!("a slow {operation} took {millis} ms, for an answer of about {bytes} bytes");
+            warn!("a slow {operation} took {millis} ms, for a response of about {bytes} bytes");
         }
     }
 

@@ -202,7 +202,7 @@ impl Clients {
         let thread = std::thread::Builder::new().name("clients".into()).spawn(move || {
             let outcome = server.run(event_loop);
             if let Err(error) = &outcome {
-                error!("clients cannot be served any more, so this node stops: {error}");
+                error!("shutting down: cannot serve clients: {error}");
                 on_failure();
             }
             outcome
@@ -254,7 +254,7 @@ impl Clients {
         self.closing.refuses.store(true, Ordering::Release);
         self.closing.is_final.store(true, Ordering::Release);
         self.replies.wake();
-        let panicked = || io::Error::other("the thread that serves clients had panicked");
+        let panicked = || io::Error::other("the client thread panicked");
         self.thread.join().unwrap_or_else(|_| Err(panicked()))
     }
 }
@@ -476,7 +476,7 @@ impl Server {
         let now = Instant::now();
         while let Some((_, id)) = self.hellos.pop_front_if(|(by, _)| *by <= now) {
             if self.connections.get(&id).is_some_and(Connection::is_new) {
-                debug!("a client sent no hello within {HELLO_TIMEOUT:?} and is closed");
+                debug!("disconnecting a client that sent no hello within {HELLO_TIMEOUT:?}");
                 self.close(id);
             }
         }
@@ -491,9 +491,7 @@ impl Server {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained += 1,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    self.warn(&format_args!(
-                        "a client could not be accepted: {error}; trying again"
-                    ));
+                    self.warn(&format_args!("cannot accept a client: {error}; retrying"));
                     self.accept_at = Some(Instant::now() + ACCEPT_PAUSE);
                     return;
                 }
@@ -505,7 +503,7 @@ impl Server {
         while let Some((caller, stream)) = self.nodes.next_arrival() {
             match stream.set_nonblocking(true).and_then(|()| stream.peer_addr()) {
                 Ok(peer) => self.accept(caller, TcpStream::from_std(stream), peer),
-                Err(error) => debug!("{caller:?} was gone before it was accepted: {error}"),
+                Err(error) => debug!("{caller:?} disconnected before it was accepted: {error}"),
             }
         }
     }
@@ -520,7 +518,7 @@ impl Server {
             .and_then(|()| bounds::limit_unsent(&stream))
             .and_then(|()| self.poll.registry().register(&mut stream, Token(id), interest));
         if let Err(error) = set_up {
-            return debug!("client {peer} was gone before it was accepted: {error}");
+            return debug!("client {peer} disconnected before it was accepted: {error}");
         }
         let (counters, timeline) = (Arc::clone(&self.counters), self.replies.timeline.clone());
         let max_owed_bytes = self.bounds.max_owed_bytes;
@@ -529,7 +527,7 @@ impl Server {
         let count = self.native_clients() + self.elsewhere.http.open();
         if matches!(caller, Caller::Client(_)) && count >= self.bounds.max_connections {
             self.counters.refused_connections.fetch_add(1, Ordering::Relaxed);
-            self.warn(&format_args!("client {peer} was refused: {count} are connected already"));
+            self.warn(&format_args!("client {peer} was refused: {count} are already connected"));
             connection.say_hello(&ServerHello::Refused(RpcError::Busy.into()));
             connection.send();
             return;
@@ -586,7 +584,7 @@ impl Server {
         let Some(connection) = self.remove(id) else { return };
         match connection.hand_over(self.poll.registry()) {
             Ok((stream, first_bytes)) => self.elsewhere.http.accept(stream, version, first_bytes),
-            Err(error) => debug!("an HTTP client is closed: {error}"),
+            Err(error) => debug!("closing an HTTP connection: {error}"),
         }
     }
 
@@ -638,14 +636,14 @@ impl Server {
     /// the log can tell the reason.
     fn close_for_answers(&mut self, id: usize) {
         let why = self.unfetched.exceeded(LimitKind::ResponseMemory);
-        self.warn(&format_args!("a client is closed: {why}"));
+        self.warn(&format_args!("disconnecting a client: {why}"));
         self.close(id);
     }
 
     /// Closes a connection whose incomplete request exceeds the common limit.
     fn close_for_requests(&mut self, id: usize) {
         let why = self.held.exceeded(LimitKind::RequestMemory);
-        self.warn(&format_args!("a client is closed: {why}"));
+        self.warn(&format_args!("disconnecting a client: {why}"));
         let Some(mut connection) = self.remove(id) else { return };
         // Clients try again after "busy", which helps only if the request fits by itself.
         let fits_later = self.held.fits(connection.held_bytes());
@@ -657,7 +655,7 @@ impl Server {
         for id in std::mem::take(&mut self.readable) {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
             if self.nodes.is_removed(connection.caller) {
-                debug!("a connection of {:?} is closed: it was removed", connection.caller);
+                debug!("disconnecting {:?}: it was removed", connection.caller);
                 self.close(id);
                 continue;
             }

@@ -88,7 +88,7 @@ impl Entrance {
             match arrivals.try_send((caller, stream)) {
                 Ok(()) => replies.wake(),
                 Err(_) => {
-                    debug!("a connection of {caller:?} is closed: this node is busy or stops");
+                    debug!("disconnecting {caller:?}: this node is busy or shutting down");
                 }
             }
         }

@@ -152,7 +152,7 @@ impl Replies {
         if !self.is_woken.swap(true, Ordering::AcqRel)
             && let Err(error) = self.waker.wake()
         {
-            warn!("the thread that serves clients cannot be woken: {error}");
+            warn!("cannot wake the client thread: {error}");
         }
     }
 }

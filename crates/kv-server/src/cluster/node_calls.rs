@@ -93,7 +93,7 @@ impl NodeCalls {
         };
         let connection = Connection::open(address, &Deadline::after(timeout))?;
         if !is_earlier_member(connection.welcome(), self.cluster_id, id) {
-            return unreachable(format!("{address} does not lead to node {id} of this cluster"));
+            return unreachable(format!("{address} is not node {id} of this cluster"));
         }
         Ok(connection)
     }

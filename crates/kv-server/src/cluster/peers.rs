@@ -65,7 +65,7 @@ pub(crate) fn addresses(
 pub(crate) fn ask(address: &str, cluster_id: u64, timeout: Duration) -> Option<Membership> {
     let answer = Client::new([address], Options { timeout }).and_then(|mut it| it.membership());
     let answer =
-        answer.inspect_err(|why| debug!("{address} does not name the members: {why}")).ok()?;
+        answer.inspect_err(|why| debug!("cannot get the members from {address}: {why}")).ok()?;
     // The address may belong to another cluster by now.
     (answer.header.cluster_id == cluster_id).then_some(answer.reply)
 }

@@ -59,7 +59,7 @@ impl Node for GatewayEntrance {
         }
         match admit(caller, Operation::Rpc(RequestId::GATEWAY, request), &self.limits)? {
             Admitted::Request(request) => Ok(request),
-            _ => Err(RpcError::invalid("this kind of request needs a connection of its own")),
+            _ => Err(RpcError::invalid("this request needs a dedicated connection")),
         }
     }
 
@@ -124,10 +124,10 @@ impl Node for GatewayEntrance {
         let thread = std::thread::Builder::new().name("connect".into());
         let spawned = thread.spawn(move || match connect() {
             Ok(connection) => answer.send(connection),
-            Err(why) => debug!("requests cannot be forwarded to node {id}: {why}"),
+            Err(why) => debug!("cannot forward requests to node {id}: {why}"),
         });
         if let Err(why) = spawned {
-            debug!("no thread to connect to node {id}: {why}");
+            debug!("cannot start a thread to connect to node {id}: {why}");
         }
     }
 

@@ -143,7 +143,7 @@ impl Maintenance {
                 self.look_for_members(&status.reply.members, timeout);
             }
             if let Err(why) = self.record_address(&status.reply) {
-                debug!("the address of this node is not recorded yet: {why}");
+                debug!("cannot record this node's address yet: {why}");
             }
             self.propose_flags();
             ages.keep(self.news.settings.keep_time());
@@ -151,7 +151,7 @@ impl Maintenance {
             if let (Some(oldest), Role::Leader) = (expired, status.reply.node.role) {
                 match self.compact_before(oldest) {
                     Ok(()) => ages.confirm(oldest),
-                    Err(why) => debug!("revisions before {oldest} are not removed yet: {why}"),
+                    Err(why) => debug!("cannot compact to revision {oldest} yet: {why}"),
                 }
             }
             let now = self.compare(&status.reply.members).after(known.as_ref());
@@ -187,11 +187,11 @@ impl Maintenance {
         let Some(changed) = &self.news.changed_flags else { return };
         match self.propose(&ClusterCommand::Settings(changed.change.clone()), &[], self.timeout()) {
             Ok(()) => {
-                info!("the cluster follows the changed flags of this node: {}", changed.names);
+                info!("applied this node's changed flags to the cluster: {}", changed.names);
                 changed.record();
                 self.news.changed_flags = None;
             }
-            Err(why) => debug!("the cluster does not follow the changed flags yet: {why}"),
+            Err(why) => debug!("cannot apply the changed flags to the cluster yet: {why}"),
         }
     }
 
@@ -284,7 +284,7 @@ fn is_news(known: Option<&Difference>, now: Option<&Difference>) -> bool {
 
 fn log_difference(node_id: u64, difference: Option<&Difference>) {
     let Some(Difference { index, others, is_outvoted }) = difference else {
-        return warn!("the state of node {node_id} is equal to that of the other nodes again");
+        return warn!("the state of node {node_id} matches the other nodes again");
     };
     let others: Vec<String> = others.iter().map(u64::to_string).collect();
     let verdict = if *is_outvoted {

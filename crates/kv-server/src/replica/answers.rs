@@ -23,7 +23,7 @@ pub(super) fn explain(own: NodeId, addresses: &MemberAddresses, why: RequestErro
             let outcome = if may_be_applied { Outcome::Unknown } else { Outcome::NotApplied };
             timed_out(waited, outcome)
         }
-        other => RpcError::Internal { reason: format!("the request has failed: {other:?}") },
+        other => RpcError::Internal { reason: format!("the request failed: {other:?}") },
     }
 }
 
@@ -49,9 +49,9 @@ fn rejected(addresses: &MemberAddresses, why: Rejection) -> RpcError {
         | Rejection::NotReady
         | Rejection::NotCaughtUp { .. }
         | Rejection::NoVoters
-        | Rejection::NoChange => RpcError::Internal {
-            reason: "a change of the members was refused that no client can ask for".to_owned(),
-        },
+        | Rejection::NoChange => {
+            RpcError::Internal { reason: "an internal membership change was rejected".to_owned() }
+        }
         // These two answer a transfer of leadership.
         Rejection::TransferFailed { .. } => RpcError::invalid(
             "the target did not take over: it is down or lagging, or its disk is full or was \

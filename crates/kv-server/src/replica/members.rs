@@ -180,19 +180,19 @@ pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), 
     match command {
         // A learner may have been announced. The records decide about it.
         MemberCommand::Add { id, .. } if members.voters.contains(&NodeId::new(*id)) => {
-            refuse(format!("node {id} is a member: use a new id"))
+            refuse(format!("node {id} is already a member: use a new ID"))
         }
         MemberCommand::Add { role: NewMember::ReplacementOf(old), .. }
             if !members.voters.contains(&NodeId::new(*old)) =>
         {
-            refuse(format!("node {old} has no vote that another node could take over"))
+            refuse(format!("node {old} is not a voter, so it cannot be replaced"))
         }
         MemberCommand::Promote { id }
         | MemberCommand::Move { id, .. }
         | MemberCommand::Remove { id }
             if !is_member(*id) =>
         {
-            refuse(format!("node {id} is no member"))
+            refuse(format!("node {id} is not a member"))
         }
         MemberCommand::Remove { id } => check_quorum(NodeId::new(*id), status),
         _ => Ok(()),
@@ -208,8 +208,8 @@ fn check_quorum(removed: NodeId, status: &NodeStatus) -> Result<(), RpcError> {
         format!("node {id} is the only voter: a cluster needs one")
     } else {
         format!(
-            "without node {id}, only {running} of {others} voters run, which is no majority: \
-             start the others first, or replace one of them"
+            "without node {id}, only {running} of {others} voters are running, which is not a \
+             quorum: start the others first, or replace one of them"
         )
     };
     Err(RpcError::invalid(reason))

@@ -297,12 +297,11 @@ fn describe(dir: &Path, replica: &Replica) -> String {
     let raft = replica.raft().status();
     match raft.last.index.get() {
         0 if raft.recovering => format!(
-            "{}, empty after a loss: it does not vote until it has everything back",
+            "{}, empty after data loss: the node does not vote until it has caught up",
             dir.display()
         ),
         _ if raft.recovering => format!(
-            "{}, damaged: what is left ends at index {}, and it does not vote until it has the \
-             rest back",
+            "{}, damaged after index {}: the node does not vote until it has caught up",
             dir.display(),
             raft.last.index
         ),

@@ -113,7 +113,7 @@ pub fn offer(
     let at = position(content.position());
     if at.index < request.at_least {
         let needed = request.at_least;
-        return Err(format!("the state file ends at {at}, and the log begins after {needed}"));
+        return Err(format!("the state file ends at {at}, but the log starts after {needed}"));
     }
     let cluster = read_members(content.members(), bootstrap_members)?;
     Ok((Snapshot { at, cluster: Arc::new(cluster) }, content))

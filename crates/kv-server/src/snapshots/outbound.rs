@@ -76,7 +76,7 @@ impl SnapshotSource for Pieces {
     fn piece(&mut self, number: u64) -> Result<Option<Vec<u8>>, String> {
         self.content.go_back_to(number);
         if self.content.next_number() != number {
-            return Err(format!("piece {number} of the snapshot was requested out of order"));
+            return Err(format!("snapshot chunk {number} was requested out of order"));
         }
         let piece = self.content.next_piece().map_err(|error| error.to_string());
         self.read.update(&self.content);

@@ -244,7 +244,7 @@ impl KvBackend {
                 let micros = took.and_then(|took| took.as_micros().try_into().ok());
                 Ok(AdminReply::SyncTime { micros })
             }
-            other => Err(RpcError::Internal { reason: format!("{other:?} has no answer") }),
+            other => Err(RpcError::Internal { reason: format!("{other:?} has no reply") }),
         }
     }
 
@@ -400,7 +400,7 @@ impl Backend for KvBackend {
                 self.batch.push(self.state_machine.status(request_id, *status));
             }
             Query::Status(None) => {
-                let reason = "the event loop has added nothing to a status".to_owned();
+                let reason = "the event loop did not fill in the status".to_owned();
                 self.batch.push(Reply { request_id, result: Err(RpcError::Internal { reason }) });
             }
             Query::Backup(backup) => self.back_up(request_id, backup, term, deadline),

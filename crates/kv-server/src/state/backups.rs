@@ -84,7 +84,7 @@ impl Backups {
     pub(crate) fn stop(self) {
         drop(self.queue);
         if self.thread.join().is_err() {
-            error!("the thread that makes backups had panicked");
+            error!("the backup thread panicked");
         }
     }
 }
@@ -178,7 +178,7 @@ impl Worker {
         if let Some(time) = time {
             snapshot.set_time(time);
         }
-        debug!("a client backs up the state at index {}", snapshot.position().index);
+        debug!("starting a client backup at index {}", snapshot.position().index);
         self.open.insert(connection, Open { snapshot, asked_at: Instant::now() });
         Ok(())
     }
@@ -195,14 +195,14 @@ impl Worker {
 
 fn none_under_way(piece: u64) -> RpcError {
     RpcError::invalid(format!(
-        "piece {piece} of a backup was requested, but none is in progress on this connection (a \
-         backup expires after {} s without a request): start again with piece 0",
+        "backup chunk {piece} was requested, but no backup is in progress on this connection (a \
+         backup expires after {} s without a request): restart from chunk 0",
         IDLE_TIMEOUT.as_secs()
     ))
 }
 
 fn out_of_order(came: u64, due: u64) -> RpcError {
-    RpcError::invalid(format!("piece {came} of a backup was requested, but piece {due} is next"))
+    RpcError::invalid(format!("backup chunk {came} was requested, but chunk {due} is next"))
 }
 
 fn no_file() -> RpcError {

@@ -18,13 +18,13 @@ impl ChangeLog {
         let members = members(membership);
         if let Some((known_members, known_settings)) = &self.0 {
             if *known_members != members {
-                info!("the members have changed: {members}");
+                info!("membership changed: {members}");
             }
             for &setting in Setting::ALL {
                 match settings.get(setting) {
                     value if value == known_settings.get(setting) => {}
                     Some(value) => info!("the setting {setting} is now {}", show(setting, value)),
-                    None => info!("the setting {setting} has its default again"),
+                    None => info!("the setting {setting} was reset to its default"),
                 }
             }
         }

@@ -91,7 +91,7 @@ impl Readers {
         drop(queues);
         for thread in threads {
             if thread.join().is_err() {
-                error!("a thread that reads values had panicked");
+                error!("a reader thread panicked");
             }
         }
     }
@@ -115,7 +115,7 @@ fn serve(work: &Receiver<Batch>, left: &AtomicUsize, replies: &Replies, clock: C
             // The store has failed, so no node may answer from it.
             read.read
                 .answer(may)
-                .unwrap_or_else(|error| halt(&format_args!("this node stops at once: {error}")))
+                .unwrap_or_else(|error| halt(&format_args!("exiting immediately: {error}")))
         };
         replies.send(batch.reads.into_iter().map(answer).collect());
         left.fetch_sub(batch.work, Ordering::Relaxed);

@@ -57,7 +57,7 @@ impl Drop for HistoryReader {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            log::error!("the thread that reads the history had panicked");
+            log::error!("the history reader thread panicked");
         }
     }
 }
@@ -77,7 +77,7 @@ impl Job {
             Self::Complete(scan, feed, mut batch) => {
                 if let Err(error) = batch.add_previous(&mut feed.previous_pairs(true)) {
                     // No node may answer from a store that has failed.
-                    halt(&format_args!("this node stops at once: {error}"));
+                    halt(&format_args!("exiting immediately: {error}"));
                 }
                 Message::Completed(scan, batch)
             }

@@ -93,7 +93,7 @@ impl Drop for WatchThread {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            error!("the thread of the watches had panicked");
+            error!("the watch thread panicked");
         }
     }
 }

@@ -33,7 +33,7 @@ fn the_default_log_has_one_line_for_each_change_and_none_for_requests() {
     start(&mut cluster, 2);
     wait_for("the connection", || (connections(&cluster) > before).then_some(()));
     wait_for("the removal", || client.change_members(MemberCommand::Remove { id: 3 }).ok());
-    expect(&cluster, "the members have changed: voters 1, 2");
+    expect(&cluster, "membership changed: voters 1, 2");
 
     let said = cluster.said(1);
     for noise in ["DEBUG", "candidate", "pre-vote", "cannot connect", "first time"] {

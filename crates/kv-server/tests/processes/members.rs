@@ -84,7 +84,7 @@ impl Growing {
                 match self.client().change_members(MemberCommand::Remove { id }) {
                     Ok(_) => Some(()),
                     // On a busy machine the leader may change, or take a slow node for a dead one.
-                    Err(error) => error.to_string().contains("is no member").then_some(()),
+                    Err(error) => error.to_string().contains("is not a member").then_some(()),
                 }
             });
         }

@@ -46,7 +46,7 @@ impl ChangedFlags {
             Ok(last) => read(&last),
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
-                    warn!("{} cannot be read: {error}", file.display());
+                    warn!("cannot read {}: {error}", file.display());
                 }
                 BTreeMap::new()
             }
@@ -73,8 +73,8 @@ impl ChangedFlags {
         }
         if let Err(error) = self.write() {
             warn!(
-                "{} cannot be written ({error}): flags that change before the next start have no \
-                 effect on the settings of the cluster",
+                "cannot write {} ({error}): flags changed before the next start will not update \
+                 the cluster settings",
                 self.file.display()
             );
         }
