@@ -148,7 +148,7 @@ func TestAStoreMovesToEtcdAndBack(t *testing.T) {
 	require.NoError(t, follow.Start())
 	waitFor(t, "the copy", func() bool { return must(second.Get(ctx, "long")).Count == 1 })
 	_, err := second.Put(ctx, "early", "")
-	require.ErrorContains(t, err, "refuses other writes")
+	require.ErrorContains(t, err, "import in progress")
 	must(etcd.Put(ctx, "late", "", clientv3.WithLease(must(etcd.Grant(ctx, 800)).ID)))
 	must(etcd.Delete(ctx, "leased2", clientv3.WithPrefix()))
 	must(etcd.Revoke(ctx, unused))

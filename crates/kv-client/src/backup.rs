@@ -152,14 +152,7 @@ impl Iterator for Backup {
         }
         let fetched = self.fetch();
         self.is_over = fetched.as_ref().map_or(true, |piece| piece.is_last);
-        Some(fetched.map_err(|error| match error {
-            ConnectionError::Refused(error) => Error::Server(error),
-            other => Error::Unavailable {
-                waited: self.timeout,
-                address: self.connection.address().to_owned(),
-                reason: other.to_string(),
-            },
-        }))
+        Some(fetched.map_err(|error| error.at(self.connection.address(), self.timeout)))
     }
 }
 

@@ -1,6 +1,5 @@
 //! [`Client`]: drives the [retry policy](kv_proto::retry), and chooses the node for each attempt.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -186,8 +185,7 @@ impl Client {
             if needs_time {
                 self.request_time(&deadline)?;
             }
-            // Every `RandomState` has different keys.
-            let id = self.write_ids.allocate(|| RandomState::new().hash_one(0));
+            let id = self.write_ids.allocate();
             let call = id.map_or(Rpc::Write(&bytes), |id| Rpc::WriteOnce(id, &bytes));
             let ending = self.execute(&call, &deadline);
             if let Some(id) = id {

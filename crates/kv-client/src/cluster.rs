@@ -52,9 +52,7 @@ impl Client {
     ///
     /// [`Error::Unavailable`], or [`Error::Server`] if the node rejects the request.
     pub fn status(&self, address: &str) -> Result<Answer<StatusReply>, Error> {
-        let deadline = Deadline::after(self.options().timeout);
-        let answer = ask(&self.connector, address, &deadline).map(|answer| answer.status);
-        answer.map_err(|error| failed(error, address, &deadline))
+        self.at_node(address, Duration::MAX, status)
     }
 
     /// Returns the state digests of the node at `address`.
@@ -63,11 +61,7 @@ impl Client {
     ///
     /// Same as [`status`](Self::status).
     pub fn digests(&self, address: &str) -> Result<Answer<DigestsReply>, Error> {
-        let deadline = Deadline::after(self.options().timeout);
-        let digests = |connection: &mut Connection| digests(connection, &deadline);
-        let answer =
-            self.connector.open(address, &deadline).and_then(|mut node| digests(&mut node));
-        answer.map_err(|error| failed(error, address, &deadline))
+        self.at_node(address, Duration::MAX, digests)
     }
 
     /// Returns the health of the node at `address`, even if it belongs to another cluster. For an
@@ -77,19 +71,17 @@ impl Client {
     ///
     /// Same as [`status`](Self::status).
     pub fn health(&self, address: &str) -> Result<Answer<Option<Health>>, Error> {
-        let deadline = Deadline::after(self.options().timeout);
-        let answer = self.connector.open(address, &deadline).and_then(|mut node| {
+        self.at_node(address, Duration::MAX, |node, deadline| {
             let Welcome { version, cluster_id, node_id, .. } = *node.welcome();
             if version < HEALTH_SINCE_VERSION {
                 let header = Header { cluster_id, node_id, ..Header::default() };
                 return Ok(Answer { header, reply: None });
             }
-            match admin(&mut node, AdminCall::Health, &deadline)? {
+            match admin(node, AdminCall::Health, deadline)? {
                 (header, AdminReply::Health(health)) => Ok(Answer { header, reply: Some(health) }),
                 _ => Err(wrong_reply()),
             }
-        });
-        answer.map_err(|error| failed(error, address, &deadline))
+        })
     }
 
     /// Returns how long the node at `address` took to write and sync a log entry, if the entry is
@@ -99,14 +91,25 @@ impl Client {
     ///
     /// Same as [`status`](Self::status).
     pub fn sync_time(&self, address: &str, index: u64) -> Result<Option<Duration>, Error> {
-        let deadline = Deadline::after(self.options().timeout.min(NODE_TIMEOUT));
-        let answer = self.connector.open(address, &deadline).and_then(|mut node| {
-            match admin(&mut node, AdminCall::SyncTime { index }, &deadline)? {
+        self.at_node(address, NODE_TIMEOUT, |node, deadline| {
+            match admin(node, AdminCall::SyncTime { index }, deadline)? {
                 (_, AdminReply::SyncTime { micros }) => Ok(micros.map(Duration::from_micros)),
                 _ => Err(wrong_reply()),
             }
-        });
-        answer.map_err(|error| failed(error, address, &deadline))
+        })
+    }
+
+    /// Runs `call` on a new connection to one node, without retries.
+    fn at_node<T>(
+        &self,
+        address: &str,
+        max_timeout: Duration,
+        call: impl FnOnce(&mut Connection, &Deadline) -> Result<T, ConnectionError>,
+    ) -> Result<T, Error> {
+        let deadline = Deadline::after(self.options().timeout.min(max_timeout));
+        let result =
+            self.connector.open(address, &deadline).and_then(|mut it| call(&mut it, &deadline));
+        result.map_err(|error| error.at(address, deadline.allowed()))
     }
 
     /// Returns the status of every configured node. Queries all known addresses in parallel, then
@@ -262,12 +265,7 @@ fn ask(
     deadline: &Deadline,
 ) -> Result<NodeAnswer, ConnectionError> {
     let mut connection = connector.open(address, deadline)?;
-    let Answer { header, reply: RpcReply::Status(reply) } =
-        connection.call(Rpc::Status, deadline)?
-    else {
-        return Err(wrong_reply());
-    };
-    let status = Answer { header, reply };
+    let status = status(&mut connection, deadline)?;
     // A node with an older protocol version does not compare states.
     let digests = match connection.welcome().version {
         ..DIGESTS_SINCE_VERSION => None,
@@ -298,14 +296,10 @@ fn admin(
     }
 }
 
-fn failed(error: ConnectionError, address: &str, deadline: &Deadline) -> Error {
-    match error {
-        ConnectionError::Refused(error) => Error::Server(error),
-        other => Error::Unavailable {
-            waited: deadline.allowed(),
-            address: address.into(),
-            reason: other.to_string(),
-        },
+fn status(node: &mut Connection, by: &Deadline) -> Result<Answer<StatusReply>, ConnectionError> {
+    match node.call(Rpc::Status, by)? {
+        Answer { header, reply: RpcReply::Status(reply) } => Ok(Answer { header, reply }),
+        _ => Err(wrong_reply()),
     }
 }
 

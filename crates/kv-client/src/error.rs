@@ -123,6 +123,16 @@ pub enum ConnectionError {
     TimedOut,
 }
 
+impl ConnectionError {
+    /// Converts the error of a call to one node, which is not retried.
+    pub(crate) fn at(self, address: &str, waited: Duration) -> Error {
+        match self {
+            Self::Refused(error) => Error::Server(error),
+            _ => Error::Unavailable { waited, address: address.into(), reason: self.to_string() },
+        }
+    }
+}
+
 impl From<RpcError> for ConnectionError {
     fn from(error: RpcError) -> Self {
         Self::Refused(error.into())

@@ -8,6 +8,7 @@
 //! requests with [`Rpc::Time`](crate::Rpc::Time) about once a minute.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -123,14 +124,16 @@ impl WriteIds {
         other.time.into_iter().for_each(|(millis, at)| self.learn_time(millis, at));
     }
 
-    /// Returns the ID for a new write, or `None` if no time is known. `random` supplies client
-    /// numbers. Pass the ID to [`release`](Self::release) or [`abandon`](Self::abandon) later.
-    pub fn allocate(&mut self, random: impl FnOnce() -> u64) -> Option<WriteId> {
+    /// Returns the ID for a new write, or `None` if no time is known.
+    /// Pass the ID to [`release`](Self::release) or [`abandon`](Self::abandon) later.
+    pub fn allocate(&mut self) -> Option<WriteId> {
         let until_millis = self.time?.0?.saturating_add(MAX_VALID_MILLIS);
         let is_full =
             |it: &Series| it.pending.first().is_some_and(|n| it.next - n >= MAX_UNANSWERED);
         if self.series.last().is_none_or(is_full) {
-            self.series.push(Series { client: random(), next: 1, pending: BTreeSet::new() });
+            // Every `RandomState` has different keys.
+            let client = RandomState::new().hash_one(0);
+            self.series.push(Series { client, next: 1, pending: BTreeSet::new() });
         }
         let series = self.series.last_mut()?;
         let number = series.next;

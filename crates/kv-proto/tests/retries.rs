@@ -73,21 +73,21 @@ fn only_a_write_with_an_id_waits_for_the_feature_level() {
 
 #[test]
 fn a_slow_write_does_not_hold_up_the_next_ones() {
-    let (mut ids, mut clients) = (WriteIds::default(), 1..);
-    let mut allocate = |ids: &mut WriteIds| ids.allocate(|| clients.next().unwrap());
-    assert!(ids.needs_time(Duration::ZERO) && allocate(&mut ids).is_none());
+    let mut ids = WriteIds::default();
+    assert!(ids.needs_time(Duration::ZERO) && ids.allocate().is_none());
     ids.learn_time(Some(5000), Duration::ZERO);
     ids.learn_time(Some(4000), Duration::ZERO);
     assert!(!ids.needs_time(Duration::from_secs(59)) && ids.needs_time(Duration::from_mins(1)));
-    let slow = allocate(&mut ids).unwrap();
+    let slow = ids.allocate().unwrap();
     assert_eq!(slow.until_millis, 5000 + MAX_VALID_MILLIS);
     for _ in 0..3 * MAX_UNANSWERED {
-        let id = allocate(&mut ids).unwrap();
+        let id = ids.allocate().unwrap();
         id.validate().unwrap();
         ids.release(id);
     }
-    let later = allocate(&mut ids).unwrap();
-    assert_eq!((later.client, later.lowest_unanswered), (2, later.number));
+    let later = ids.allocate().unwrap();
+    assert_ne!(later.client, slow.client);
+    assert_eq!(later.lowest_unanswered, later.number);
     ids.abandon(later);
-    assert_ne!(allocate(&mut ids).unwrap().client, later.client);
+    assert_ne!(ids.allocate().unwrap().client, later.client);
 }

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use kv_client::kv_proto::write_id::WriteIds;
 use kv_client::kv_proto::{
-    self, Command, Consistency, Outcome, Put, Range, Revision, Rpc, RpcReply, RpcResponse,
+    self, Command, Consistency, Feature, Outcome, Put, Range, Revision, Rpc, RpcError, RpcReply,
+    RpcResponse, WriteId,
 };
 use kv_client::{Connection, ConnectionError, Deadline};
 
-use crate::bench::identities::Identities;
 use crate::bench::keys::Keys;
 
 /// Time beyond the timeout until a connection without answers counts as lost. The server itself
@@ -35,7 +36,9 @@ pub(crate) struct Link {
     leader: Option<String>,
     /// Whether any request has succeeded on this connection.
     has_answered: bool,
-    identities: Option<Identities>,
+    /// The bench never retries; it sends write IDs to include their cost.
+    write_ids: Option<WriteIds>,
+    opened_at: Instant,
     command: Vec<u8>,
     value: Vec<u8>,
 }
@@ -48,8 +51,7 @@ pub(crate) struct Waiting {
     pub(crate) due: Instant,
     sent: Instant,
     is_write: bool,
-    /// The number in its identity.
-    number: Option<u64>,
+    write_id: Option<WriteId>,
 }
 
 /// Result of a request.
@@ -75,9 +77,14 @@ impl Link {
         timeout: Duration,
         has_identities: bool,
     ) -> Result<Self, ConnectionError> {
-        let identities = has_identities
-            .then(|| Identities::new(&mut connection, &Deadline::after(timeout)))
-            .transpose()?;
+        let (opened_at, mut write_ids) = (Instant::now(), has_identities.then(WriteIds::default));
+        if let Some(ids) = &mut write_ids {
+            let time = connection.call(Rpc::Time, &Deadline::after(timeout))?.reply;
+            let RpcReply::Time(millis @ Some(_)) = time else {
+                return Err(RpcError::LevelMissing(Feature::WriteIds).into());
+            };
+            ids.learn_time(millis, Duration::ZERO);
+        }
         connection.set_nonblocking()?;
         let window = in_flight.min(connection.welcome().limits.max_in_flight as usize);
         let waiting = VecDeque::with_capacity(window);
@@ -89,7 +96,8 @@ impl Link {
             is_draining: false,
             leader: None,
             has_answered: false,
-            identities,
+            write_ids,
+            opened_at,
             command: Vec::new(),
             value: Vec::new(),
         })
@@ -140,9 +148,13 @@ impl Link {
         now: Instant,
     ) -> Result<(), ConnectionError> {
         let deadline = Deadline::after(self.timeout);
-        if self.identities.as_mut().is_some_and(|identities| identities.wants_time(now)) {
+        let age = now.saturating_duration_since(self.opened_at);
+        if let Some(ids) = self.write_ids.as_mut().filter(|ids| ids.needs_time(age)) {
+            // The known time stays in use until the response arrives.
+            ids.learn_time(None, age);
             self.connection.queue(Rpc::Time, &deadline)?;
         }
+        let mut write_id = None;
         let name = keys.key(key);
         let call = match operation {
             Operation::Put => {
@@ -151,13 +163,8 @@ impl Link {
                 Command::Put(Put::new(&name, &self.value))
                     .encode(&mut self.command)
                     .map_err(ConnectionError::Refused)?;
-                match &mut self.identities {
-                    Some(identities) => {
-                        let oldest = self.waiting.iter().find_map(|asked| asked.number);
-                        Rpc::WriteOnce(identities.next(oldest), &self.command)
-                    }
-                    None => Rpc::Write(&self.command),
-                }
+                write_id = self.write_ids.as_mut().and_then(WriteIds::allocate);
+                write_id.map_or(Rpc::Write(&self.command), |id| Rpc::WriteOnce(id, &self.command))
             }
             Operation::Get(consistency) => {
                 let mut range = Range::key(name);
@@ -165,11 +172,9 @@ impl Link {
                 Rpc::Range(range)
             }
         };
-        let number =
-            if let Rpc::WriteOnce(identity, _) = &call { Some(identity.number) } else { None };
         let id = self.connection.queue(call, &deadline)?;
         let is_write = operation == Operation::Put;
-        self.waiting.push_back(Waiting { id, key, due, sent: now, is_write, number });
+        self.waiting.push_back(Waiting { id, key, due, sent: now, is_write, write_id });
         Ok(())
     }
 
@@ -182,8 +187,10 @@ impl Link {
     pub(crate) fn next_answer(&mut self) -> Result<Option<Answer>, ConnectionError> {
         while let Some(response) = self.connection.try_next_response()? {
             match response {
-                RpcResponse::Done { reply: RpcReply::Time(Some(millis)), .. } => {
-                    self.identities.iter_mut().for_each(|ids| ids.learn_time(millis));
+                RpcResponse::Done { reply: RpcReply::Time(millis), .. } => {
+                    self.write_ids
+                        .iter_mut()
+                        .for_each(|ids| ids.learn_time(millis, Duration::ZERO));
                 }
                 RpcResponse::Done { id, header, reply } => {
                     let Some(asked) = self.take(id) else { continue };
@@ -216,17 +223,17 @@ impl Link {
 
     /// Starts to drain the connection if another node has to serve the requests. A busy server or a
     /// full disk is no reason for that, because it is part of the measurement.
-    fn follow_leader(&mut self, error: &kv_proto::RpcError) {
+    fn follow_leader(&mut self, error: &RpcError) {
         match error {
-            kv_proto::RpcError::NotLeader { client_address, .. } => {
+            RpcError::NotLeader { client_address, .. } => {
                 self.is_draining = true;
                 self.leader = client_address.clone().or(self.leader.take());
             }
-            kv_proto::RpcError::NoLeader
-            | kv_proto::RpcError::ShuttingDown
-            | kv_proto::RpcError::Overwritten
-            | kv_proto::RpcError::LeadershipLost
-            | kv_proto::RpcError::Diverged { .. } => self.is_draining = true,
+            RpcError::NoLeader
+            | RpcError::ShuttingDown
+            | RpcError::Overwritten
+            | RpcError::LeadershipLost
+            | RpcError::Diverged { .. } => self.is_draining = true,
             _ => {}
         }
     }
@@ -239,6 +246,8 @@ impl Link {
 
     fn take(&mut self, id: u64) -> Option<Waiting> {
         let place = self.waiting.iter().position(|asked| asked.id == id)?;
-        self.waiting.remove(place)
+        let asked = self.waiting.remove(place)?;
+        self.write_ids.iter_mut().zip(asked.write_id).for_each(|(ids, id)| ids.release(id));
+        Some(asked)
     }
 }

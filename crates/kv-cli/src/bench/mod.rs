@@ -25,7 +25,6 @@
 
 mod driver;
 mod files;
-mod identities;
 mod keys;
 mod link;
 mod nodes;

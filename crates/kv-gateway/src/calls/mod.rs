@@ -7,7 +7,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -136,8 +135,7 @@ impl<N: Node> Calls<N> {
             if needs_time {
                 Box::pin(self.learn_time(self.call(&Rpc::Time))).await;
             }
-            // Every `RandomState` has different keys.
-            let id = self.state().write_ids.allocate(|| RandomState::new().hash_one(0));
+            let id = self.state().write_ids.allocate();
             let Some(id) = id.map(|id| Allocated(id, self)) else { break };
             if let Some(result) = self.execute(&Rpc::WriteOnce(id.0, &bytes), deadline).await {
                 return result;

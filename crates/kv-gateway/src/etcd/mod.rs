@@ -179,60 +179,42 @@ impl<N: Node> Etcd<N> {
 
     async fn call_rare(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Bytes> {
         let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or((path, ""));
-        match (service, method) {
-            ("etcdserverpb.KV", "DeleteRange") => with(request, |it| self.delete_range(it)).await,
-            ("etcdserverpb.KV", "Compact") => with(request, |it| self.compact(it)).await,
-            ("etcdserverpb.Lease", "LeaseGrant") => with(request, |it| self.lease_grant(it)).await,
-            ("etcdserverpb.Lease", "LeaseRevoke") => {
-                with(request, |it| self.lease_revoke(it)).await
+        macro_rules! route {
+            ($($service:literal { $($method:literal => $handler:ident),* })*) => {
+                match (service, method) {
+                    $($(($service, $method) => with(request, |it| self.$handler(it)).await,)*)*
+                    ("etcdserverpb.Auth", _) => {
+                        Err(auth::refusal(method).unwrap_or_else(|| unknown(service, method)))
+                    }
+                    _ => Err(unknown(service, method)),
+                }
+            };
+        }
+        route! {
+            "etcdserverpb.KV" { "DeleteRange" => delete_range, "Compact" => compact }
+            "etcdserverpb.Lease" {
+                "LeaseGrant" => lease_grant, "LeaseRevoke" => lease_revoke,
+                "LeaseTimeToLive" => lease_time_to_live, "LeaseLeases" => lease_leases
             }
-            ("etcdserverpb.Lease", "LeaseTimeToLive") => {
-                with(request, |it| self.lease_time_to_live(it)).await
+            "etcdserverpb.Cluster" {
+                "MemberList" => member_list, "MemberAdd" => member_add,
+                "MemberRemove" => member_remove, "MemberUpdate" => member_update,
+                "MemberPromote" => member_promote
             }
-            ("etcdserverpb.Lease", "LeaseLeases") => {
-                with(request, |it| self.lease_leases(it)).await
+            "etcdserverpb.Maintenance" {
+                "Status" => status, "Alarm" => alarm, "Defragment" => defragment, "Hash" => hash,
+                "HashKV" => hash_kv, "MoveLeader" => move_leader, "Downgrade" => downgrade
             }
-            ("etcdserverpb.Cluster", "MemberList") => {
-                with(request, |it| self.member_list(it)).await
+            "etcdserverpb.Auth" {
+                "AuthStatus" => auth_status, "AuthDisable" => auth_disable, "UserList" => user_list,
+                "RoleList" => role_list
             }
-            ("etcdserverpb.Cluster", "MemberAdd") => with(request, |it| self.member_add(it)).await,
-            ("etcdserverpb.Cluster", "MemberRemove") => {
-                with(request, |it| self.member_remove(it)).await
+            "v3lockpb.Lock" { "Lock" => lock, "Unlock" => unlock }
+            "v3electionpb.Election" {
+                "Campaign" => campaign, "Proclaim" => proclaim, "Leader" => leader,
+                "Resign" => resign
             }
-            ("etcdserverpb.Cluster", "MemberUpdate") => {
-                with(request, |it| self.member_update(it)).await
-            }
-            ("etcdserverpb.Cluster", "MemberPromote") => {
-                with(request, |it| self.member_promote(it)).await
-            }
-            ("etcdserverpb.Maintenance", "Status") => with(request, |it| self.status(it)).await,
-            ("etcdserverpb.Maintenance", "Alarm") => with(request, |it| self.alarm(it)).await,
-            ("etcdserverpb.Maintenance", "Defragment") => {
-                with(request, |it| self.defragment(it)).await
-            }
-            ("etcdserverpb.Maintenance", "Hash") => with(request, |it| self.hash(it)).await,
-            ("etcdserverpb.Maintenance", "HashKV") => with(request, |it| self.hash_kv(it)).await,
-            ("etcdserverpb.Maintenance", "MoveLeader") => {
-                with(request, |it| self.move_leader(it)).await
-            }
-            ("etcdserverpb.Maintenance", "Downgrade") => {
-                with(request, |it| self.downgrade(it)).await
-            }
-            ("etcdserverpb.Auth", "AuthStatus") => with(request, |it| self.auth_status(it)).await,
-            ("etcdserverpb.Auth", "AuthDisable") => with(request, |it| self.auth_disable(it)).await,
-            ("etcdserverpb.Auth", "UserList") => with(request, |it| self.user_list(it)).await,
-            ("etcdserverpb.Auth", "RoleList") => with(request, |it| self.role_list(it)).await,
-            ("etcdserverpb.Auth", method) => {
-                Err(auth::refusal(method).unwrap_or_else(|| unknown(service, method)))
-            }
-            ("v3lockpb.Lock", "Lock") => with(request, |it| self.lock(it)).await,
-            ("v3lockpb.Lock", "Unlock") => with(request, |it| self.unlock(it)).await,
-            ("v3electionpb.Election", "Campaign") => with(request, |it| self.campaign(it)).await,
-            ("v3electionpb.Election", "Proclaim") => with(request, |it| self.proclaim(it)).await,
-            ("v3electionpb.Election", "Leader") => with(request, |it| self.leader(it)).await,
-            ("v3electionpb.Election", "Resign") => with(request, |it| self.resign(it)).await,
-            ("grpc.health.v1.Health", "Check") => with(request, |it| self.health(it)).await,
-            _ => Err(unknown(service, method)),
+            "grpc.health.v1.Health" { "Check" => health }
         }
     }
 

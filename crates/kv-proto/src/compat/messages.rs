@@ -3,6 +3,37 @@
 #![expect(missing_docs, reason = "the current types document the same variants and methods")]
 #![expect(clippy::missing_errors_doc, reason = "likewise")]
 
+/// Converts between a current enum and its released form, which is an outer enum around an inner
+/// one. `renamed` and `current` are the arms for variants that differ.
+macro_rules! conversions {
+    (<$($a:lifetime)?> $new:ident, $outer:ident::$wrap:ident($inner:ident)
+        inner: $($i:ident $(($ii:ident))?),*; outer: $($o:ident $(($oi:ident))?),*;
+        renamed: $($old:pat => $to_new:expr)?; current: $other:pat => $to_old:expr;) => {
+        impl<$($a)?> From<$outer<$($a)?>> for $new<$($a)?> {
+            fn from(released: $outer<$($a)?>) -> Self {
+                match released {
+                    $($outer::$wrap($inner::$i $(($ii))?) => Self::$i $(($ii))?,)*
+                    $($outer::$o $(($oi))? => Self::$o $(($oi))?,)*
+                    $($old => $to_new,)?
+                }
+            }
+        }
+
+        impl<$($a)?> TryFrom<$new<$($a)?>> for $outer<$($a)?> {
+            type Error = Error;
+
+            fn try_from(current: $new<$($a)?>) -> Result<Self, Error> {
+                Ok(match current {
+                    $($new::$i $(($ii))? => Self::$wrap($inner::$i $(($ii))?),)*
+                    $($new::$o $(($oi))? => Self::$o $(($oi))?,)*
+                    $other => $to_old,
+                    _ => return Err(super::too_new()),
+                })
+            }
+        }
+    };
+}
+
 pub(crate) mod request {
     use wire::codec::CodecError;
 
@@ -53,26 +84,12 @@ pub(crate) mod request {
         pub call: AnyCall<'a>,
     }
 
-    impl<'a> From<AnyCall<'a>> for Rpc<'a> {
-        fn from(call: AnyCall<'a>) -> Self {
-            match call {
-                AnyCall::Call(Call::Write(bytes)) => Self::Write(bytes),
-                AnyCall::Call(Call::Range(range)) => Self::Range(range),
-                AnyCall::Call(Call::Status) => Self::Status,
-                AnyCall::Call(Call::Backup(backup)) => Self::Backup(backup),
-                AnyCall::Call(Call::Digests) => Self::Digests,
-                AnyCall::Query(query) => Self::Query(query),
-                AnyCall::Write(id, bytes) => Self::WriteOnce(id, bytes),
-                AnyCall::Outcome(id) => Self::Outcome(id),
-                AnyCall::Time => Self::Time,
-                AnyCall::Lease(query) => Self::Lease(query),
-                AnyCall::Watch(watch) => Self::Watch(watch),
-                AnyCall::WatchProgress => Self::WatchProgress,
-                AnyCall::EndWatch => Self::EndWatch,
-                AnyCall::Admin(call) => Self::Admin(call),
-                AnyCall::Trace(bytes) => Self::Trace(bytes),
-            }
-        }
+    conversions! { <'a> Rpc, AnyCall::Call(Call)
+        inner: Write(bytes), Range(range), Status, Backup(backup), Digests;
+        outer: Query(query), Outcome(id), Time, Lease(query), Watch(watch), WatchProgress, EndWatch,
+            Admin(call), Trace(bytes);
+        renamed: AnyCall::Write(id, bytes) => Rpc::WriteOnce(id, bytes);
+        current: Rpc::WriteOnce(id, bytes) => AnyCall::Write(id, bytes);
     }
 
     impl<'a> AnyRequest<'a> {
@@ -86,25 +103,7 @@ pub(crate) mod request {
 
         pub fn decode(body: &'a [u8]) -> Result<Self, Error> {
             let RpcRequest { id, timeout_millis, call } = RpcRequest::decode(body)?;
-            let call = match call {
-                Rpc::Write(bytes) => AnyCall::Call(Call::Write(bytes)),
-                Rpc::Range(range) => AnyCall::Call(Call::Range(range)),
-                Rpc::Status => AnyCall::Call(Call::Status),
-                Rpc::Backup(backup) => AnyCall::Call(Call::Backup(backup)),
-                Rpc::Digests => AnyCall::Call(Call::Digests),
-                Rpc::Query(query) => AnyCall::Query(query),
-                Rpc::WriteOnce(id, bytes) => AnyCall::Write(id, bytes),
-                Rpc::Outcome(id) => AnyCall::Outcome(id),
-                Rpc::Time => AnyCall::Time,
-                Rpc::Lease(query) => AnyCall::Lease(query),
-                Rpc::Watch(watch) => AnyCall::Watch(watch),
-                Rpc::WatchProgress => AnyCall::WatchProgress,
-                Rpc::EndWatch => AnyCall::EndWatch,
-                Rpc::Admin(call) => AnyCall::Admin(call),
-                Rpc::Trace(bytes) => AnyCall::Trace(bytes),
-                Rpc::Forward(_) => return Err(super::too_new()),
-            };
-            Ok(Self { id, timeout_millis, call })
+            Ok(Self { id, timeout_millis, call: call.try_into()? })
         }
     }
 
@@ -176,46 +175,11 @@ pub(crate) mod reply {
         }
     }
 
-    impl From<AnyReply> for RpcReply {
-        fn from(reply: AnyReply) -> Self {
-            match reply {
-                AnyReply::Reply(Reply::Put(reply)) => Self::Put(reply),
-                AnyReply::Reply(Reply::Delete(reply)) => Self::Delete(reply),
-                AnyReply::Reply(Reply::Range(reply)) => Self::Range(reply),
-                AnyReply::Reply(Reply::Status(reply)) => Self::Status(reply),
-                AnyReply::Reply(Reply::Compact(reply)) => Self::Compact(reply),
-                AnyReply::Reply(Reply::Backup(reply)) => Self::Backup(reply),
-                AnyReply::Reply(Reply::Digests(reply)) => Self::Digests(reply),
-                AnyReply::Transaction(reply) => Self::Transaction(reply),
-                AnyReply::Lease(reply) => Self::Lease(reply),
-                AnyReply::Outcome(outcome) => Self::Outcome(outcome),
-                AnyReply::Time(millis) => Self::Time(millis),
-                AnyReply::Admin(reply) => Self::Admin(reply),
-            }
-        }
-    }
-
-    impl TryFrom<RpcReply> for AnyReply {
-        type Error = Error;
-
-        fn try_from(reply: RpcReply) -> Result<Self, Error> {
-            Ok(match reply {
-                RpcReply::Put(reply) => Reply::Put(reply).into(),
-                RpcReply::Delete(reply) => Reply::Delete(reply).into(),
-                RpcReply::Range(reply) => Reply::Range(reply).into(),
-                RpcReply::Status(reply) => Reply::Status(reply).into(),
-                RpcReply::Compact(reply) => Reply::Compact(reply).into(),
-                RpcReply::Applied => Reply::Compact(CompactReply::default()).into(),
-                RpcReply::Backup(reply) => Reply::Backup(reply).into(),
-                RpcReply::Digests(reply) => Reply::Digests(reply).into(),
-                RpcReply::Transaction(reply) => Self::Transaction(reply),
-                RpcReply::Lease(reply) => Self::Lease(reply),
-                RpcReply::Outcome(outcome) => Self::Outcome(outcome),
-                RpcReply::Time(millis) => Self::Time(millis),
-                RpcReply::Admin(reply) => Self::Admin(reply),
-                RpcReply::Watch(_) => return Err(Error::malformed("an unexpected watch event")),
-            })
-        }
+    conversions! { <> RpcReply, AnyReply::Reply(Reply)
+        inner: Put(it), Delete(it), Range(it), Status(it), Compact(it), Backup(it), Digests(it);
+        outer: Transaction(it), Lease(it), Outcome(it), Time(it), Admin(it);
+        renamed: ;
+        current: RpcReply::Applied => Reply::Compact(CompactReply::default()).into();
     }
 }
 

@@ -88,14 +88,14 @@ pub(crate) struct NodeNews {
 }
 
 /// Takes the values of the flags when the configuration was read again.
-pub(crate) type LaterFlags = Sender<ClusterSettings>;
+pub(crate) type ReloadedFlags = Sender<ClusterSettings>;
 
 /// A handle to the thread, which ends when this is dropped.
 #[derive(Debug)]
 #[must_use = "the thread ends when this is dropped"]
 pub(crate) struct MaintenanceThread {
     _until_dropped: Sender<()>,
-    pub(crate) later_flags: LaterFlags,
+    pub(crate) reloaded_flags: ReloadedFlags,
 }
 
 impl Maintenance {
@@ -110,12 +110,12 @@ impl Maintenance {
         on_change: impl Fn(Option<Difference>) + Send + 'static,
     ) -> io::Result<MaintenanceThread> {
         let (until_dropped, stop) = bounded(0);
-        let (later_flags, flags) = unbounded();
+        let (reloaded_flags, flags) = unbounded();
         // The thread is not joined, because a stop must not wait for a late answer of another node.
         std::thread::Builder::new()
             .name("maintenance".into())
             .spawn(move || self.run(&stop, &flags, &on_change))?;
-        Ok(MaintenanceThread { _until_dropped: until_dropped, later_flags })
+        Ok(MaintenanceThread { _until_dropped: until_dropped, reloaded_flags })
     }
 
     fn run(

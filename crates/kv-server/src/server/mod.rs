@@ -23,7 +23,7 @@ use crate::cluster::settings::{ChangedFlags, SettingsInForce};
 use crate::config::{Settings, Timing};
 use crate::gateway::{GatewayEntrance, Reporter, request_timeout};
 use crate::log_messages;
-use crate::maintenance::{LaterFlags, Maintenance, MaintenanceThread, NodeNews};
+use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
 use crate::output::console;
 use crate::replica::{Event, Notice, Replica, RequestId};
 use crate::snapshots::{OutboundSnapshots, StateFile};
@@ -31,7 +31,7 @@ use crate::startup::{
     Recovery, StartError, descriptors, directory, discovery, listen_to_peers, network_config,
     recover, rejoin, restart_if_superseded, store_options,
 };
-use crate::state::apply::KvBackend;
+use crate::state::apply::{KvBackend, ServerParts};
 use crate::state::completeness::Completeness;
 use crate::state::state_machine::version;
 use crate::timeline::Recorder;
@@ -156,14 +156,18 @@ impl Server {
         };
         let backend = |snapshots, sync_times| {
             let outbound = OutboundSnapshots::new(snapshots);
-            let backend =
+            let mut backend =
                 KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
-            Ok(backend
-                .with_watches(watch_thread)
-                .with_sync_times(sync_times)
-                .with_alarms(http.alarms())
-                .with_completeness(completeness)
-                .following(in_force, peers))
+            let (watches, settings, alarms) = (watch_thread, in_force, http.alarms());
+            backend.attach(ServerParts {
+                watches,
+                settings,
+                sync_times,
+                alarms,
+                completeness,
+                peers,
+            });
+            Ok(backend)
         };
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
         let calls = connect_nodes(identity, &engine, &clients, &http);
@@ -222,8 +226,8 @@ impl Server {
     }
 
     /// Returns the place for flags that change while the node runs.
-    pub(crate) fn later_flags(&self) -> LaterFlags {
-        self.maintenance.later_flags.clone()
+    pub(crate) fn reloaded_flags(&self) -> ReloadedFlags {
+        self.maintenance.reloaded_flags.clone()
     }
 
     /// Waits until the server is stopped and all threads have ended in order: first the loop, so

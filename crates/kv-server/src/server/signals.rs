@@ -19,7 +19,7 @@ use signal_hook::iterator::{Handle, Signals};
 
 use crate::clients::FIRST_BYTES_TIMEOUT;
 use crate::config::Options;
-use crate::maintenance::LaterFlags;
+use crate::maintenance::ReloadedFlags;
 use crate::output::console::{self, print_error, print_note};
 use crate::output::logging;
 use crate::server::{Server, Stopper};
@@ -39,7 +39,7 @@ const CHANGEABLE: [&str; 1] = ["verbose"];
 pub struct SignalThread {
     handle: Handle,
     thread: JoinHandle<()>,
-    node: Arc<OnceLock<(Stopper, LaterFlags)>>,
+    node: Arc<OnceLock<(Stopper, ReloadedFlags)>>,
 }
 
 impl SignalThread {
@@ -67,7 +67,7 @@ impl SignalThread {
     /// Lets signals reach the node. Until then, those that stop it end the process at once.
     pub fn control(&self, server: &Server) {
         // Only the first one counts, and there is only one.
-        let _ = self.node.set((server.stopper(), server.later_flags()));
+        let _ = self.node.set((server.stopper(), server.reloaded_flags()));
     }
 
     /// Ends the thread, after the node has stopped.
@@ -82,7 +82,7 @@ impl SignalThread {
 struct Watcher {
     configuration: Configuration,
     stops_without_terminal: bool,
-    node: Arc<OnceLock<(Stopper, LaterFlags)>>,
+    node: Arc<OnceLock<(Stopper, ReloadedFlags)>>,
     is_stopping: bool,
 }
 

@@ -79,6 +79,16 @@ pub struct KvBackend {
     change_log: ChangeLog,
 }
 
+/// See [`KvBackend::attach`].
+pub(crate) struct ServerParts {
+    pub(crate) watches: WatchThread,
+    pub(crate) settings: SettingsInForce,
+    pub(crate) sync_times: Arc<SyncTimes>,
+    pub(crate) alarms: RaisedAlarms,
+    pub(crate) completeness: Completeness,
+    pub(crate) peers: Peers,
+}
+
 impl KvBackend {
     /// Starts the threads that read from `store`, whose file is `file`.
     ///
@@ -132,32 +142,26 @@ impl KvBackend {
         Ok(backend)
     }
 
-    /// Tells `watches` of every change of the store.
-    #[must_use]
-    pub fn with_watches(mut self, watches: WatchThread) -> Self {
-        self.watches = Some(watches);
-        self
+    /// Connects the backend to the other parts of a running server, and makes it follow the
+    /// settings and members of the cluster. Tests of the backend alone do without.
+    pub(crate) fn attach(&mut self, parts: ServerParts) {
+        (self.watches, self.settings) = (Some(parts.watches), Some(parts.settings));
+        (self.sync_times, self.alarms) = (parts.sync_times, parts.alarms);
+        (self.completeness, self.peers) = (parts.completeness, parts.peers);
+        self.notify(Notice::CompleteState(self.completeness.is_complete()));
+        self.known_changes = u64::MAX;
+        self.report_members();
     }
 
-    /// Lets clients that trace a write ask how long the log took for it.
-    #[must_use]
-    pub(crate) fn with_sync_times(mut self, sync_times: Arc<SyncTimes>) -> Self {
-        self.sync_times = sync_times;
-        self
-    }
-
-    /// Keeps stale reads from the state until it is complete.
-    #[must_use]
-    pub(crate) fn with_completeness(mut self, completeness: Completeness) -> Self {
-        self.completeness = completeness;
-        self.report_completeness();
-        self
+    fn notify(&self, notice: Notice) {
+        // An error means that the loop has stopped; then the notice is not needed.
+        let _ = self.events.send(Event::Notice(notice));
     }
 
     /// Lets stale reads and watches use the state from now on.
     fn finish_state(&mut self) {
         self.completeness.finish();
-        self.report_completeness();
+        self.notify(Notice::CompleteState(true));
         self.watches.iter().for_each(WatchThread::open);
         self.log_changes();
     }
@@ -169,19 +173,6 @@ impl KvBackend {
         {
             self.change_log.note(&membership, self.state_machine.store().settings());
         }
-    }
-
-    fn report_completeness(&self) {
-        let notice = Notice::CompleteState(self.completeness.is_complete());
-        // An error means that the loop has stopped; then the event is not needed.
-        let _ = self.events.send(Event::Notice(notice));
-    }
-
-    /// Includes these alarms in the health of the node.
-    #[must_use]
-    pub(crate) fn with_alarms(mut self, alarms: RaisedAlarms) -> Self {
-        self.alarms = alarms;
-        self
     }
 
     /// Notifies the loop from now on when the disk has no space for the store, and measures the
@@ -201,16 +192,6 @@ impl KvBackend {
         self.replies.timeline.follow(store.cluster(), store.revision());
     }
 
-    /// Follows the settings and members of the cluster, beginning with those in the store. Without
-    /// this call, the settings stay those with which the parts of the node were started.
-    #[must_use]
-    pub(crate) fn following(mut self, settings: SettingsInForce, peers: Peers) -> Self {
-        (self.settings, self.peers) = (Some(settings), peers);
-        self.known_changes = u64::MAX;
-        self.report_members();
-        self
-    }
-
     /// Passes the settings in force on to the parts of the node.
     fn follow_settings(&mut self) {
         let Some(settings) = &self.settings else { return };
@@ -223,8 +204,7 @@ impl KvBackend {
         self.watches.iter().for_each(|watches| watches.follow(values.clone()));
         let bytes = value(Setting::LogKeepSize);
         let retention = LogRetention { entries: value(Setting::LogKeepEntries), bytes };
-        // An error means that the loop has stopped; then the event is not needed.
-        let _ = self.events.send(Event::Notice(Notice::LogRetention(retention)));
+        self.notify(Notice::LogRetention(retention));
         self.outbound.limit_rate(NonZeroU64::new(value(Setting::SnapshotRate)));
     }
 
@@ -285,8 +265,7 @@ impl KvBackend {
         self.log_changes();
         let store = self.state_machine.store();
         let records = Arc::clone(store.member_records());
-        // An error means that the loop has stopped; then the event is not needed.
-        let _ = self.events.send(Event::Notice(Notice::Members(records)));
+        self.notify(Notice::Members(records));
         // The members can be decoded, or this node would not have started.
         if let Ok(membership) = self.membership() {
             self.peers.follow(&membership);
@@ -297,8 +276,7 @@ impl KvBackend {
     fn report_term(&mut self) {
         let term = self.state_machine.store().position().term;
         if std::mem::replace(&mut self.known_term, term) != term {
-            // An error means that the loop has stopped; then the event is not needed.
-            let _ = self.events.send(Event::Notice(Notice::AppliedTerm(term)));
+            self.notify(Notice::AppliedTerm(term));
         }
     }
 
@@ -307,8 +285,7 @@ impl KvBackend {
         let clock = self.state_machine.store().clock();
         if clock != self.known_clock {
             self.known_clock = clock;
-            // An error means that the loop has stopped; then the event is not needed.
-            let _ = self.events.send(Event::Notice(Notice::Clock(clock)));
+            self.notify(Notice::Clock(clock));
         }
     }
 
@@ -319,8 +296,7 @@ impl KvBackend {
         }
         self.history_checked_at = Instant::now();
         if let Some(oldest) = self.state_machine.store().excess() {
-            // An error means that the loop has stopped; then the event is not needed.
-            let _ = self.events.send(Event::Notice(Notice::ExcessHistory(oldest)));
+            self.notify(Notice::ExcessHistory(oldest));
         }
     }
 

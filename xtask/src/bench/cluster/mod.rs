@@ -134,7 +134,11 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
         Box::new(Ours { name, programs: Programs { server, cli: cli.clone() }, has_identities })
     };
     let mut systems: Vec<Box<dyn System>> = vec![match options.api {
-        Api::Native => native("ours", server.clone(), false),
+        // Real clients send write IDs. Both sides go without if the peer is about them, or may be
+        // too old for them.
+        Api::Native => {
+            native("ours", server.clone(), matches!(options.peer, None | Some(Peer::Etcd)))
+        }
         Api::Etcd => {
             Box::new(Gateway { server: server.clone(), load: EtcdLoad::build(options.tonic)? })
         }
