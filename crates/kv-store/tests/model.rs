@@ -64,10 +64,10 @@ impl Model {
         let before = self.history.len();
         let result = match write {
             Write::Put { key, value, lease, prev } => {
-                self.put(key, value.as_deref(), *lease, *prev).map(|it| RpcReply::Put(it))
+                self.put(key, value.as_deref(), *lease, *prev).map(RpcReply::Put)
             }
             Write::Delete { key, range_end, prev } => {
-                self.delete(key, range_end, *prev).map(|it| RpcReply::Delete(it))
+                self.delete(key, range_end, *prev).map(RpcReply::Delete)
             }
             Write::Txn(txn) => self.transaction(txn, compacted).map(RpcReply::Transaction),
         };

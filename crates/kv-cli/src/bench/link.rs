@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::write_id::WriteIds;
 use kv_client::kv_proto::{
-    self, Command, Consistency, Feature, Outcome, Put, Range, Revision, Rpc, RpcError, RpcReply,
+    Command, Consistency, Feature, Outcome, Put, Range, Revision, Rpc, RpcError, RpcReply,
     RpcResponse, WriteId,
 };
 use kv_client::{Connection, ConnectionError, Deadline};

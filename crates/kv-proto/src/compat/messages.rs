@@ -248,7 +248,16 @@ pub(crate) mod response {
         }
 
         pub fn id(&self) -> Option<u64> {
-            self.clone().into_current().id()
+            match *self {
+                Self::Response(Response::Done { id, .. } | Response::Failed { id, .. })
+                | Self::Transaction { id, .. }
+                | Self::Lease { id, .. }
+                | Self::Outcome { id, .. }
+                | Self::Time { id, .. }
+                | Self::Watch { id, .. }
+                | Self::Admin { id, .. } => Some(id),
+                Self::Response(Response::Closing { .. }) => None,
+            }
         }
 
         pub fn write(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {

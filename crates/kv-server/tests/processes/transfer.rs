@@ -23,7 +23,7 @@ fn an_operator_moves_the_leadership_to_a_node_that_can_lead() {
 
     match client.transfer_leadership(Some(9)) {
         Err(Error::Server(why)) => {
-            assert!(why.to_string().contains("node 9 is not a voter"), "{why}")
+            assert!(why.to_string().contains("node 9 is not a voter"), "{why}");
         }
         other => panic!("{other:?}"),
     }

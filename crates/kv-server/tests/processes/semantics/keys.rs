@@ -139,7 +139,7 @@ fn a_put_returns_the_previous_pair_or_changes_nothing(servers: &mut Servers) {
         (servers.put("key", "old"), servers.get("key"), LeaseId::new(404));
     assert_eq!(servers.put_with(leased(b"key", lease)), Err(Error::LeaseNotFound { lease }));
     let answer = servers.put_with(Put { prev: true, ..Put::new(b"key", b"new") });
-    assert_eq!(answer, Ok((revision.next(), RpcReply::Put(PutReply { prev }).into())));
+    assert_eq!(answer, Ok((revision.next(), RpcReply::Put(PutReply { prev }))));
 }
 
 fn sizes_are_limited_as_the_handshake_says(servers: &mut Servers) {

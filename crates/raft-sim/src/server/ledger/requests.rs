@@ -92,7 +92,7 @@ impl Requests {
 
 fn read(copy: &Store, query: &Query) -> Applied {
     let result = match query {
-        Query::Range(query) => copy.range(&query.range).map(|it| RpcReply::Range(it)),
+        Query::Range(query) => copy.range(&query.range).map(RpcReply::Range),
         Query::Transaction(bytes) => Transaction::decode(bytes)
             .map_err(Into::into)
             .and_then(|transaction| copy.read_transaction(&transaction))
