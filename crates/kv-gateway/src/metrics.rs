@@ -9,7 +9,7 @@ use std::iter::once;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet, prometheus_text};
-use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram, Unknown};
 use prometheus_client::registry::Registry;
 
 use crate::process::Process;
@@ -42,7 +42,7 @@ impl Collector for Numbers {
         let Report { node_id, version, raft, peers, log, store, commits, clients, .. } =
             &self.report;
         let labels = [("version", *version)];
-        page.labelled_gauge("kv_build_info", "The version of the binary", once((labels, 1)))?;
+        page.labelled(Gauge, "kv_build_info", "The version of the binary", once((labels, 1)))?;
         page.raft(raft)?;
         page.peers(*node_id, peers, self.report.peer_connections_refused)?;
         page.log(log)?;
@@ -64,11 +64,8 @@ struct Page<'a>(DescriptorEncoder<'a>);
 impl Page<'_> {
     fn raft(&mut self, raft: &RaftReport) -> fmt::Result {
         let has_leader = u64::from(raft.leader.is_some());
-        self.gauge(
-            &["kv_raft_has_leader", "etcd_server_has_leader"],
-            "Whether the node knows a leader",
-            has_leader,
-        )?;
+        let help = "Whether the node knows a leader";
+        self.gauge(&["kv_raft_has_leader", "etcd_server_has_leader"], help, has_leader)?;
         self.gauge(
             &["kv_raft_is_leader", "etcd_server_is_leader"],
             "Whether the node is the leader",
@@ -83,16 +80,10 @@ impl Page<'_> {
         self.gauge(&["kv_raft_last_index"], "The last log index", raft.last_index)?;
         self.gauge(&["kv_raft_commit_index"], "The last committed index", raft.commit_index)?;
         self.gauge(&["kv_raft_applied_index"], "The last applied index", raft.applied_index)?;
-        self.counter(
-            &["etcd_server_proposals_committed"],
-            "The last committed index",
-            raft.commit_index,
-        )?;
-        self.counter(
-            &["etcd_server_proposals_applied"],
-            "The last applied index",
-            raft.applied_index,
-        )?;
+        let help = "The last committed index";
+        self.counter(&["etcd_server_proposals_committed"], help, raft.commit_index)?;
+        let help = "The last applied index";
+        self.counter(&["etcd_server_proposals_applied"], help, raft.applied_index)?;
         self.gauge(
             &["kv_raft_proposals_pending", "etcd_server_proposals_pending"],
             "Pending writes from this node's clients",
@@ -109,32 +100,25 @@ impl Page<'_> {
             raft.leader_changes,
         )?;
         self.counter(&["kv_raft_elections"], "Elections that the node started", raft.elections)?;
-        self.counter(
-            &["kv_raft_elections_won"],
-            "Elections that the node won",
-            raft.elections_won,
-        )?;
-        self.counter(
-            &["kv_raft_quorums_lost"],
-            "Times the node stepped down after losing contact with a quorum",
-            raft.quorums_lost,
-        )?;
-        self.counter(
-            &["kv_raft_messages_dropped"],
-            "Invalid messages received from peers",
-            raft.dropped_messages,
-        )
+        let help = "Elections that the node won";
+        self.counter(&["kv_raft_elections_won"], help, raft.elections_won)?;
+        let help = "Times the node stepped down after losing contact with a quorum";
+        self.counter(&["kv_raft_quorums_lost"], help, raft.quorums_lost)?;
+        let help = "Invalid messages received from peers";
+        self.counter(&["kv_raft_messages_dropped"], help, raft.dropped_messages)
     }
 
     fn peers(&mut self, own: u64, peers: &[PeerReport], refused: u64) -> fmt::Result {
         let lags = peers.iter().filter_map(|peer| Some((labels("peer", peer), peer.lag_entries?)));
-        self.labelled_gauge(
+        self.labelled(
+            Gauge,
             "kv_peer_lag_entries",
             "Entries that the peer lacks; reported only by the leader",
             lags,
         )?;
         let connected = |peer: &PeerReport| u64::from(peer.is_connected);
-        self.labelled_gauge(
+        self.labelled(
+            Gauge,
             "kv_peer_connected",
             "Whether the node can send to the peer",
             peers.iter().map(|peer| (labels("peer", peer), connected(peer))),
@@ -142,7 +126,8 @@ impl Page<'_> {
         let own = format!("{own:x}");
         let both =
             |peer: &PeerReport| [("Local", own.clone()), ("Remote", format!("{:x}", peer.id))];
-        self.labelled_gauge(
+        self.labelled(
+            Gauge,
             "etcd_network_active_peers",
             "Whether the node can send to the peer",
             peers.iter().map(|peer| (both(peer), connected(peer))),
@@ -165,11 +150,8 @@ impl Page<'_> {
             "Messages dropped because the peer was unreachable or too slow",
             peers.iter().map(|peer| (peer, peer.failed_messages)),
         )?;
-        self.counter(
-            &["kv_peer_connections_refused"],
-            "Connections to the Raft port that the node refused",
-            refused,
-        )
+        let help = "Connections to the Raft port that the node refused";
+        self.counter(&["kv_peer_connections_refused"], help, refused)
     }
 
     fn log(&mut self, log: &LogReport) -> fmt::Result {
@@ -186,17 +168,11 @@ impl Page<'_> {
     }
 
     fn store(&mut self, store: &StoreReport) -> fmt::Result {
-        self.gauge(
-            &["kv_store_keys", "etcd_debugging_mvcc_keys_total"],
-            "The number of keys",
-            store.keys,
-        )?;
+        let help = "The number of keys";
+        self.gauge(&["kv_store_keys", "etcd_debugging_mvcc_keys_total"], help, store.keys)?;
         self.gauge(&["kv_store_history_bytes"], "The size of old versions", store.history_bytes)?;
-        self.gauge(
-            &["kv_store_old_versions"],
-            "Overwritten and deleted versions retained",
-            store.old_versions,
-        )?;
+        let help = "Overwritten and deleted versions retained";
+        self.gauge(&["kv_store_old_versions"], help, store.old_versions)?;
         self.gauge(
             &["kv_store_revision", "etcd_debugging_mvcc_current_revision"],
             "The current revision",
@@ -212,16 +188,10 @@ impl Page<'_> {
             "The size of the state file",
             store.size_bytes,
         )?;
-        self.gauge(
-            &["kv_disk_full"],
-            "Whether the node rejects writes because its disk is full",
-            u64::from(store.is_disk_full),
-        )?;
-        self.gauge(
-            &["kv_state_corrupt"],
-            "Whether the node's state diverges from the majority's",
-            u64::from(store.is_corrupt),
-        )?;
+        let help = "Whether the node rejects writes because its disk is full";
+        self.gauge(&["kv_disk_full"], help, u64::from(store.is_disk_full))?;
+        let help = "Whether the node's state diverges from the majority's";
+        self.gauge(&["kv_state_corrupt"], help, u64::from(store.is_corrupt))?;
         let Some(free_bytes) = store.free_bytes else { return Ok(()) };
         self.gauge(&["kv_disk_free_bytes"], "Free space for the data directory", free_bytes)?;
         // There is no quota: the disk is the limit.
@@ -234,21 +204,16 @@ impl Page<'_> {
 
     fn clients(&mut self, clients: &ClientReport) -> fmt::Result {
         let connections = [("native", clients.connections), ("http", clients.http_connections)];
-        self.labelled_gauge(
+        self.labelled(
+            Gauge,
             "kv_client_connections",
             "Open client connections",
             connections.map(|(protocol, count)| ([("protocol", protocol)], count)).into_iter(),
         )?;
-        self.gauge(
-            &["kv_client_connections_limit"],
-            "The client connection limit",
-            clients.max_connections,
-        )?;
-        self.counter(
-            &["kv_client_connections_refused"],
-            "Connections refused at the connection limit",
-            clients.refused_connections,
-        )?;
+        let help = "The client connection limit";
+        self.gauge(&["kv_client_connections_limit"], help, clients.max_connections)?;
+        let help = "Connections refused at the connection limit";
+        self.counter(&["kv_client_connections_refused"], help, clients.refused_connections)?;
         self.counter(
             &["kv_client_received_bytes", "etcd_network_client_grpc_received_bytes"],
             "Bytes received from clients",
@@ -265,7 +230,8 @@ impl Page<'_> {
             "The latency of successful client requests",
             requests.map(|it| (Some(("operation", it.operation)), &it.durations)),
         )?;
-        self.labelled_counter(
+        self.labelled(
+            Counter,
             "kv_requests_failed",
             "Failed client requests",
             clients.failures.iter().map(|(reason, count)| ([("reason", *reason)], *count)),
@@ -273,11 +239,8 @@ impl Page<'_> {
     }
 
     fn watches(&mut self, watches: &WatchReport) -> fmt::Result {
-        self.gauge(
-            &["kv_watches", "etcd_debugging_mvcc_watcher_total"],
-            "The number of watches",
-            watches.watches,
-        )?;
+        let help = "The number of watches";
+        self.gauge(&["kv_watches", "etcd_debugging_mvcc_watcher_total"], help, watches.watches)?;
         self.gauge(
             &["kv_watch_streams", "etcd_debugging_mvcc_watch_stream_total"],
             "Connections and streams that carry watches",
@@ -288,30 +251,18 @@ impl Page<'_> {
             "Watches whose clients are lagging",
             watches.stalled,
         )?;
-        self.counter(
-            &["kv_watch_events", "etcd_debugging_mvcc_events"],
-            "Events sent to watches",
-            watches.events,
-        )
+        let help = "Events sent to watches";
+        self.counter(&["kv_watch_events", "etcd_debugging_mvcc_events"], help, watches.events)
     }
 
     fn leases(&mut self, leases: &LeaseReport) -> fmt::Result {
         self.gauge(&["kv_leases"], "The number of leases", leases.live)?;
-        self.counter(
-            &["kv_leases_granted", "etcd_debugging_lease_granted"],
-            "Leases that were granted",
-            leases.granted,
-        )?;
-        self.counter(
-            &["kv_leases_renewed", "etcd_debugging_lease_renewed"],
-            "Lease renewals",
-            leases.renewed,
-        )?;
-        self.counter(
-            &["kv_leases_ended", "etcd_debugging_lease_revoked"],
-            "Leases that were revoked or have expired",
-            leases.ended,
-        )?;
+        let help = "Leases that were granted";
+        self.counter(&["kv_leases_granted", "etcd_debugging_lease_granted"], help, leases.granted)?;
+        let help = "Lease renewals";
+        self.counter(&["kv_leases_renewed", "etcd_debugging_lease_renewed"], help, leases.renewed)?;
+        let help = "Leases that were revoked or have expired";
+        self.counter(&["kv_leases_ended", "etcd_debugging_lease_revoked"], help, leases.ended)?;
         self.counter(
             &["kv_leases_expired", "etcd_debugging_server_lease_expired"],
             "Leases that were not renewed in time",
@@ -324,14 +275,11 @@ impl Page<'_> {
             "process_cpu_seconds",
             "The CPU time used by the process",
             None,
-            MetricType::Counter,
+            Counter,
         )?;
         encoder.encode_counter::<NoLabelSet, f64, f64>(&process.cpu_seconds, None)?;
-        self.gauge(
-            &["process_start_time_seconds"],
-            "The process start time in Unix seconds",
-            process.started_at,
-        )?;
+        let help = "The process start time in Unix seconds";
+        self.gauge(&["process_start_time_seconds"], help, process.started_at)?;
         let numbers = [
             (
                 "process_resident_memory_bytes",
@@ -361,8 +309,7 @@ impl Page<'_> {
         for name in names {
             // Some gauges of etcd are named like counters. Prometheus' checks allow that only for
             // metrics without a type.
-            let kind =
-                if name.ends_with("_total") { MetricType::Unknown } else { MetricType::Gauge };
+            let kind = if name.ends_with("_total") { Unknown } else { Gauge };
             let mut encoder = self.0.encode_descriptor(name, help, None, kind)?;
             encoder.encode_gauge(&value)?;
         }
@@ -371,14 +318,16 @@ impl Page<'_> {
 
     fn counter(&mut self, names: &[&str], help: &str, value: u64) -> fmt::Result {
         for name in names {
-            let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
+            let mut encoder = self.0.encode_descriptor(name, help, None, Counter)?;
             encoder.encode_counter::<NoLabelSet, u64, f64>(&value, None)?;
         }
         Ok(())
     }
 
-    fn labelled_gauge<L: EncodeLabelSet>(
+    /// Writes a counter or a gauge with labels, unless it has no values.
+    fn labelled<L: EncodeLabelSet>(
         &mut self,
+        kind: MetricType,
         name: &str,
         help: &str,
         values: impl Iterator<Item = (L, u64)>,
@@ -387,29 +336,11 @@ impl Page<'_> {
         if values.peek().is_none() {
             return Ok(());
         }
-        let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for (labels, value) in values {
-            encoder.encode_family(&labels)?.encode_gauge(&value)?;
-        }
-        Ok(())
-    }
-
-    fn labelled_counter<L: EncodeLabelSet>(
-        &mut self,
-        name: &str,
-        help: &str,
-        values: impl Iterator<Item = (L, u64)>,
-    ) -> fmt::Result {
-        let mut values = values.peekable();
-        if values.peek().is_none() {
-            return Ok(());
-        }
-        let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (labels, value) in values {
-            let mut encoder = encoder.encode_family(&labels)?;
-            encoder.encode_counter::<NoLabelSet, u64, f64>(&value, None)?;
-        }
-        Ok(())
+        let mut encoder = self.0.encode_descriptor(name, help, None, kind)?;
+        values.try_for_each(|(labels, value)| match (kind, encoder.encode_family(&labels)?) {
+            (Counter, mut it) => it.encode_counter::<NoLabelSet, u64, f64>(&value, None),
+            (_, mut it) => it.encode_gauge(&value),
+        })
     }
 
     /// Writes a counter for each peer, under both names. The second one has the label
@@ -422,10 +353,10 @@ impl Page<'_> {
         values: impl Iterator<Item = (&'p PeerReport, u64)> + Clone,
     ) -> fmt::Result {
         let own = values.clone().map(|(peer, value)| (labels("peer", peer), value));
-        self.labelled_counter(name, help, own)?;
+        self.labelled(Counter, name, help, own)?;
         // etcd writes the ids of members in hexadecimal.
         let etcd = values.map(|(peer, value)| ([(etcd_label, format!("{:x}", peer.id))], value));
-        self.labelled_counter(etcd_name, help, etcd)
+        self.labelled(Counter, etcd_name, help, etcd)
     }
 
     fn histogram<'d>(
@@ -438,7 +369,7 @@ impl Page<'_> {
         if values.peek().is_none() {
             return Ok(());
         }
-        let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        let mut encoder = self.0.encode_descriptor(name, help, None, Histogram)?;
         for (label, Durations { counts, total_seconds }) in values {
             let count = counts.iter().map(|(_, count)| count).sum();
             let labels: Vec<_> = label.into_iter().collect();
