@@ -1,8 +1,8 @@
 //! Leases: what ends them, and what that does to their keys.
 
 use kv_proto::{
-    LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Operation, Put, Range, RpcError,
-    RpcReply, Transaction, Write,
+    ClusterCommand, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Operation, Put,
+    Range, Revision, RpcError, RpcReply, Transaction, Write,
 };
 use kv_store::snapshot::Restore;
 use kv_store::{Clock, Options, Store};
@@ -69,6 +69,31 @@ fn rule_29_the_tick_that_reaches_its_end_deletes_all_keys_of_a_lease_in_one_revi
     assert_eq!(fed.left(7), None);
     assert_eq!(fed.attach("a", 7), Err(RpcError::LeaseNotFound { lease: LeaseId::new(7) }));
     assert!(!fed.store.clock().is_awaited);
+}
+
+#[test]
+fn rule_29_leases_that_expire_together_have_a_revision_each_from_feature_level_5_on() {
+    let mut fed = Fed::new();
+    // What is left in each new revision. Leases expire by id, and lease 2 has no key.
+    let mut expire_at_level = |level| -> Vec<Vec<String>> {
+        let mut raise = Vec::new();
+        ClusterCommand::RaiseFeatureLevel(level).encode(&mut raise).expect("it is short");
+        fed.apply_bytes(&raise).result.expect("the level is supported");
+        (1..=3).for_each(|id| fed.grant(id));
+        for (key, id) in [("a", 3), ("b", 1), ("c", 3)] {
+            fed.attach(key, id).expect("the lease exists");
+        }
+        let before = fed.revision();
+        fed.tick(2 * TTL);
+        let keys_at = |revision| {
+            let mut all = Range::prefix(b"");
+            all.options.revision = Some(Revision::new(revision));
+            fed.keys(&all)
+        };
+        (before + 1..=fed.revision()).map(keys_at).collect()
+    };
+    assert_eq!(expire_at_level(4), [[""; 0]]);
+    assert_eq!(expire_at_level(5), [vec!["a", "c"], vec![]]);
 }
 
 #[test]

@@ -18,6 +18,9 @@ use crate::value_log::Record;
 /// tick ends the remaining leases.
 const MAX_ENDED: usize = 10_000;
 
+/// The feature level from which every expired lease gets a revision of its own.
+const OWN_REVISION_LEVEL: u32 = 5;
+
 /// How many leases are searched at once: few enough that all stay cached until they are changed.
 const RENEWED_TOGETHER: usize = 128;
 
@@ -155,7 +158,15 @@ impl Store {
             keys += self.leased_keys.of(id).count();
         }
         self.lease_counts.expired += ended.len() as u64;
-        self.end_leases(&ended);
+        if self.cluster.feature_level >= OWN_REVISION_LEVEL {
+            // A watch cannot resume inside a revision, and etcd's clients get it as one message.
+            for id in ended {
+                self.end_leases(&[id]);
+            }
+        } else {
+            // Older members, and the first application of older entries, share one revision.
+            self.end_leases(&ended);
+        }
         self.forget_old_outcomes();
     }
 

@@ -83,8 +83,11 @@ impl Naive {
         if self.is_importing {
             return RpcReply::Applied;
         }
-        let ended = self.ends().filter(|(_, end)| *end <= self.now).map(|(id, _)| id);
-        self.end_leases(&ended.collect::<Vec<_>>());
+        let mut ended: Vec<_> = self.ends().filter(|(_, end)| *end <= self.now).collect();
+        ended.sort_by_key(|(id, end)| (*end, *id));
+        for (id, _) in ended {
+            self.end_leases(&[id]);
+        }
         let mut stays = |until: u64| {
             let stays = self.now < until + 600_000;
             if !stays {

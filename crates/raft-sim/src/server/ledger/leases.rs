@@ -3,11 +3,12 @@
 //! 1. The clock of the store never falls, and never runs ahead of real time.
 //! 2. No lease expires before its time to live has passed since its last renewal was sent.
 //! 3. No key outlives its lease.
+//! 4. No two leases expire in the same revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply};
+use kv_proto::{Event, KeyValue, LeaseId, LeaseQuery, LeaseReply};
 use kv_store::Store;
 use raft_core::Time;
 
@@ -71,6 +72,13 @@ impl Leases {
             }
         }
         Ok(())
+    }
+
+    /// Checks the events of one revision that a leader's own command has created.
+    pub(super) fn check_expiry(events: &[Event]) -> Checked {
+        let lease = |event: &Event| event.prev.as_ref().map(|pair| pair.lease);
+        let is_one = events.windows(2).all(|pair| lease(&pair[0]) == lease(&pair[1]));
+        check(is_one, "every lease expires in a revision of its own", || format!("{events:?}"))
     }
 
     /// Checks the pairs that exist now.

@@ -11,7 +11,7 @@ mod requests;
 
 use std::collections::BTreeMap;
 
-use kv_proto::{Limits, MemberRecord, MemberRecords, Wanted};
+use kv_proto::{Limits, MemberRecord, MemberRecords, Revision, Wanted};
 use kv_server::testing::{read_members, write_members};
 use kv_store::{Applied, Position, Retention, Store};
 use raft_core::{ClusterConfig, Command, Entries, Entry, NodeId, Payload, Time};
@@ -101,9 +101,14 @@ impl Ledger {
         let (before, leases_before) = (self.copy.revision(), self.leases.count());
         let answer = self.copy.apply(at, command).map_err(broken)?;
         let (revision, origin) = (self.copy.revision(), self.requests.origin(command));
-        if revision != before {
-            let all = self.copy.range(&asked::range(None, None)).map_err(broken)?;
-            self.history.push(revision, all.kvs);
+        // A tick may create several revisions. Those that a new timeline skips are compacted.
+        for created in before.next().max(self.copy.compacted_revision()).get()..=revision.get() {
+            let created = Revision::new(created);
+            let all = self.copy.range(&asked::range(None, Some(created))).map_err(broken)?;
+            self.history.push(created, all.kvs);
+            if origin.is_none() {
+                Leases::check_expiry(self.history.events_from(created))?;
+            }
         }
         self.requests.observe(command, &answer, &self.copy)?;
         self.leases.observe(&self.copy, origin, now, tally)?;
