@@ -238,9 +238,12 @@ fn rule_25_only_ticks_advance_the_clock_and_an_idle_store_needs_none() {
     assert!(!fed.store.clock().is_awaited);
     fed.grant(1);
     fed.skip();
-    assert_eq!(fed.store.clock(), Clock { now: 0, next_end: Some(TTL + 1), is_awaited: true });
+    assert_eq!(
+        fed.store.clock(),
+        Clock { now: 0, next_end: Some(TTL + 1), shortest_ttl: Some(TTL), is_awaited: true }
+    );
     fed.tick(TTL + 1);
-    assert_eq!(fed.store.clock(), Clock { now: TTL + 1, next_end: None, is_awaited: false });
+    assert_eq!(fed.store.clock(), Clock { now: TTL + 1, ..Clock::default() });
 }
 
 #[test]

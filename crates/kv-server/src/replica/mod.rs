@@ -375,6 +375,12 @@ impl Application for KvApplication {
         Some(bytes.into())
     }
 
+    fn command_before_transfer(&mut self, now: Time) -> Option<Command> {
+        let mut bytes = Vec::new();
+        self.ticks.flush(now)?.encode(&mut bytes).ok()?;
+        Some(bytes.into())
+    }
+
     fn due_change(&mut self, now: Time, members: &ClusterConfig) -> Option<ConfigChange> {
         self.changes.due(now, self.own, &self.records, members)
     }

@@ -7,7 +7,9 @@
 //!    moment when its request had arrived;
 //! 2. when the next lease ends;
 //! 3. in front of a batch, if much time has passed since the last tick, and at long intervals,
-//!    while anything waits for time to pass.
+//!    while anything waits for time to pass;
+//! 4. at a tenth of the shortest TTL, and before it transfers leadership. The next leader does not
+//!    know the time since the last tick, so frequent leader changes would keep leases alive.
 //!
 //! A tick adds the time that this leader has counted since its last one, or since its term began. A
 //! pause of the process counts for little, because clients could renew nothing meanwhile. So the
@@ -25,6 +27,9 @@ const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time between two ticks when nothing else causes one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The minimum number of ticks within the shortest TTL.
+const TICKS_PER_TTL: u64 = 10;
 
 /// How long to wait for the effect of a tick before the next one, if no lease needs it.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -110,18 +115,29 @@ impl Ticks {
             let time = self.clock.now.saturating_add(millis);
             self.clock.next_end.is_some_and(|end| end <= time)
                 || (has_write && self.counted >= BATCH_INTERVAL)
+                || self.clock.shortest_ttl.is_some_and(|ttl| millis >= ttl.div_ceil(TICKS_PER_TTL))
                 || self.counted >= IDLE_INTERVAL
         };
         let is_in_flight = self.in_flight.is_some_and(|tick| now < tick.proposed_at + PAUSE);
         if !(starts_lease && millis > 0 || !is_in_flight && is_due()) {
             return None;
         }
+        Some(self.take(now))
+    }
+
+    /// Returns a tick with all time counted so far, for a leader that is about to step down.
+    pub(super) fn flush(&mut self, now: Time) -> Option<ClusterCommand> {
+        (self.clock.next_end.is_some() && self.counted_millis() > 0).then(|| self.take(now))
+    }
+
+    fn take(&mut self, now: Time) -> ClusterCommand {
+        let millis = self.counted_millis();
         // The rest of a millisecond belongs to the next tick.
         self.counted -= Duration::from_millis(millis);
         let earlier = self.in_flight.map_or(0, |tick| tick.millis);
         self.in_flight =
             Some(InFlight { proposed_at: now, millis: earlier.saturating_add(millis) });
-        Some(ClusterCommand::Tick { millis })
+        ClusterCommand::Tick { millis }
     }
 
     fn counted_millis(&self) -> u64 {
@@ -146,7 +162,7 @@ mod tests {
     /// Returns the ticks of a leader whose store has a lease until this time.
     fn awaited_until(end: u64) -> Ticks {
         let mut ticks = Ticks::new(HEARTBEAT);
-        ticks.learn(Clock { now: 0, next_end: Some(end), is_awaited: true });
+        ticks.learn(Clock { now: 0, next_end: Some(end), shortest_ttl: None, is_awaited: true });
         assert_eq!(ticks.due(at(0)), None);
         ticks
     }
@@ -170,7 +186,7 @@ mod tests {
     fn the_end_of_a_lease_causes_one_tick() {
         let mut ticks = awaited_until(1000);
         assert_eq!(run(&mut ticks, 50, 1500), [(1000, tick(1000))]);
-        ticks.learn(Clock { now: 1000, next_end: Some(9000), is_awaited: true });
+        ticks.learn(Clock { now: 1000, next_end: Some(9000), ..ticks.clock });
         assert_eq!(ticks.time_millis(), 1500);
         assert_eq!(run(&mut ticks, 1550, 8950), []);
     }
@@ -196,6 +212,15 @@ mod tests {
         assert_eq!(ticks.due(at(29_950)), Some(tick(29_950)));
         ticks.learn(Clock { now: 29_950, ..ticks.clock });
         assert_eq!(run(&mut ticks, 30_000, 59_950), [(59_950, tick(30_000))]);
+    }
+
+    #[test]
+    fn a_tick_is_due_after_a_tenth_of_the_shortest_ttl() {
+        let mut ticks = awaited_until(60_000);
+        ticks.learn(Clock { shortest_ttl: Some(5000), ..ticks.clock });
+        assert_eq!(run(&mut ticks, 50, 1450), [(500, tick(500))], "only one is in flight");
+        assert_eq!(ticks.flush(at(1450)), Some(tick(950)));
+        assert_eq!(ticks.flush(at(1450)), None, "no time counts twice");
     }
 
     #[test]

@@ -10,11 +10,17 @@ use crate::cluster::Cluster;
 
 const LEASE: LeaseId = LeaseId::new(7);
 
-/// Returns a cluster that node 1 leads, with a lease that has one of its ten seconds left.
-fn near_the_end_of_a_lease() -> Cluster {
+/// Returns a cluster that node 1 leads, with a new lease of ten seconds.
+fn with_a_lease() -> Cluster {
     let mut cluster = Cluster::with_leader(1);
     cluster.change_leases_later(1, 1, LeaseCommand::Grant { id: Some(LEASE), ttl_millis: 10_000 });
     cluster.turn(1);
+    cluster
+}
+
+/// Returns a cluster that node 1 leads, with a lease that has one of its ten seconds left.
+fn near_the_end_of_a_lease() -> Cluster {
+    let mut cluster = with_a_lease();
     cluster.pass(Duration::from_secs(9));
     cluster
 }
@@ -49,4 +55,37 @@ fn no_time_passes_for_a_lease_while_full_disks_refuse_its_renewals() {
         cluster.pass(Duration::from_millis(wait_millis));
         assert_eq!(cluster.clock(1).next_end.is_some(), lives, "after {wait_millis} ms");
     }
+}
+
+/// No leader lasts for a tenth of the TTL, so only the ticks before the transfers count.
+#[test]
+fn a_lease_expires_on_time_while_leadership_is_transferred_again_and_again() {
+    let mut cluster = with_a_lease();
+    for round in 1..=22 {
+        cluster.pass(Duration::from_millis(500));
+        let leader = cluster.leader().expect("a node leads");
+        if round != 20 && round != 21 {
+            assert_eq!(cluster.clock(leader).next_end.is_some(), round < 20, "round {round}");
+        }
+        cluster.transfer(leader, 100 + round, leader % 3 + 1);
+        assert_eq!(cluster.leader(), Some(leader % 3 + 1));
+    }
+}
+
+#[test]
+fn a_leader_that_shuts_down_passes_its_time_on() {
+    let mut cluster = with_a_lease();
+    cluster.pass(Duration::from_millis(500));
+    cluster.stop(1);
+    let successor = cluster.leader().filter(|leader| *leader != 1).expect("another node leads");
+    assert!(cluster.clock(successor).now >= 400, "{:?}", cluster.clock(successor));
+}
+
+#[test]
+fn a_leader_that_fails_loses_at_most_a_tenth_of_the_ttl() {
+    let mut cluster = with_a_lease();
+    cluster.pass(Duration::from_millis(6500));
+    cluster.cut_off(1);
+    let leader = cluster.wait_for_other_leader(1);
+    assert!(cluster.clock(leader).now >= 5500, "{:?}", cluster.clock(leader));
 }

@@ -46,6 +46,8 @@ pub(crate) struct Leases {
     in_order: BTreeSet<LeaseId>,
     /// For each time at which leases end, the first slot of their list.
     ends: BTreeMap<u64, SlotId>,
+    /// The number of leases with each TTL. Renewals do not touch it.
+    ttls: BTreeMap<u64, usize>,
 }
 
 /// An index into the slots. 2^32 leases do not fit into memory.
@@ -95,7 +97,11 @@ impl Leases {
         let at = match self.find(id, self.hasher.hash_one(id)) {
             Some(at) => {
                 self.unlink(at);
-                *self.slot_mut(at) = slot;
+                let before = std::mem::replace(self.slot_mut(at), slot).lease.ttl;
+                if before != lease.ttl {
+                    self.forget_ttl(before);
+                    *self.ttls.entry(lease.ttl).or_default() += 1;
+                }
                 at
             }
             None => self.add(slot),
@@ -121,6 +127,7 @@ impl Leases {
         *self.slot_mut(at) = slot;
         self.index(at);
         self.in_order.insert(slot.id);
+        *self.ttls.entry(slot.lease.ttl).or_default() += 1;
         at
     }
 
@@ -135,9 +142,21 @@ impl Leases {
         let Ok(entry) = self.by_id.find_entry(self.hasher.hash_one(id), is_it) else { return };
         let (at, _) = entry.remove();
         self.in_order.remove(&id);
+        self.forget_ttl(self.slot(at).lease.ttl);
         self.unlink(at);
         self.slot_mut(at).previous = FREE;
         self.free.push(at);
+    }
+
+    fn forget_ttl(&mut self, ttl: u64) {
+        match self.ttls.get_mut(&ttl) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = self.ttls.remove(&ttl),
+        }
+    }
+
+    pub(crate) fn shortest_ttl(&self) -> Option<u64> {
+        self.ttls.first_key_value().map(|(ttl, _)| *ttl)
     }
 
     /// Returns the time at which the next lease ends.
@@ -230,8 +249,8 @@ mod tests {
             for (id, now) in changes {
                 let id = LeaseId::new(id);
                 if let Some(now) = now {
-                    leases.set(id, Lease::renewed(10, now));
-                    naive.insert(id, Lease::renewed(10, now));
+                    leases.set(id, Lease::renewed(8 + now % 3, now));
+                    naive.insert(id, Lease::renewed(8 + now % 3, now));
                 } else {
                     leases.remove(id);
                     naive.remove(&id);
@@ -241,6 +260,7 @@ mod tests {
                 let expected: Vec<_> = ids.iter().map(|id| naive.get(id).copied()).collect();
                 prop_assert_eq!(leases.get_all(&ids), expected);
                 prop_assert_eq!(leases.len(), naive.len());
+                prop_assert_eq!(leases.shortest_ttl(), naive.values().map(|it| it.ttl).min());
                 prop_assert!(leases.ids_after(None).eq(naive.keys().copied()));
                 let mut all: Vec<_> = leases.by_slot(0).map(|(_, id, it)| (id, it)).collect();
                 all.sort_unstable_by_key(|(id, _)| *id);

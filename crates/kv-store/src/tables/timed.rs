@@ -158,6 +158,8 @@ pub struct Clock {
     pub now: u64,
     /// The time at which the next lease ends.
     pub next_end: Option<u64>,
+    /// The shortest TTL of all leases, in milliseconds.
+    pub shortest_ttl: Option<u64>,
     /// Whether anything waits for time to pass. Otherwise the clock need not advance.
     pub is_awaited: bool,
 }
@@ -165,7 +167,12 @@ pub struct Clock {
 impl TimedTables {
     /// Returns the clock.
     pub(crate) fn clock(&self) -> Clock {
-        Clock { now: self.now, next_end: self.leases.next_end(), is_awaited: self.is_awaiting() }
+        Clock {
+            now: self.now,
+            next_end: self.leases.next_end(),
+            shortest_ttl: self.leases.shortest_ttl(),
+            is_awaited: self.is_awaiting(),
+        }
     }
 
     /// Makes a change.

@@ -123,6 +123,7 @@ impl Naive {
         Clock {
             now: self.now,
             next_end: self.ends().map(|(_, end)| end).min().filter(|_| !self.is_importing),
+            shortest_ttl: self.keys.leases.values().map(|(ttl, _)| *ttl).min(),
             is_awaited: !self.keys.leases.is_empty() || !self.clients.is_empty(),
         }
     }

@@ -82,6 +82,12 @@ pub trait Application: Debug + Send + 'static {
         None
     }
 
+    /// Returns a command for the leader to propose just before it tries to transfer leadership, so
+    /// that its successor has it. Not called while the disk is full. The outcome is not reported.
+    fn command_before_transfer(&mut self, _now: Time) -> Option<Command> {
+        None
+    }
+
     /// Returns the next membership change, if this node is the leader and one is due. Called in
     /// every event loop iteration. The outcome is not reported: a change that is rejected, because
     /// the previous one is in progress or a new member is still behind, must be returned again.

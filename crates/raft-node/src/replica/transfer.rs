@@ -10,7 +10,9 @@ use raft_core::{
     Body, Index, Input, Message, NodeId, Outcome, Rejection, RoleKind, Status, Ticket, Time,
 };
 
-use super::{Application, Effect, Replica, TRANSFER_OF_APPLICATION, TRANSFER_OF_STOPPING};
+use super::{
+    Application, Effect, OWN_COMMAND, Replica, TRANSFER_OF_APPLICATION, TRANSFER_OF_STOPPING,
+};
 
 /// A target responds if it was heard from within this fraction of the longest election timeout.
 const RESPONSIVE_PARTS: u32 = 4;
@@ -120,7 +122,7 @@ impl<A: Application> Replica<A> {
         });
         if is_ready {
             self.transfers.requested = None;
-            self.step(now, Input::TransferLeadership(ticket, to), effects);
+            self.transfer(now, ticket, to, effects);
         } else if now >= give_up_at {
             self.transfers.requested = None;
             let outcome = Outcome::Rejected(Rejection::TransferFailed { leader: status.leader });
@@ -135,8 +137,19 @@ impl<A: Application> Replica<A> {
             return false;
         };
         self.transfers.asked.push(target);
-        self.step(now, Input::TransferLeadership(ticket, target), effects);
+        self.transfer(now, ticket, target, effects);
         true
+    }
+
+    fn transfer(&mut self, now: Time, ticket: Ticket, to: NodeId, effects: &mut Vec<Effect<A>>) {
+        // The core waits until the target has the whole log, so this command is not lost.
+        if self.was_leader
+            && !self.disk.is_full()
+            && let Some(command) = self.application.command_before_transfer(now)
+        {
+            self.step(now, Input::ProposeOne(OWN_COMMAND, command), effects);
+        }
+        self.step(now, Input::TransferLeadership(ticket, to), effects);
     }
 
     /// Declines the leader's request to take over. The protocol has no message for that, so this
