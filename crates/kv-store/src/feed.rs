@@ -90,6 +90,11 @@ impl Feed {
         self.with_lineage(|_, applied| end(applied))
     }
 
+    /// Returns the oldest revision that can be read.
+    pub fn compacted(&self) -> Revision {
+        self.with_lineage(|_, applied| applied.compacted)
+    }
+
     /// Returns how far the store is with an import of several entries. While one is under way, a
     /// later entry may add changes to the last revision.
     pub fn import_state(&self) -> ImportState {
@@ -131,7 +136,7 @@ impl Feed {
         }
         // The view is opened first. What it lacks was compacted before, and the check notices that.
         let reader = ChangeReader::open(&self.0)?;
-        let compacted = self.with_lineage(|_, applied| applied.compacted);
+        let compacted = self.compacted();
         if from.revision.next() < compacted {
             return Err(FeedError::Compacted(compacted));
         }

@@ -98,6 +98,8 @@ struct Selection {
     from: Revision,
     only: Option<EventKind>,
     with_previous: bool,
+    /// Events up to this revision come without their previous pair.
+    previous_after: Revision,
 }
 
 impl Hub {
@@ -244,8 +246,14 @@ impl Hub {
             }
             Err(FeedError::Failed(error)) => halt(&format_args!("exiting immediately: {error}")),
         };
-        let selection =
-            Selection { from, only: watch.options.only, with_previous: watch.options.prev };
+        let previous_after = match client_id {
+            // etcd reads the previous pair at the revision before, which fails once that is
+            // compacted. Kubernetes' storage tests rely on it.
+            ClientId::Stream(_) => self.feed.compacted(),
+            ClientId::Connection(_) => Revision::ZERO,
+        };
+        let (only, with_previous) = (watch.options.only, watch.options.prev);
+        let selection = Selection { from, only, with_previous, previous_after };
         let active = ActiveWatch {
             client: client_id,
             id,
@@ -561,7 +569,7 @@ impl Hub {
                 return client.stalled.push(id);
             }
             let max_bytes = ANSWER_BYTES.min(client.window.size_bytes());
-            let (events, bytes) = next_events(&mut found, selection.with_previous, max_bytes);
+            let (events, bytes) = next_events(&mut found, selection, max_bytes);
             let last = events.last().map_or(end.revision, |event| event.kv.mod_revision);
             // A client resumes after the revision in the header, so that must be a complete one.
             let (continues, revision) = match found.peek() {
@@ -608,7 +616,7 @@ fn may_create(
 /// it is large.
 fn next_events<'a>(
     found: &mut Peekable<impl Iterator<Item = &'a Found>>,
-    with_previous: bool,
+    selection: Selection,
     max_bytes: usize,
 ) -> (Vec<Event>, usize) {
     let (mut events, mut bytes, mut last) = (Vec::new(), 0, Revision::ZERO);
@@ -616,7 +624,7 @@ fn next_events<'a>(
         bytes < max_bytes || (next.revision() == last && bytes < MAX_REVISION_BYTES)
     }) {
         last = found.revision();
-        let event = found.event(with_previous);
+        let event = found.event(selection.with_previous && last > selection.previous_after);
         bytes += event_bytes(&event);
         events.push(event);
     }

@@ -173,6 +173,24 @@ fn a_compacted_past_is_reported_with_the_revision_to_begin_at() {
 }
 
 #[test]
+fn an_event_at_the_compacted_revision_has_no_previous_pair() {
+    let mut served = serve(1);
+    for value in ["1", "2", "3"] {
+        served.put("a", value);
+    }
+    let compact = CompactionRequest { revision: 3, physical: false };
+    let _: CompactionResponse = served.client.call("/etcdserverpb.KV/Compact", &compact).unwrap();
+    let mut stream = served.client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
+    create(&mut stream, WatchCreateRequest { start_revision: 3, prev_kv: true, ..keys("a", "") });
+    let mut previous = Vec::new();
+    while previous.len() < 2 {
+        let events = next(&mut stream).events.into_iter();
+        previous.extend(events.map(|event| event.prev_kv.map(|pair| pair.mod_revision)));
+    }
+    assert_eq!(previous, [None, Some(3)]);
+}
+
+#[test]
 fn progress_is_reported_for_all_watches_together() {
     let mut served = serve(1);
     let mut other = connect(&served.cluster, 1);
