@@ -34,7 +34,7 @@ pub struct Options {
     #[arg(long, default_value_t = 8080, value_parser = whole(1..=u16::MAX))]
     pub base_port: u16,
     /// Directory for the nodes' data; it is reused on the next run
-    #[arg(long, default_value = "./kv-data/cluster")]
+    #[arg(long, default_value = "./kv-data/cluster", value_parser = flags::directory())]
     pub data_dir: PathBuf,
     /// Timing preset; debug and demo also turn on --verbose
     #[arg(long, value_enum, default_value_t = TimingMode::Fast)]

@@ -2,28 +2,32 @@
 
 use std::time::Duration;
 
-/// Parses `50ms`, `5s`, `2m`, `1h`, or a bare number of milliseconds.
+use jiff::{SignedDuration, Span, SpanRelativeTo};
+
+/// Parses `50ms`, `1.5s`, `1h30m`, `7d` and the like, or a bare number of milliseconds. A day has
+/// 24 hours.
 ///
 /// # Errors
 ///
 /// A message that says what to write instead.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let number = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    if number.is_empty() || !number.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err("expected a whole number and a unit, such as 50ms or 5s".to_owned());
+    if let Ok(millis) = text.parse() {
+        return Ok(Duration::from_millis(millis));
     }
-    let millis_per_unit = match &text[number.len()..] {
-        "" | "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        unit => return Err(format!("unknown unit {unit:?}: use ms, s, m or h")),
-    };
-    let number = number.parse::<u64>().ok();
-    let millis = number.and_then(|number| number.checked_mul(millis_per_unit));
-    millis
-        .map(Duration::from_millis)
-        .ok_or_else(|| format!("too long: the maximum is {}h", u64::MAX / 3_600_000))
+    // Only a `Span` has days, and only a `SignedDuration` has the range of the milliseconds above.
+    let with_days = |_| text.parse::<Span>()?.to_duration(SpanRelativeTo::days_are_24_hours());
+    let parsed = text.parse::<SignedDuration>().or_else(with_days).and_then(Duration::try_from);
+    match parsed {
+        // Settings are stored in milliseconds, and 0 often means "no limit".
+        Ok(parsed) if !parsed.subsec_nanos().is_multiple_of(1_000_000) => {
+            Err("expected a whole number of milliseconds, such as 1ms".to_owned())
+        }
+        Ok(parsed) if u64::try_from(parsed.as_millis()).is_err() => {
+            Err(format!("too long: the maximum is {}h", u64::MAX / 3_600_000))
+        }
+        Ok(parsed) => Ok(parsed),
+        Err(_) => Err("expected a duration such as 50ms, 5s, 1h30m or 7d".to_owned()),
+    }
 }
 
 /// Writes a duration in the largest unit that has no fraction. [`duration`] reads it.
@@ -58,16 +62,24 @@ mod tests {
     }
 
     #[test]
+    fn units_can_be_combined_and_include_days() {
+        for (text, seconds) in [("1h30m", 5400), ("7d", 604_800), ("1d12h", 129_600), ("1.5m", 90)]
+        {
+            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+    }
+
+    #[test]
     fn what_is_no_duration_is_told_what_to_write() {
-        for none in ["", "s", "soon", "-1s", "+1s", "1.5s", "5 s", "٣s"] {
+        let too_long = ["99999999999999999999s", "18446744073709551616"];
+        for none in
+            ["", "s", "soon", "-1s", "1s ago", "1.5", "1mo", "1y", "٣s"].iter().chain(&too_long)
+        {
             let said = duration(none).expect_err(none);
-            assert!(said.contains("such as 50ms or 5s"), "{none}: {said}");
+            assert!(said.contains("such as 50ms, 5s"), "{none}: {said}");
         }
-        assert!(duration("5d").expect_err("no unit").contains("\"d\": use ms"));
-        for long in ["99999999999999999999s", "18446744073709551615s", "18446744073709551616"] {
-            let said = duration(long).expect_err(long);
-            assert!(said.contains("the maximum is 5124095576030h"), "{long}: {said}");
-        }
+        assert!(duration("500us").expect_err("it would be 0").contains("milliseconds"));
+        assert!(duration("5124095576031h").expect_err("too long").contains("5124095576030h"));
         assert!(duration("5124095576030h").is_ok());
     }
 }

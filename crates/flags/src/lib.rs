@@ -7,7 +7,7 @@
 //! the flag and the value:
 //!
 //! ```text
-//! invalid value '9MB' for '--value-size <SIZE>': expected a number of bytes, or a size such as ...
+//! invalid value '9XB' for '--value-size <SIZE>': expected a number of bytes, or a size such as ...
 //! ```
 //!
 //! [`Generated`] are completions for shells and manual pages. [`unhelpful`] finds the flags of a
@@ -16,14 +16,18 @@
 //! What this crate does not do: apart from `--config` and its companions it defines no flags, and
 //! it does not check whether several values fit together.
 
+mod bare_number;
 pub mod configuration;
+mod directory;
 mod duration;
 mod generate;
 mod size;
 mod unhelpful;
 mod whole;
 
+pub use bare_number::{bare_duration_warning, bare_size_warning};
 pub use configuration::{Configuration, ConfigurationError, ConfigurationFlags, Origin};
+pub use directory::directory;
 pub use duration::{duration, duration_text};
 pub use generate::Generated;
 pub use size::Size;

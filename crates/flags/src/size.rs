@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A number of bytes: `1048576`, `1024KiB`, `1MiB` or `2GiB`.
+/// A number of bytes: `1048576`, `64KiB`, `1.5GiB` or `1GB`. The `B` is optional, and units
+/// without an `i` are powers of 1000, as in Kubernetes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size(pub u64);
 
@@ -13,9 +14,9 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let unit = UNITS.iter().find_map(|(name, bits)| Some((text.strip_suffix(name)?, *bits)));
-        let (number, bits) = unit.unwrap_or((text, 0));
-        let bytes = number.parse::<u64>().ok().and_then(|number| number.checked_mul(1 << bits));
+        // Without a unit, `1.5` would be rounded.
+        let has_unit = text.ends_with(char::is_alphabetic);
+        let bytes = if has_unit { parse_size::parse_size(text).ok() } else { text.parse().ok() };
         bytes.map(Self).ok_or_else(|| {
             "expected a number of bytes, or a size such as 64KiB, 32MiB or 1GiB".to_owned()
         })
@@ -42,7 +43,12 @@ mod tests {
             assert_eq!(text.parse(), Ok(Size(bytes)));
             assert_eq!(Size(bytes).to_string(), text);
         }
-        for wrong in ["", "KiB", "1.5MiB", "3 KiB", "9MB", "-1", "99999999999GiB"] {
+        for (text, bytes) in
+            [("1GB", 1_000_000_000), ("1Gi", 1 << 30), ("1.5 kib", 1536), ("2k", 2000)]
+        {
+            assert_eq!(text.parse(), Ok(Size(bytes)), "{text}");
+        }
+        for wrong in ["", "KiB", "1.5", "9XB", "-1", "-1KiB", "99999999999GiB"] {
             let said = wrong.parse::<Size>().expect_err(wrong);
             assert_eq!(
                 said, "expected a number of bytes, or a size such as 64KiB, 32MiB or 1GiB",

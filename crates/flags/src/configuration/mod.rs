@@ -26,7 +26,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use strsim::{damerau_levenshtein, jaro_winkler};
 
-use crate::Generated;
+use crate::{Generated, bare_duration_warning, bare_size_warning};
 
 /// The flags that say where the configuration is, and what to do with it.
 #[derive(Clone, Debug, Default, Args)]
@@ -100,7 +100,7 @@ pub struct Configuration {
     matches: ArgMatches,
     /// By the names of the flags, without those that have their default.
     origins: BTreeMap<String, Origin>,
-    /// Variables that are probably misspelled: a sentence for each.
+    /// Variables that are probably misspelled, and values without a unit: a sentence for each.
     pub warnings: Vec<String>,
 }
 
@@ -170,7 +170,11 @@ impl Configuration {
         let at = place_for_more(&arguments, &options, typed.subcommand_name());
         arguments.splice(at..at, added);
         match program.clone().try_get_matches_from(arguments) {
-            Ok(matches) => Ok(Self { program, matches, origins, warnings }),
+            Ok(matches) => {
+                let mut found = Self { program, matches, origins, warnings };
+                found.warnings.extend(found.bare_numbers());
+                Ok(found)
+            }
             Err(error) => {
                 // Flags that contradict each other may not have been typed.
                 let said = one_line(&error);
@@ -219,6 +223,22 @@ impl Configuration {
         let options = settable(&self.program, None);
         let differs = |option: &&Arg| self.values(option) != later.values(option);
         options.iter().filter(differs).map(|option| name(option).to_owned()).collect()
+    }
+
+    /// Returns a warning for each duration or size that was given without a unit.
+    fn bare_numbers(&self) -> Vec<String> {
+        let warning = |option: &Arg| {
+            self.origin(name(option))?;
+            let (flag, text) =
+                (format!("--{}", name(option)), self.values(option).first()?.to_str()?);
+            let warning = match option.get_value_names()?.first()?.as_str() {
+                "TIME" | "DURATION" => bare_duration_warning(&flag, text),
+                "SIZE" => bare_size_warning(&flag, text),
+                _ => None,
+            };
+            Some(self.explain(&warning?))
+        };
+        settable(&self.program, None).iter().filter_map(warning).collect()
     }
 
     fn values(&self, option: &Arg) -> Vec<&OsStr> {

@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_duration_leaves_some_time() {
         assert_eq!(duration("1"), Ok(Duration::from_millis(1)));
-        for none in ["0", "0s", "5d"] {
+        for none in ["0", "0s", "5x"] {
             assert!(duration(none).is_err(), "{none}");
         }
     }

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use flags::{Size, duration, duration_text, whole};
+use flags::{Size, bare_duration_warning, bare_size_warning, duration, duration_text, whole};
 use kv_client::Client;
 use kv_client::kv_proto::settings::Unit;
 use kv_client::kv_proto::{ClusterSettings, Setting};
@@ -92,14 +92,20 @@ fn row(setting: Setting, set: &ClusterSettings, in_force: &ClusterSettings) -> R
 
 /// Reads a value as the flag of `kv-server` does.
 fn read(setting: Setting, text: &str) -> Result<u64, Failure> {
-    let value = match setting.unit() {
-        _ if text == UNLIMITED => Ok(u64::MAX),
-        Unit::Millis => {
-            duration(text).map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+    let (value, warning) = match setting.unit() {
+        _ if text == UNLIMITED => (Ok(u64::MAX), None),
+        Unit::Millis => (
+            duration(text).map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
+            bare_duration_warning(setting.name(), text),
+        ),
+        Unit::Bytes => {
+            (text.parse().map(|Size(bytes)| bytes), bare_size_warning(setting.name(), text))
         }
-        Unit::Bytes => text.parse().map(|Size(bytes)| bytes),
-        _ => whole(0..=u64::MAX)(text),
+        _ => (whole(0..=u64::MAX)(text), None),
     };
+    if let Some(warning) = warning {
+        log::warn!("{warning}");
+    }
     value.map_err(|why| Failure::Usage(format!("invalid value {text:?} for {setting}: {why}")))
 }
 

@@ -159,7 +159,7 @@ pub struct RestoreOptions {
 #[derive(Clone, Debug, Args)]
 pub struct RecoverOptions {
     /// The data directory of the node
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = flags::directory())]
     pub data_dir: PathBuf,
 
     /// Do not ask for confirmation

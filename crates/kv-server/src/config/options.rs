@@ -1,6 +1,7 @@
 //! The flags of a node.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use addresses::Address;
 use clap::{ArgAction, Args};
@@ -109,7 +110,7 @@ impl NodeOptions {
     /// Returns the values that the flags give to the cluster's settings.
     pub(crate) fn cluster_settings(&self) -> ClusterSettings {
         let Self { history, log, .. } = self;
-        let keep_time = u64::try_from(history.keep_time.0.as_millis()).unwrap_or(u64::MAX);
+        let keep_time = u64::try_from(history.keep_time.as_millis()).unwrap_or(u64::MAX);
         let keep_revisions = history.keep_revisions.map(|value| (Setting::KeepRevisions, value));
         let values = [
             (Setting::KeepTime, keep_time),
@@ -146,7 +147,7 @@ pub struct MemberOptions {
     pub cluster: Option<Members>,
 
     /// Directory for the Raft log and the store
-    #[arg(long, value_name = "DIR", default_value = "kv-data")]
+    #[arg(long, value_name = "DIR", default_value = "kv-data", value_parser = flags::directory())]
     pub data_dir: PathBuf,
 }
 
@@ -160,8 +161,8 @@ pub struct HistoryOptions {
     pub keep_revisions: Option<u64>,
 
     /// How long to keep past revisions readable; 0 means no time limit
-    #[arg(long, value_name = "TIME", default_value = "5m")]
-    pub keep_time: Span,
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = flags::duration)]
+    pub keep_time: Duration,
 }
 
 /// How much of the log is kept for nodes that are behind, and how fast they receive snapshots.

@@ -378,6 +378,7 @@ mod tests {
         assert_eq!(kept(""), Ok((None, Duration::from_mins(5))));
         let set = kept("--keep-revisions 7 --keep-time 90s");
         assert_eq!(set, Ok((Some(7), Duration::from_secs(90))));
+        assert_eq!(kept("--keep-time 7d"), Ok((None, Duration::from_hours(7 * 24))));
     }
 
     #[test]

@@ -73,7 +73,7 @@ fn a_check_ends_with_0_or_names_the_line() {
     assert_eq!(check("keep-time = \"5m\"\n"), (Some(0), "the configuration is valid\n".into()));
     for (text, line, remedy) in [
         ("\nkeep-tme = \"5m\"\n", "line 2: ", "did you mean keep-time?"),
-        ("keep-time = \"5 minutes\"\n", "line 1: ", "such as 50ms or 5s"),
+        ("keep-time = \"5 moons\"\n", "line 1: ", "such as 50ms, 5s"),
         ("\n\nbind = 127.0.0.1:8080\n", "line 3: ", "\"VALUE\""),
         ("node-id = 1\n[log]\nkeep = 5\n", "line 2: ", "remove the line in brackets"),
         // Values that are right by themselves, but not together.
