@@ -1,6 +1,7 @@
 //! Cluster-wide settings. The cluster stores them, and each node applies them immediately.
 //!
-//! Settings are numbered, so that a node preserves those of newer releases. Any integer is valid.
+//! Settings are numbered, so that a node preserves those of newer releases. Values are
+//! [checked](Setting::check) only when a change is proposed, so any stored value still loads.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use crate::error::Error;
+use crate::transaction::MAX_STEPS;
 
 /// A setting. Its number is part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,6 +129,38 @@ impl Setting {
             Self::KeepSize | Self::MaxAnswerMemory => Some(1 << 30),
         }
     }
+
+    /// Checks that a cluster can honour `value`, and keep doing ordinary work with it.
+    ///
+    /// # Errors
+    ///
+    /// A message with the allowed values and the reason.
+    pub fn check(self, value: u64) -> Result<(), String> {
+        const NO_LIMIT: &str = "for no limit, use 'unlimited'";
+        let why = match self {
+            Self::MaxTxnOps if !(2..=MAX_STEPS as u64).contains(&value) => format!(
+                "from 2 to {MAX_STEPS}: etcd's locks need 2 operations, and no transaction can \
+                 have more than {MAX_STEPS}"
+            ),
+            Self::KeepRevisions | Self::MaxLeases | Self::MaxWatches if value == 0 => {
+                format!("at least 1; {NO_LIMIT}")
+            }
+            Self::MaxStreams if value < 2 => {
+                format!("at least 2, or a watch would block its connection; {NO_LIMIT}")
+            }
+            Self::MaxRequestMemory | Self::MaxAnswerMemory if value < 4 << 20 => {
+                format!("at least 4MiB, to fit the largest message; {NO_LIMIT}")
+            }
+            Self::KeepSize if value < 16 << 10 => {
+                format!("at least 16KiB, or watches could not resume; {NO_LIMIT}")
+            }
+            Self::SnapshotRate if (1..16 << 10).contains(&value) => {
+                format!("at least 16KiB, or a lagging node would never catch up; {NO_LIMIT}")
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{self} must be {why}"))
+    }
 }
 
 impl fmt::Display for Setting {
@@ -208,6 +242,18 @@ impl FromIterator<(Setting, u64)> for ClusterSettings {
 /// New values of settings. A setting without a value reverts to each node's flag or the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsChange(BTreeMap<u8, Option<u64>>);
+
+impl SettingsChange {
+    /// [Checks](Setting::check) the new value of every setting that this release knows.
+    ///
+    /// # Errors
+    ///
+    /// The message for the first invalid value.
+    pub fn check(&self) -> Result<(), String> {
+        let value = |setting: &Setting| self.0.get(&(*setting as u8)).copied().flatten();
+        Setting::ALL.iter().try_for_each(|it| value(it).map_or(Ok(()), |value| it.check(value)))
+    }
+}
 
 impl FromIterator<(Setting, Option<u64>)> for SettingsChange {
     fn from_iter<T: IntoIterator<Item = (Setting, Option<u64>)>>(values: T) -> Self {

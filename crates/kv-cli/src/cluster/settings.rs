@@ -6,7 +6,7 @@ use std::time::Duration;
 use flags::{Size, bare_duration_warning, bare_size_warning, duration, duration_text, whole};
 use kv_client::Client;
 use kv_client::kv_proto::settings::Unit;
-use kv_client::kv_proto::{ClusterSettings, Setting};
+use kv_client::kv_proto::{ClusterSettings, Setting, SettingsChange};
 use serde::Serialize;
 
 use crate::args::commands::ConfigAction;
@@ -75,7 +75,9 @@ pub(crate) fn run(
                 DEFAULT => None,
                 value => Some(read(*name, value)?),
             };
-            let change = [(*name, number)].into_iter().collect();
+            let change: SettingsChange = [(*name, number)].into_iter().collect();
+            // An older server would store any value.
+            change.check().map_err(Failure::Usage)?;
             client.change_settings(change).map_err(Failure::Write)?;
             let value = number.map_or_else(|| DEFAULT.to_owned(), |value| show(*name, value));
             written(match format {

@@ -195,7 +195,11 @@ impl KvApplication {
                 Feature::Leases
             }
             Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Feature::WriteIds,
-            Ok(LogCommand::Cluster(ClusterCommand::Settings(_))) => Feature::Settings,
+            Ok(LogCommand::Cluster(ClusterCommand::Settings(change))) => {
+                // Not when it is applied: entries that are in the log must keep their effect.
+                change.check().map_err(|reason| RpcError::InvalidArgument { reason })?;
+                Feature::Settings
+            }
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
             _ => Feature::Transactions,
         };

@@ -152,13 +152,15 @@ fn a_client_that_fetches_no_answers_is_closed_and_the_log_names_the_limit() {
 fn bytes_in_flight_are_limited_and_the_limit_can_always_be_raised_again() {
     let cluster = Cluster::start_with(1, &["--verbose"]);
     let (address, value) = (cluster.client_address(1), vec![7; 500_000]);
-    set(&cluster, Setting::MaxRequestMemory, 0);
-    let (mut connection, mut frame) = (Stranger::greeted(&address), Vec::new());
-    write_put(&mut frame, 1, b"key", &value);
-    connection.say(&frame[..100_000]);
-    assert_beyond(next_answer(&mut connection).into_result(), Setting::MaxRequestMemory, 0);
-    wait_for("a warning", || cluster.said(1).contains("max-request-memory").then_some(()));
     set(&cluster, Setting::MaxRequestMemory, 4 << 20);
+    let mut frame = Vec::new();
+    write_put(&mut frame, 1, b"key", &value);
+    let mut connections: Vec<_> = (0..64).map(|_| Stranger::greeted(&address)).collect();
+    for connection in &mut connections {
+        connection.say(&frame[..100_000]);
+    }
+    wait_for("a warning", || cluster.said(1).contains("max-request-memory").then_some(()));
+    set(&cluster, Setting::MaxRequestMemory, 64 << 20);
     cluster.client().put(b"key", &value).unwrap();
 }
 

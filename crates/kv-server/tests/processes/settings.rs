@@ -20,6 +20,36 @@ fn wait_for_value(cluster: &Cluster, setting: Setting, value: u64) {
 }
 
 #[test]
+fn a_value_that_would_stop_ordinary_work_is_rejected_and_the_lowest_valid_ones_do_not() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client();
+    let mut set =
+        |setting, value| client.change_settings([(setting, Some(value))].into_iter().collect());
+    for (setting, invalid, lowest) in [
+        (Setting::KeepRevisions, &[0][..], 1),
+        (Setting::KeepSize, &[0, 256], 16 << 10),
+        (Setting::SnapshotRate, &[32], 16 << 10),
+        (Setting::MaxTxnOps, &[0, 1, 4097, u64::MAX], 2),
+        (Setting::MaxLeases, &[0], 1),
+        (Setting::MaxWatches, &[0], 1),
+        (Setting::MaxStreams, &[0, 1], 2),
+        (Setting::MaxRequestMemory, &[0, 256], 4 << 20),
+        (Setting::MaxAnswerMemory, &[0, 64], 4 << 20),
+    ] {
+        wait_for("the change", || set(setting, lowest).ok());
+        for value in invalid {
+            let said = set(setting, *value).expect_err("it is invalid").to_string();
+            assert!(said.contains(&format!("{setting} must be ")), "{said}");
+        }
+        assert_eq!(in_force(&cluster, 1, setting), Some(lowest));
+    }
+    let (kv, value) = (cluster.kv(), vec![7; 1 << 20]);
+    client.put(b"large", &value).unwrap();
+    client.get(b"large").unwrap();
+    kv.lock("lock", std::time::Duration::from_mins(1)).unwrap().release().unwrap();
+}
+
+#[test]
 fn a_setting_is_in_force_on_every_node_and_flags_overrule_it_only_when_they_change() {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.client();

@@ -53,7 +53,10 @@ impl ChangedFlags {
         };
         let changed = values.into_iter().filter_map(|(setting, value)| {
             let is_changed = last.get(&setting).is_some_and(|last| *last != value);
-            value.filter(|_| is_changed).map(|value| (setting, value))
+            let value = value.filter(|_| is_changed)?;
+            // The leader would reject it, and the other changed flags with it.
+            let warn = |why: &String| warn!("--{setting} is not applied to the cluster: {why}");
+            setting.check(value).inspect_err(warn).ok().map(|()| (setting, value))
         });
         let changed: Vec<(Setting, u64)> = changed.collect();
         let names: Vec<&str> = changed.iter().map(|(setting, _)| setting.name()).collect();
@@ -126,5 +129,8 @@ mod tests {
         let flags = [(Setting::KeepRevisions, 5)].into_iter().collect();
         let changed = ChangedFlags::find(dir.path(), &flags).expect("it has one now");
         assert_eq!(changed.names, "keep-revisions");
+        let flags = [(Setting::KeepRevisions, 0), (Setting::KeepTime, 3)].into_iter().collect();
+        let changed = ChangedFlags::find(dir.path(), &flags).expect("one of them is valid");
+        assert_eq!(changed.names, "keep-time");
     }
 }
