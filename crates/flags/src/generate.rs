@@ -37,7 +37,13 @@ impl Generated {
         // The generator panics if it cannot write, so it writes to memory.
         let mut script = Vec::new();
         let name = program.get_name().to_owned();
-        clap_complete::generate(shell, program, name, &mut script);
+        clap_complete::generate(shell, program, &name, &mut script);
+        if shell == Shell::Bash {
+            // The generator spells a hyphen in the program's name in two ways, so its cases for
+            // subcommands would never match.
+            let (wrong, right) = (name.replace('-', "__subcmd__"), name.replace('-', "__"));
+            script = String::from_utf8_lossy(&script).replace(&wrong, &right).into_bytes();
+        }
         out.write_all(&script)
     }
 }

@@ -12,3 +12,23 @@ fn the_version_names_the_product_and_the_feature_level() {
     let out = crate::runs::kv_cli(&["--version"], b"").out;
     assert_eq!(out, format!("kv-cli {version} (Quorate, feature level {level})\n"));
 }
+
+#[test]
+fn bash_completes_after_a_subcommand() {
+    let script = r#"source <("$0" --generate complete-bash)
+        COMP_WORDS=(kv-cli "$@"); COMP_CWORD=$#
+        [[ $(complete -p kv-cli) =~ -F\ ([^ ]+) ]]
+        "${BASH_REMATCH[1]}" kv-cli "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
+        echo "${COMPREPLY[*]}""#;
+    for (typed, completed) in [
+        ("memb", "member\n"),
+        ("member li", "list\n"),
+        ("get --rev", "--revision\n"),
+        ("lease keep-alive --on", "--once\n"),
+    ] {
+        let mut bash = std::process::Command::new("bash");
+        bash.args(["-c", script, env!("CARGO_BIN_EXE_kv-cli")]).args(typed.split(' '));
+        let output = bash.output().expect("bash is installed");
+        assert_eq!(String::from_utf8_lossy(&output.stdout), completed, "{output:?}");
+    }
+}
