@@ -128,6 +128,10 @@ pub struct DemoOptions {
     /// Timing preset
     #[arg(long, value_name = "MODE", value_enum, default_value_t)]
     pub timing_mode: TimingMode,
+
+    /// Run only one node of a demo, with these flags
+    #[arg(last = true, hide = true)]
+    pub node: Vec<OsString>,
 }
 
 /// The flags of `restore`.

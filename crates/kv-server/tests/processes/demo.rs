@@ -2,14 +2,16 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv_client::{Client, Options};
+use kv_proto::MemberCommand;
 use tempfile::TempDir;
 
-use crate::node::{TIMEOUT, ready, run, server, single, terminate};
+use crate::node::{TIMEOUT, ready, run, server, single, terminate, wait_for};
 
 /// A prompt that prints its arguments and waits for the end of its input.
 const PROMPT: &str = "#!/bin/sh\necho \"prompt $*\"\ncat > /dev/null\nexit 3\n";
@@ -42,6 +44,14 @@ fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
     let greeting = client.get(b"greeting").unwrap().reply.unwrap();
     assert_eq!(&*greeting.value, b"hello");
     assert_eq!(client.cluster_status().unwrap().nodes.len(), 3);
+
+    // A node that is removed exits, and the other two go on.
+    let removed = endpoints.rsplit(',').next().unwrap();
+    wait_for("the removal", || {
+        let _ = client.change_members(MemberCommand::Remove { id: 3 });
+        TcpStream::connect(removed).err()
+    });
+    assert!(client.get(b"greeting").unwrap().reply.is_some());
 
     drop(demo.stdin.take());
     assert_eq!(demo.wait().unwrap().code(), Some(3), "the exit code of the prompt");
