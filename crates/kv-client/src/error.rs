@@ -54,6 +54,16 @@ impl Error {
         if let Self::Server(error) = self { Some(error.clone().into()) } else { None }
     }
 
+    /// Returns whether the cluster was unreachable or unable to serve, so that the same request may
+    /// succeed later. Check [`outcome`](Self::outcome) before retrying a write.
+    pub fn is_temporary(&self) -> bool {
+        match self {
+            Self::Server(error) => error.is_temporary(),
+            Self::Unavailable { .. } | Self::NoAnswer { .. } => true,
+            Self::BadEndpoint { .. } | Self::NoEndpoints => false,
+        }
+    }
+
     /// Returns the exit code for a process that fails with this error.
     pub fn exit_code(&self) -> ExitCode {
         match self {

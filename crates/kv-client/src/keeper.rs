@@ -16,6 +16,7 @@ use log::warn;
 
 use crate::clock::since_boot;
 use crate::config::Options;
+use crate::error::Error;
 use crate::pool::Pool;
 
 /// A lease is renewed after a third of its time to live: two renewals may fail before it ends.
@@ -39,19 +40,31 @@ pub(crate) struct State {
 
 /// All times are those of [`since_boot`].
 #[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub(crate) struct Times {
     /// Until then the lease certainly lives.
     safe_until: Duration,
     pub(crate) renew_at: Duration,
     /// The holder must not rely on the lease, and does not renew it.
-    has_ended: bool,
+    pub(crate) has_ended: bool,
+    /// The lease ends as soon as its holder is told that it may have expired.
+    pub(crate) is_expiry_final: bool,
+    /// The latest renewal has failed.
+    is_failing: bool,
     /// The server has confirmed the end.
     pub(crate) is_gone: bool,
 }
 
 impl Times {
-    pub(crate) fn remaining(&self) -> Duration {
+    fn remaining(&self) -> Duration {
         if self.has_ended { Duration::ZERO } else { self.safe_until.saturating_sub(since_boot()) }
+    }
+
+    /// As [`remaining`](Self::remaining), for the holder, who may act on the result.
+    pub(crate) fn report_remaining(&mut self) -> Duration {
+        let remaining = self.remaining();
+        self.has_ended |= self.is_expiry_final && remaining.is_zero();
+        remaining
     }
 }
 
@@ -166,6 +179,9 @@ pub(crate) fn renew(pool: &Pool, options: Options, due: &[Arc<State>], shortest_
             for (state, ttl_millis) in due.iter().zip(ttl_millis) {
                 if ttl_millis > 0 {
                     state.confirm(sent);
+                    if std::mem::take(&mut state.times().is_failing) {
+                        warn!("regained contact with the cluster and renewed lease {}", state.id);
+                    }
                     continue;
                 }
                 state.times().is_gone = true;
@@ -176,11 +192,20 @@ pub(crate) fn renew(pool: &Pool, options: Options, due: &[Arc<State>], shortest_
         }
         failed => {
             let now = since_boot();
+            let why = match failed {
+                // Its usual advice on retrying a write does not apply to a renewal.
+                Err(Error::NoAnswer { address, .. }) => format!("no response from {address}"),
+                Err(error) => error.to_string(),
+                Ok(_) => "unexpected response".to_owned(),
+            };
             for state in due {
                 let mut times = state.times();
                 times.renew_at = now + state.ttl / ATTEMPTS_PER_LIFE;
-                if times.remaining() < state.ttl / 2 {
-                    warn!("lease {} cannot be renewed and may expire: {failed:?}", state.id);
+                if times.remaining() < state.ttl / 2
+                    && !std::mem::replace(&mut times.is_failing, true)
+                {
+                    drop(times);
+                    warn!("lost contact with the cluster, so lease {} may expire: {why}", state.id);
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Leases that are kept alive in the background.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use kv_proto::{LeaseChange, LeaseCommand, LeaseId, LeaseReply, Put, Revision};
@@ -80,7 +80,9 @@ impl Lease {
         let sent = since_boot();
         let answer = kv.change_leases(&LeaseCommand::Grant { id: None, ttl_millis })?;
         let LeaseReply::Granted { id, ttl_millis } = answer.reply else {
-            return Err(unexpected(&answer.reply));
+            return Err(Error::Server(kv_proto::Error::malformed(
+                "unexpected response to a grant",
+            )));
         };
         let ttl = Duration::from_millis(ttl_millis);
         let state = State { id, ttl, times: Mutex::default(), changed: Condvar::new() };
@@ -111,7 +113,7 @@ impl Lease {
 
     /// Returns how long the lease is guaranteed to stay alive without further renewals.
     pub fn remaining(&self) -> Duration {
-        self.holder.state.times().remaining()
+        self.holder.state.times().report_remaining()
     }
 
     /// Waits up to `timeout` and returns `true` as soon as the lease may have expired. All work
@@ -121,7 +123,7 @@ impl Lease {
         let until = since_boot().saturating_add(timeout);
         let mut times = state.times();
         loop {
-            let (remaining, left) = (times.remaining(), until.saturating_sub(since_boot()));
+            let (remaining, left) = (times.report_remaining(), until.saturating_sub(since_boot()));
             if remaining.is_zero() || left.is_zero() {
                 return remaining.is_zero();
             }
@@ -139,6 +141,52 @@ impl Lease {
     /// unless a later call revokes it.
     pub fn revoke(&self) -> Result<(), Error> {
         self.holder.revoke(self.holder.kv.options())
+    }
+
+    /// Returns whether the lease is over for good, as opposed to being overdue for renewal.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.holder.state.times().has_ended
+    }
+
+    /// From now on, a late renewal does not revive a lease that was reported as possibly expired.
+    /// The holder of a lock has stopped its work by then, and would block all others.
+    pub(crate) fn make_expiry_final(&self) {
+        self.holder.state.times().is_expiry_final = true;
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakLease {
+        WeakLease { state: Arc::clone(&self.holder.state), holder: Arc::downgrade(&self.holder) }
+    }
+}
+
+/// A reference to a lease that does not keep it alive.
+#[derive(Debug)]
+pub(crate) struct WeakLease {
+    state: Arc<State>,
+    /// Never upgraded: the last strong reference revokes the lease, which the caller waits for.
+    holder: Weak<Holder>,
+}
+
+impl WeakLease {
+    pub(crate) fn id(&self) -> LeaseId {
+        self.state.id
+    }
+
+    /// Tells the holder that the lease is over, and stops its renewals.
+    pub(crate) fn end(&self) {
+        self.state.end();
+    }
+
+    /// Waits at most `timeout` until the lease is over for good. Returns whether it is.
+    pub(crate) fn wait_for_end(&self, timeout: Duration) -> bool {
+        let State { changed, .. } = &*self.state;
+        let waited = changed.wait_timeout_while(self.state.times(), timeout, |it| !it.has_ended);
+        waited.unwrap_or_else(PoisonError::into_inner).0.has_ended
+    }
+
+    /// Returns whether the holder still has the lease, and the server may have it too.
+    pub(crate) fn needs_revoking(&self) -> bool {
+        self.holder.strong_count() > 0 && !self.state.times().is_gone
     }
 }
 
@@ -167,8 +215,4 @@ impl Drop for Holder {
             debug!("lease {} will expire after its TTL: {error}", self.state.id);
         }
     }
-}
-
-pub(crate) fn unexpected(reply: &LeaseReply) -> Error {
-    Error::Server(kv_proto::Error::malformed(format!("unexpected response: {reply:?}")))
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use kv_proto::{Direction, KeyValue, LeaseChange, Put, Range, Revision, SortBy, Watch};
+use kv_proto::{KeyValue, LeaseChange, Put, Revision, Watch};
 
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::kv::Kv;
-use crate::recipes::{Held, Wait, queue};
+use crate::recipes::queue::{self, Request};
+use crate::recipes::{Held, Wait};
 use crate::watch::Watcher;
 
 /// An election. Each candidate has a value, such as its address, for the others to read.
@@ -59,10 +60,10 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// Fails if a request fails, and withdraws the candidacy.
+    /// Fails if the candidacy cannot be registered. After that, outages are waited out.
     pub fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Leadership, Error> {
-        let line = queue::prefix(&self.name);
-        queue::stand_in(&self.kv, &self.name, &line, value.as_ref(), ttl).map(Leadership)
+        let (name, value, others) = (&self.name, value.as_ref(), &queue::prefix(&self.name));
+        queue::acquire(&self.kv, &Request { name, others, permits: 1, value, ttl }).map(Leadership)
     }
 
     /// Like [`campaign`](Self::campaign), but returns `None` if `wait` runs out first.
@@ -76,9 +77,9 @@ impl Election {
         ttl: Duration,
         wait: &Wait<'_>,
     ) -> Result<Option<Leadership>, Error> {
-        let held = queue::join(&self.kv, &self.name, value.as_ref(), ttl)?;
-        let is_first = queue::wait_for_older(&held, &queue::prefix(&self.name), wait)?;
-        Ok(is_first.then_some(Leadership(held)))
+        let (name, value, others) = (&self.name, value.as_ref(), &queue::prefix(&self.name));
+        let request = Request { name, others, permits: 1, value, ttl };
+        Ok(queue::acquire_with(&self.kv, &request, wait)?.map(Leadership))
     }
 
     /// Returns the current leader.
@@ -100,17 +101,12 @@ impl Election {
         let watch = Watch::prefix(&queue::prefix(&self.name)).from_revision(revision.next());
         let watcher = self.kv.watch(watch)?;
         let next = leader.map(|kv| Leader::of(&kv));
-        Ok(Observer { election: self.clone(), watcher, last: None, next })
+        Ok(Observer { election: self.clone(), watcher, last: None, next, is_stale: false })
     }
 
     /// Returns the key of the leader, and the revision of the read.
     fn oldest(&self) -> Result<(Option<KeyValue>, Revision), Error> {
-        let mut range = Range::prefix(&queue::prefix(&self.name));
-        range.options.sort_by = SortBy::CreateRevision;
-        range.options.direction = Direction::Ascending;
-        range.options.limit = Some(1);
-        let answer = self.kv.range(&range)?;
-        Ok((answer.reply.kvs.into_iter().next(), answer.header.revision))
+        queue::first(&self.kv, &queue::prefix(&self.name))
     }
 }
 
@@ -156,6 +152,8 @@ pub struct Observer {
     watcher: Watcher,
     last: Option<Leader>,
     next: Option<Leader>,
+    /// The queue has changed since `next` was read. This stays set if the read fails.
+    is_stale: bool,
 }
 
 impl Observer {
@@ -167,6 +165,10 @@ impl Observer {
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Leader>, Error> {
         let deadline = Deadline::after(timeout);
         loop {
+            if self.is_stale {
+                self.next = self.election.leader()?;
+                self.is_stale = false;
+            }
             if let Some(leader) = self.next.take()
                 && self.last.as_ref() != Some(&leader)
             {
@@ -177,7 +179,7 @@ impl Observer {
             match self.watcher.next_within(left) {
                 Ok(None) if !self.watcher.has_ended() => {}
                 // Any change of the line may have changed its first key.
-                Ok(Some(_)) => self.next = self.election.leader()?,
+                Ok(Some(_)) => self.is_stale = true,
                 // The watch has ended, so changes may be missing.
                 Ok(None) | Err(Error::Server(kv_proto::Error::Compacted { .. })) => {
                     *self = Self { last: self.last.clone(), ..self.election.observe()? };

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use kv_proto::Watch;
-
 use crate::error::Error;
 use crate::kv::Kv;
-use crate::recipes::{Held, Wait, queue};
+use crate::recipes::queue::{self, Request};
+use crate::recipes::{Held, Wait};
 
 impl Kv {
     /// Acquires the exclusive lock `name`, blocking until it is free. Waiters are served in order.
@@ -28,10 +27,9 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// Fails if a request fails, and leaves the wait queue.
+    /// Fails if the queue cannot be joined. After that, outages are waited out.
     pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Held, Error> {
-        let line = queue::prefix(name.as_ref());
-        queue::stand_in(self, name.as_ref(), &line, b"", ttl)
+        self.semaphore(name, 1, ttl)
     }
 
     /// Like [`lock`](Self::lock), but returns `None` if `wait` runs out first.
@@ -45,8 +43,8 @@ impl Kv {
         ttl: Duration,
         wait: &Wait<'_>,
     ) -> Result<Option<Held>, Error> {
-        let held = queue::join(self, name.as_ref(), b"", ttl)?;
-        Ok(queue::wait_for_older(&held, &queue::prefix(name.as_ref()), wait)?.then_some(held))
+        let (name, others) = (name.as_ref(), &queue::prefix(name.as_ref()));
+        queue::acquire_with(self, &Request { name, others, permits: 1, value: b"", ttl }, wait)
     }
 
     /// Acquires `name` for shared reading, blocking while a writer holds it.
@@ -56,7 +54,8 @@ impl Kv {
     /// Same as [`lock`](Self::lock).
     pub fn read_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Held, Error> {
         let [readers, writers] = sides(name.as_ref());
-        queue::stand_in(self, &readers, &queue::prefix(&writers), b"", ttl)
+        let others = &queue::prefix(&writers);
+        queue::acquire(self, &Request { name: &readers, others, permits: 1, value: b"", ttl })
     }
 
     /// Acquires `name` for writing, blocking while anyone holds it. Later readers wait.
@@ -66,7 +65,8 @@ impl Kv {
     /// Same as [`lock`](Self::lock).
     pub fn write_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Held, Error> {
         let [_, writers] = sides(name.as_ref());
-        queue::stand_in(self, &writers, &queue::prefix(name.as_ref()), b"", ttl)
+        let others = &queue::prefix(name.as_ref());
+        queue::acquire(self, &Request { name: &writers, others, permits: 1, value: b"", ttl })
     }
 
     /// Acquires one of the `permits` permits of `name`. All clients must pass the same number.
@@ -80,18 +80,9 @@ impl Kv {
         permits: usize,
         ttl: Duration,
     ) -> Result<Held, Error> {
-        let name = name.as_ref();
-        let held = queue::join(self, name, b"", ttl)?;
-        let prefix = queue::prefix(name);
+        let (name, others) = (name.as_ref(), &queue::prefix(name.as_ref()));
         let permits = u32::try_from(permits.max(1)).unwrap_or(u32::MAX);
-        loop {
-            let (older, revision) = queue::last_older(&held, &prefix, permits)?;
-            if older.len() < permits as usize {
-                return Ok(held);
-            }
-            let (line, lease) = (Watch::prefix(&prefix), Some(held.lease()));
-            queue::wait_for_delete(self, line, revision, lease, &Wait::forever())?;
-        }
+        queue::acquire(self, &Request { name, others, permits, value: b"", ttl })
     }
 }
 

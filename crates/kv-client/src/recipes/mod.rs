@@ -2,12 +2,16 @@
 //!
 //! 1. Each waiter creates a key attached to its lease: `NAME/` followed by the lease ID in hex.
 //!    Waiters are served in creation order. etcd's clients use the same keys, so their locks and
-//!    this crate's are mutually exclusive. No other keys may start with `NAME/`.
+//!    this crate's are mutually exclusive. Other keys under `NAME/` are ignored here, but they
+//!    block etcd's clients.
 //! 2. Each waiter watches only the preceding key, so a release wakes only one of them.
 //! 3. The key's create revision is the fencing token, which increases with each holder. A holder
 //!    that was paused for too long may still believe that it holds the lock, so the protected
 //!    resource should reject tokens lower than the highest it has seen. To fence a write to this
 //!    store, use a transaction with [`Held::compare`].
+//! 4. A holder watches its own key, so it notices a deletion or a revocation immediately. A loss
+//!    that was reported is final.
+//! 5. A waiter outlasts outages. If its key is gone afterwards, it rejoins at the end of the queue.
 //!
 //! # Leader election
 //!
@@ -56,7 +60,11 @@
 //! # let kv = Kv::new([server.address.as_str()])?;
 //! # kv.put("config/web", "workers = 4")?;
 //! for event in kv.follow(Watch::key("config/web"))? {
-//!     println!("{}", String::from_utf8_lossy(&event?.kv.value));
+//!     let event = event?;
+//!     // A deletion has an empty value, which is not a configuration.
+//!     if event.kind == EventKind::Put {
+//!         println!("{}", String::from_utf8_lossy(&event.kv.value));
+//!     }
 //! #   break;
 //! }
 //! # Ok(())
@@ -136,9 +144,9 @@
 //! # let server = fake::Fake::real_store();
 //! # let kv = Kv::new([server.address.as_str()])?;
 //! let lock = kv.lock("migration", Duration::from_secs(10))?;
-//! if kv.get("schema")?.is_none_or(|schema| &*schema.value < b"7") {
+//! if kv.get("schema/7")?.is_none() {
 //!     // Migrate. If this process is interrupted, the next one starts over.
-//!     let done = kv.txn().compare(lock.compare()).put("schema", "7").commit()?;
+//!     let done = kv.txn().compare(lock.compare()).put("schema/7", "done").commit()?;
 //!     assert!(done.reply.succeeded, "another program has taken over");
 //! }
 //! # Ok(())
@@ -150,6 +158,7 @@ mod counter;
 mod election;
 mod held;
 mod lock;
+mod monitor;
 mod queue;
 mod wait;
 

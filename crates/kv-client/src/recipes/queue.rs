@@ -1,41 +1,96 @@
 //! The wait queue shared by all locks and elections.
 
+use std::thread;
 use std::time::Duration;
 
 use kv_proto::{
-    Compare, Direction, EventKind, Filters, KeyValue, LeaseChange, Operation, OperationReply,
-    Operator, Outcome, Put, Query, Range, Revision, SortBy, Target, Transaction, Watch,
+    Compare, Direction, EventKind, Filters, KeyValue, LeaseChange, LeaseId, Operation,
+    OperationReply, Operator, Outcome, Put, Query, Range, Revision, SortBy, Target, Transaction,
+    Watch,
 };
+use log::warn;
 
 use crate::error::Error;
 use crate::kv::Kv;
 use crate::lease::Lease;
 use crate::recipes::held::Held;
+use crate::recipes::monitor;
 use crate::recipes::wait::Wait;
 
 /// A waiting program looks at its own lease at least this often.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
+
+/// The pause before a failed request is retried.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the prefix of all keys in the line `name`.
 pub(super) fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// Joins the line `name`, and waits until no key that begins with `others` is older.
-pub(super) fn stand_in(
+/// What a caller queues for.
+pub(super) struct Request<'a> {
+    /// The queue to join.
+    pub(super) name: &'a [u8],
+    /// The prefix of the entries to wait for.
+    pub(super) others: &'a [u8],
+    /// It is the caller's turn when fewer than this many of them are older.
+    pub(super) permits: u32,
+    pub(super) value: &'a [u8],
+    pub(super) ttl: Duration,
+}
+
+/// Waits for the caller's turn, however long it takes.
+pub(super) fn acquire(kv: &Kv, request: &Request<'_>) -> Result<Held, Error> {
+    loop {
+        if let Some(held) = acquire_with(kv, request, &Wait::forever())? {
+            return Ok(held);
+        }
+    }
+}
+
+/// Waits for the caller's turn. Returns `None` if `wait` is over first. An outage is an error only
+/// if it prevents joining the queue, or lasts until `wait` is over.
+pub(super) fn acquire_with(
     kv: &Kv,
-    name: &[u8],
-    others: &[u8],
-    value: &[u8],
-    ttl: Duration,
-) -> Result<Held, Error> {
-    let held = join(kv, name, value, ttl)?;
-    while !wait_for_older(&held, others, &Wait::forever())? {}
-    Ok(held)
+    request: &Request<'_>,
+    wait: &Wait<'_>,
+) -> Result<Option<Held>, Error> {
+    let mut held = join(kv, request)?;
+    loop {
+        let error = match wait_for_turn(&held, request, wait) {
+            Ok(false) => return Ok(None),
+            Ok(true) => {
+                held.lease().make_expiry_final();
+                monitor::start(kv, held.key(), held.token(), held.lease());
+                return Ok(Some(held));
+            }
+            Err(error) if is_ended(&error) && wait.remaining().is_some() => {
+                // A waiter has done nothing that depends on its entry, so a new one is as good.
+                match join(kv, request) {
+                    Ok(new) => {
+                        warn!("lost the place in the queue for a lock, and rejoined at its end");
+                        held = new;
+                        continue;
+                    }
+                    Err(error) => error,
+                }
+            }
+            Err(error) => error,
+        };
+        let is_compacted = matches!(error, Error::Server(kv_proto::Error::Compacted { .. }));
+        match wait.remaining() {
+            Some(left) if error.is_temporary() || is_ended(&error) || is_compacted => {
+                thread::sleep(left.min(RETRY_PAUSE));
+            }
+            _ => return Err(error),
+        }
+    }
 }
 
 /// Creates a key with a lease of its own, at the end of the line `name`.
-pub(super) fn join(kv: &Kv, name: &[u8], value: &[u8], ttl: Duration) -> Result<Held, Error> {
+fn join(kv: &Kv, request: &Request<'_>) -> Result<Held, Error> {
+    let Request { name, value, ttl, .. } = *request;
     let lease = kv.lease(ttl)?;
     let key = [name, format!("/{}", lease.id()).as_bytes()].concat();
     let change = LeaseChange::Attach(lease.id());
@@ -61,13 +116,31 @@ pub(super) fn join(kv: &Kv, name: &[u8], value: &[u8], ttl: Duration) -> Result<
     Ok(Held::new(kv.clone(), key, token, lease))
 }
 
-/// Waits until no key with this prefix is older than `held`. Returns whether that was in time.
-pub(super) fn wait_for_older(held: &Held, prefix: &[u8], wait: &Wait<'_>) -> Result<bool, Error> {
+/// Waits until fewer entries than the permits are older than `held`. Returns `false` if `wait` is
+/// over first.
+fn wait_for_turn(held: &Held, request: &Request<'_>, wait: &Wait<'_>) -> Result<bool, Error> {
+    let (kv, lease) = (held.kv(), held.lease());
     loop {
-        let (older, revision) = last_older(held, prefix, 1)?;
-        let Some(older) = older.first() else { return Ok(true) };
-        let watch = Watch::key(&*older.key);
-        if !wait_for_delete(held.kv(), watch, revision, Some(held.lease()), wait)? {
+        let (older, revision) = last_older(held, request.others, request.permits)?;
+        if older.len() < request.permits as usize {
+            if lease.remaining() >= lease.ttl() / 3 || wait.remaining().is_none() {
+                return Ok(true);
+            }
+            // After an outage the lease has to be renewed first, or the lock is lost right away.
+            thread::sleep(RETRY_PAUSE);
+            continue;
+        }
+        if let Some(report) = wait.on_blocked
+            && let (Some(first), _) = first(kv, request.others)?
+            && first.create_revision < held.token()
+        {
+            report(&first);
+        }
+        let watch = match &*older {
+            [predecessor] => Watch::key(&*predecessor.key),
+            _ => Watch::prefix(request.others),
+        };
+        if !wait_for_delete(kv, watch, revision, Some(lease), wait)? {
             return Ok(false);
         }
     }
@@ -76,7 +149,7 @@ pub(super) fn wait_for_older(held: &Held, prefix: &[u8], wait: &Wait<'_>) -> Res
 /// Waits until a watched key may have been deleted after this revision: the caller has to read
 /// again. Returns whether that was in time.
 ///
-/// Fails if the lease of the waiting program may have ended.
+/// Fails if the lease of the waiting program is known to have ended.
 pub(super) fn wait_for_delete(
     kv: &Kv,
     watch: Watch,
@@ -88,7 +161,7 @@ pub(super) fn wait_for_delete(
     watch.options.only = Some(EventKind::Delete);
     let mut watcher = kv.watch(watch)?;
     while let Some(left) = wait.remaining() {
-        if let Some(lease) = lease.filter(|lease| !lease.is_alive()) {
+        if let Some(lease) = lease.filter(|lease| lease.has_ended()) {
             return Err(ended(lease));
         }
         match watcher.next_within(left.min(LONGEST_WAIT)) {
@@ -101,13 +174,9 @@ pub(super) fn wait_for_delete(
     Ok(false)
 }
 
-/// Returns the youngest `count` keys with this prefix that are older than `held`, without their
+/// Returns the youngest `count` entries with this prefix that are older than `held`, without their
 /// values, and the revision of the read.
-pub(super) fn last_older(
-    held: &Held,
-    prefix: &[u8],
-    count: u32,
-) -> Result<(Vec<KeyValue>, Revision), Error> {
+fn last_older(held: &Held, prefix: &[u8], count: u32) -> Result<(Vec<KeyValue>, Revision), Error> {
     let mut range = Range::prefix(prefix);
     range.options.sort_by = SortBy::CreateRevision;
     range.options.direction = Direction::Descending;
@@ -119,10 +188,68 @@ pub(super) fn last_older(
     // The own key must still exist: its lease may have ended while this program slept.
     let read = Transaction::new([held.compare()], [Operation::Range(older)]);
     let answer = held.kv().transaction(&read)?;
-    match answer.reply.replies.into_iter().next() {
-        Some(OperationReply::Range(range)) => Ok((range.kvs, answer.header.revision)),
-        _ => Err(ended(held.lease())),
+    let revision = answer.header.revision;
+    let Some(OperationReply::Range(range)) = answer.reply.replies.into_iter().next() else {
+        return Err(ended(held.lease()));
+    };
+    if range.kvs.iter().all(|pair| is_entry(prefix, pair)) {
+        return Ok((range.kvs, revision));
     }
+    let mut older = entries(held.kv(), prefix, revision)?;
+    older.retain(|entry| entry.create_revision < held.token());
+    Ok((older.into_iter().rev().take(count as usize).collect(), revision))
+}
+
+/// Returns the oldest entry with this prefix, which holds the lock, and the revision of the read.
+pub(super) fn first(kv: &Kv, prefix: &[u8]) -> Result<(Option<KeyValue>, Revision), Error> {
+    let mut range = Range::prefix(prefix);
+    range.options.sort_by = SortBy::CreateRevision;
+    range.options.limit = Some(1);
+    let answer = kv.range(&range)?;
+    let revision = answer.header.revision;
+    let oldest = answer.reply.kvs.into_iter().next();
+    if oldest.as_ref().is_none_or(|pair| is_entry(prefix, pair)) {
+        return Ok((oldest, revision));
+    }
+    let Some(entry) = entries(kv, prefix, revision)?.into_iter().next() else {
+        return Ok((None, revision));
+    };
+    let mut with_value = Range::key(&*entry.key);
+    with_value.options.revision = Some(revision);
+    Ok((kv.range(&with_value)?.reply.kvs.into_iter().next(), revision))
+}
+
+/// Returns all entries with this prefix, oldest first and without their values. The server cannot
+/// filter out unrelated keys, so this reads every key under the prefix.
+fn entries(kv: &Kv, prefix: &[u8], revision: Revision) -> Result<Vec<KeyValue>, Error> {
+    let mut range = Range::prefix(prefix);
+    range.options.keys_only = true;
+    range.options.revision = Some(revision);
+    let pairs = kv.pairs(range).filter(|it| it.as_ref().map_or(true, |it| is_entry(prefix, it)));
+    let mut entries = pairs.collect::<Result<Vec<_>, _>>()?;
+    entries.sort_by_key(|entry| entry.create_revision);
+    Ok(entries)
+}
+
+/// Returns whether a key under `prefix` stands for a holder or a waiter. Other keys are data, or
+/// belong to a lock with a longer name.
+fn is_entry(prefix: &[u8], pair: &KeyValue) -> bool {
+    let rest = pair.key.get(prefix.len()..).unwrap_or_default();
+    let side = rest.strip_prefix(b"read/").or_else(|| rest.strip_prefix(b"write/"));
+    let Ok(name) = str::from_utf8(side.unwrap_or(rest)) else { return false };
+    // etcd's lease IDs are signed. Its clients print them in hexadecimal, and a few in decimal.
+    let ids = [16, 10].map(|radix| i128::from_str_radix(name, radix).ok());
+    let names = |lease: LeaseId| {
+        let (unsigned, signed) = (lease.get().into(), lease.get().cast_signed().into());
+        ids.contains(&Some(unsigned)) || ids.contains(&Some(signed))
+    };
+    // The read-write lock of etcd's Go client names its keys after the time instead.
+    let is_read_write = side.is_some() || prefix.ends_with(b"/write/");
+    // A plain put detaches an entry from its lease. The holder still relies on it, so it has to
+    // keep blocking the others.
+    let is_overwritten = pair.version > 1 && ids[0].is_some() && (12..=16).contains(&name.len());
+    is_overwritten
+        || pair.lease.is_some_and(|lease| names(lease) || is_read_write && ids[1].is_some())
 }
 
 /// The comparison that holds as long as `key` was not deleted since this revision created it.
@@ -134,6 +261,44 @@ pub(super) fn ended(lease: &Lease) -> Error {
     Error::Server(kv_proto::Error::LeaseNotFound { lease: lease.id() })
 }
 
+fn is_ended(error: &Error) -> bool {
+    matches!(error, Error::Server(kv_proto::Error::LeaseNotFound { .. }))
+}
+
 fn unexpected() -> Error {
     Error::Server(kv_proto::Error::malformed("unexpected response to a transaction"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_told_from_other_keys_under_the_prefix() {
+        for (key, lease, version, expected) in [
+            ("jobs/ff", 255, 1, true),
+            ("jobs/00ff", 255, 1, true),
+            ("jobs/255", 255, 1, true),
+            ("jobs/-1", u64::MAX, 1, true),
+            ("jobs/read/ff", 255, 1, true),
+            ("jobs/write/1700000000000000000", 255, 1, true),
+            ("jobs/694d9b2f1c3a0e57", 0, 2, true),
+            ("jobs/1700000000000", 0, 1, false),
+            ("jobs/ff", 0, 2, false),
+            ("jobs/1", 255, 1, false),
+            ("jobs/config", 255, 1, false),
+            ("jobs/nightly/ff", 255, 1, false),
+            ("jobs/", 255, 1, false),
+        ] {
+            let pair = KeyValue {
+                key: key.as_bytes().into(),
+                value: [].into(),
+                create_revision: Revision::FRESH,
+                mod_revision: Revision::FRESH,
+                version,
+                lease: (lease > 0).then(|| LeaseId::new(lease)),
+            };
+            assert_eq!(is_entry(b"jobs/", &pair), expected, "{key}");
+        }
+    }
 }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use kv_proto::KeyValue;
+
 use crate::deadline::Deadline;
 
 /// How long to wait for a lock that another client holds.
@@ -11,6 +13,7 @@ pub struct Wait<'a> {
     /// `None` waits forever.
     deadline: Option<Deadline>,
     is_cancelled: &'a dyn Fn() -> bool,
+    pub(super) on_blocked: Option<&'a dyn Fn(&KeyValue)>,
 }
 
 impl Wait<'static> {
@@ -21,7 +24,7 @@ impl Wait<'static> {
 
     /// Waits indefinitely.
     pub fn forever() -> Self {
-        Self { deadline: None, is_cancelled: &|| false }
+        Self { deadline: None, is_cancelled: &|| false, on_blocked: None }
     }
 }
 
@@ -30,6 +33,13 @@ impl<'a> Wait<'a> {
     #[must_use]
     pub fn unless(self, is_cancelled: &'a dyn Fn() -> bool) -> Self {
         Self { is_cancelled, ..self }
+    }
+
+    /// Calls `report` with the key and value of the current holder when the caller has to wait, and
+    /// again whenever it moves up in the queue.
+    #[must_use]
+    pub fn on_blocked(self, report: &'a dyn Fn(&KeyValue)) -> Self {
+        Self { on_blocked: Some(report), ..self }
     }
 
     /// Returns the time that is left, or `None` if the wait is over.

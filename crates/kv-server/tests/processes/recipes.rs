@@ -185,3 +185,25 @@ fn a_barrier_opens_for_all_that_wait() -> Result<(), Error> {
         Ok(())
     })
 }
+
+#[test]
+fn a_holder_notices_that_its_key_was_deleted() {
+    let cluster = Cluster::start(1);
+    let kv = cluster.kv();
+    let held = kv.lock("job", Duration::from_hours(1)).unwrap();
+    kv.delete(held.key()).unwrap();
+    assert!(held.wait_for_loss(TIMEOUT) && !held.is_held());
+}
+
+#[test]
+fn a_loss_that_was_reported_is_final_and_does_not_block_the_next_campaign() {
+    let mut cluster = Cluster::start(1);
+    let election = cluster.kv().election("boss");
+    let old = election.campaign("a", Duration::from_secs(2)).unwrap();
+    cluster.kill(1);
+    assert!(old.held().wait_for_loss(TIMEOUT));
+    // The lease has not aged on the server, so a renewal would succeed.
+    cluster.restart(1);
+    let new = election.campaign_with("a", TTL, &Wait::at_most(TIMEOUT)).unwrap();
+    assert!(new.is_some() && !old.held().is_held());
+}
