@@ -25,7 +25,7 @@ impl Input {
         match self {
             Self::Free => Ok(()),
             Self::Taken => Err(Failure::Usage(format!(
-                "cannot read {what} from standard input, which already supplies the commands: run \
+                "cannot read {what} from standard input, which is already in use: run \
                  this as a separate command, as in: {example}"
             ))),
         }

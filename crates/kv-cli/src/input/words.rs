@@ -3,6 +3,10 @@
 /// Advice for a word that [`split`] would split or change.
 const ADVICE: &str = "put the whole value in single quotes, as in '{\"name\": \"two words\"}'";
 
+/// More words than any valid command has. Without a limit, a long line of short words would take
+/// many times its size in memory.
+const MAX_WORDS: usize = 100_000;
+
 /// Splits `line` at blanks.
 ///
 /// Quotes count only at the beginning of a word. Text in `'...'` is taken literally. Text in
@@ -13,6 +17,9 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
     while let [first, after @ ..] = rest {
+        if words.len() == MAX_WORDS {
+            return Err(format!("the line has more than {MAX_WORDS} words: split it"));
+        }
         let mut word = Vec::new();
         rest = match first {
             b'\'' => after_quote(single_quoted(after, &mut word)?)?,
@@ -126,6 +133,9 @@ fn unclosed(quote: char) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
     use super::*;
     use crate::escape::shown;
 
@@ -133,6 +143,54 @@ mod tests {
     fn expect(line: &str, words: &[&[u8]]) {
         let found = split(line.as_bytes()).expect("the line is good");
         assert_eq!(found, words);
+    }
+
+    /// Returns up to `max` bytes, most of which mean something to the splitter.
+    fn tricky(random: &mut SmallRng, max: usize) -> Vec<u8> {
+        const BYTES: &[u8] = b"  ''\"\"\\\\\t\r\n\0\x1b\xff\xc3\xbc#xn0af";
+        let length = random.random_range(0..=max);
+        (0..length).map(|_| BYTES[random.random_range(0..BYTES.len())]).collect()
+    }
+
+    #[test]
+    fn any_words_survive_both_kinds_of_quotes() {
+        let mut random = SmallRng::seed_from_u64(1);
+        for _ in 0..20_000 {
+            let words: Vec<_> = (0..3).map(|_| tricky(&mut random, 6)).collect();
+            let mut line = Vec::new();
+            for word in &words {
+                let quote = if random.random() { b'"' } else { b'\'' };
+                line.push(quote);
+                for &byte in word {
+                    match (quote, byte) {
+                        (b'\'', b'\'') => line.extend(br"'\''"),
+                        (b'"', b'"' | b'\\') => line.extend([b'\\', byte]),
+                        (b'"', _) if random.random() => {
+                            line.extend(format!("\\x{byte:02x}").bytes());
+                        }
+                        _ => line.push(byte),
+                    }
+                }
+                line.extend([quote, b' ']);
+            }
+            assert_eq!(split(&line), Ok(words), "{}", line.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn any_line_is_rejected_or_split_without_inventing_bytes() {
+        let mut random = SmallRng::seed_from_u64(2);
+        for _ in 0..50_000 {
+            let line = tricky(&mut random, 12);
+            let Ok(words) = split(&line) else { continue };
+            assert!(words.concat().len() <= line.len(), "{}", line.escape_ascii());
+            if !line.iter().any(|byte| br#"'"\"#.contains(byte)) {
+                let plain = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+                assert_eq!(words, plain.collect::<Vec<_>>());
+            }
+        }
+        assert!(split(&b"a ".repeat(MAX_WORDS)).is_ok());
+        assert!(split(&b"a ".repeat(MAX_WORDS + 1)).is_err());
     }
 
     #[test]

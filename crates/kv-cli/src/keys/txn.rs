@@ -10,9 +10,10 @@ use std::io::{self, BufReader, Cursor, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::{Parser, Subcommand};
-use flags::whole;
+use flags::{Size, whole};
 use kv_client::Client;
 use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
+use kv_client::kv_proto::transaction::MAX_STEPS;
 use kv_client::kv_proto::{
     Compare, LeaseId, Operation, OperationReply, Operator, Range, Revision, Target, Transaction,
     TransactionReply,
@@ -118,6 +119,8 @@ struct Script {
     conditions: Vec<Condition>,
     then: Vec<Step>,
     otherwise: Vec<Step>,
+    /// The total size of the keys and values.
+    size_bytes: usize,
 }
 
 /// An operation with the keys that it selects.
@@ -157,8 +160,6 @@ impl Keyword {
 impl Script {
     /// Reads the transaction from where the arguments say.
     fn of(args: TxnArgs, mut input: Input) -> Result<Self, Failure> {
-        let mut script = Self::default();
-        let mut last = None;
         let source: Box<dyn Read> = match &*args.words {
             [] => standard_input(&mut input)?,
             [file] if file == "-" => standard_input(&mut input)?,
@@ -171,22 +172,51 @@ impl Script {
             })?),
             _ => {
                 let words: Vec<_> = args.words.into_iter().map(OsString::into_vec).collect();
-                script.add(&words, &mut last, input)?;
+                let mut script = Self::default();
+                script.add(&words, &mut None, &mut input)?;
                 return Ok(script);
             }
         };
-        for (number, line) in (1..).zip(Lines::new(BufReader::new(source.take(MAX_BYTES)))) {
-            let line = line?;
-            let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&line).trim_ascii();
-            if line.is_empty() || line.starts_with(b"#") {
-                continue;
-            }
-            let added = words::split(line).map_err(Failure::Usage);
-            added.and_then(|words| script.add(&words, &mut last, input)).map_err(|failure| {
+        let mut source = source.take(MAX_BYTES + 1);
+        let script = Self::parse(&mut source, input);
+        // Checked first: the last line is cut off, so an error about it would mislead.
+        if source.limit() == 0 {
+            return Err(Failure::Usage(format!(
+                "the transaction is longer than {}: split it into several",
+                Size(MAX_BYTES)
+            )));
+        }
+        script
+    }
+
+    fn parse(source: impl Read, mut input: Input) -> Result<Self, Failure> {
+        let (mut script, mut last) = (Self::default(), None);
+        for (number, line) in (1..).zip(Lines::new(BufReader::new(source))) {
+            let added = line.and_then(|line| {
+                // Trims only the start: a space at the end may be escaped.
+                let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&line).trim_ascii_start();
+                if line.is_empty() || line.starts_with(b"#") {
+                    return words::expect_one_line(line).map_err(Failure::Usage);
+                }
+                script.add(&words::split(line).map_err(Failure::Usage)?, &mut last, &mut input)
+            });
+            added.map_err(|failure| {
                 Failure::Usage(format!("line {number} of the transaction: {failure}"))
             })?;
         }
         Ok(script)
+    }
+
+    /// Fails as soon as no server could accept the transaction, so that the rest is never parsed.
+    fn check_limits(&self) -> Result<(), Failure> {
+        let limit = if self.conditions.len() + self.then.len() + self.otherwise.len() > MAX_STEPS {
+            format!("{MAX_STEPS} comparisons and operations")
+        } else if self.size_bytes > MAX_FRAME_BYTES {
+            format!("{} of keys and values", Size(MAX_FRAME_BYTES as u64))
+        } else {
+            return Ok(());
+        };
+        Err(Failure::Usage(format!("the transaction has more than {limit}: split it into several")))
     }
 
     /// Adds the statements of a line.
@@ -194,14 +224,14 @@ impl Script {
         &mut self,
         words: &[Vec<u8>],
         last: &mut Option<Keyword>,
-        input: Input,
+        input: &mut Input,
     ) -> Result<(), Failure> {
         // A line with one statement may contain any word, also one that could begin another.
         if let Some(keyword) = Keyword::of(&words[0], *last)
             && self.add_statement(keyword, &words[1..], input).is_ok()
         {
             *last = Some(keyword);
-            return Ok(());
+            return self.check_limits();
         }
         let mut rest = words;
         while let [first, after @ ..] = rest {
@@ -215,6 +245,7 @@ impl Script {
             let end = after.iter().position(|word| Keyword::of(word, *last).is_some());
             let (statement, next) = after.split_at(end.unwrap_or(after.len()));
             self.add_statement(keyword, statement, input)?;
+            self.check_limits()?;
             rest = next;
         }
         Ok(())
@@ -224,13 +255,18 @@ impl Script {
         &mut self,
         keyword: Keyword,
         words: &[Vec<u8>],
-        input: Input,
+        input: &mut Input,
     ) -> Result<(), Failure> {
         let words = words.iter().map(|word| OsString::from_vec(word.clone()));
         let wrong = |error: clap::Error| Failure::Usage(hints::sentence(&error));
         if keyword == Keyword::If {
             let ConditionLine { property } = Parser::try_parse_from(words).map_err(wrong)?;
-            self.conditions.push(Condition::new(property)?);
+            let condition = Condition::new(property)?;
+            self.size_bytes += size_of_keys(&condition.range);
+            if let Property::Value { value, .. } = &condition.property {
+                self.size_bytes += value.len();
+            }
+            self.conditions.push(condition);
             return Ok(());
         }
         let StepLine { mut args } = Parser::try_parse_from(words).map_err(wrong)?;
@@ -238,6 +274,8 @@ impl Script {
             && args.value == "-"
         {
             args.value = OsString::from_vec(input.read_value()?);
+            // A second value from there would be empty.
+            *input = Input::Taken;
         }
         let range = match &args {
             StepArgs::Get(args) => {
@@ -249,6 +287,10 @@ impl Script {
             StepArgs::Put(args) => Range::key(args.key.as_bytes()),
             StepArgs::Delete(args) => args.range()?,
         };
+        self.size_bytes += size_of_keys(&range);
+        if let StepArgs::Put(args) = &args {
+            self.size_bytes += args.value.len();
+        }
         let branch = match keyword {
             Keyword::Else => &mut self.otherwise,
             Keyword::If | Keyword::Then => &mut self.then,
@@ -266,6 +308,10 @@ impl Script {
         let compare: Vec<_> = self.conditions.iter().map(Condition::compare).collect();
         Ok(Transaction::new(compare, operations(&self.then)).or_else(operations(&self.otherwise)))
     }
+}
+
+fn size_of_keys(range: &Range) -> usize {
+    range.key.len() + range.range_end.len()
 }
 
 fn operations(steps: &[Step]) -> Vec<Operation<'_>> {
@@ -422,5 +468,97 @@ impl Condition {
             }
         };
         Compare::new(&self.range.key, operator, target).up_to(&self.range.range_end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::seq::IndexedRandom;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    fn parse(text: &str) -> Result<Script, String> {
+        Script::parse(text.as_bytes(), Input::Taken).map_err(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn limits_are_checked_before_the_rest_is_read() {
+        let large = format!("then put k {}\n", "v".repeat(1 << 20));
+        for (line, count, limit) in [("then get k\n", MAX_STEPS + 1, "4096"), (&large, 16, "16MiB")]
+        {
+            let text = line.repeat(count);
+            let endless = text.as_bytes().chain(io::repeat(b'\n'));
+            let error = Script::parse(endless, Input::Taken).expect_err("too large").to_string();
+            assert!(
+                error.starts_with(&format!("line {count} ")) && error.contains(limit),
+                "{error}"
+            );
+        }
+        let error = parse(&"then get k ".repeat(MAX_STEPS + 1)).expect_err("too many on one line");
+        assert!(error.contains("more than 4096"), "{error}");
+    }
+
+    #[test]
+    fn nothing_is_dropped_at_the_end_of_a_line() {
+        assert!(parse("then put x 1\n# guard\rif exists never\n").is_err());
+        let script = parse("then put k a\\ \n").expect("it is valid");
+        assert!(matches!(&script.then[0].args, StepArgs::Put(put) if put.value == "a "));
+    }
+
+    #[test]
+    fn any_layout_of_the_same_statements_gives_the_same_transaction() {
+        let mut random = SmallRng::seed_from_u64(1);
+        for _ in 0..300 {
+            let keys: Vec<_> = (0..random.random_range(1..8)).map(|n| format!("k {n}")).collect();
+            let (mut compare, mut then, mut otherwise) = (Vec::new(), Vec::new(), Vec::new());
+            let (mut text, mut last) = (String::new(), "");
+            for name in &keys {
+                let key = name.as_bytes();
+                let keyword = *["if", "then", "else"].choose(&mut random).expect("not empty");
+                let (verb, value) = if keyword == "if" {
+                    compare.push(Compare::missing(key));
+                    ("missing", "")
+                } else if keyword == "then" {
+                    then.push(kv_client::kv_proto::Put::new(key, b"-1").into());
+                    ("put", "-1")
+                } else {
+                    otherwise.push(Range::key(key).into());
+                    ("get", "")
+                };
+                let word = if keyword == last && random.random() { "and" } else { keyword };
+                let end = [" ", "\n", "\r\n", "\n\n  # else get x\n\t"].choose(&mut random);
+                text.extend([word, " ", verb, " '", name, "' ", value, end.expect("not empty")]);
+                last = keyword;
+            }
+            let script = parse(&text).expect(&text);
+            let is_empty = then.is_empty() && otherwise.is_empty();
+            let expected = Transaction::new(compare, then).or_else(otherwise);
+            assert_eq!(script.transaction().ok(), (!is_empty).then_some(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn any_words_are_rejected_with_their_line_or_all_belong_to_a_statement() {
+        let words = "if then else and then if get put del missing exists value created lease k k k \
+                     = != < 0 7 - -- --prefix --to --limit --help '' ' \n \n";
+        let words: Vec<_> = words.split(' ').collect();
+        let (mut random, mut accepted) = (SmallRng::seed_from_u64(2), 0);
+        for _ in 0..5_000 {
+            let mut text = String::from(["then get ", "if ", "then "][random.random_range(0..3)]);
+            for _ in 0..random.random_range(0..6) {
+                text.extend([words.choose(&mut random).expect("not empty"), " "]);
+            }
+            match parse(&text) {
+                Err(error) => assert!(error.starts_with("line "), "{text:?}: {error}"),
+                Ok(Script { conditions, then, otherwise, .. }) => {
+                    let lines = text.lines().filter(|line| !line.trim().is_empty()).count();
+                    assert!(conditions.len() + then.len() + otherwise.len() >= lines, "{text:?}");
+                    accepted += 1;
+                }
+            }
+        }
+        assert!(accepted > 100, "only {accepted} inputs were valid");
     }
 }
