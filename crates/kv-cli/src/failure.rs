@@ -117,8 +117,8 @@ impl fmt::Display for Failure {
             | Self::Unhealthy(sentence) => f.write_str(sentence),
             Self::Program(code) => write!(f, "the command exited with code {code}"),
             Self::Lost => f.write_str(
-                "the lock was lost because its lease could not be renewed in time: another process \
-                 may hold it now",
+                "the lock was lost: its lease was not renewed in time or was revoked, or its key \
+                 was deleted; another process may hold it now",
             ),
             Self::Otherwise => f.write_str("a comparison failed"),
             Self::Partial(failure, rest) => write!(f, "{failure}; {rest}"),

@@ -1,15 +1,19 @@
-//! Defers Ctrl-C and SIGTERM while the program has to clean up before it exits.
+//! Defers Ctrl-C, SIGTERM and SIGHUP while the program has to clean up before it exits.
 
+use std::fs;
 use std::io;
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use log::warn;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
 
 /// Whether the next signal ends the program at once.
 static ENDS_PROGRAM: AtomicBool = AtomicBool::new(true);
+
+/// Whether SIGHUP terminates the program immediately.
+static HANGUP_ENDS_PROGRAM: AtomicBool = AtomicBool::new(true);
 
 /// The deferred signal, or 0.
 static PENDING: AtomicUsize = AtomicUsize::new(0);
@@ -33,8 +37,36 @@ pub(crate) fn defer() -> Deferral {
     Deferral(())
 }
 
+/// As [`defer`], and also defers SIGHUP, however often it arrives: when a terminal closes, both the
+/// kernel and the shell send it.
+pub(crate) fn defer_with_hangup() -> Deferral {
+    static REGISTERED: Once = Once::new();
+    let deferral = defer();
+    REGISTERED.call_once(|| {
+        if termination_signals().contains(&SIGHUP)
+            && let Err(error) = flag::register_conditional_default(SIGHUP, &HANGUP_ENDS_PROGRAM)
+                .and_then(|_| flag::register_usize(SIGHUP, &PENDING, SIGHUP as usize))
+        {
+            warn!("cannot install a handler for SIGHUP: {error}");
+        }
+    });
+    HANGUP_ENDS_PROGRAM.store(false, Ordering::SeqCst);
+    deferral
+}
+
+/// Returns the signals that ask this process to terminate. Under `nohup`, SIGHUP is not among them:
+/// a handler would stop it from being ignored, here and in child processes.
+pub(crate) fn termination_signals() -> Vec<i32> {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    let is_nohup = ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0);
+    if is_nohup { vec![SIGINT, SIGTERM] } else { vec![SIGINT, SIGTERM, SIGHUP] }
+}
+
 impl Drop for Deferral {
     fn drop(&mut self) {
+        HANGUP_ENDS_PROGRAM.store(true, Ordering::SeqCst);
         ENDS_PROGRAM.store(true, Ordering::SeqCst);
     }
 }
@@ -60,7 +92,7 @@ pub(crate) fn take() -> Option<i32> {
 
 /// Returns whether the signal asks the program to end, and not only the current command.
 pub(crate) fn is_final(signal: i32) -> bool {
-    signal == SIGTERM
+    signal != SIGINT
 }
 
 /// Ends the program with the default action of the signal, so that the parent process sees the

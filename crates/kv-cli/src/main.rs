@@ -19,12 +19,15 @@ mod failure;
 mod input;
 mod interrupt;
 mod keys;
+mod outage;
 mod output;
 mod shell;
 mod transfer;
 
-use std::io::{self, IsTerminal};
-use std::process;
+use std::io::{self, IsTerminal, Write};
+use std::{env, process};
+
+use env_logger::Env;
 
 use crate::args::{Args, config};
 use crate::failure::Failure;
@@ -33,14 +36,23 @@ use crate::shell::session::Session;
 use crate::shell::{prompt, script};
 
 fn main() -> process::ExitCode {
-    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("warn"))
-        .format_timestamp(None)
-        .init();
+    start_logging();
     let code = config::load().and_then(run).unwrap_or_else(|failure| failure.report());
     if let Some(signal) = interrupt::take() {
         interrupt::end_by(signal);
     }
     process::ExitCode::from(code)
+}
+
+/// Prints warnings in the same form as errors. `RUST_LOG` selects the developer's format.
+fn start_logging() {
+    let mut logger = env_logger::Builder::from_env(Env::default().default_filter_or("warn"));
+    if env::var_os("RUST_LOG").is_none() {
+        logger.format(|out, record| {
+            writeln!(out, "kv-cli: {}", escape::visible(record.args().to_string().as_bytes()))
+        });
+    }
+    logger.format_timestamp(None).init();
 }
 
 fn run(args: Args) -> Result<u8, Failure> {

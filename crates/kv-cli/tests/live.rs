@@ -3,31 +3,31 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 use crate::local::Local;
 use crate::runs::{Run, kv_cli, parsed};
 
 /// A server, and a folder for the files of a test.
-struct Node {
-    server: Local,
-    folder: TempDir,
+pub(crate) struct Node {
+    pub(crate) server: Local,
+    pub(crate) folder: TempDir,
 }
 
 impl Node {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self { server: Local::start(), folder: TempDir::new().expect("a directory") }
     }
 
     /// Runs a command to its end.
-    fn run(&self, arguments: &[&str]) -> Run {
+    pub(crate) fn run(&self, arguments: &[&str]) -> Run {
         self.run_with(arguments, b"")
     }
 
-    fn run_with(&self, arguments: &[&str], input: &[u8]) -> Run {
+    pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Run {
         kv_cli(
             &[&["--endpoints", &self.server.address, "--timeout", "20s"], arguments].concat(),
             input,
@@ -35,20 +35,39 @@ impl Node {
     }
 
     /// Starts a command that goes on.
-    fn spawn(&self, arguments: &[&str]) -> Running {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_kv-cli"))
-            .args(["--endpoints", &self.server.address, "--timeout", "20s"])
+    pub(crate) fn spawn(&self, arguments: &[&str]) -> Running {
+        self.spawn_under("env", arguments)
+    }
+
+    /// As [`spawn`](Self::spawn), with a timeout that a test can wait for.
+    pub(crate) fn spawn_impatient(&self, arguments: &[&str]) -> Running {
+        self.spawn(&[arguments, &["--timeout", "3s"]].concat())
+    }
+
+    /// As [`spawn`](Self::spawn), through a program that executes its arguments.
+    pub(crate) fn spawn_under(&self, wrapper: &str, arguments: &[&str]) -> Running {
+        let errors = NamedTempFile::new_in(&self.folder).expect("a file");
+        let mut child = Command::new(wrapper)
+            .args([env!("CARGO_BIN_EXE_kv-cli"), "--endpoints", &self.server.address])
             .args(arguments)
+            .env("KV_TIMEOUT", "20s")
+            .current_dir(&self.folder)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
+            .stderr(errors.reopen().expect("it exists"))
             .spawn()
             .expect("the program starts");
         let lines = BufReader::new(child.stdout.take().expect("it is piped"));
-        Running { child, lines }
+        Running { child, lines, errors }
+    }
+
+    /// Returns the contents of a file in the folder, or nothing if it does not exist.
+    pub(crate) fn file(&self, name: &str) -> String {
+        std::fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
     }
 
     #[track_caller]
-    fn expect(&self, steps: &[(&[&str], i32, &str)]) {
+    pub(crate) fn expect(&self, steps: &[(&[&str], i32, &str)]) {
         for (command, code, out) in steps {
             let run = self.run(command);
             assert_eq!((run.code, run.out.as_str()), (*code, *out), "{command:?}: {run:?}");
@@ -57,21 +76,50 @@ impl Node {
 }
 
 /// A command that has not ended. It is killed on drop.
-struct Running {
+pub(crate) struct Running {
     child: Child,
     lines: BufReader<ChildStdout>,
+    errors: NamedTempFile,
+}
+
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < Duration::from_mins(1), "timed out waiting for: {what}");
+        thread::sleep(Duration::from_millis(20));
+    }
 }
 
 impl Running {
+    pub(crate) fn id(&self) -> i32 {
+        self.child.id().cast_signed()
+    }
+
+    /// Waits for this text on standard error, and returns all of that.
+    #[track_caller]
+    pub(crate) fn says(&self, text: &str) -> String {
+        let read = || std::fs::read_to_string(self.errors.path()).expect("it is text");
+        wait_until(text, || read().contains(text));
+        read()
+    }
+
+    /// Waits for the exit, and returns the exit code if there is one.
+    #[track_caller]
+    pub(crate) fn wait(&mut self) -> Option<i32> {
+        wait_until("the exit", || self.child.try_wait().expect("it is a child").is_some());
+        self.child.wait().expect("it has exited").code()
+    }
+
     /// Waits for the next line.
-    fn line(&mut self) -> String {
+    pub(crate) fn line(&mut self) -> String {
         let mut line = String::new();
         self.lines.read_line(&mut line).expect("it is text");
         line
     }
 
     /// Sends a signal (`-INT`), and returns the exit code if the program ends with one.
-    fn end(&mut self, signal: &str) -> Option<i32> {
+    pub(crate) fn end(&mut self, signal: &str) -> Option<i32> {
         let id = self.child.id().to_string();
         assert!(Command::new("kill").args([signal, &id]).status().expect("kill runs").success());
         self.child.wait().expect("it ends").code()
@@ -220,7 +268,7 @@ fn a_program_ends_with_the_command_that_holds_its_lock() {
 #[test]
 fn an_election_tells_the_others_who_leads() {
     let node = Node::start();
-    let mut observer = node.spawn(&["elect", "scheduler"]);
+    let mut observer = node.spawn(&["elect", "scheduler", "--watch"]);
     let mut first = node.spawn(&["elect", "scheduler", "a:1"]);
     first.line();
     assert!(observer.line().ends_with("\ta:1\n"));
@@ -265,4 +313,15 @@ fn a_guarded_delete_takes_many_keys_or_an_old_one() {
         (&["delete", "jobs/", "--prefix", "--if-revision", "202"], 3, ""),
         (&["delete", "jobs/", "--prefix", "--if-revision", "204"], 0, "199\n"),
     ]);
+}
+
+#[test]
+fn a_transaction_that_is_too_long_is_not_committed_in_part() {
+    let node = Node::start();
+    let comments = format!("#{}\n", "-".repeat(1 << 20)).repeat(65);
+    let run = node.run_with(&["txn"], format!("then put x 1\n{comments}if exists no\n").as_bytes());
+    assert!(run.code == 2 && run.err.contains("longer than 64MiB"), "{run:?}");
+    let twice = node.run_with(&["txn", "then", "put", "x", "-", "and", "put", "y", "-"], b"1");
+    assert_eq!(twice.code, 2, "{twice:?}");
+    node.expect(&[(&["get", "x"], 1, "")]);
 }

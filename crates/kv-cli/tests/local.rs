@@ -15,6 +15,7 @@ pub(crate) struct Local {
     pub(crate) address: String,
     stopper: Stopper,
     thread: Option<JoinHandle<()>>,
+    settings: Settings,
     _folder: TempDir,
 }
 
@@ -27,10 +28,11 @@ impl Local {
             let flags =
                 ["kv-server", "--bind", &bind, "--client-bind", &client_bind, "--data-dir", data];
             let options = Options::try_parse_from(flags).expect("good flags");
-            Server::start(&Settings::try_from(options.node).expect("good flags"))
+            let settings = Settings::try_from(options.node).expect("good flags");
+            Server::start(&settings).ok().map(|server| (server, settings))
         };
         // Another program may have taken a port meanwhile.
-        let server = start().or_else(|_| start()).expect("it starts");
+        let (server, settings) = start().or_else(start).expect("it starts");
         let (address, stopper) = (server.client_address().to_string(), server.stopper());
         let thread = thread::spawn(move || server.wait().expect("it stops in order"));
         // A new cluster takes transactions and leases once all of its nodes know them.
@@ -40,15 +42,32 @@ impl Local {
         while client.transaction(&read).is_err() {
             thread::sleep(Duration::from_millis(5));
         }
-        Self { address, stopper, thread: Some(thread), _folder: folder }
+        Self { address, stopper, thread: Some(thread), settings, _folder: folder }
+    }
+
+    pub(crate) fn stop(&mut self) {
+        self.stopper.stop();
+        let stopped = self.thread.take().map(JoinHandle::join);
+        assert!(thread::panicking() || stopped.is_none_or(|stopped| stopped.is_ok()));
+    }
+
+    /// Starts the node again, with its data and its addresses.
+    pub(crate) fn resume(&mut self) {
+        let mut server = None;
+        // Another test may be using one of the ports for the moment.
+        crate::live::wait_until("a restart", || {
+            server = Server::start(&self.settings).ok();
+            server.is_some()
+        });
+        let server = server.expect("it has started");
+        self.stopper = server.stopper();
+        self.thread = Some(thread::spawn(move || server.wait().expect("it stops in order")));
     }
 }
 
 impl Drop for Local {
     fn drop(&mut self) {
-        self.stopper.stop();
-        let stopped = self.thread.take().map(JoinHandle::join);
-        assert!(thread::panicking() || stopped.is_some_and(|stopped| stopped.is_ok()));
+        self.stop();
     }
 }
 

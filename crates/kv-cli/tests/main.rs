@@ -10,6 +10,7 @@ mod formats;
 mod keys;
 mod live;
 mod local;
+mod locks;
 mod progress;
 mod prompt;
 mod recipes;

@@ -20,7 +20,7 @@ use crate::fake::Fake;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A user at the prompt.
-struct Person {
+pub(crate) struct Person {
     keyboard: File,
     screen: Receiver<Vec<u8>>,
     /// Output that [`sees`](Self::sees) has not consumed yet.
@@ -36,7 +36,13 @@ impl Person {
     }
 
     fn at_address(address: &str) -> Self {
-        let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
+        let mut program = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
+        Self::running(program.args(["--endpoints", address, "--timeout", "20s"]))
+    }
+
+    pub(crate) fn running(program: &mut Command) -> Self {
+        let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)
+            .expect("a terminal");
         grantpt(&ours).expect("it is ours");
         unlockpt(&ours).expect("it is ours");
         let name = ptsname(&ours, Vec::new()).expect("it has a name");
@@ -45,8 +51,7 @@ impl Person {
         let theirs = theirs.expect("it can be opened");
         let state = TempDir::new().expect("a directory");
         let twin = || theirs.try_clone().expect("a descriptor");
-        let program = Command::new(env!("CARGO_BIN_EXE_kv-cli"))
-            .args(["--endpoints", address, "--timeout", "20s"])
+        let program = program
             .envs([("TERM", OsStr::new("xterm")), ("XDG_STATE_HOME", state.path().as_os_str())])
             .stdin(twin())
             .stdout(twin())
@@ -66,12 +71,16 @@ impl Person {
         Self { keyboard, screen, unseen: Vec::new(), program, _state: state }
     }
 
-    fn types(&mut self, keys: &[u8]) {
+    pub(crate) fn id(&self) -> i32 {
+        self.program.id().cast_signed()
+    }
+
+    pub(crate) fn types(&mut self, keys: &[u8]) {
         self.keyboard.write_all(keys).expect("the terminal takes it");
     }
 
     /// Waits for this text on the screen, and returns the output before it.
-    fn sees(&mut self, text: &str) -> String {
+    pub(crate) fn sees(&mut self, text: &str) -> String {
         loop {
             let shown = String::from_utf8_lossy(&self.unseen).into_owned();
             if let Some((before, after)) = shown.split_once(text) {
@@ -171,4 +180,18 @@ fn ctrl_c_ends_a_watched_status_of_a_cluster_that_hangs() {
     person.sees("kv-cli: ");
     kill_process(Pid::from_child(&person.program), Signal::INT).expect("it runs");
     person.sees("kv> ");
+}
+
+#[test]
+fn completion_does_not_send_the_control_characters_of_a_key_to_the_terminal() {
+    let server = Fake::store();
+    for key in ["app\x1b]0;title\x07", "apple"] {
+        assert_eq!(crate::runs::at(&server, &["put", key, "ripe"]).code, 0);
+    }
+    let mut person = Person::at(&server);
+    person.sees("kv> ");
+    // A completion times out on a busy machine, so the test cannot rely on its result.
+    person.types(b"get ap\t\t\r");
+    person.types(b"get apple\r");
+    assert!(!person.sees("ripe").contains("\x1b]0;"));
 }

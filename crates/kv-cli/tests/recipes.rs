@@ -1,59 +1,134 @@
-//! Runs every example of `docs/recipes.md`.
+//! Runs every example of `docs/recipes.md`, and the failure that each one has to survive.
 
 use std::env;
 use std::fs;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use tempfile::TempDir;
 
-use crate::local::Local;
+use crate::live::{Node, wait_until};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const BOOK: &str = include_str!("../../../docs/recipes.md");
 
-/// The file that each example writes, in their order, and a part of its contents.
-const RESULTS: [(&str, &str); 7] = [
-    ("leader", "I lead"),
-    ("report", ":"),
-    ("written", "ok"),
-    ("web.toml", "workers = 4"),
-    ("instances", "services/web/10.0.0.7:80"),
-    ("job", "send the mail"),
-    ("log", "migrate"),
+/// Stands in for `kv-cli`, and first runs the file `fault` if there is one.
+const WRAPPER: &str = "if [ -e fault ]; then . ./fault; fi; exec \"$kv\" \"$@\"";
+
+/// The programs that the examples call.
+const PROGRAMS: [(&str, &str); 4] = [
+    ("kv-cli", WRAPPER),
+    ("server", "exec sleep 600"),
+    ("work", "echo \"job: $1\" >> done"),
+    ("migrate", "echo migrated >> log; [ ! -e broken ]"),
 ];
 
-#[test]
-fn every_recipe_works_as_it_is_written() {
-    let book = include_str!("../../../docs/recipes.md");
-    let examples: Vec<_> =
-        book.split("```sh\n").skip(1).filter_map(|it| it.split_once("```")).collect();
-    assert_eq!(examples.len(), RESULTS.len());
-    let server = Local::start();
-    let programs = Path::new(env!("CARGO_BIN_EXE_kv-cli")).parent().expect("a directory");
-    let path = env::var("PATH").expect("there are programs");
-    for ((example, _), (file, contents)) in examples.into_iter().zip(RESULTS) {
-        let folder = TempDir::new().expect("a directory");
-        let mut shell = Command::new("sh")
-            .args(["-ec", example])
-            .current_dir(folder.path())
-            .env("PATH", format!("{}:{path}", programs.display()))
-            .env("KV_ENDPOINTS", &server.address)
-            .stdin(Stdio::null())
-            .process_group(0)
-            .spawn()
-            .expect("there is a shell");
-        // Some examples go on until they are stopped.
-        let (began, file) = (Instant::now(), folder.path().join(file));
-        while !fs::read_to_string(&file).is_ok_and(|text| text.contains(contents)) {
-            assert!(began.elapsed() < TIMEOUT, "{example}");
-            thread::sleep(Duration::from_millis(10));
+/// A running example. Its process group is terminated on drop.
+struct Example(Child);
+
+impl Example {
+    /// Starts the example with this number below a heading.
+    fn start(node: &Node, heading: &str, number: usize) -> Self {
+        let section = BOOK.split("\n## ").find(|it| it.starts_with(heading)).expect("a heading");
+        let block = section.split("```sh\n").nth(number + 1).expect("an example");
+        let folder = node.folder.path();
+        for (name, script) in PROGRAMS.iter().filter(|(name, _)| !folder.join(name).exists()) {
+            // Written by a child: a file that this process has open may be inherited by the child
+            // of another test, and cannot be executed until that one closes it.
+            let install = "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\" && chmod +x \"$0\"";
+            let mut shell = Command::new("sh");
+            let status = shell.args(["-c", install, name, script]).current_dir(folder).status();
+            assert!(status.expect("there is a shell").success());
         }
-        let group = Pid::from_child(&shell);
-        let _ = kill_process_group(group, Signal::TERM);
-        shell.wait().expect("it ends");
+        let shell = Command::new("sh")
+            .args(["-c", block.split_once("```").expect("it is closed").0])
+            .current_dir(folder)
+            .env("PATH", format!("{}:{}", folder.display(), env::var("PATH").expect("it is set")))
+            .env("kv", env!("CARGO_BIN_EXE_kv-cli"))
+            .envs([("KV_ENDPOINTS", node.server.address.as_str()), ("KV_TIMEOUT", "20s")])
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .process_group(0)
+            .spawn();
+        Self(shell.expect("there is a shell"))
     }
+
+    fn run(node: &Node, heading: &str) -> Option<i32> {
+        Self::start(node, heading, 0).0.wait().expect("it exits").code()
+    }
+}
+
+impl Drop for Example {
+    fn drop(&mut self) {
+        let _ = kill_process_group(Pid::from_child(&self.0), Signal::TERM);
+        let _ = self.0.wait();
+    }
+}
+
+fn write(node: &Node, file: &str, text: &str) {
+    fs::write(node.folder.path().join(file), text).expect("it can be written");
+}
+
+#[test]
+fn the_recipes_for_locks_run_their_commands() {
+    assert_eq!(BOOK.matches("```sh\n").count(), 8, "every example needs a test");
+    let node = Node::start();
+    for (heading, file, text) in
+        [("Leader", "leader", "I lead"), ("A cron", "report", ":"), ("Fencing", "written", "ok")]
+    {
+        assert_eq!(Example::run(&node, heading), Some(0));
+        assert!(node.file(file).contains(text), "{heading}");
+    }
+}
+
+#[test]
+fn a_configuration_file_survives_the_deletion_of_its_key() {
+    let node = Node::start();
+    let _watch = Example::start(&node, "Live configuration", 0);
+    wait_until("the file", || node.file("web.toml") == "workers = 4");
+    // The second name keeps whatever is written to the file in place.
+    let folder = node.folder.path();
+    fs::hard_link(folder.join("web.toml"), folder.join("link")).expect("a link");
+    node.expect(&[(&["delete", "config/web"], 0, "1\n")]);
+    wait_until("the deletion", || node.file("events").contains("delete"));
+    assert_eq!(node.file("web.toml"), "workers = 4");
+    node.expect(&[(&["put", "config/web", "workers = 8"], 0, "ok\n")]);
+    wait_until("the new file", || node.file("web.toml") == "workers = 8");
+    assert_eq!(node.file("link"), "workers = 4", "a reader could have seen half a file");
+}
+
+#[test]
+fn the_key_of_a_service_lasts_as_long_as_the_service() {
+    let node = Node::start();
+    let _consumer = Example::start(&node, "Service discovery", 1);
+    let mut service = Example::start(&node, "Service discovery", 0);
+    wait_until("the instance", || node.file("instances") == "services/web/10.0.0.7:80\n");
+    let lease = node.run(&["lease", "list"]).out;
+    node.expect(&[(&["lease", "revoke", lease.trim()], 0, "1\n")]);
+    wait_until("a new registration", || !node.run(&["list", "services/"]).out.is_empty());
+    wait_until("the instance again", || !node.file("instances").is_empty());
+    service.0.kill().and_then(|()| service.0.wait()).expect("it is killed");
+    wait_until("the end of the key", || node.run(&["list", "services/"]).out.is_empty());
+    wait_until("an empty list", || node.file("instances").is_empty());
+}
+
+#[test]
+fn the_loser_of_a_race_for_a_job_takes_the_next_one() {
+    let node = Node::start();
+    node.expect(&[(&["put", "queue/9", "taken"], 0, "ok\n")]);
+    write(&node, "fault", "case $1 in txn|delete) \"$kv\" delete queue/9 > /dev/null; esac");
+    assert_eq!(Example::run(&node, "A work queue"), Some(0));
+    assert_eq!(node.file("done"), "job: send the mail\n");
+}
+
+#[test]
+fn a_migration_runs_until_it_succeeds_and_not_again_after_a_timeout() {
+    let node = Node::start();
+    write(&node, "broken", "");
+    assert_eq!(Example::run(&node, "A migration"), Some(1));
+    fs::remove_file(node.folder.path().join("broken")).expect("it exists");
+    assert_eq!(Example::run(&node, "A migration"), Some(0));
+    assert_eq!(Example::run(&node, "A migration"), Some(0));
+    write(&node, "fault", "if [ $1 = get ]; then exit 4; fi");
+    assert_eq!(Example::run(&node, "A migration"), Some(4));
+    assert_eq!(node.file("log"), "migrated\nmigrated\n");
 }

@@ -64,6 +64,13 @@ pub(crate) enum Action {
     Lock(LockArgs),
     /// Campaign in the election NAME, or print its leader if VALUE is omitted
     Elect(ElectArgs),
+    /// Run CMD until the deadline of a lock passes
+    #[command(name = SUPERVISE, hide = true)]
+    Supervise {
+        /// The command and its arguments.
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
     /// Kill CMD when the process PARENT ends
     #[command(name = RUN_WITH_PARENT, hide = true)]
     RunWithParent {
@@ -261,7 +268,8 @@ pub(crate) struct WatchArgs {
     /// Start at revision N (inclusive)
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) since: Option<u64>,
-    /// Report the current values first, then the changes
+    /// Report the current values first, then the changes. If a compaction discards changes before
+    /// they are reported, catch up from the current values instead of failing
     #[arg(long, conflicts_with = "since")]
     pub(crate) current: bool,
     /// Also print the previous value
@@ -330,8 +338,9 @@ pub(crate) struct HoldArgs {
 }
 
 const HOLD_HELP: &str = "\
-If the lock is lost, CMD is killed. Otherwise kv-cli exits with the exit code of CMD. To keep a
-former holder from writing, guard each write with the fencing token in CMD's environment:
+If the lock is lost, CMD and every process it has started are killed. Otherwise kv-cli exits with
+the exit code of CMD. To keep a former holder from writing, guard each write with the fencing token
+in CMD's environment:
 
   kv-cli txn if created \"$KV_LOCK_KEY\" = \"$KV_LOCK_TOKEN\" then put result 42";
 
@@ -351,11 +360,15 @@ pub(crate) struct ElectArgs {
     pub(crate) name: OsString,
     /// The value to publish while this process is the leader, such as its address
     pub(crate) value: Option<OsString>,
+    /// Without VALUE: keep running, and print every new leader
+    #[arg(short, long, conflicts_with = "value")]
+    pub(crate) watch: bool,
     #[command(flatten)]
     pub(crate) hold: HoldArgs,
 }
 
-/// Name of the command with which this program runs others.
+/// Names of the hidden commands through which `lock` and `elect` run CMD.
+pub(crate) const SUPERVISE: &str = "supervise";
 pub(crate) const RUN_WITH_PARENT: &str = "run-with-parent";
 
 /// Arguments of `export`.

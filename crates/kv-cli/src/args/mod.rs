@@ -7,6 +7,8 @@ mod endpoints;
 pub(crate) mod hints;
 pub(crate) mod selection;
 
+use std::env;
+use std::process::Command;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -85,6 +87,38 @@ impl Args {
             (None, None) => Ok(vec![DEFAULT_ENDPOINT.into()]),
         };
         endpoints.map_err(Failure::Usage)
+    }
+
+    /// Returns the variables that point a `kv-cli` in a child process to the same cluster.
+    pub(crate) fn environment(&self) -> Result<Environment, Failure> {
+        let is_inherited = self.cluster.is_some() && self.cluster == env::var(CLUSTER).ok();
+        Ok(if is_inherited {
+            Environment::PortOffset(self.client_port_offset)
+        } else {
+            Environment::Endpoints(self.endpoints()?.join(","))
+        })
+    }
+}
+
+const CLUSTER: &str = "KV_CLUSTER";
+
+/// What a child process needs in its environment to reach the cluster.
+#[derive(Debug)]
+pub(crate) enum Environment {
+    /// It inherits the `KV_CLUSTER` that is in use, which scripts may read themselves.
+    PortOffset(u16),
+    Endpoints(String),
+}
+
+impl Environment {
+    pub(crate) fn apply(&self, child: &mut Command) {
+        // The two ways to name a cluster conflict, so only one may be left.
+        match self {
+            Self::PortOffset(offset) => {
+                child.env("KV_CLIENT_PORT_OFFSET", offset.to_string()).env_remove("KV_ENDPOINTS")
+            }
+            Self::Endpoints(list) => child.env("KV_ENDPOINTS", list).env_remove(CLUSTER),
+        };
     }
 }
 

@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use kv_client::Client;
 use kv_client::kv_proto::{LeaseCommand, LeaseId, LeaseQuery, LeaseReply};
+use kv_client::{Client, Kv, Options};
 use log::warn;
 use serde::Serialize;
 
@@ -12,6 +12,7 @@ use crate::args::commands::LeaseAction;
 use crate::escape;
 use crate::failure::Failure;
 use crate::interrupt;
+use crate::outage::Contact;
 use crate::output::pairs::json_text;
 use crate::output::{self, Format, written};
 
@@ -40,7 +41,7 @@ pub(crate) fn run(
                 LeaseReply::Exists { id } => {
                     Err(Failure::Comparison(format!("lease {} already exists", text(id))))
                 }
-                reply => Err(unexpected(&reply)),
+                _ => Err(unexpected()),
             }
         }
         LeaseAction::Revoke { id } => {
@@ -49,7 +50,7 @@ pub(crate) fn run(
                 LeaseReply::Revoked { deleted } => {
                     print(out, format, &deleted.to_string(), &Revoked { deleted })
                 }
-                reply => Err(unexpected(&reply)),
+                _ => Err(unexpected()),
             }
         }
         LeaseAction::KeepAlive { id, once } => keep_alive(id, once, client, format, out),
@@ -58,20 +59,26 @@ pub(crate) fn run(
     }
 }
 
-/// Renews a lease until it ends or a signal comes.
+/// Renews a lease until it expires or a signal arrives.
 fn keep_alive(
     id: LeaseId,
     once: bool,
-    client: &mut Client,
+    client: &Client,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    loop {
+    let mut kv = Kv::with_options(client.endpoints().all(), *client.options())?;
+    let mut contact = Contact::new();
+    let timeout = client.options().timeout;
+    while !interrupt::is_pending() {
         let sent = Instant::now();
-        let answer = client.change_leases(&LeaseCommand::Renew { ids: vec![id] })?;
-        let ttl_millis = match answer.reply {
-            LeaseReply::Renewed { ttl_millis } => ttl_millis.first().copied().unwrap_or_default(),
-            reply => return Err(unexpected(&reply)),
+        let renewed = kv.change_leases(&LeaseCommand::Renew { ids: vec![id] });
+        // A lease does not age while the cluster is down, so it can outlast any outage.
+        let answer = if once { Some(renewed?) } else { contact.check(renewed)? };
+        let ttl_millis = match answer.map(|answer| answer.reply) {
+            None => continue,
+            Some(LeaseReply::Renewed { ttl_millis }) => ttl_millis.first().copied().unwrap_or(0),
+            Some(_) => return Err(unexpected()),
         };
         if ttl_millis == 0 {
             return Err(Failure::NotFound);
@@ -80,13 +87,16 @@ fn keep_alive(
         let lease = JsonLease { lease: text(id), ttl_ms: ttl_millis };
         print(out, format, &format!("{}\t{ttl:?}", lease.lease), &lease)?;
         written(out.flush())?;
-        while sent.elapsed() < ttl / RENEWALS_PER_LIFE {
-            if once || interrupt::is_pending() {
-                return Ok(());
-            }
+        if once {
+            break;
+        }
+        // A node that hangs must leave time to try another one.
+        kv = kv.and_options(Options { timeout: timeout.min(ttl / RENEWALS_PER_LIFE) });
+        while sent.elapsed() < ttl / RENEWALS_PER_LIFE && !interrupt::is_pending() {
             std::thread::sleep(LONGEST_WAIT.min(ttl / RENEWALS_PER_LIFE));
         }
     }
+    Ok(())
 }
 
 fn time_to_live(
@@ -133,7 +143,7 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
         let LeaseReply::Leases { ids, more } =
             client.query_leases(LeaseQuery::List { after })?.reply
         else {
-            return Err(Failure::Usage("unexpected response from the server".into()));
+            return Err(unexpected());
         };
         let is_over = !more || ids.is_empty();
         all.extend(ids);
@@ -167,8 +177,8 @@ fn print(
     })
 }
 
-fn unexpected(reply: &LeaseReply) -> Failure {
-    Failure::Usage(format!("unexpected response from the server: {reply:?}"))
+fn unexpected() -> Failure {
+    Failure::Usage("unexpected response from the server".into())
 }
 
 #[derive(Serialize)]

@@ -1,5 +1,7 @@
 //! Leases, locks and elections.
 
-pub(crate) mod child;
+mod child;
+mod descendants;
 pub(crate) mod lease;
 pub(crate) mod lock;
+pub(crate) mod supervisor;

@@ -1,19 +1,22 @@
 //! `watch`: prints changes as they happen, or runs a program for each.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use kv_client::Kv;
-use kv_client::kv_proto::{Event, EventKind, Revision, Watch};
+use kv_client::kv_proto::{Event, EventKind, KeyValue, Range, Revision, RpcError, Watch};
+use kv_client::{Kv, Watcher};
 use log::warn;
 
+use crate::args::Environment;
 use crate::args::commands::WatchArgs;
 use crate::escape;
 use crate::failure::Failure;
 use crate::interrupt;
+use crate::outage::Contact;
 use crate::output::events;
 use crate::output::{self, Format, written};
 
@@ -24,38 +27,116 @@ const LONGEST_WAIT: Duration = Duration::from_millis(200);
 pub(crate) fn run(
     args: &WatchArgs,
     kv: &Kv,
+    environment: &Environment,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let mut range = args.selection.range(args.key.as_bytes())?;
+    let range = args.selection.range(args.key.as_bytes())?;
     let mut watch = Watch::new(range.key.clone(), range.range_end.clone());
     watch.options.prev = args.prev;
     watch.options.from = args.since.map(Revision::new);
-    let handle = |out: &mut _, event: &Event| match &*args.exec {
-        [] => print(out, format, event),
-        command => execute(command, event),
-    };
-    if args.current {
-        let revision = kv.revision()?;
-        range.options.revision = Some(revision);
-        watch.options.from = Some(revision.next());
-        for pair in kv.pairs(range) {
-            handle(out, &Event::new(EventKind::Put, pair?, None))?;
+    let mut reporter = Reporter { args, environment, format, out, reported: BTreeMap::new() };
+    let mut contact = Contact::new();
+    if !args.current {
+        return follow(kv.watch(watch)?, kv, &mut reporter, &mut contact);
+    }
+    // Wrong endpoints are an error. Only an outage after the start is waited out.
+    kv.revision()?;
+    while !interrupt::is_pending() {
+        let followed = reporter.catch_up(kv, range.clone()).and_then(|revision| {
+            let watcher = kv.watch(watch.clone().from_revision(revision.next()))?;
+            contact.check(Ok(()))?;
+            follow(watcher, kv, &mut reporter, &mut contact)
+        });
+        match followed {
+            Err(Failure::Client(error))
+                if matches!(error.rpc_error(), Some(RpcError::Compacted { .. })) =>
+            {
+                warn!("a compaction discarded unreported changes: catching up from current values");
+            }
+            Err(Failure::Client(error)) => drop(contact.check::<()>(Err(error))?),
+            other => return other,
         }
     }
-    let mut watcher = kv.watch(watch)?;
+    Ok(())
+}
+
+/// Reports changes until a signal arrives.
+fn follow(
+    mut watcher: Watcher,
+    kv: &Kv,
+    reporter: &mut Reporter<'_, impl Write>,
+    contact: &mut Contact,
+) -> Result<(), Failure> {
     while !interrupt::is_pending() {
         let mut event = watcher.next_within(Duration::ZERO)?;
         if event.is_none() {
             // Everything that has arrived is printed.
-            written(out.flush())?;
+            written(reporter.out.flush())?;
             event = watcher.next_within(LONGEST_WAIT)?;
         }
-        if let Some(event) = event {
-            handle(out, &event)?;
+        match event {
+            Some(event) => {
+                contact.check(Ok(()))?;
+                reporter.report(&event)?;
+            }
+            None => contact.probe(kv)?,
         }
     }
     Ok(())
+}
+
+/// Passes changes on to the user.
+struct Reporter<'a, W> {
+    args: &'a WatchArgs,
+    environment: &'a Environment,
+    format: Format,
+    out: W,
+    /// With `--current`: the keys that the user believes to exist, and their latest revisions.
+    reported: BTreeMap<Vec<u8>, Revision>,
+}
+
+impl<W: Write> Reporter<'_, W> {
+    fn report(&mut self, event: &Event) -> Result<(), Failure> {
+        if self.args.current {
+            match event.kind {
+                EventKind::Put => {
+                    self.reported.insert(event.kv.key.to_vec(), event.kv.mod_revision)
+                }
+                EventKind::Delete => self.reported.remove(&*event.kv.key),
+            };
+        }
+        match &*self.args.exec {
+            [] => print(&mut self.out, self.format, event),
+            command => execute(command, self.environment, event),
+        }
+    }
+
+    /// Reports how the keys differ from what was reported so far. Returns the revision it has read.
+    fn catch_up(&mut self, kv: &Kv, mut range: Range) -> Result<Revision, Failure> {
+        let revision = kv.revision()?;
+        range.options.revision = Some(revision);
+        let mut deleted = self.reported.clone();
+        for pair in kv.pairs(range) {
+            let pair = pair?;
+            if deleted.remove(&*pair.key) != Some(pair.mod_revision) {
+                self.report(&Event::new(EventKind::Put, pair, None))?;
+            }
+        }
+        for key in deleted.into_keys() {
+            // The revision of the deletion itself was compacted.
+            let pair = KeyValue {
+                key: key.into(),
+                value: [].into(),
+                create_revision: Revision::ZERO,
+                mod_revision: revision,
+                version: 0,
+                lease: None,
+            };
+            self.report(&Event::new(EventKind::Delete, pair, None))?;
+        }
+        Ok(revision)
+    }
 }
 
 fn print(out: &mut impl Write, format: Format, event: &Event) -> Result<(), Failure> {
@@ -66,9 +147,11 @@ fn print(out: &mut impl Write, format: Format, event: &Event) -> Result<(), Fail
 }
 
 /// Runs a program for a change, and waits for its end.
-fn execute(command: &[OsString], event: &Event) -> Result<(), Failure> {
+fn execute(command: &[OsString], environment: &Environment, event: &Event) -> Result<(), Failure> {
     let (program, arguments) = (&command[0], &command[1..]);
-    let mut child = Command::new(program)
+    let mut child = Command::new(program);
+    environment.apply(&mut child);
+    let mut child = child
         .args(arguments)
         .env("KV_EVENT", events::name(event.kind))
         .env("KV_KEY", variable(&event.kv.key))

@@ -16,6 +16,7 @@ use rustyline::history::DefaultHistory;
 use rustyline::{Context, Editor, Helper, Highlighter, Hinter, Validator};
 
 use crate::args::commands;
+use crate::escape;
 use crate::failure::Failure;
 use crate::input::words;
 use crate::interrupt;
@@ -202,9 +203,10 @@ fn keys(kv: &Kv, begin: &str) -> Vec<String> {
             }
             None => (&*pair.key, [&pair.key, &b"\0"[..]].concat(), " "),
         };
-        // Others would need quotes.
+        // Others would need quotes, and a terminal would obey control characters.
         if words::split(candidate).is_ok_and(|words| words == [candidate])
             && let Ok(text) = str::from_utf8(candidate)
+            && !text.contains(escape::is_control)
         {
             candidates.push(format!("{text}{end}"));
         }

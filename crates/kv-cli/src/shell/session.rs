@@ -7,11 +7,11 @@ use std::os::unix::ffi::OsStrExt;
 use kv_client::kv_proto::{Compact, Consistency, Revision};
 use kv_client::{BackupOptions, Client, Kv, Options};
 
-use crate::args::Args;
 use crate::args::commands::{Action, CompactArgs, Overrides, SnapshotAction};
+use crate::args::{Args, Environment};
 use crate::bench;
 use crate::cluster::{doctor, leader, members, refresh, settings, status, trace};
-use crate::coordination::{child, lease, lock};
+use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::keys::{diff, history, read, txn, watch, write};
@@ -22,6 +22,7 @@ use crate::transfer::{export, snapshot};
 pub(crate) struct Session {
     client: Client,
     format: Format,
+    environment: Environment,
     /// The last output has no newline at its end.
     is_in_line: bool,
 }
@@ -31,7 +32,12 @@ impl Session {
     pub(crate) fn new(args: &Args) -> Result<Self, Failure> {
         let options = Options { timeout: args.timeout };
         let client = Client::new(args.endpoints()?, options)?;
-        Ok(Self { client, format: args.output, is_in_line: false })
+        Ok(Self {
+            client,
+            format: args.output,
+            environment: args.environment()?,
+            is_in_line: false,
+        })
     }
 
     /// Starts a new line on the terminal if the last output did not end with one, because the
@@ -91,12 +97,19 @@ impl Session {
             Action::Diff(args) => diff::diff(&args, &self.kv()?, format, &mut out),
             Action::Export(args) => export::export(&args, &self.kv()?, &mut out),
             Action::Import(args) => export::import(&args, client, format, input, &mut out),
-            Action::Watch(args) => watch::run(&args, &self.kv()?, format, &mut out),
+            Action::Watch(args) => {
+                watch::run(&args, &self.kv()?, &self.environment, format, &mut out)
+            }
             Action::Lease { action } => lease::run(&action, client, format, &mut out),
-            Action::Lock(args) => lock::lock(&args, &self.kv()?, format, &mut out),
-            Action::Elect(args) => lock::elect(&args, &self.kv()?, format, &mut out),
+            Action::Lock(args) => {
+                lock::lock(&args, &self.kv()?, &self.environment, format, &mut out)
+            }
+            Action::Elect(args) => {
+                lock::elect(&args, &self.kv()?, &self.environment, format, &mut out)
+            }
+            Action::Supervise { command } => supervisor::run(&command),
             Action::RunWithParent { parent, command } => {
-                Err(child::run_with_parent(parent, &command))
+                Err(supervisor::run_with_parent(parent, &command))
             }
             Action::Doctor => doctor::run(client, format, &mut out),
             Action::Status { watch: false } => status::run(&mut self.client, self.format, &mut out),

@@ -1,0 +1,124 @@
+//! Finds and signals every process that a command has started.
+//!
+//! A process group is not enough: on a terminal the command shares its group with the caller, and
+//! `timeout`, `setsid` and interactive shells leave the group they were started in. On Linux a
+//! *subreaper* adopts all orphans, so they remain its descendants in `/proc`. Other systems have
+//! neither, and no descendants are found there.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, getpid, kill_process};
+
+/// A process in uninterruptible sleep outlives SIGKILL, but runs no more code of its own.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The descendants of this process, except for some subtrees.
+#[derive(Debug, Default)]
+pub(super) struct Descendants {
+    excluded: Vec<Pid>,
+}
+
+impl Descendants {
+    /// Makes this process a subreaper until the value is dropped. Descendants that already exist
+    /// are excluded.
+    pub(super) fn adopt_new() -> Self {
+        set_subreaper(Some(getpid()));
+        Self { excluded: running(&[]) }
+    }
+
+    pub(super) fn exclude(&mut self, pid: Pid) {
+        self.excluded.push(pid);
+    }
+
+    pub(super) fn running(&self) -> Vec<Pid> {
+        running(&self.excluded)
+    }
+
+    /// Sends a signal to all of them. Returns whether any process received it.
+    pub(super) fn signal(&self, signal: Signal) -> bool {
+        self.running().into_iter().filter(|pid| kill_process(*pid, signal).is_ok()).count() > 0
+    }
+
+    /// Kills all of them, in rounds, because a process may fork between the scan and the signal.
+    pub(super) fn kill(&self) {
+        let began = Instant::now();
+        while self.signal(Signal::KILL) && began.elapsed() < KILL_TIMEOUT {
+            thread::sleep(Duration::from_millis(2));
+        }
+    }
+}
+
+impl Drop for Descendants {
+    fn drop(&mut self) {
+        set_subreaper(None);
+    }
+}
+
+fn set_subreaper(#[allow(unused_variables, reason = "Linux only")] pid: Option<Pid>) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::set_child_subreaper(pid) {
+        log::debug!("orphaned processes may outlive the lock: {error}");
+    }
+}
+
+/// Returns the descendants that have not exited, parents before their children.
+fn running(excluded: &[Pid]) -> Vec<Pid> {
+    // The `/proc` of another PID namespace has other processes under the same numbers.
+    let own = fs::read_link("/proc/self").ok().and_then(|it| it.to_str()?.parse().ok());
+    if own != Some(std::process::id()) {
+        return Vec::new();
+    }
+    let mut children = BTreeMap::<i32, Vec<(Pid, bool)>>::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let pid = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
+        if let Some(pid) = pid.filter(|pid| !excluded.contains(pid))
+            && let Ok(stat) = fs::read(entry.path().join("stat"))
+            && let Some((parent, is_running)) = parse_stat(&String::from_utf8_lossy(&stat))
+        {
+            children.entry(parent).or_default().push((pid, is_running));
+        }
+    }
+    let (mut found, mut parents) = (Vec::new(), vec![getpid()]);
+    while let Some(parent) = parents.pop() {
+        for (pid, is_running) in children.remove(&parent.as_raw_pid()).unwrap_or_default() {
+            parents.push(pid);
+            found.extend(is_running.then_some(pid));
+        }
+    }
+    found
+}
+
+/// Returns a process's parent and whether it is running, from its `stat` file (see proc(5)).
+fn parse_stat(stat: &str) -> Option<(i32, bool)> {
+    // The name comes first, in parentheses, and may itself contain spaces and parentheses.
+    let fields: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    let (state, parent, threads) = (fields.first()?, fields.get(1)?, fields.get(17)?);
+    // A process whose main thread has exited is shown as a zombie while other threads still run.
+    Some((parent.parse().ok()?, *state != "Z" || *threads != "1"))
+}
+
+/// Returns the exit code as a shell reports it: 128 plus the number of a fatal signal.
+pub(super) fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_cannot_hide_behind_its_name_or_its_main_thread() {
+        let stat = |state, threads| {
+            parse_stat(&format!("9 (a) Z 1 (b) {state} 7 {}{threads} 0", "0 ".repeat(15)))
+        };
+        assert_eq!(stat("S", 1), Some((7, true)));
+        assert_eq!(stat("Z", 1), Some((7, false)));
+        assert_eq!(stat("Z", 2), Some((7, true)));
+    }
+}
