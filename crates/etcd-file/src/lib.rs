@@ -21,6 +21,7 @@ mod tree;
 mod writer;
 
 pub use checksum::{CHECKSUM_BYTES, checksum};
+pub use page::is_database;
 pub use reader::{ReadError, Reader};
 pub use record::{Lease, Put, Version};
-pub use writer::{Totals, Writer};
+pub use writer::{STORAGE_VERSION, Totals, Writer};

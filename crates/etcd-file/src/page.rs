@@ -79,6 +79,12 @@ impl Meta {
     }
 }
 
+/// Returns whether a file that starts with these bytes is an etcd database or snapshot, intact or
+/// not. The first 32 bytes are enough.
+pub fn is_database(start: &[u8]) -> bool {
+    number_32(start, HEADER_BYTES) == Some(MAGIC)
+}
+
 /// Returns the header of a page.
 pub(crate) fn header(id: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
     let mut page = Vec::with_capacity(PAGE_BYTES);
@@ -137,6 +143,12 @@ impl PageBuilder {
         self.elements.push(bytes);
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
+    }
+
+    /// Removes the last element of a branch page. Returns its key and its child page.
+    pub(crate) fn pop_child(&mut self) -> Option<(Vec<u8>, u64)> {
+        let (element, place) = (self.elements.pop()?, self.places.pop()?);
+        Some((self.data.split_off(place), number_64(&element, 8)?))
     }
 
     pub(crate) fn size_bytes(&self) -> usize {

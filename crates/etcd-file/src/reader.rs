@@ -62,8 +62,7 @@ type TakeElement<'a, E> = dyn FnMut(u32, &[u8], &[u8]) -> Result<(), E> + 'a;
 pub struct Reader<R> {
     from: R,
     meta: Meta,
-    /// The number of pages that the file really has.
-    pages: u64,
+    has_checksum: bool,
 }
 
 /// A bucket, as its name's value describes it.
@@ -83,7 +82,8 @@ impl<R: Read + Seek> Reader<R> {
     pub fn open(mut from: R) -> Result<Self, ReadError> {
         let length_bytes = from.seek(SeekFrom::End(0))?;
         let checksum_bytes = CHECKSUM_BYTES as u64;
-        let database_bytes = if length_bytes % 512 == checksum_bytes {
+        let has_checksum = length_bytes % 512 == checksum_bytes;
+        let database_bytes = if has_checksum {
             from.seek(SeekFrom::Start(0))?;
             let database_bytes = length_bytes - checksum_bytes;
             let found = checksum((&mut from).take(database_bytes))?;
@@ -97,8 +97,18 @@ impl<R: Read + Seek> Reader<R> {
             length_bytes
         };
         let meta = Self::find_meta(&mut from)?;
-        let pages = meta.pages.min(database_bytes / u64::from(meta.page_bytes));
-        Ok(Self { from, meta, pages })
+        // Only its length shows that a file has a checksum. A snapshot that lost or gained a few
+        // bytes must not pass for a member's database, which has none.
+        let page_bytes = u64::from(meta.page_bytes);
+        if database_bytes % page_bytes != 0 || database_bytes / page_bytes < meta.pages {
+            return Err(ReadError::Damaged("it is truncated or has extra bytes at its end"));
+        }
+        Ok(Self { from, meta, has_checksum })
+    }
+
+    /// Returns whether a checksum has verified the file. A member's database file has none.
+    pub fn has_checksum(&self) -> bool {
+        self.has_checksum
     }
 
     /// Returns the later copy of the metadata. Its second copy is on the second page, whose place
@@ -170,6 +180,23 @@ impl<R: Read + Seek> Reader<R> {
         Ok(leases)
     }
 
+    /// Returns the number of users and the number of roles.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read, or is damaged.
+    pub fn users_and_roles(&mut self) -> Result<(usize, usize), ReadError> {
+        let mut count = |bucket: &[u8]| {
+            let mut count = 0;
+            let counted = self.for_each::<ReadError>(bucket, &mut |_, _| {
+                count += 1;
+                Ok(())
+            });
+            counted.map(|()| count)
+        };
+        Ok((count(b"authUsers")?, count(b"authRoles")?))
+    }
+
     /// Calls `take` with the keys and values of a bucket, in order.
     fn for_each<E: From<ReadError>>(
         &mut self,
@@ -210,7 +237,7 @@ impl<R: Read + Seek> Reader<R> {
         let mut waiting = vec![(root, 0)];
         // In a whole file, no page is reached twice. A damaged one must not keep the reader busy
         // for ever.
-        let mut left = self.pages;
+        let mut left = self.meta.pages;
         while let Some((id, level)) = waiting.pop() {
             left = left.checked_sub(1).ok_or(ReadError::Damaged("its pages form a cycle"))?;
             let page = self.page(id)?;
@@ -231,7 +258,7 @@ impl<R: Read + Seek> Reader<R> {
     /// Reads a page with everything that belongs to it.
     fn page(&mut self, id: u64) -> Result<Vec<u8>, ReadError> {
         const OUTSIDE: ReadError = ReadError::Damaged("a page lies outside the file");
-        if id >= self.pages {
+        if id >= self.meta.pages {
             return Err(OUTSIDE);
         }
         let page_bytes = u64::from(self.meta.page_bytes);
@@ -242,7 +269,7 @@ impl<R: Read + Seek> Reader<R> {
         if number_64(&page, 0) != Some(id) {
             return Err(ReadError::Damaged("a page has the wrong page number"));
         }
-        if more_pages >= self.pages - id {
+        if more_pages >= self.meta.pages - id {
             return Err(OUTSIDE);
         }
         (&mut self.from).take(more_pages * page_bytes).read_to_end(&mut page)?;
@@ -257,7 +284,7 @@ fn visit<E: From<ReadError>>(
 ) -> Result<(), E> {
     let (Some(kind @ (BRANCH | LEAF)), Some(count)) = (number_16(page, 8), number_16(page, 10))
     else {
-        return Err(ReadError::Damaged("a page has no data").into());
+        return Err(ReadError::Damaged("a page has an unexpected type").into());
     };
     for at in 0..usize::from(count) {
         let element = element(page, kind, at);

@@ -10,7 +10,7 @@ pub struct Version<'a> {
     pub revision: u64,
     /// The index of the change within that revision.
     pub sub: u64,
-    /// The key.
+    /// The key. It is empty in a deletion that only marks the revision of the store.
     pub key: &'a [u8],
     /// `None` for a deletion.
     pub put: Option<Put<'a>>,
@@ -100,7 +100,10 @@ impl<'a> Version<'a> {
             (6, Field::Number(number)) => put.lease = number,
             _ => {}
         })?;
-        Some(Self { revision, sub, key, put: (!is_deletion).then_some(put) })
+        // `etcdutl snapshot restore --bump-revision` leaves an empty record at the new revision,
+        // and compactions keep it as if it were a key.
+        let is_put = !is_deletion && !value.is_empty();
+        Some(Self { revision, sub, key, put: is_put.then_some(put) })
     }
 }
 

@@ -1,4 +1,7 @@
 //! Builds the tree of a bucket from sorted elements, and writes each page once.
+//!
+//! bbolt requires at least two children in every branch page. It reads a tree that breaks this
+//! rule, but panics when a deletion makes it look for the sibling of an only child.
 
 use std::io::{self, Write};
 
@@ -54,7 +57,13 @@ impl Tree {
             self.levels.push(PageBuilder::default());
         }
         if !self.levels[level].takes(size_bytes) {
+            // The new element may be the last one, so a child of the full branch page moves over to
+            // keep it company. Branch keys are short, which leaves the full page with many.
+            let moved = if level > 0 { self.levels[level].pop_child() } else { None };
             self.write_page(level, pages)?;
+            if let Some((key, page)) = moved {
+                self.levels[level].push(Element::Branch { key: &key, page });
+            }
         }
         self.levels[level].push(element);
         Ok(())
@@ -107,4 +116,27 @@ fn bucket(root: u64) -> Vec<u8> {
     let mut value = root.to_le_bytes().to_vec();
     value.resize(HEADER_BYTES, 0);
     value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::page::{BRANCH, number_16};
+
+    /// Long keys make pages hold four elements, so a small tree has as many levels as a huge file.
+    #[test]
+    fn every_branch_page_on_every_level_has_two_children() {
+        for count in 1..300_u32 {
+            let (mut tree, mut pages) = (Tree::default(), Pages { out: Vec::new(), next: 0 });
+            for number in 0..count {
+                let key = number.to_be_bytes().repeat(225);
+                tree.push(0, &key, &[], &mut pages).expect("memory");
+            }
+            tree.finish_root(&mut pages).expect("memory");
+            for page in pages.out.chunks(PAGE_BYTES) {
+                let minimum = if number_16(page, 8) == Some(BRANCH) { 2 } else { 1 };
+                assert!(number_16(page, 10) >= Some(minimum), "{count} keys");
+            }
+        }
+    }
 }

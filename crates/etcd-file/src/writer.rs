@@ -11,10 +11,15 @@ use crate::tree::{Pages, Tree};
 const FIRST_PAGES: u64 = 3;
 const FREE_PAGES_AT: u64 = 2;
 
+/// The schema version that the file declares. etcd 3.6 introduced the field and rejects versions
+/// above its own, later releases upgrade the file, and earlier ones ignore the field.
+pub const STORAGE_VERSION: &str = "3.6.0";
+
 /// What the file says of the store as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Totals {
-    /// The oldest revision that can be read; 0 or 1 if nothing was compacted.
+    /// The oldest revision that can be read; 0 or 1 if nothing was compacted. The store's revision
+    /// is this one, or that of the last version if it is later.
     pub compacted: u64,
     /// The index of the last entry of the log that the store has applied.
     pub applied_index: u64,
@@ -27,6 +32,7 @@ pub struct Totals {
 pub struct Writer<W> {
     pages: Pages<W>,
     versions: Tree,
+    last_revision: u64,
 }
 
 impl<W: Write + Seek> Writer<W> {
@@ -41,7 +47,7 @@ impl<W: Write + Seek> Writer<W> {
             // The metadata is known at the end.
             pages.write(vec![0; PAGE_BYTES])?;
         }
-        Ok(Self { pages, versions: Tree::default() })
+        Ok(Self { pages, versions: Tree::default(), last_revision: 1 })
     }
 
     /// Adds a version of a key. They must come in the order of their revisions. After a compaction,
@@ -52,6 +58,7 @@ impl<W: Write + Seek> Writer<W> {
     /// If the file cannot be written.
     pub fn add(&mut self, version: &Version<'_>) -> io::Result<()> {
         let (key, value) = version.encode();
+        self.last_revision = version.revision;
         self.versions.push(0, &key, &value, &mut self.pages)
     }
 
@@ -62,11 +69,16 @@ impl<W: Write + Seek> Writer<W> {
     ///
     /// If the file cannot be written.
     pub fn finish(
-        self,
+        mut self,
         totals: &Totals,
         leases: impl IntoIterator<Item = Lease>,
     ) -> io::Result<(W, u64)> {
-        let Self { mut pages, versions } = self;
+        // etcdutl takes the revision from the last version, for `snapshot status` and as the base
+        // of `--bump-revision`. A deletion of the empty key carries it, which no client can see.
+        if self.last_revision < totals.compacted {
+            self.add(&Version { revision: totals.compacted, sub: 0, key: &[], put: None })?;
+        }
+        let Self { mut pages, versions, .. } = self;
         let versions = versions.finish(&mut pages)?;
         let mut tree = Tree::default();
         for lease in leases {
@@ -119,6 +131,7 @@ fn meta_bucket(totals: &Totals, pages: &mut Pages<impl Write>) -> io::Result<Vec
         tree.push(0, b"finishedCompactRev", &compacted_at, pages)?;
         tree.push(0, b"scheduledCompactRev", &compacted_at, pages)?;
     }
+    tree.push(0, b"storageVersion", STORAGE_VERSION.as_bytes(), pages)?;
     tree.push(0, b"term", &term.max(1).to_be_bytes(), pages)?;
     tree.finish(pages)
 }

@@ -10,16 +10,16 @@ use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use etcd_file::{Lease, Put, Totals, Version, Writer, checksum};
+use etcd_file::{Lease, Put, STORAGE_VERSION, Totals, Version, Writer, checksum};
 use kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision};
 use log::warn;
 use tokio::sync::mpsc::{Receiver, channel};
 
+use super::Etcd;
 use super::messages::{ResponseHeader, SnapshotResponse};
 use super::ranges::Pages;
 use super::status::{Code, Result, Status};
 use super::stream::Answers;
-use super::{Etcd, VERSION};
 use crate::node::Node;
 
 /// The size of the pieces that a client gets.
@@ -183,7 +183,7 @@ fn send(mut file: File, header: &ResponseHeader, answers: &Answers) -> Result<()
             header: Some(header.clone()),
             remaining_bytes,
             blob: blob.into(),
-            version: VERSION.to_owned(),
+            version: STORAGE_VERSION.to_owned(),
         })?;
     }
     Ok(())
