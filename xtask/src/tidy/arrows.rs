@@ -43,6 +43,7 @@ const ARROWS: [(&str, &[&str]); 23] = [
             "kv-store",
             "kv-client",
             "kv-gateway",
+            "etcd-file",
         ],
     ),
     // `kv-store` verifies the snapshots that are saved.

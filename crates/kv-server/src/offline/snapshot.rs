@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{BufReader, ErrorKind, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::path::Path;
 
 use kv_store::snapshot::{SnapshotError, Summary, Verifier, read_piece};
@@ -44,6 +44,8 @@ pub(crate) fn for_each_piece(
 ) -> Result<u64, OfflineError> {
     let opened = File::open(file).map_err(|error| OfflineError::io("read", file, error))?;
     let mut from = BufReader::new(opened);
+    // A read error is reported below.
+    reject_other_formats(file, from.fill_buf().unwrap_or_default())?;
     let mut offset_bytes = 0;
     loop {
         let read = read_piece(&mut from).map_err(SnapshotError::Source);
@@ -53,6 +55,22 @@ pub(crate) fn for_each_piece(
         take(&piece).map_err(|source| at(file, offset_bytes, source))?;
         offset_bytes += piece.len() as u64;
     }
+}
+
+/// A good file in another format must not be called damaged: its owner might throw it away.
+fn reject_other_formats(file: &Path, start: &[u8]) -> Result<(), OfflineError> {
+    let (what, command) = if etcd_file::is_database(start) {
+        ("an etcd snapshot", "kv-cli import --from-snapshot")
+    } else if start.starts_with(br#"{"key":"#) {
+        ("a file from 'kv-cli export'", "kv-cli import")
+    } else {
+        return Ok(());
+    };
+    let file = file.display();
+    Err(OfflineError::Refused(format!(
+        "{file} is {what}, not a backup from 'kv-cli snapshot save'; start a new cluster and load \
+         it with: {command} {file}"
+    )))
 }
 
 pub(crate) fn at(file: &Path, offset_bytes: u64, source: SnapshotError) -> OfflineError {

@@ -26,7 +26,7 @@ use raft_node::{Arrival, Rejoin, Superseded};
 use raft_storage::{FileDisk, LogIdentity, META_FILE};
 
 use super::contact::View;
-use super::{join, rejoin};
+use super::{etcd_directory, join, rejoin};
 use crate::cluster::own_address::{is_anywhere, local_ip};
 use crate::config::{JOINED_FILE, Members, NodeOptions, STATE_FILE, Settings};
 use crate::output::console;
@@ -43,6 +43,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub fn arrive(mut options: NodeOptions) -> Result<NodeOptions, ArrivalError> {
     options.arrived.restarts_itself = true;
     let dir = options.member.data_dir.clone();
+    etcd_directory::reject(&dir)?;
     let superseded = Superseded::find(&dir)?;
     if let Some(superseded) = &superseded
         && !superseded.discard_unless_written(&dir.join(STATE_FILE), is_of_client)?

@@ -9,6 +9,7 @@
 mod arrival;
 mod contact;
 pub(crate) mod descriptors;
+mod etcd_directory;
 mod join;
 mod peers;
 mod recovery;

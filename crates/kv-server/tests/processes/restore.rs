@@ -298,6 +298,48 @@ fn a_damaged_snapshot_is_refused_with_the_position_and_creates_no_files() {
     }
 }
 
+const ETCD_SNAPSHOT: &[u8] = include_bytes!("../../../etcd-file/tests/data/etcd-3.4.23.db");
+
+#[test]
+fn a_file_in_another_format_is_rejected_with_the_command_that_loads_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, dir) = (folder.path().join("file"), folder.path().join("data"));
+    let export = br#"{"key":"a","value":"1"}"#;
+    for (contents, command) in [(ETCD_SNAPSHOT, "import --from-snapshot /"), (export, "import /")] {
+        fs::write(&file, contents).unwrap();
+        let restored =
+            run(server().args(["restore", "--snapshot"]).arg(&file).arg("--data-dir").arg(&dir));
+        for (code, _, err) in [restored, run(server().args(["snapshot", "verify"]).arg(&file))] {
+            assert!(code == Some(1) && err.contains(command) && !err.contains("damaged"), "{err}");
+        }
+        assert!(!dir.exists());
+    }
+}
+
+#[test]
+fn a_node_does_not_start_on_the_data_directory_of_etcd() {
+    let mut cluster = Cluster::start(1);
+    cluster.client().put(b"a", b"1").unwrap();
+    let dir = cluster.folder().join("etcd");
+    fs::create_dir_all(dir.join("member/snap")).unwrap();
+    fs::write(dir.join("member/snap/db"), ETCD_SNAPSHOT).unwrap();
+    let member = cluster.client_address(1);
+    for (dir, flags) in
+        [(&dir, &[][..]), (&dir, &["--join", &member]), (&dir.join("member"), &["--rejoin"])]
+    {
+        // The port is in use, so a node that does try to start fails instead of running forever.
+        let (code, _, err) =
+            run(server().args(["--bind", &member]).args(flags).arg("--data-dir").arg(dir));
+        assert!(code == Some(1) && err.contains("member/snap/db"), "{err}");
+        assert_eq!(fs::read_dir(dir).unwrap().count(), 1, "nothing was created");
+    }
+    // A node that already has its data next to etcd's keeps it.
+    cluster.kill(1);
+    fs::rename(dir.join("member"), cluster.data(1).join("member")).unwrap();
+    cluster.restart(1);
+    assert!(cluster.client().get(b"a").unwrap().reply.is_some());
+}
+
 #[test]
 fn a_directory_that_is_not_empty_is_never_restored_into() {
     let (old, file) = one_with_backup();
