@@ -152,7 +152,7 @@ func TestAStoreMovesToEtcdAndBack(t *testing.T) {
 	must(etcd.Put(ctx, "late", "", clientv3.WithLease(must(etcd.Grant(ctx, 800)).ID)))
 	must(etcd.Delete(ctx, "leased2", clientv3.WithPrefix()))
 	must(etcd.Revoke(ctx, unused))
-	enter.Close()
+	must(enter.Write([]byte("\n")))
 	require.NoError(t, follow.Wait(), &output)
 	require.Contains(t, output.String(), "both stores have the same content")
 	require.Equal(t, etcd.content(t), second.content(t))

@@ -40,6 +40,15 @@ pub(crate) fn for_shell(word: &[u8]) -> String {
     }
 }
 
+/// As [`for_shell`], but only the beginning of a word that is too long for a message.
+pub(crate) fn abridged(word: &[u8]) -> String {
+    const MAX_BYTES: usize = 200;
+    match word.split_at_checked(MAX_BYTES) {
+        Some((start, [_, ..])) => format!("{}...", for_shell(start)),
+        _ => for_shell(word),
+    }
+}
+
 /// Escapes control characters in a text of several lines, as in `\x1b`. The result is only for
 /// display, because backslashes are not escaped.
 pub(crate) fn visible(text: &[u8]) -> String {

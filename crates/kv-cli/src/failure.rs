@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use kv_client::kv_proto::ExitCode;
+use kv_client::kv_proto::{ExitCode, RpcError};
 
 use crate::escape;
 
@@ -24,6 +24,8 @@ pub(crate) enum Failure {
     Otherwise,
     /// A command did a part of its work. Contains how to do the rest.
     Partial(Box<Failure>, String),
+    /// A migration has failed after it started, so the cluster rejects other writes.
+    Unfinished(Box<Failure>),
     /// The cluster can neither read nor write, according to its status.
     NoQuorum,
     /// The bench ran, but some of its requests failed.
@@ -88,11 +90,16 @@ impl Failure {
             Self::Save(_) | Self::Source(_) | Self::NoQuorum | Self::Lost | Self::Interrupted => {
                 ExitCode::Unavailable
             }
-            Self::Partial(failure, _) => failure.exit_code(),
+            Self::Partial(failure, _) | Self::Unfinished(failure) => failure.exit_code(),
             // The command ran, but the caller cannot see its result.
             Self::Output(_) | Self::Program(_) => ExitCode::Unknown,
         }
     }
+}
+
+/// Returns whether a write failed because it names a lease that does not exist.
+pub(crate) fn is_lease_missing(error: &kv_client::Error) -> bool {
+    matches!(error.rpc_error(), Some(RpcError::LeaseNotFound { .. }))
 }
 
 /// Writes to standard error. If that fails, the exit code still tells the result.
@@ -122,7 +129,18 @@ impl fmt::Display for Failure {
             ),
             Self::Otherwise => f.write_str("a comparison failed"),
             Self::Partial(failure, rest) => write!(f, "{failure}; {rest}"),
+            Self::Unfinished(failure) => write!(
+                f,
+                "{failure}\nThe import is unfinished, and the cluster rejects other writes. Run \
+                 the same command to resume it, or 'kv-cli import --abort' to delete what was \
+                 imported."
+            ),
             Self::Comparison(found) => write!(f, "nothing was changed: {found}"),
+            Self::Write(error) if error.rpc_error() == Some(RpcError::Importing) => write!(
+                f,
+                "{error}; if it was interrupted, run the same 'kv-cli import' again, or give up \
+                 with 'kv-cli import --abort'"
+            ),
             Self::Write(error) if error.exit_code() == ExitCode::Unavailable => {
                 write!(f, "nothing was changed: {error}")
             }

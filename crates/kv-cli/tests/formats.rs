@@ -12,7 +12,7 @@ use crate::runs::{Run, kv_cli, parsed};
 const CONTROLS: &str = "k\x1b[2J\u{9b}2J\u{202e}\r\x7f";
 
 /// Commands in which `@` stands for [`CONTROLS`], and whether they print a list.
-const COMMANDS: [(&str, bool); 22] = [
+const COMMANDS: [(&str, bool); 23] = [
     ("lease grant 1h --id 7", false),
     ("put @ @ --lease 7", false),
     ("get k --prefix", true),
@@ -25,6 +25,7 @@ const COMMANDS: [(&str, bool); 22] = [
     ("delete @ --prev", false),
     ("undo @", false),
     ("lease revoke 7", false),
+    ("put @ @", false),
     ("export", false),
     ("txn then get k --prefix", false),
     ("trace put @ @", true),

@@ -3,6 +3,7 @@
 mod bench;
 mod cli;
 mod commands;
+mod copies;
 #[allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 #[path = "../../kv-client/tests/fake/mod.rs"]
 mod fake;

@@ -1,6 +1,14 @@
 //! Tests `import --from-etcd` and `import --from-snapshot`.
 
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use etcd_file::{Lease, Put, Totals, Version, Writer};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::local::Local;
 use crate::runs::{Run, kv_cli, parsed};
@@ -68,4 +76,123 @@ fn what_cannot_be_taken_over_is_refused_with_a_way_out() {
     let nobody = run(&server, &["import", "--now", "--from-etcd", &address]);
     assert!(nobody.code == 4 && nobody.err.contains(&address), "{nobody:?}");
     assert_eq!(run(&server, &["put", "a", "b"]).code, 0, "nothing was begun");
+}
+
+/// Writes an etcd database with these keys, value sizes and leases. Only lease 7 exists in it.
+fn database(folder: &TempDir, pairs: &[(&str, usize, u64)]) -> String {
+    let path = folder.path().join("db");
+    let mut writer = Writer::new(File::create(&path).expect("a file")).expect("a file");
+    for (revision, (key, value_bytes, lease)) in (2..).zip(pairs) {
+        let value = &vec![b'v'; *value_bytes];
+        let put = Some(Put { create_revision: revision, version: 1, value, lease: *lease });
+        writer.add(&Version { revision, sub: 0, key: key.as_bytes(), put }).expect("a file");
+    }
+    let totals = Totals { compacted: 0, applied_index: 1, term: 1 };
+    writer.finish(&totals, [Lease { id: 7, ttl_seconds: 600 }]).expect("a file");
+    path.display().to_string()
+}
+
+#[test]
+fn keys_that_do_not_fit_are_named_before_anything_is_written() {
+    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let long_key = format!("long-key/{}", "k".repeat(5000));
+    let pairs =
+        [("fine", 1, 7), (&long_key, 1, 0), ("huge", 3 << 20, 0), ("tight", (3 << 19) - 20, 0)];
+    let import = run(&server, &["import", "--from-snapshot", &database(&folder, &pairs)]);
+    assert_eq!(import.code, 2, "{import:?}");
+    for key in ["long-key/", "huge", "tight"] {
+        assert!(import.err.contains(key), "{import:?}");
+    }
+    assert!(import.err.len() < 2000 && !import.err.contains("fine"), "{import:?}");
+    assert_eq!(run(&server, &["lease", "list"]).out, "");
+    let fitting = database(&folder, &[("large", (3 << 19) - 200, 0)]);
+    assert_eq!(run(&server, &["import", "--from-snapshot", &fitting]).code, 0);
+}
+
+#[test]
+fn a_lease_that_has_just_expired_does_not_stop_an_import() {
+    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let file = database(&folder, &[("held", 1, 7), ("expired", 1, 8)]);
+    let import = run(&server, &["import", "--from-snapshot", &file]);
+    assert!(import.code == 0 && import.err.contains("has no checksum"), "{import:?}");
+    assert_eq!(run(&server, &["list"]).out, "held\n");
+}
+
+#[test]
+fn a_cluster_in_use_gets_nothing_from_a_rejected_import() {
+    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    assert_eq!(run(&server, &["put", "mine", "1"]).code, 0);
+    let file = database(&folder, &[("a", 1, 7), ("b", 1, 0)]);
+    let import = run(&server, &["import", "--from-snapshot", &file]);
+    assert!(import.code != 0 && !import.err.contains("--abort"), "{import:?}");
+    assert_eq!(run(&server, &["lease", "list"]).out, "");
+    assert_eq!(run(&server, &["import", "--abort"]).code, 2);
+    assert_eq!(run(&server, &["list"]).out, "mine\n");
+}
+
+#[test]
+fn a_snapshot_with_a_bumped_revision_is_imported_and_its_users_are_mentioned() {
+    let server = Local::start();
+    let file = SNAPSHOT.replace("3.4.23", "3.7.4-bumped");
+    let import = run(&server, &["-o", "json", "import", "--from-snapshot", &file]);
+    assert_eq!(parsed(&import), json!({"revision": 1_000_003, "keys": 2}));
+    assert!(import.err.contains("users (2) and roles (1) are not imported"), "{import:?}");
+}
+
+#[test]
+fn a_file_of_another_kind_is_rejected_with_the_command_that_loads_it() {
+    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let [backup, export] =
+        ["backup", "export"].map(|name| folder.path().join(name).display().to_string());
+    assert_eq!(run(&server, &["snapshot", "save", &backup]).code, 0);
+    fs::write(&export, r#"{"key":"a","value":"1"}"#).expect("a file");
+    for (arguments, command) in [
+        (&["import", SNAPSHOT][..], format!("kv-cli import --from-snapshot {SNAPSHOT}")),
+        (&["import", &backup], format!("kv-server restore --snapshot {backup}")),
+        (&["import", "--from-snapshot", &backup], format!("kv-server restore --snapshot {backup}")),
+        (&["import", "--from-snapshot", &export], format!("kv-cli import {export}")),
+    ] {
+        let import = run(&server, arguments);
+        assert!(import.code == 2 && import.err.contains(&command), "{import:?}");
+    }
+}
+
+#[test]
+fn only_enter_finishes_an_import_and_an_unfinished_one_can_be_aborted() {
+    let (old, new) = (Local::start(), Local::start());
+    assert_eq!(run(&old, &["put", "early", "1"]).code, 0);
+    let mut import = Command::new(env!("CARGO_BIN_EXE_kv-cli"))
+        .args([
+            "--endpoints",
+            &new.address,
+            "--timeout",
+            "20s",
+            "import",
+            "--from-etcd",
+            &old.address,
+        ])
+        .stdin(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the program starts");
+    let mut lines = BufReader::new(import.stderr.take().expect("it is piped")).lines();
+    assert!(lines.any(|line| line.expect("text").contains("standard input is closed")));
+    assert_eq!(run(&old, &["put", "late", "2"]).code, 0);
+    let deadline = Instant::now() + Duration::from_mins(2);
+    while run(&new, &["get", "late"]).code != 0 && Instant::now() < deadline {
+        thread::sleep(Duration::from_millis(50));
+    }
+    import.kill().and_then(|()| import.wait()).expect("it was running");
+    assert!(run(&new, &["status"]).out.contains("import --abort"));
+    assert!(run(&new, &["put", "mine", "3"]).err.contains("import --abort"));
+    let abort = run(&new, &["-o", "json", "import", "--abort"]);
+    assert_eq!(parsed(&abort), json!({"deleted": 2}));
+    assert_eq!(run(&new, &["put", "mine", "3"]).code, 0);
+    assert_eq!(run(&new, &["list"]).out, "mine\n");
+
+    let new = Local::start();
+    let flags =
+        ["--endpoints", &new.address, "--timeout", "20s", "import", "--from-etcd", &old.address];
+    assert_eq!(kv_cli(&flags, b"\n").code, 0);
+    assert_eq!(pairs(&new), pairs(&old));
 }

@@ -50,6 +50,8 @@ pub struct Client {
     pub(crate) connector: Connector,
     /// The limits of the last connected node.
     pub(crate) limits: Limits,
+    /// Whether [`with_long_values`](Self::with_long_values) is running.
+    has_long_values: bool,
     /// The connected node has not returned the addresses of the other nodes yet.
     awaits_members: bool,
     /// When these addresses were last requested.
@@ -108,6 +110,7 @@ impl Client {
             shared: None,
             connector: Connector::new(config),
             limits: Limits::default(),
+            has_long_values: false,
             members_asked: Instant::now(),
             awaits_members: false,
             write_ids: WriteIds::default(),
@@ -129,6 +132,7 @@ impl Client {
             shared: self.shared.clone(),
             connector: self.connector.clone(),
             limits: self.limits,
+            has_long_values: false,
             members_asked: self.members_asked,
             awaits_members: false,
             write_ids: WriteIds::default(),
@@ -166,13 +170,24 @@ impl Client {
         &self.options
     }
 
+    /// Runs `calls` with the value size limit of etcd's API, where a value may fill its request.
+    /// This is for copying values that an etcd client has written.
+    pub fn with_long_values<T>(&mut self, calls: impl FnOnce(&mut Self) -> T) -> T {
+        let before = std::mem::replace(&mut self.has_long_values, true);
+        let result = calls(self);
+        self.has_long_values = before;
+        result
+    }
+
     /// Executes a write, with a write ID if it needs one and the cluster supports them.
     pub(crate) fn write<T>(
         &mut self,
         write: &Write<'_>,
         unpack: fn(RpcReply) -> Option<T>,
     ) -> Result<Answer<T>, Error> {
-        write.validate(&self.limits).map_err(Error::Server)?;
+        let limits =
+            if self.has_long_values { self.limits.with_long_values() } else { self.limits };
+        write.validate(&limits).map_err(Error::Server)?;
         let mut bytes = Vec::new();
         write.encode(&mut bytes).map_err(Error::Server)?;
         if !write.can_have_id() {

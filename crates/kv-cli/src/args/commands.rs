@@ -390,7 +390,7 @@ pub(crate) struct ExportArgs {
 pub(crate) struct ImportArgs {
     /// The file to import, or - for standard input
     #[arg(value_hint = clap::ValueHint::FilePath)]
-    #[arg(required_unless_present_any = ["from_etcd", "from_snapshot"])]
+    #[arg(required_unless_present_any = ["from_etcd", "from_snapshot", "abort"])]
     pub(crate) file: Option<PathBuf>,
     /// Skip the first N lines, to resume an interrupted import
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
@@ -416,6 +416,9 @@ pub(crate) struct TakeoverArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "skip"])]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) from_snapshot: Option<PathBuf>,
+    /// Abort an unfinished migration: delete the keys it has copied, and accept writes again
+    #[arg(long, conflicts_with_all = ["file", "skip", "from_etcd", "from_snapshot"])]
+    pub(crate) abort: bool,
 }
 
 /// Arguments of `compact`.

@@ -194,7 +194,8 @@ impl Survey {
             Finding::critical(
                 None,
                 "an import is in progress, so writes are rejected",
-                "wait for it to finish; if it was interrupted, run the same 'kv-cli import' again",
+                "wait for it to finish; if it was interrupted, run the same 'kv-cli import' again, \
+                 or give up with 'kv-cli import --abort'",
             )
         })
     }

@@ -5,11 +5,12 @@ use std::os::unix::ffi::OsStrExt;
 
 use kv_client::Kv;
 use kv_client::kv_proto::{
-    Compare, Delete, Event, EventKind, KeyValue, Put, Range, Revision, Transaction, Watch,
+    Compare, Delete, Event, EventKind, KeyValue, LeaseChange, LeaseId, Put, Range, Revision,
+    Transaction, Watch,
 };
 
 use crate::args::commands::UndoArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, is_lease_missing};
 use crate::interrupt;
 use crate::keys::write::found;
 use crate::output::events;
@@ -66,15 +67,32 @@ pub(crate) fn undo(
     let mut before = Range::key(key);
     before.options.revision = Some(Revision::new(changed.get() - 1));
     let before = kv.range(&before)?.reply.kvs.into_iter().next();
-    let operation = match &before {
-        Some(pair) => Put::new(key, &pair.value).into(),
-        None => Delete::key(key).into(),
+    let write = |lease: Option<LeaseId>| {
+        let operation = match &before {
+            Some(pair) => {
+                let mut put = Put::new(key, &pair.value);
+                put.lease = lease.map_or(LeaseChange::Detach, LeaseChange::Attach);
+                put.into()
+            }
+            None => Delete::key(key).into(),
+        };
+        let undo = Transaction::new([Compare::unchanged_since(key, unchanged)], [operation]);
+        kv.with(|client| client.with_long_values(|client| client.transaction(&undo)))
     };
-    let guard = Compare::unchanged_since(key, unchanged);
-    let undo = Transaction::new([guard], [operation]).or_else([Range::key(key).into()]);
-    let answer = kv.transaction(&undo).map_err(Failure::Write)?;
+    let had_lease = before.as_ref().and_then(|pair| pair.lease);
+    let (answer, lease) = match write(had_lease) {
+        Err(error) if is_lease_missing(&error) => (write(None), None),
+        answer => (answer, had_lease),
+    };
+    let answer = answer.map_err(Failure::Write)?;
     if !answer.reply.succeeded {
         return Err(Failure::Comparison(found(key, kv.get(key)?.as_ref())));
+    }
+    if let (Some(expired), None) = (had_lease, lease) {
+        output::warn(&format!(
+            "lease {expired} has expired or was revoked, so the key was restored without a lease \
+             and stays until it is deleted"
+        ));
     }
     // Describes what was done as a change.
     let (kind, value) = match &before {
@@ -88,7 +106,7 @@ pub(crate) fn undo(
         create_revision: now.as_ref().map_or(revision, |now| now.create_revision),
         mod_revision: revision,
         version: now.as_ref().map_or(0, |now| now.version) + 1,
-        lease: None,
+        lease,
     };
     let event = Event::new(kind, pair, now.filter(|_| format == Format::Json));
     written(match format {

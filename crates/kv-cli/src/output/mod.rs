@@ -147,3 +147,8 @@ pub(crate) fn size(bytes: u64) -> String {
         None => format!("{bytes} bytes"),
     }
 }
+
+/// Prints a warning to standard error. A failure to do so does not stop the command.
+pub(crate) fn warn(text: &str) {
+    let _ = writeln!(io::stderr(), "kv-cli: warning: {}", crate::escape::visible(text.as_bytes()));
+}

@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::input::Input;
 use crate::keys::{diff, history, read, txn, watch, write};
 use crate::output::{self, Format, written};
-use crate::transfer::{export, snapshot};
+use crate::transfer::{export, import, snapshot};
 
 /// The client and the output format of a series of commands.
 pub(crate) struct Session {
@@ -96,7 +96,7 @@ impl Session {
             Action::Undo(args) => history::undo(&args, &self.kv()?, format, &mut out),
             Action::Diff(args) => diff::diff(&args, &self.kv()?, format, &mut out),
             Action::Export(args) => export::export(&args, &self.kv()?, &mut out),
-            Action::Import(args) => export::import(&args, client, format, input, &mut out),
+            Action::Import(args) => import::run(&args, client, format, input, &mut out),
             Action::Watch(args) => {
                 watch::run(&args, &self.kv()?, &self.environment, format, &mut out)
             }

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use kv_proto::FEATURE_LEVEL;
 
 pub use checker::{Summary, Verifier, verify};
-pub use piece::{MAX_PIECE_BYTES, read_piece};
+pub use piece::{MAX_PIECE_BYTES, is_snapshot, read_piece};
 pub use restore::{Restore, Restored, remove_partial};
 pub use source::{Snapshot, Snapshots};
 

@@ -23,6 +23,13 @@ pub const MAX_PIECE_BYTES: usize = 16 << 20;
 /// The first bytes of a header.
 const MAGIC: [u8; 8] = *b"KVSNAP\0\0";
 
+/// Returns whether a file that starts with these bytes is a snapshot, intact or not. The first 32
+/// bytes are enough.
+pub fn is_snapshot(start: &[u8]) -> bool {
+    // The header's content follows its kind and its number.
+    start.get(FRONT_BYTES + 9..).is_some_and(|content| content.starts_with(&MAGIC))
+}
+
 /// The bytes of the checksum and the length.
 const FRONT_BYTES: usize = 8;
 

@@ -103,6 +103,12 @@ struct TimeToLiveAnswer {
     granted_seconds: i64,
 }
 
+#[derive(Deserialize)]
+struct Names {
+    #[serde(default, alias = "users", alias = "roles")]
+    names: Vec<String>,
+}
+
 /// An error. Some versions call the text `error`.
 #[derive(Default, Deserialize)]
 struct Refusal {
@@ -161,7 +167,14 @@ impl Etcd {
         let Refusal { message, error, .. } = refusal;
         let text = if message.is_empty() { error } else { message };
         let text = if text.is_empty() { "no reason given" } else { text };
-        Failure::Source(format!("etcd at {} rejected the read: {text}", self.url))
+        // etcd's message when authentication is enabled and a request carries no token.
+        let remedy = if text.contains("user name is empty") {
+            "; it requires authentication, so save a snapshot with 'etcdctl --user NAME snapshot \
+             save FILE', and import it with --from-snapshot FILE"
+        } else {
+            ""
+        };
+        Failure::Source(format!("etcd at {} rejected the read: {text}{remedy}", self.url))
     }
 }
 
@@ -210,6 +223,14 @@ impl Source for Etcd {
             }
         }
         Ok(leases)
+    }
+
+    fn users_and_roles(&mut self) -> (usize, usize) {
+        let count = |path| match self.ask::<Names>(path, &serde_json::json!({})) {
+            Ok(Ok(list)) => list.names.len(),
+            Ok(Err(_)) | Err(_) => 0,
+        };
+        (count("auth/user/list"), count("auth/role/list"))
     }
 }
 

@@ -6,30 +6,33 @@
 //!    writes until then.
 //! 3. After a last round, both contents are compared, and the import ends.
 //!
+//! No key or lease is written before the first round has read and checked every key.
+//!
 //! A round compares contents and needs no watch. So an import that was interrupted continues where
 //! it stopped, and a compaction of etcd does no harm. For each round, the changed pairs are held in
 //! memory.
 
+mod check;
 mod etcd;
 mod source;
 
-use std::collections::BTreeSet;
-use std::io::{self, IsTerminal, Write};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead, IsTerminal, Write};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::Client;
 use kv_client::kv_proto::{
-    Import, ImportedChange, ImportedPut, LeaseCommand, LeaseId, Range, Revision, lease,
+    Import, ImportedChange, LeaseCommand, LeaseId, Range, Revision, Setting, lease,
 };
 use serde::Serialize;
 
 use self::etcd::Etcd;
 use self::source::{Pair, Selection, Snapshot, Source};
 use crate::args::commands::TakeoverArgs;
-use crate::escape;
 use crate::failure::Failure;
+use crate::input::Input;
 use crate::output::progress::Progress;
 use crate::output::{self, Format, written};
 
@@ -46,9 +49,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Number of attempts for one round. An attempt fails if etcd compacts the revision that it reads.
 const ATTEMPTS: usize = 5;
 
-/// The number of differences that are printed.
-const SHOWN_DIFFERENCES: usize = 10;
-
 #[derive(Serialize)]
 struct TakenOver {
     revision: u64,
@@ -60,8 +60,15 @@ pub(crate) fn run(
     args: &TakeoverArgs,
     client: &mut Client,
     format: Format,
+    input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    if args.abort {
+        return abort(client, format, out);
+    }
+    if args.from_etcd.is_some() && !args.now && !io::stdin().is_terminal() {
+        input.expect_free("the final Enter", "kv-cli import --from-etcd HOST:PORT")?;
+    }
     let mut source: Box<dyn Source> = match (&args.from_etcd, &args.from_snapshot) {
         (Some(address), _) => Box::new(Etcd::new(address)?),
         (None, Some(path)) => Box::new(Snapshot::read(path)?),
@@ -70,18 +77,17 @@ pub(crate) fn run(
         }
     };
     let mut takeover = Takeover::begin(client)?;
-    takeover.round(&mut *source)?;
-    if args.from_etcd.is_some() && !args.now {
-        takeover.follow(&mut *source)?;
+    if let Err(failure) = takeover.run(&mut *source, args) {
+        if !takeover.has_started {
+            return Err(failure);
+        }
+        return Err(Failure::Unfinished(Box::new(failure)));
     }
-    takeover.compare(&mut *source)?;
-    takeover.end(&mut *source)?;
     let revision = takeover.revision;
-    let behind = source.revision()?;
-    if behind > revision {
+    if let Some(latest) = check::missed_writes(&takeover.keys, revision, &mut *source)? {
         return Err(Failure::Source(format!(
             "the import finished at revision {revision} and the cluster is serving clients, but \
-             etcd is still receiving writes and is at revision {behind}: those changes were not \
+             etcd is still receiving writes and is at revision {latest}: those changes were not \
              imported"
         )));
     }
@@ -95,25 +101,62 @@ pub(crate) fn run(
     })
 }
 
-/// An import under way.
+#[derive(Serialize)]
+struct Aborted {
+    deleted: usize,
+}
+
+/// Runs `import --abort`: deletes what an unfinished import has copied, and ends it.
+fn abort(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+    let mut takeover = Takeover::begin(client)?;
+    // This is only for the message. The store itself rejects the deletions outside an import.
+    let health = takeover.client.health(takeover.client.endpoints().current())?.reply;
+    if health.is_some_and(|health| !health.is_importing) {
+        return Err(Failure::Usage("no import is in progress, so nothing was changed".into()));
+    }
+    let keys = std::mem::take(&mut takeover.keys);
+    // A key cannot change twice in one revision.
+    let revision = takeover.revision + u64::from(!keys.is_empty());
+    takeover.import(revision, keys.keys().map(|key| (revision, key.as_slice(), None)))?;
+    takeover
+        .client
+        .import(&Import::new([], Revision::new(revision)).last())
+        .map_err(Failure::Write)?;
+    let deleted = keys.len();
+    written(match format {
+        Format::Json => output::json(out, &Aborted { deleted }),
+        Format::Text | Format::Table if revision == Revision::FRESH.get() => {
+            writeln!(out, "import aborted; the cluster is empty and accepts writes")
+        }
+        Format::Text | Format::Table => writeln!(
+            out,
+            "import aborted and {deleted} keys deleted; the cluster accepts writes, but another \
+             migration needs a new cluster"
+        ),
+    })
+}
+
+/// An import in progress.
 struct Takeover<'a> {
     client: &'a mut Client,
     /// The revision of the store.
     revision: u64,
-    /// The keys of the store.
-    keys: BTreeSet<Vec<u8>>,
+    /// The keys of the store, each with its lease or 0.
+    keys: BTreeMap<Vec<u8>, u64>,
     /// The keys that changed at that revision, because an import can end in the middle of one.
     last_keys: BTreeSet<Vec<u8>>,
     /// The leases of the store that come from the other one.
     leases: BTreeSet<u64>,
     /// The place of the next change within the revision.
     sub: u32,
+    /// Whether this process has put the store into the importing state.
+    has_started: bool,
 }
 
 impl<'a> Takeover<'a> {
     /// Learns what the store has already, which is nothing unless an import was interrupted.
     fn begin(client: &'a mut Client) -> Result<Self, Failure> {
-        let (mut keys, mut last_keys, mut revision) = (BTreeSet::new(), BTreeSet::new(), 0);
+        let (mut keys, mut last_keys, mut revision) = (BTreeMap::new(), BTreeSet::new(), 0);
         let mut range = Range::prefix(b"");
         range.options.keys_only = true;
         for page in client.pages(range) {
@@ -123,12 +166,35 @@ impl<'a> Takeover<'a> {
                 if pair.mod_revision.get() == revision {
                     last_keys.insert(pair.key.to_vec());
                 }
-                keys.insert(pair.key.to_vec());
+                keys.insert(pair.key.to_vec(), pair.lease.map_or(0, LeaseId::get));
             }
         }
         // Behind all changes of an earlier process.
         let sub = if last_keys.is_empty() { 0 } else { 1 << 20 };
-        Ok(Self { client, revision, keys, last_keys, leases: BTreeSet::new(), sub })
+        let leases = keys.values().copied().filter(|lease| *lease != 0).collect();
+        Ok(Self { client, revision, keys, last_keys, leases, sub, has_started: false })
+    }
+
+    fn run(&mut self, source: &mut dyn Source, args: &TakeoverArgs) -> Result<(), Failure> {
+        let (users, roles) = source.users_and_roles();
+        if users + roles > 0 {
+            output::warn(&format!(
+                "etcd's users ({users}) and roles ({roles}) are not imported: this cluster has no \
+                 authentication, so every client can read and write every key"
+            ));
+        }
+        if args.from_etcd.is_some() {
+            // Reading a running etcd takes a while, and one stray write in that time would make the
+            // cluster unusable for the import. An etcd that cannot be read leaves it untouched.
+            source.revision()?;
+            self.start()?;
+        }
+        self.round(source)?;
+        if args.from_etcd.is_some() && !args.now {
+            self.follow(source)?;
+        }
+        self.compare(source)?;
+        self.end(source)
     }
 
     /// Repeats rounds until the operator switches the clients over.
@@ -138,15 +204,19 @@ impl<'a> Takeover<'a> {
         thread::Builder::new()
             .name("switch".into())
             .spawn(move || {
-                // The end of standard input counts as well.
-                let _ = io::stdin().read_line(&mut String::new());
-                let _ = switch.send(());
+                let mut line = Vec::new();
+                let _ = io::stdin().lock().read_until(b'\n', &mut line);
+                // Finishing cannot be undone, so a closed input, as under nohup, does not count.
+                if line.ends_with(b"\n") {
+                    let _ = switch.send(());
+                }
             })
             .map_err(Failure::Input)?;
         eprintln!(
             "The cluster is now mirroring etcd. Stop the applications that write to etcd, press \
              Enter, and restart them with the new address."
         );
+        let mut is_unattended = false;
         loop {
             let started = Instant::now();
             self.round(source)?;
@@ -156,7 +226,16 @@ impl<'a> Takeover<'a> {
             let pause = PAUSE.max(started.elapsed() * 10);
             match switched.recv_timeout(pause) {
                 Err(RecvTimeoutError::Timeout) => {}
-                Ok(()) | Err(RecvTimeoutError::Disconnected) => break,
+                Ok(()) => break,
+                Err(RecvTimeoutError::Disconnected) => {
+                    if !std::mem::replace(&mut is_unattended, true) {
+                        output::warn(
+                            "standard input is closed, so the import keeps mirroring etcd; to \
+                             finish, stop this command and run it again with --now",
+                        );
+                    }
+                    thread::sleep(pause);
+                }
             }
         }
         if is_shown {
@@ -176,7 +255,6 @@ impl<'a> Takeover<'a> {
                     self.revision
                 )));
             }
-            self.renew_leases(source)?;
             if revision == self.revision && self.last_keys.is_empty() {
                 return Ok(());
             }
@@ -191,21 +269,39 @@ impl<'a> Takeover<'a> {
         ))
     }
 
-    /// Creates the leases that are new, and renews the others: their clients still renew them in
-    /// the other store.
-    fn renew_leases(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
-        for source::Lease { id, ttl_seconds } in source.leases()? {
+    /// Makes the store reject other writes. A cluster that is in use rejects this instead.
+    fn start(&mut self) -> Result<(), Failure> {
+        if !self.has_started {
+            self.send(&mut Vec::new(), None)?;
+            self.has_started = true;
+        }
+        Ok(())
+    }
+
+    /// Creates the leases that `pairs` or the other store have.
+    fn prepare(&mut self, pairs: &[Pair], source: &mut dyn Source) -> Result<(), Failure> {
+        let mut ttls: BTreeMap<u64, u64> = BTreeMap::new();
+        // A lease may have expired since the revision that was read. Its keys still need it, until
+        // a later round deletes them or `end` revokes it.
+        ttls.extend(pairs.iter().filter(|pair| pair.lease != 0).map(|pair| (pair.lease, 1)));
+        ttls.extend(source.leases()?.iter().map(|lease| (lease.id, lease.ttl_seconds)));
+        let [_, settings] = self.client.settings()?.reply;
+        let (count, limit) = (ttls.len(), settings.limit(Setting::MaxLeases));
+        if count as u64 > limit {
+            return Err(Failure::Usage(format!(
+                "etcd has {count} leases, and this cluster allows {limit}: raise the limit with \
+                 'kv-cli config set max-leases'"
+            )));
+        }
+        // Outside an import, a short lease could expire before its keys arrive.
+        self.start()?;
+        for (id, ttl_seconds) in ttls {
             if self.leases.insert(id) {
-                let id = Some(LeaseId::new(id));
-                let grant = LeaseCommand::Grant { id, ttl_millis: ttl_seconds * 1000 };
+                let ttl_millis = ttl_seconds.saturating_mul(1000).min(lease::MAX_TTL_MILLIS);
                 // An earlier process may have created it already.
+                let grant = LeaseCommand::Grant { id: Some(LeaseId::new(id)), ttl_millis };
                 self.client.change_leases(&grant).map_err(Failure::Write)?;
             }
-        }
-        let ids: Vec<LeaseId> = self.leases.iter().copied().map(LeaseId::new).collect();
-        for ids in ids.chunks(lease::MAX_RENEWALS) {
-            let renew = LeaseCommand::Renew { ids: ids.to_vec() };
-            self.client.change_leases(&renew).map_err(Failure::Write)?;
         }
         Ok(())
     }
@@ -222,7 +318,7 @@ impl<'a> Takeover<'a> {
             }
             Ok(())
         })?;
-        let mut deleted = self.keys.clone();
+        let mut deleted: BTreeSet<_> = self.keys.keys().cloned().collect();
         let is_listed = if deleted.is_empty() {
             Some(())
         } else {
@@ -233,10 +329,8 @@ impl<'a> Takeover<'a> {
             })?
         };
         let (Some(()), Some(())) = (is_read, is_listed) else { return Ok(None) };
-        if pairs.iter().any(|pair| pair.lease != 0 && !self.leases.contains(&pair.lease)) {
-            // The lease has ended since this revision, and its keys with it.
-            return Ok(None);
-        }
+        check::sizes(&pairs)?;
+        self.prepare(&pairs, source)?;
         // The order of changes within a revision is not known; that of their keys is as good.
         pairs.sort_by(|one, other| (one.modified, &one.key).cmp(&(other.modified, &other.key)));
         // Nor is it known when a key was deleted. It was not changed at this revision otherwise.
@@ -246,7 +340,7 @@ impl<'a> Takeover<'a> {
         for key in &deleted {
             self.keys.remove(key);
         }
-        self.keys.extend(pairs.into_iter().map(|pair| pair.key));
+        self.keys.extend(pairs.into_iter().map(|pair| (pair.key, pair.lease)));
         Ok(Some(()))
     }
 
@@ -269,14 +363,7 @@ impl<'a> Takeover<'a> {
             if modified > self.revision {
                 (self.revision, self.sub) = (modified, 0);
             }
-            let put = pair.map(|pair| {
-                ImportedPut::new(
-                    Revision::new(pair.created),
-                    pair.version,
-                    Some(pair.lease).filter(|lease| *lease != 0).map(LeaseId::new),
-                    &pair.value,
-                )
-            });
+            let put = pair.map(Pair::imported);
             batch.push(ImportedChange::new(Revision::new(modified), self.sub, key, put));
             self.sub += 1;
             batch_bytes += bytes;
@@ -332,20 +419,18 @@ impl<'a> Takeover<'a> {
         if differences.is_empty() {
             return Ok(());
         }
-        let shown = differences.iter().take(SHOWN_DIFFERENCES);
-        let shown = shown.map(|(key, what)| format!("\n  {}: {what}", escape::for_shell(key)));
         Err(Failure::Source(format!(
             "{} keys differ, so the import is incomplete; run the command again, or start over \
              with an empty cluster:{}",
             differences.len(),
-            shown.collect::<String>()
+            check::list(&differences)
         )))
     }
 
     /// Ends the import: from now on, the store accepts the writes of all clients.
     fn end(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
-        // The comparison may have taken longer than a lease lives.
-        self.renew_leases(source)?;
+        // Leases without keys are created without a new revision, so no round has noticed them.
+        self.prepare(&[], source)?;
         let living: BTreeSet<u64> = source.leases()?.iter().map(|lease| lease.id).collect();
         let import = Import::new([], Revision::new(self.revision)).last();
         self.client.import(&import).map_err(Failure::Write)?;

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 use etcd_file::{ReadError, Reader};
+use kv_client::kv_proto::{ImportedPut, LeaseId, Revision};
 
 use crate::failure::Failure;
+use crate::output;
+use crate::transfer::kind::Kind;
 
 /// A key with its value and its metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +23,14 @@ pub(super) struct Pair {
     pub(super) version: u64,
     /// 0 without a lease.
     pub(super) lease: u64,
+}
+
+impl Pair {
+    /// Returns the value and the metadata as part of an import.
+    pub(super) fn imported(&self) -> ImportedPut<'_> {
+        let lease = (self.lease != 0).then_some(LeaseId::new(self.lease));
+        ImportedPut::new(Revision::new(self.created), self.version, lease, &self.value)
+    }
 }
 
 /// A lease, with its time to live in seconds.
@@ -56,6 +68,9 @@ pub(super) trait Source {
 
     /// Returns all leases.
     fn leases(&mut self) -> Result<Vec<Lease>, Failure>;
+
+    /// Returns the number of users and the number of roles, as far as they can be read.
+    fn users_and_roles(&mut self) -> (usize, usize);
 }
 
 /// The content of a snapshot.
@@ -64,6 +79,7 @@ pub(super) struct Snapshot {
     revision: u64,
     pairs: BTreeMap<Vec<u8>, Pair>,
     leases: Vec<Lease>,
+    users_and_roles: (usize, usize),
 }
 
 impl Snapshot {
@@ -71,7 +87,18 @@ impl Snapshot {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let failed = |error: ReadError| Failure::Usage(format!("{}: {error}", path.display()));
         let file = File::open(path).map_err(|error| failed(error.into()))?;
+        let mut start = Vec::new();
+        (&file).take(32).read_to_end(&mut start).map_err(|error| failed(error.into()))?;
+        Kind::EtcdSnapshot.expect(path, &start)?;
         let mut reader = Reader::open(file).map_err(failed)?;
+        if !reader.has_checksum() {
+            output::warn(&format!(
+                "{} has no checksum, so damage to it may go unnoticed. If it is the database of an \
+                 etcd member that did not shut down cleanly, the latest writes may be missing",
+                path.display()
+            ));
+        }
+        let users_and_roles = reader.users_and_roles().map_err(failed)?;
         let mut pairs = BTreeMap::new();
         let mut revision = reader.compacted().map_err(failed)?.max(1);
         reader
@@ -97,7 +124,7 @@ impl Snapshot {
         let leases = reader.leases().map_err(failed)?;
         let lease =
             |lease: &etcd_file::Lease| Lease { id: lease.id, ttl_seconds: lease.ttl_seconds };
-        Ok(Self { revision, pairs, leases: leases.iter().map(lease).collect() })
+        Ok(Self { revision, pairs, leases: leases.iter().map(lease).collect(), users_and_roles })
     }
 }
 
@@ -117,5 +144,9 @@ impl Source for Snapshot {
 
     fn leases(&mut self) -> Result<Vec<Lease>, Failure> {
         Ok(self.leases.clone())
+    }
+
+    fn users_and_roles(&mut self) -> (usize, usize) {
+        self.users_and_roles
     }
 }

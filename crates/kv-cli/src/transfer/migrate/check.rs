@@ -1,0 +1,121 @@
+//! The checks around a migration: keys that this store would reject, and writes that came too late.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_client::kv_proto::{Import, ImportedChange, Limits, Revision, RpcError};
+
+use super::source::{Pair, Selection, Source};
+use crate::escape;
+use crate::failure::Failure;
+
+/// An upper bound on the bytes that a request adds to the import in it.
+const REQUEST_OVERHEAD_BYTES: usize = 64;
+
+/// The number of keys that an error message lists.
+const SHOWN_KEYS: usize = 10;
+
+/// Fails with the names of the keys that cannot be imported.
+pub(super) fn sizes(pairs: &[Pair]) -> Result<(), Failure> {
+    let mut buffer = Vec::new();
+    let problem = |pair: &Pair| Some((pair.key.clone(), problem(pair, &mut buffer)?));
+    let problems: Vec<_> = pairs.iter().filter_map(problem).collect();
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!(
+        "{} of etcd's keys cannot be imported; delete or shorten them in etcd, and run the command \
+         again:{}",
+        problems.len(),
+        list(&problems)
+    )))
+}
+
+fn problem(pair: &Pair, buffer: &mut Vec<u8>) -> Option<String> {
+    // The size limits are constants of a release, not settings.
+    let limits = Limits::default();
+    let revision = Revision::new(pair.modified);
+    let change = ImportedChange::new(revision, 0, &pair.key, Some(pair.imported()));
+    let import = Import::new([change], revision);
+    buffer.clear();
+    if let Err(error) = import.validate(&limits).and_then(|()| import.encode(buffer)) {
+        return Some(RpcError::from(error).to_string());
+    }
+    let excess =
+        (buffer.len() + REQUEST_OVERHEAD_BYTES).saturating_sub(limits.max_request_bytes as usize);
+    (excess > 0)
+        .then(|| format!("the key and its value are {excess} bytes too large for a request"))
+}
+
+/// Formats the first few keys with their problems, one per line.
+pub(super) fn list(problems: &[(Vec<u8>, impl AsRef<str>)]) -> String {
+    let shown = problems.iter().take(SHOWN_KEYS);
+    let lines =
+        shown.map(|(key, what)| format!("\n  {}: {}", escape::abridged(key), what.as_ref()));
+    lines.collect()
+}
+
+/// Returns the revision of `source` if clients have changed it since `revision`, when it had `keys`
+/// with these leases. Leases keep expiring after the clients have stopped, which is not a write.
+pub(super) fn missed_writes(
+    keys: &BTreeMap<Vec<u8>, u64>,
+    revision: u64,
+    source: &mut dyn Source,
+) -> Result<Option<u64>, Failure> {
+    let latest = source.revision()?;
+    if latest <= revision {
+        return Ok(None);
+    }
+    let (mut deleted, mut is_written) = (keys.clone(), false);
+    let all = Selection { at: latest, since: 0, keys_only: true };
+    let is_read = source.pairs(all, &mut |pair| {
+        is_written |= pair.modified > revision;
+        deleted.remove(&pair.key);
+        Ok(())
+    })?;
+    let living: BTreeSet<u64> = source.leases()?.iter().map(|lease| lease.id).collect();
+    let is_deleted = deleted.values().any(|lease| *lease == 0 || living.contains(lease));
+    Ok((is_read.is_none() || is_written || is_deleted).then_some(latest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::source::{Lease, TakePair};
+    use super::*;
+
+    /// A store at revision 9 with these keys and their revisions, in which only lease 1 is alive.
+    struct Later(&'static [(&'static str, u64)]);
+
+    impl Source for Later {
+        fn revision(&mut self) -> Result<u64, Failure> {
+            Ok(9)
+        }
+
+        fn pairs(&mut self, _: Selection, take: &mut TakePair<'_>) -> Result<Option<()>, Failure> {
+            let pair = |&(key, modified): &(&str, u64)| Pair {
+                key: key.into(),
+                modified,
+                ..Pair::default()
+            };
+            self.0.iter().map(pair).try_for_each(take).map(Some)
+        }
+
+        fn leases(&mut self) -> Result<Vec<Lease>, Failure> {
+            Ok(vec![Lease { id: 1, ttl_seconds: 60 }])
+        }
+
+        fn users_and_roles(&mut self) -> (usize, usize) {
+            (0, 0)
+        }
+    }
+
+    #[test]
+    fn an_expired_lease_is_not_a_missed_write_but_every_other_change_is() {
+        let keys = [("plain", 0), ("held", 1), ("expired", 2)].map(|(key, id)| (key.into(), id));
+        let missed =
+            |later| missed_writes(&keys.clone().into(), 5, &mut Later(later)).expect("read");
+        assert_eq!(missed(&[("held", 3), ("plain", 2)]), None);
+        assert_eq!(missed(&[("held", 3), ("plain", 8)]), Some(9));
+        assert_eq!(missed(&[("held", 3)]), Some(9));
+        assert_eq!(missed(&[("plain", 2)]), Some(9));
+    }
+}
