@@ -303,7 +303,11 @@ impl Client {
             free_redirects -= u32::from(is_free);
             route = self.choose_route(&route, &failure);
             let is_free = is_free || matches!(route, Route::Forwarded);
-            let pause = if is_free { Duration::ZERO } else { retry.next_pause() };
+            let pause = if is_free {
+                Duration::ZERO
+            } else {
+                retry.next_pause(since_boot().subsec_micros())
+            };
             let failed = FailedAttempt { address, failure: self.explain(failure) }.or(best.take());
             if deadline.remaining().is_none_or(|left| left <= pause) {
                 let (address, reason) = (failed.address, failed.failure.reason());

@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use crate::admin::AdminCall;
 use crate::error::{Outcome, RpcError};
 use crate::lease::LeaseCommand;
 use crate::reply::RpcReply;
@@ -90,7 +91,10 @@ impl Retry {
                 Ok(Write::Transaction(it)) if it.is_read_only() => Duplicates::Harmless,
                 _ => Duplicates::Harmful,
             },
-            Rpc::Trace(_) | Rpc::Forward(_) => Duplicates::Harmful,
+            // A second transfer to "any other node" could move the leadership back.
+            Rpc::Admin(AdminCall::TransferLeadership { to: None })
+            | Rpc::Trace(_)
+            | Rpc::Forward(_) => Duplicates::Harmful,
             Rpc::Outcome(_)
             | Rpc::Time
             | Rpc::Range(_)
@@ -124,10 +128,12 @@ impl Retry {
         self.stage == Stage::Resolving
     }
 
-    /// Returns the time to wait before the next attempt.
-    pub fn next_pause(&mut self) -> Duration {
+    /// Returns the time to wait before the next attempt. `random` shortens it by up to a half, so
+    /// that clients which failed together do not retry together.
+    pub fn next_pause(&mut self, random: u32) -> Duration {
         let next = MAX_PAUSE.min(2 * self.pause);
-        std::mem::replace(&mut self.pause, next)
+        let pause = std::mem::replace(&mut self.pause, next);
+        pause.saturating_sub(pause * (random % 51) / 100)
     }
 
     /// Records the result of an attempt, and decides what follows.
@@ -175,7 +181,7 @@ impl Retry {
             | E::LeadershipLost
             | E::Timeout { .. } => Decision::Retry,
             // Some node has told the time, so the leader is about to learn of the feature level.
-            E::LevelMissing(_) if has_id => Decision::Retry,
+            E::LevelMissing(_) if has_id || self.is_resolving() => Decision::Retry,
             E::ShuttingDown if self.is_in_doubt() && !self.can_fail_over => Decision::Unknown,
             // A problem of one node. It says nothing about an earlier attempt, so it must not be
             // returned while one is in doubt.
@@ -193,9 +199,7 @@ impl Retry {
                 Decision::Retry
             }
             // These reject the query. Any other error is the recorded outcome of the write.
-            E::LevelMissing(_) | E::UnsupportedVersion { .. } | E::NotPermitted
-                if self.is_resolving() =>
-            {
+            E::UnsupportedVersion { .. } | E::NotPermitted if self.is_resolving() => {
                 Decision::Unknown
             }
             _ => Decision::Return,

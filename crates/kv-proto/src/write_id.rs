@@ -114,14 +114,18 @@ impl WriteIds {
 
     /// Records the response to a request for the time that was sent at `requested_at`.
     pub fn learn_time(&mut self, millis: Option<u64>, requested_at: Duration) {
-        // The store's time never goes back, but the responding node may lag behind.
-        let (known, at) = self.time.unwrap_or_default();
+        // The responding node may lag behind the one that was asked before. But an old time must
+        // not win forever: the store's clock goes back if its data is rolled back.
+        let known = self.time.filter(|_| !self.needs_time(requested_at));
+        let (known, at) = known.unwrap_or_default();
         self.time = Some((millis.max(known), requested_at.max(at)));
     }
 
     /// Adopts the time that another client of the same cluster has learned.
     pub fn follow(&mut self, other: &Self) {
-        other.time.into_iter().for_each(|(millis, at)| self.learn_time(millis, at));
+        if other.time.map(|(_, at)| at) > self.time.map(|(_, at)| at) {
+            self.time = other.time;
+        }
     }
 
     /// Returns the ID for a new write, or `None` if no time is known.

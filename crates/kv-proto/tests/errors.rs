@@ -39,7 +39,9 @@ fn a_typed_error_survives_the_released_type_and_every_protocol_version() {
     for error in typed_errors() {
         let released = Error::from(error.clone());
         assert_eq!(RpcError::from(released.clone()), error);
-        assert_eq!(released.to_string(), error.to_string());
+        if error != RpcError::LevelMissing(Feature::Other) {
+            assert_eq!(released.to_string(), error.to_string());
+        }
         let response = RpcResponse::Failed { id: 1, error };
         for version in 1..=6 {
             assert_eq!(RpcResponse::decode(&body(response.clone(), version)), Ok(response.clone()));
@@ -70,6 +72,16 @@ fn other_prose_stays_as_it_is() {
         let released = Error::InvalidOptions { reason: reason.into() };
         assert_eq!(RpcError::from(released), RpcError::invalid(reason));
     }
+}
+
+#[test]
+fn sentences_of_released_nodes_and_programs_are_understood() {
+    let reason = "this node would have 2 watches, above the limit of 1: use another node, or raise \
+                  the limit with 'kv-cli config set max-watches'";
+    let released = Error::InvalidOptions { reason: reason.into() };
+    assert_eq!(RpcError::from(released), LimitKind::Watches.exceeded(2, 1));
+    let own = Error::level_missing("traces are not possible");
+    assert!(own.is_level_missing() && own.to_string().starts_with("traces"));
 }
 
 #[test]

@@ -68,6 +68,8 @@ fn a_new_id_is_used_only_if_the_old_one_was_certainly_not_applied() {
 fn only_a_write_with_an_id_waits_for_the_feature_level() {
     let missing = RpcError::LevelMissing(Feature::Leases);
     assert_eq!(decide(&WRITE, false, &[failed(&missing)]), Decision::Retry);
+    let query = Rpc::Outcome(WriteId::new(1, 1, 1, 1));
+    assert_eq!(decide(&query, true, &[failed(&missing)]), Decision::Retry);
     assert_eq!(decide(&Rpc::Write(&[]), false, &[failed(&missing)]), Decision::Return);
 }
 
@@ -90,4 +92,30 @@ fn a_slow_write_does_not_hold_up_the_next_ones() {
     assert_eq!(later.lowest_unanswered, later.number);
     ids.abandon(later);
     assert_ne!(ids.allocate().unwrap().client, later.client);
+}
+
+#[test]
+fn a_client_follows_a_store_whose_clock_went_back() {
+    let (mut ids, mut other) = (WriteIds::default(), WriteIds::default());
+    ids.learn_time(Some(1_000_000), Duration::ZERO);
+    other.follow(&ids);
+    ids.learn_time(Some(7), Duration::from_mins(1));
+    other.follow(&ids);
+    for mut ids in [ids, other] {
+        assert_eq!(ids.allocate().unwrap().until_millis, 7 + MAX_VALID_MILLIS);
+    }
+}
+
+#[test]
+fn a_transfer_to_any_node_is_not_sent_twice() {
+    let transfer = |to| Rpc::Admin(kv_proto::AdminCall::TransferLeadership { to });
+    assert_eq!(decide(&transfer(None), true, &[Attempt::NoResponse]), Decision::Unknown);
+    assert_eq!(decide(&transfer(Some(2)), true, &[Attempt::NoResponse]), Decision::Retry);
+}
+
+#[test]
+fn pauses_double_up_to_a_limit_and_are_shortened_at_random() {
+    let mut retry = Retry::new(&WRITE, true);
+    let pauses = [0, 0, 0, 0, 0, 50, 51].map(|random| retry.next_pause(random).as_millis());
+    assert_eq!(pauses, [10, 20, 40, 80, 100, 50, 100]);
 }

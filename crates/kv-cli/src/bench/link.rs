@@ -38,6 +38,7 @@ pub(crate) struct Link {
     has_answered: bool,
     /// The bench never retries; it sends write IDs to include their cost.
     write_ids: Option<WriteIds>,
+    store_time: Option<u64>,
     opened_at: Instant,
     command: Vec<u8>,
     value: Vec<u8>,
@@ -78,12 +79,14 @@ impl Link {
         has_identities: bool,
     ) -> Result<Self, ConnectionError> {
         let (opened_at, mut write_ids) = (Instant::now(), has_identities.then(WriteIds::default));
+        let mut store_time = None;
         if let Some(ids) = &mut write_ids {
             let time = connection.call(Rpc::Time, &Deadline::after(timeout))?.reply;
             let RpcReply::Time(millis @ Some(_)) = time else {
                 return Err(RpcError::LevelMissing(Feature::WriteIds).into());
             };
             ids.learn_time(millis, Duration::ZERO);
+            store_time = millis;
         }
         connection.set_nonblocking()?;
         let window = in_flight.min(connection.welcome().limits.max_in_flight as usize);
@@ -97,6 +100,7 @@ impl Link {
             leader: None,
             has_answered: false,
             write_ids,
+            store_time,
             opened_at,
             command: Vec::new(),
             value: Vec::new(),
@@ -151,7 +155,7 @@ impl Link {
         let age = now.saturating_duration_since(self.opened_at);
         if let Some(ids) = self.write_ids.as_mut().filter(|ids| ids.needs_time(age)) {
             // The known time stays in use until the response arrives.
-            ids.learn_time(None, age);
+            ids.learn_time(self.store_time, age);
             self.connection.queue(Rpc::Time, &deadline)?;
         }
         let mut write_id = None;
@@ -188,6 +192,7 @@ impl Link {
         while let Some(response) = self.connection.try_next_response()? {
             match response {
                 RpcResponse::Done { reply: RpcReply::Time(millis), .. } => {
+                    self.store_time = millis;
                     self.write_ids
                         .iter_mut()
                         .for_each(|ids| ids.learn_time(millis, Duration::ZERO));

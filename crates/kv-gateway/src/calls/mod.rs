@@ -220,7 +220,7 @@ impl<N: Node> Calls<N> {
                     Decision::Unknown => break,
                     Decision::Retry => {}
                 }
-                match retry.next_pause() {
+                match retry.next_pause(self.shared.started_at.elapsed().subsec_micros()) {
                     pause if Instant::now() + pause < deadline => pause,
                     _ if retry.is_in_doubt() => break,
                     _ => return Some(result),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use wire::codec::CodecError;
 
 use super::sentences::{LEVEL_MISSING, recognize, sentence};
-use crate::error::{Outcome, Part, RpcError};
+use crate::error::{Feature, Outcome, Part, RpcError};
 use crate::ids::{LeaseId, Revision};
 
 /// An [`RpcError`] in its released form. The variants mean the same, but all the newer ones appear
@@ -159,7 +159,13 @@ impl From<CodecError> for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        RpcError::from(self.clone()).fmt(f)
+        match (self, RpcError::from(self.clone())) {
+            // Only the sentence knows which feature that is.
+            (Self::InvalidOptions { reason }, RpcError::LevelMissing(Feature::Other)) => {
+                f.write_str(reason)
+            }
+            (_, typed) => typed.fmt(f),
+        }
     }
 }
 

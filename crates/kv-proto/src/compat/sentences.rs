@@ -3,7 +3,8 @@
 //! Below feature level 5, the sentence of a rejected write enters the state digest, and released
 //! clients match on [`LEVEL_MISSING`]. A node that words one differently is taken for corrupt, so
 //! this text must not change, and must not be built from text elsewhere. People never read it:
-//! errors are converted back before they are displayed.
+//! errors are converted back before they are displayed. Errors without a sentence here are never
+//! replicated, and are sent as they are displayed.
 
 use crate::error::{Feature, LimitKind, RpcError};
 use crate::limits::Limits;
@@ -53,6 +54,12 @@ fn limit_sentence(kind: LimitKind, count: u64, limit: u64) -> Option<String> {
     let above = |what: &str| {
         format!("the transaction has {count} {what}, above the limit of {limit}: split it")
     };
+    let watches = |owner: &str, remedy: &str, setting: &str| {
+        format!(
+            "this {owner} would have {count} watches, above the limit of {limit}: {remedy}, or \
+             raise the limit with 'kv-cli config set {setting}'"
+        )
+    };
     let or_raise = ", or raise the limit with 'kv-cli config set max-txn-ops'";
     Some(match kind {
         LimitKind::TxnSteps => above("comparisons and operations in all"),
@@ -85,6 +92,13 @@ fn limit_sentence(kind: LimitKind, count: u64, limit: u64) -> Option<String> {
         LimitKind::TxnReplyBytes => "the transaction would return more than fits into one answer: \
                                      give its ranges limits, or split it"
             .into(),
+        LimitKind::Renewals => {
+            format!("the request renews {count} leases, above the limit of {limit}: split it")
+        }
+        LimitKind::Watches => watches("node", "use another node", "max-watches"),
+        LimitKind::Streams if count > 0 => {
+            watches("connection", "watch a range of keys", "max-streams")
+        }
         _ => return None,
     })
 }
