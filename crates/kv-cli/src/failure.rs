@@ -145,9 +145,9 @@ impl fmt::Display for Failure {
                 write!(f, "nothing was changed: {error}")
             }
             Self::Client(error) | Self::Write(error) => error.fmt(f),
-            Self::NoQuorum => {
-                f.write_str("the cluster cannot serve reads or writes: no leader has a quorum")
-            }
+            Self::NoQuorum => f.write_str(
+                "the cluster cannot serve reads or writes: there is no leader with a quorum",
+            ),
             Self::Interrupted => f.write_str("interrupted by a signal"),
             Self::Input(error) => write!(f, "cannot read standard input: {error}"),
             Self::Output(error) => write!(f, "cannot write to standard output: {error}"),

@@ -244,8 +244,8 @@ fn an_empty_key_and_a_large_value_are_refused_in_a_sentence() {
         &run,
         2,
         "",
-        "kv-cli: a value of 1048577 bytes is above the limit of 1048576: store it in several \
-         parts\n",
+        "kv-cli: a value of 1048577 bytes is above the limit of 1048576: split it across several \
+         keys\n",
     );
 }
 

@@ -37,7 +37,7 @@ fn a_put_changes_nothing_unless_its_guard_holds() {
         ],
     );
     let refused = at(&server, &["put", "lock", "you", "--if-revision", "3"]);
-    let why = "kv-cli: nothing was changed: lock was last changed at revision 4\n";
+    let why = "kv-cli: nothing was changed: lock exists, last modified at revision 4\n";
     assert_eq!((refused.code, refused.err.as_str()), (3, why));
     let put = at(&server, &["put", "lock", "you", "--prev", "-o", "json"]);
     let prev = json!({

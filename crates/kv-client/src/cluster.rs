@@ -215,7 +215,7 @@ impl Survey {
                 let address = member.client_address.as_ref();
                 match address.and_then(|address| self.silent.get(address)) {
                     Some(reason) => reason.clone(),
-                    None => "no running node knows its client address".into(),
+                    None => "its client address is unknown".into(),
                 }
             });
             let (status, difference) = match answer {

@@ -93,7 +93,7 @@ impl fmt::Display for Error {
             Self::Unavailable { waited, address, reason } => {
                 write!(
                     f,
-                    "no server could serve the request within {waited:?}; from {address}: {reason}"
+                    "no node could serve the request within {waited:?} (tried {address}): {reason}"
                 )
             }
             Self::NoAnswer { address, reason } => write!(

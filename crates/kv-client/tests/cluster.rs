@@ -42,7 +42,7 @@ fn a_node_that_nobody_can_locate_is_down_and_says_why() -> Result<(), Error> {
     let leader = node(1, Role::Leader, vec![(1, None), (2, None)]);
     let status = Client::new([leader.address.clone()], Options::default())?.cluster_status()?;
     let why = status.nodes[1].status.as_ref().expect_err("nobody knows where it is");
-    assert_eq!(why, "no running node knows its client address");
+    assert_eq!(why, "its client address is unknown");
     Ok(())
 }
 

@@ -318,7 +318,7 @@ impl Part {
     fn remedy(self) -> &'static str {
         match self {
             Self::Key | Self::RangeEnd => "use a shorter one",
-            Self::Value => "store it in several parts",
+            Self::Value => "split it across several keys",
             Self::Request => "split it into smaller requests",
             Self::PreviousPairs => "delete a smaller range, or do not request the previous values",
         }

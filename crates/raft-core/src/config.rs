@@ -179,8 +179,8 @@ impl fmt::Display for ConfigError {
             Self::HeartbeatTooSlow { heartbeat, election_timeout_min } => write!(
                 f,
                 "the heartbeat interval ({heartbeat:?}) must be less than half of the minimum \
-                 election timeout ({election_timeout_min:?}), or followers campaign against a live \
-                 leader"
+                 election timeout ({election_timeout_min:?}), or followers will start elections \
+                 while the leader is healthy"
             ),
             Self::EmptyElectionRange { min, max } => write!(
                 f,

@@ -101,7 +101,7 @@ pub(crate) fn check(shared: &Shared, hello: &Hello, member: Option<NodeId>) -> R
     } else if member.and_then(|id| shared.links.get(id)).is_some_and(|link| link.is_guest()) {
         (RefusalCode::Sender, format!("{me} does not know the connecting node as a member yet"))
     } else if shared.acceptor.get().is_none() {
-        (RefusalCode::Receiver, format!("{me} does not accept requests"))
+        (RefusalCode::Receiver, format!("{me} is not accepting requests yet"))
     } else {
         return Ok(());
     };

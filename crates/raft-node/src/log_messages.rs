@@ -27,9 +27,9 @@ pub(crate) fn role(change: &RoleChange, own: NodeId) -> String {
         (RoleKind::Candidate, _) => format!("is a candidate in term {term}"),
         (RoleKind::PreCandidate, _) => format!("requests pre-votes in term {term}"),
         (RoleKind::Follower, Some(leader)) if leader != own => {
-            format!("follows {leader} in term {term}")
+            format!("is following {leader} in term {term}")
         }
-        (RoleKind::Follower, _) => format!("waits for a leader in term {term}"),
+        (RoleKind::Follower, _) => format!("is waiting for a leader in term {term}"),
     }
 }
 
@@ -49,16 +49,16 @@ pub(crate) fn event(event: &Event) -> String {
         }
         Event::Elected { term } => format!("won the election of term {term}"),
         Event::QuorumLost { term } => {
-            format!("lost contact with a majority, and steps down as leader of term {term}")
+            format!("lost contact with a majority; stepping down as leader of term {term}")
         }
         Event::AskedToLead { by } => {
             format!("was asked by {by} to take over as leader, and starts an election")
         }
         Event::DiskStalled { term } => {
-            format!("has a stalled disk, and steps down as leader of term {term}")
+            format!("has a stalled disk; stepping down as leader of term {term}")
         }
         Event::LeftOut { term } => {
-            format!("is no longer a voter, and steps down as leader of term {term}")
+            format!("is no longer a voter; stepping down as leader of term {term}")
         }
         Event::Truncated { from } => {
             format!("truncates its log from index {from}, because it conflicts with the leader's")
@@ -74,7 +74,7 @@ pub(crate) fn event(event: &Event) -> String {
         }
         Event::Recovered { last } => {
             format!(
-                "has recovered the entries that its log had lost, up to index {}, and votes again",
+                "has recovered its lost log entries up to index {}, and can vote again",
                 last.index
             )
         }

@@ -151,7 +151,7 @@ impl Rejoin {
         fs::remove_file(dir.join(MARKER))?;
         durable_fs::sync_directory(&dir)?;
         warn!(
-            "this node rejoins in term {term}: it gets all data from the other members, and does \
+            "rejoining in term {term}: copying the data from the other members; this node will \
              not vote until it has caught up"
         );
         Ok(())

@@ -33,7 +33,7 @@ use crate::{Generated, bare_duration_warning, bare_size_warning};
 #[command(next_help_heading = "Configuration")]
 pub struct ConfigurationFlags {
     /// Read options from a TOML file, with lines such as: cluster = "10.0.0.1:8080". Environment
-    /// variables (KV_CLUSTER) override the file, and flags override both
+    /// variables (such as KV_CLUSTER) override the file, and flags override both
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub config: Option<PathBuf>,
 

@@ -33,8 +33,8 @@ pub(crate) struct BenchArgs {
     /// Generate load for this long before measuring
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) warm_up: Option<Duration>,
-    /// Send requests at this fixed rate (open loop), and measure latency from when each was due. By
-    /// default, each response triggers the next request (closed loop)
+    /// Send requests at this fixed rate (open loop), and measure latency from each request's
+    /// scheduled time. By default, each response triggers the next request (closed loop)
     #[arg(long, value_name = "PER_SECOND", value_parser = whole(1_u32..=10_000_000))]
     pub(crate) rate: Option<u32>,
     /// Size of each key (64, 1KiB); a bare number means bytes
@@ -43,7 +43,7 @@ pub(crate) struct BenchArgs {
     /// Size of each value (256, 4KiB, 1MiB)
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = size)]
     pub(crate) value_size: usize,
-    /// Number of distinct keys. They start with "bench/" and a random name, and are deleted after
+    /// Number of distinct keys. They get a random prefix under bench/, and are deleted after
     /// the run. Read workloads write them first
     #[arg(long, default_value_t = 10_000, value_parser = whole(1_u64..=100_000_000))]
     pub(crate) keys: u64,
@@ -52,7 +52,7 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     pub(crate) keep_keys: bool,
     /// Attach a write ID to every put, as clients do to make retries idempotent
-    #[arg(long)]
+    #[arg(long = "write-ids", alias = "identities")]
     pub(crate) identities: bool,
     /// How keys are chosen: uniformly, skewed towards hot keys, or in order
     #[arg(long, value_enum, default_value = "uniform")]

@@ -20,7 +20,7 @@ use crate::output::Format;
 /// Commands of the program and of the prompt.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
-    /// Print the value of KEY, or a range of keys with their values
+    /// Print the value of KEY, or the keys and values in a range
     Get(GetArgs),
     /// Set KEY to VALUE
     Put(PutArgs),
@@ -54,13 +54,13 @@ pub(crate) enum Action {
     Import(ImportArgs),
     /// Watch KEY or a range of keys for changes
     Watch(WatchArgs),
-    /// Manage leases, which delete their keys when they expire
+    /// Manage leases; when a lease expires, its keys are deleted
     Lease {
         /// The lease command.
         #[command(subcommand)]
         action: LeaseAction,
     },
-    /// Hold the lock NAME while CMD runs, or until interrupted
+    /// Hold the lock NAME while CMD runs or, without CMD, until interrupted
     Lock(LockArgs),
     /// Campaign in the election NAME, or print its leader if VALUE is omitted
     Elect(ElectArgs),
@@ -173,7 +173,7 @@ pub(crate) struct PutArgs {
 /// Arguments of `list`.
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Key prefix, or the start of the range with --to
+    /// Key prefix or, with --to, the start of the range
     #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
@@ -404,11 +404,11 @@ pub(crate) struct ImportArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Migrating from etcd")]
 pub(crate) struct TakeoverArgs {
-    /// Copy a running etcd, including revisions and leases, into a new cluster. The cluster mirrors
-    /// etcd and rejects other writes until you press Enter
+    /// Copy the data of a running etcd cluster, including revisions and leases, into a new cluster.
+    /// The cluster mirrors etcd and rejects other writes until you press Enter
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["file", "skip", "from_snapshot"])]
     pub(crate) from_etcd: Option<String>,
-    /// Finish after one pass instead of waiting for Enter
+    /// Finish after the initial copy instead of waiting for Enter
     #[arg(long, requires = "from_etcd")]
     pub(crate) now: bool,
     /// Copy a snapshot from 'etcdctl snapshot save', including revisions and leases, into a new
@@ -448,8 +448,8 @@ pub(crate) enum ConfigAction {
     Set {
         /// The setting, as shown by 'config list'
         name: Setting,
-        /// A number, size (32MiB), duration (90s) or 'unlimited'. Use 'default' to revert to each
-        /// node's own flag or built-in default
+        /// A number, size (32MiB), duration (90s) or 'unlimited'. Use 'default' to revert to the
+        /// value that each node was started with
         value: String,
     },
 }
@@ -474,7 +474,7 @@ pub(crate) enum MemberAction {
     /// List the members with their IDs, Raft addresses, client addresses and roles
     #[command(alias = "ls")]
     List,
-    /// Print the command to run on a new machine to add it to the cluster
+    /// Print the kv-server command that adds a new node (this changes nothing by itself)
     Add {
         /// Add a learner, which replicates data but does not vote
         #[arg(long)]
@@ -506,7 +506,7 @@ pub(crate) enum MemberAction {
 pub(crate) enum SnapshotAction {
     /// Save a backup of the entire store to FILE, for use with 'kv-server restore'
     ///
-    /// The first server that responds sends the backup while it continues to serve clients. The
+    /// The snapshot comes from the first node to respond, which keeps serving clients. The
     /// backup is a consistent snapshot that includes every write acknowledged before it started.
     /// FILE is created only after the backup has been verified and synced to disk.
     Save {

@@ -38,7 +38,11 @@ pub(crate) fn add(mut error: clap::Error, commands: &[String]) -> clap::Error {
             }
         }
         (ErrorKind::UnknownArgument, word) if !word.starts_with('-') => {
-            let tip = StyledStr::from("quote an argument that contains spaces, as in 'two words'");
+            let tip = StyledStr::from(if text(error.get(ContextKind::Usage)).contains("<CMD>") {
+                "put -- before the command to run"
+            } else {
+                "quote an argument that contains spaces, as in 'two words'"
+            });
             let tips = ContextValue::StyledStrs(vec![tip]);
             error.insert(ContextKind::Suggested, tips);
         }
@@ -70,6 +74,8 @@ pub(crate) fn sentence(error: &clap::Error) -> String {
         }
         return match text(error.get(ContextKind::SuggestedSubcommand)).as_str() {
             "" => format!("unknown command {word:?}: type 'help' for a list"),
+            // The word is a top-level command, and stands where a subcommand belongs.
+            meant if meant == word => format!("{word:?} is not valid here: add --help for details"),
             meant => format!("unknown command {word:?}: did you mean {meant}?"),
         };
     }

@@ -29,11 +29,12 @@ const AFTER_HELP: &str = concat!(
     "Without a COMMAND, kv-cli opens an interactive prompt. If standard input is not a terminal, ",
     "it reads one command per line, skipping blank lines and lines that start with #. A failed ",
     "command is reported with its line number and the script continues; kv-cli then exits with ",
-    "the highest exit code. Words are stored exactly as typed. Quote a word that contains spaces: ",
+    "the highest exit code. Keys and values are stored exactly as typed. Quote any argument that ",
+    "contains spaces: ",
     r#"'literal text', or "text with escapes: \" \\ \n \t \x00"."#,
     "\n\nPut -- before a key or value that starts with a dash: put -- -key -value\n\n",
-    "Exit codes: 0 success, 1 not found, 2 usage error, 3 comparison failed, 4 unavailable (the ",
-    "write was not applied), 5 write outcome unknown, 6 permission denied.",
+    "Exit codes: 0 success, 1 not found, 2 usage error, 3 a comparison or check failed, ",
+    "4 unavailable (the write was not applied), 5 write outcome unknown, 6 permission denied.",
 );
 
 /// What `--version` prints after the name of the binary.
@@ -57,7 +58,7 @@ pub(crate) struct Args {
     endpoints: Option<String>,
 
     /// With --cluster: offset from a server's Raft port to its client port
-    #[arg(long, value_name = "PORTS", default_value_t = 1000, global = true, help_heading = COMMON)]
+    #[arg(long, value_name = "N", default_value_t = 1000, global = true, help_heading = COMMON)]
     #[arg(value_parser = whole(0..=u16::MAX))]
     client_port_offset: u16,
 

@@ -16,10 +16,10 @@ pub(crate) const COMMON: &str = "Global options";
 /// Flags that select more than one key.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Selection {
-    /// Select all keys that start with KEY
+    /// Treat the argument as a key prefix
     #[arg(long, conflicts_with = "to")]
     pub(crate) prefix: bool,
-    /// Select the keys from KEY (inclusive) to END (exclusive)
+    /// Select the keys from the argument (inclusive) to END (exclusive)
     #[arg(long, value_name = "END")]
     to: Option<OsString>,
 }
@@ -43,14 +43,15 @@ pub(crate) struct View {
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "values", "limit"])]
     pub(crate) count_only: bool,
-    /// Sort by this field [default: key]
+    /// Sort by this field: 'version' is the number of writes, 'created' the revision of the first
+    /// one, and 'revision' that of the last [default: key]
     #[arg(long, value_enum, value_name = "FIELD")]
     sort: Option<SortField>,
     /// Sort in descending order
     #[arg(long)]
     descending: bool,
-    /// Read consistency: 'lease' skips the quorum check, and 'stale' may return outdated data from
-    /// any node [default: linearizable]
+    /// Read consistency: 'lease' relies on the leader's lease instead of a quorum check, and
+    /// 'stale' may return outdated data from any node [default: linearizable]
     #[arg(long, value_enum, value_name = "LEVEL")]
     consistency: Option<Freshness>,
 }

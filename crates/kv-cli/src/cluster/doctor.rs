@@ -127,7 +127,7 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
     if !can_serve {
         findings.push(Finding::new(
             None,
-            "reads and writes are unavailable because no leader has a quorum",
+            "reads and writes are unavailable because there is no leader with a quorum",
             "start the nodes that are down, or check that the others can reach each other",
         ));
     }

@@ -136,7 +136,8 @@ impl Survey {
             if !health.has_complete_state {
                 findings.push(Finding::new(
                     Some(id),
-                    "the state is still incomplete, so stale reads and watches are unavailable",
+                    "it has not caught up with a leader yet, so stale reads and watches are \
+                     unavailable",
                     "wait for the node to catch up, and check that it can reach the leader",
                 ));
             }

@@ -111,7 +111,7 @@ fn guarded<T>(
 pub(crate) fn found(key: &[u8], pair: Option<&KeyValue>) -> String {
     let key = String::from_utf8_lossy(&escape::shown(key)).into_owned();
     match pair {
-        Some(pair) => format!("{key} was last changed at revision {}", pair.mod_revision),
+        Some(pair) => format!("{key} exists, last modified at revision {}", pair.mod_revision),
         None => format!("{key} does not exist, or other keys have changed"),
     }
 }

@@ -17,7 +17,7 @@ const NO_USER: Status = Status::new(Code::FailedPrecondition, "etcdserver: user 
 const NO_ROLE: Status = Status::new(Code::FailedPrecondition, "etcdserver: role name not found");
 const NO_PERMISSIONS: Status = Status::new(
     Code::FailedPrecondition,
-    "etcdserver: this store has no users and roles: every client that reaches it may do everything",
+    "etcdserver: authentication is not supported: all clients have full access",
 );
 
 /// Returns why a method of this service fails, if it does so whatever the request says.

@@ -20,8 +20,8 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 /// Run a node of Quorate, a replicated key-value store
 ///
 /// Without flags, this starts a single-node cluster that stores its data in ./kv-data. For a larger
-/// cluster, give every node the same --cluster and its own --node-id and --data-dir. Every option
-/// can also be set in an environment variable, such as KV_DATA_DIR, or in the --config file.
+/// cluster, use the same --cluster on every node, with a unique --node-id and --data-dir. Every
+/// option can also be set in an environment variable, such as KV_DATA_DIR, or in the --config file.
 ///
 /// Ctrl-C or SIGTERM shuts the node down gracefully; a second signal terminates it immediately.
 #[derive(Clone, Debug, Parser)]
@@ -62,7 +62,7 @@ impl Options {
 pub enum Command {
     /// Start a temporary three-node cluster with sample keys, and open a prompt
     Demo(DemoOptions),
-    /// Inspect the log of a stopped node
+    /// Inspect the Raft log of a stopped node
     Log {
         /// The action.
         #[command(subcommand)]
@@ -74,19 +74,20 @@ pub enum Command {
         #[command(subcommand)]
         command: SnapshotCommand,
     },
-    /// Restore a snapshot into the data directory of a new cluster's node
+    /// Create a node's data directory from a snapshot, to start a new cluster
     ///
     /// Run this once for each member of the new cluster, with the same snapshot, --cluster, --token
-    /// and --bump-revision. Then start the nodes as usual. They form a new cluster even if they
-    /// reuse the old addresses, so nodes of the old cluster cannot join it.
+    /// and --bump-revision. Then start the nodes as usual. The restored cluster has a new ID, so
+    /// old nodes cannot join it even if the addresses are the same.
     Restore(RestoreOptions),
     /// Turn one surviving node into a new cluster
     ///
-    /// Use this when a majority of the nodes is permanently lost. The command shows what data this
+    /// Use this when a majority of the nodes are permanently lost. The command shows what data this
     /// node has and what may be missing, and asks for confirmation. It then treats every log entry
     /// as committed, and makes the node the only member of a new cluster. The old files and old
-    /// revisions are kept. A recent snapshot may contain more data, so compare the indexes first.
-    /// Afterwards, start the node with its usual flags.
+    /// revisions are kept. A recent snapshot may contain more data, so first compare its index
+    /// ('kv-server snapshot verify') with the one shown here. Afterwards, start the node with its
+    /// usual flags.
     Recover(RecoverOptions),
 }
 
@@ -178,11 +179,11 @@ pub struct RecoverOptions {
 /// The flags for the first revision of a restored or recovered cluster.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct RevisionOptions {
-    /// Advance the revision by N beyond the last one in the data
+    /// Advance the revision by N past the latest restored revision
     ///
-    /// N must exceed the number of revisions the old cluster may have created since; otherwise
-    /// revisions and fencing tokens are reused. The default is one million for each second of the
-    /// data's age.
+    /// N must exceed the number of revisions the old cluster may have created after this data was
+    /// saved; otherwise revisions and fencing tokens are reused. The default is one million per
+    /// second elapsed since the data was saved.
     // etcd's revisions are signed, and the cluster needs room to go on.
     #[arg(long, value_name = "N", value_parser = whole(1..=1_u64 << 60))]
     pub bump_revision: Option<u64>,

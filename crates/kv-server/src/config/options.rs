@@ -22,9 +22,9 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub member: MemberOptions,
 
-    /// Cluster ID, as shown by 'kv-cli -o json status'. Needed only if the data directory is empty
-    /// and either this node's address has changed or the other nodes run an older release [default:
-    /// a hash of --cluster]
+    /// Cluster ID, as shown by 'kv-cli -o json status'. Needed only with an empty data directory,
+    /// in two cases: this node's address has changed, or the other nodes run an older release
+    /// [default: a hash of --cluster]
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]
     pub cluster_id: Option<u64>,
 
@@ -49,14 +49,14 @@ pub struct NodeOptions {
     #[arg(value_parser = whole(1..=u16::MAX))]
     pub client_port_offset: u16,
 
-    /// Rejoin as a member that has lost its data directory, and never start as a new node. Without
-    /// this flag, the node learns of the loss from the other members. All of them must be running
-    /// for it to rejoin
+    /// Rejoin after losing the data directory; never bootstrap a new cluster. Usually unnecessary,
+    /// because the other members detect the loss. Either way, all of them must be running
     #[arg(long)]
     pub rejoin: bool,
 
-    /// Join the cluster of the nodes at these Raft addresses, waiting until one responds. The
-    /// cluster assigns this node an ID and sends it the data. Keep the flag when restarting
+    /// Join an existing cluster through any of these Raft or client addresses, waiting until one
+    /// responds. The cluster assigns this node an ID and sends it the data. Keep the flag when
+    /// restarting
     #[arg(long, value_name = "HOST:PORT,...", conflicts_with_all = ["cluster", "cluster_id"])]
     #[arg(value_delimiter = ',')]
     pub join: Vec<Address>,
@@ -65,7 +65,7 @@ pub struct NodeOptions {
     #[arg(long, requires = "join")]
     pub learner: bool,
 
-    /// With --join: replace this member, which may be down
+    /// With --join: replace member ID, even if it is down
     #[arg(long, value_name = "ID", requires = "join", conflicts_with = "learner")]
     #[arg(value_parser = whole(1..=u64::MAX))]
     pub replace: Option<u64>,
@@ -83,11 +83,11 @@ pub struct NodeOptions {
     pub timing: TimingOptions,
 
     /// Log elections, votes and connections (overridden by RUST_LOG)
-    #[arg(short, long)]
+    #[arg(short, long, help_heading = "Logging")]
     pub verbose: bool,
 
     /// Format of log messages
-    #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
+    #[arg(long, value_name = "FORMAT", value_enum, default_value_t, help_heading = "Logging")]
     pub log_format: LogFormat,
 
     /// What the node has found out since it read its flags.
@@ -125,14 +125,14 @@ impl NodeOptions {
 /// The identity of the node and its cluster.
 #[derive(Clone, Debug, Args)]
 pub struct MemberOptions {
-    /// This node's ID in --cluster. A host name that ends in a number means that number plus one
-    /// (kv-0 is node 1), and 'hostname' means this machine's host name. With --join, a plain number
-    /// is ignored
+    /// This node's ID in --cluster: a number, or NAME-N for ID N+1 (kv-0 is node 1). The word
+    /// 'hostname' derives the ID from this machine's name. With --join, the cluster assigns the ID,
+    /// and a number is ignored
     #[arg(long, value_name = "ID", default_value = "1")]
     pub node_id: NodeIdFlag,
 
-    /// Address to listen on for other nodes [default: this node's address in --cluster, or
-    /// 127.0.0.1:8080]
+    /// Address to listen on for Raft connections from other nodes [default: this node's address in
+    /// --cluster, or 127.0.0.1:8080]
     #[arg(long, value_name = "HOST:PORT")]
     pub bind: Option<Address>,
 
@@ -174,8 +174,8 @@ pub struct LogOptions {
     #[arg(value_parser = whole(0..=u64::MAX))]
     pub log_keep_entries: u64,
 
-    /// Maximum size of the log kept for lagging followers. More is kept while a follower catches up
-    /// from a snapshot
+    /// Maximum size of the log kept for lagging followers. It may be exceeded while a follower
+    /// catches up from a snapshot
     #[arg(long, value_name = "SIZE", default_value_t = Size(LogRetention::default().bytes))]
     pub log_keep_size: Size,
 
@@ -190,8 +190,8 @@ pub struct LogOptions {
     #[arg(default_value_t = Size(raft_storage::Options::DEFAULT_RESERVE_BYTES))]
     pub log_reserve: Size,
 
-    /// Maximum bytes per second for sending a snapshot to another node, on top of the log's growth
-    /// rate; 0 means no limit
+    /// Maximum bytes per second for sending a snapshot to another node; 0 means no limit. The rate
+    /// at which the log is growing is added to it
     #[arg(long, value_name = "SIZE", default_value_t = Size(32 << 20))]
     pub snapshot_rate: Size,
 }
@@ -217,7 +217,7 @@ pub struct TimingOptions {
     #[arg(long, action = ArgAction::SetTrue, conflicts_with = "timing_mode")]
     pub demo_mode: bool,
 
-    /// Maximum idle wait of the event loop; in debug and demo mode, also the pause between
+    /// Longest time the event loop sleeps when idle; in debug and demo mode, also the pause between
     /// iterations
     #[arg(long, value_name = "TIME")]
     pub event_loop_delay: Option<Span>,
@@ -226,12 +226,12 @@ pub struct TimingOptions {
     #[arg(long, value_name = "TIME")]
     pub heartbeat_interval: Option<Span>,
 
-    /// Minimum time without a leader before an election starts
+    /// Minimum time without hearing from a leader before an election starts
     #[arg(long, value_name = "TIME")]
     pub election_timeout_min: Option<Span>,
 
-    /// Maximum time without a leader before an election starts; each timeout is chosen at random
-    /// between the minimum and the maximum
+    /// Maximum time without hearing from a leader before an election starts; each timeout is chosen
+    /// at random between the minimum and the maximum
     #[arg(long, value_name = "TIME")]
     pub election_timeout_max: Option<Span>,
 

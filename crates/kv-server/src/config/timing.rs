@@ -13,10 +13,10 @@ const ROUND_TRIPS_PER_ELECTION: u32 = 3;
 /// A preset: one for production, two for watching the cluster work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum TimingMode {
-    /// For production: elections within a third of a second
+    /// For production: elects a new leader within about 300 ms
     #[default]
     Fast,
-    /// Ten times slower, so that you can follow the log output
+    /// Ten times slower, for debugging
     Debug,
     /// Slow enough to watch each election and each commit
     Demo,

@@ -205,7 +205,7 @@ fn check_quorum(removed: NodeId, status: &NodeStatus) -> Result<(), RpcError> {
     let Err(RequestError::NoMajority { running, others, .. }) = checked else { return Ok(()) };
     let id = removed.get();
     let reason = if others == 0 {
-        format!("node {id} is the only voter: a cluster needs one")
+        format!("cannot remove node {id}: it is the only voter")
     } else {
         format!(
             "without node {id}, only {running} of {others} voters are running, which is not a \

@@ -128,7 +128,7 @@ fn cluster_id(members: &Members, disk: &FileDisk) -> Result<u64, StartError> {
     match description.parse::<Members>() {
         Ok(bootstrap_members) if bootstrap_members.has_ids_of(members) => {
             if bootstrap_members.to_string() != members.to_string() {
-                info!("the cluster was founded as {description}; its members have new addresses");
+                info!("member addresses differ from the initial configuration ({description})");
             }
             Ok(cluster_id)
         }
