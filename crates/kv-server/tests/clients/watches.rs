@@ -322,7 +322,10 @@ fn check(id: u64, listener: &Listener, all: &[Event], last: Revision, compacted:
     for (event, right) in events.iter().zip(right) {
         assert_eq!((event.kind, &event.kv), (right.kind, &right.kv), "watch {id}");
         let previous = right.prev.as_ref().filter(|_| watch.options.prev);
-        let may_be_gone = event.prev.is_none() && event.kv.mod_revision < compacted;
+        // etcd's API omits the previous pair at the compacted revision too.
+        let is_of_etcd = matches!(listener.client, ClientId::Stream(_));
+        let gone_before = if is_of_etcd { compacted.next() } else { compacted };
+        let may_be_gone = event.prev.is_none() && event.kv.mod_revision < gone_before;
         assert!(event.prev.as_ref() == previous || may_be_gone, "watch {id}");
     }
 }
