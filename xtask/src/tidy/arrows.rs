@@ -42,6 +42,7 @@ const ARROWS: [(&str, &[&str]); 23] = [
             "kv-proto",
             "kv-store",
             "kv-client",
+            "etcd-file",
             "kv-gateway",
             "etcd-file",
         ],
