@@ -1,7 +1,7 @@
 //! Operations that an older server does not know. It would call them malformed, or close the
 //! connection, so the client rejects them in its place.
 
-use kv_proto::{AdminCall, ClusterCommand, Feature, LogCommand, Rpc, RpcError, Write};
+use kv_proto::{AdminCall, ClusterCommand, Feature, LeaseQuery, LogCommand, Rpc, RpcError, Write};
 
 /// The first protocol version with more than puts, deletes, compactions and ranges.
 const FULL_API_SINCE_VERSION: u16 = 5;
@@ -9,9 +9,15 @@ const FULL_API_SINCE_VERSION: u16 = 5;
 /// The first protocol version with [`AdminCall::Health`].
 pub(crate) const HEALTH_SINCE_VERSION: u16 = 6;
 
+/// The first protocol version with [`LeaseQuery::Expiries`].
+const EXPIRIES_SINCE_VERSION: u16 = 6;
+
 /// Fails with the missing feature if a server of this protocol version does not know the call.
 pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcError> {
     Err(RpcError::LevelMissing(match call {
+        Rpc::Lease(LeaseQuery::Expiries { .. }) if version < EXPIRIES_SINCE_VERSION => {
+            Feature::Other
+        }
         _ if version >= FULL_API_SINCE_VERSION => return Ok(()),
         Rpc::Range(_) | Rpc::Status | Rpc::Backup(_) | Rpc::Digests => return Ok(()),
         Rpc::Write(bytes) => match (Write::decode(bytes), LogCommand::decode(bytes)) {

@@ -101,6 +101,11 @@ pub enum LeaseQuery {
         /// The last lease of the previous reply. `None` starts from the beginning.
         after: Option<LeaseId>,
     },
+    /// Lists leases in ID order, with their expiry times. Since protocol version 6.
+    Expiries {
+        /// The last lease of the previous reply. `None` starts from the beginning.
+        after: Option<LeaseId>,
+    },
 }
 
 /// The reply to a [`LeaseCommand`] or a [`LeaseQuery`].
@@ -149,6 +154,13 @@ pub enum LeaseReply {
         /// Whether there are more.
         more: bool,
     },
+    /// The leases that exist, with their expiry times.
+    Expiries {
+        /// Their IDs in ascending order, each with its expiry in milliseconds of the store's clock.
+        leases: Vec<(LeaseId, u64)>,
+        /// Whether there are more.
+        more: bool,
+    },
 }
 
 /// The metadata of a [`LeaseReply`]. The order of the variants and fields is the wire format.
@@ -177,6 +189,10 @@ pub(crate) enum Body {
     Unknown,
     Leases {
         ids: Vec<LeaseId>,
+        more: bool,
+    },
+    Expiries {
+        leases: Vec<(LeaseId, u64)>,
         more: bool,
     },
 }

@@ -38,7 +38,7 @@ use crate::write_id::{WRITE_ID_LEVEL, WriteId};
 /// | 2 | transactions |
 /// | 3 | ticks of the clock, leases, imports, write IDs, settings, reads of old state in writes |
 /// | 4 | a timeline in every cluster |
-/// | 5 | typed errors in the outcomes of writes, a revision of its own for each expired lease |
+/// | 5 | typed errors in write outcomes, a revision for each expired lease, deep transactions |
 pub const FEATURE_LEVEL: u32 = 5;
 
 /// The feature level from which every cluster has a timeline.

@@ -364,6 +364,9 @@ fn lease_body<'a>(reply: &'a LeaseReply, raw: &mut Vec<&'a [u8]>) -> lease::Body
         }
         LeaseReply::Unknown => lease::Body::Unknown,
         LeaseReply::Leases { ref ids, more } => lease::Body::Leases { ids: ids.clone(), more },
+        LeaseReply::Expiries { ref leases, more } => {
+            lease::Body::Expiries { leases: leases.clone(), more }
+        }
     }
 }
 
@@ -490,6 +493,7 @@ impl<'a> Raw<'a> {
             }
             lease::Body::Unknown => LeaseReply::Unknown,
             lease::Body::Leases { ids, more } => LeaseReply::Leases { ids, more },
+            lease::Body::Expiries { leases, more } => LeaseReply::Expiries { leases, more },
         })
     }
 

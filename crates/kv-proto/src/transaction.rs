@@ -17,8 +17,16 @@ use crate::range::{Range, RangeOptions};
 use crate::reply::{DeleteReply, PutReply, RangeReply};
 use crate::span::Span;
 
-/// Maximum nesting depth of transactions, including the outermost.
-pub const MAX_DEPTH: usize = 8;
+/// Maximum nesting depth of transactions, including the outermost. etcd's default limit of 128
+/// operations allows as many, if the innermost is empty. Below feature level 5, writes are limited
+/// to 8.
+pub const MAX_DEPTH: usize = 129;
+
+/// The maximum depth that nodes below [`DEEP_LEVEL`] can decode.
+const SHALLOW_DEPTH: usize = 8;
+
+/// The feature level from which the log may hold deeper transactions.
+const DEEP_LEVEL: u32 = 5;
 
 /// Maximum number of comparisons and operations in all branches together.
 pub const MAX_STEPS: usize = 4096;
@@ -460,6 +468,21 @@ impl<'a> Transaction<'a> {
         })
     }
 
+    /// Checks that every member of a cluster at this feature level can decode the transaction.
+    ///
+    /// # Errors
+    ///
+    /// [`RpcError::LimitExceeded`] with the depth and the limit of that level.
+    pub fn check_depth(&self, feature_level: u32) -> Result<(), RpcError> {
+        if feature_level >= DEEP_LEVEL {
+            return Ok(());
+        }
+        match self.uses().depth {
+            ..=SHALLOW_DEPTH => Ok(()),
+            depth => Err(LimitKind::TxnDepth.exceeded(depth as u64, SHALLOW_DEPTH as u64)),
+        }
+    }
+
     /// Returns whether neither branch can change a key. Such a transaction is a read.
     pub fn is_read_only(&self) -> bool {
         self.then.iter().chain(&self.otherwise).all(|operation| match operation {
@@ -481,6 +504,9 @@ impl<'a> Transaction<'a> {
     /// Returns the lowest feature level that can apply the transaction.
     pub fn feature_level(&self) -> u32 {
         let uses = self.uses();
+        if uses.depth > SHALLOW_DEPTH {
+            return DEEP_LEVEL;
+        }
         // Before level 3, replicas may retain different revisions. So they would not agree on a
         // write beside a read of an old revision.
         let depends_on_history = uses.writes && uses.earlier_revisions;
@@ -491,7 +517,7 @@ impl<'a> Transaction<'a> {
         let is_about_changes =
             |compare: &Compare<'_>| matches!(compare.target, Target::LastChange(_));
         let last_changes = self.compare.iter().any(is_about_changes);
-        let mut all = Uses { last_changes, ..Uses::default() };
+        let mut all = Uses { last_changes, depth: 1, ..Uses::default() };
         for operation in self.then.iter().chain(&self.otherwise) {
             match operation {
                 Operation::Put(_) | Operation::Delete(_) => all.writes = true,
@@ -503,6 +529,7 @@ impl<'a> Transaction<'a> {
                     all.writes |= nested.writes;
                     all.earlier_revisions |= nested.earlier_revisions;
                     all.last_changes |= nested.last_changes;
+                    all.depth = all.depth.max(nested.depth + 1);
                 }
             }
         }
@@ -568,6 +595,7 @@ struct Uses {
     writes: bool,
     earlier_revisions: bool,
     last_changes: bool,
+    depth: usize,
 }
 
 /// Keys that an operation may change.

@@ -52,6 +52,7 @@ fn every_request_comes_back_and_earlier_decoders_refuse_it() {
         AnyCall::Query(Box::new(query)),
         AnyCall::Lease(LeaseQuery::TimeToLive { id: LeaseId::new(7), keys: true }),
         AnyCall::Lease(LeaseQuery::List { after: None }),
+        AnyCall::Lease(LeaseQuery::Expiries { after: Some(LeaseId::new(7)) }),
         AnyCall::Watch(watch),
         AnyCall::WatchProgress,
         AnyCall::EndWatch,
@@ -80,6 +81,7 @@ fn every_answer_comes_back_and_earlier_decoders_refuse_it() {
         LeaseReply::Revoked { deleted: 3 },
         LeaseReply::Unknown,
         LeaseReply::Leases { ids, more: false },
+        LeaseReply::Expiries { leases: vec![(LeaseId::new(1), 9000)], more: true },
     ];
     let watches = [
         WatchReply::Created,

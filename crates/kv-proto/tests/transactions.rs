@@ -97,7 +97,18 @@ fn transactions_are_not_nested_without_end() {
     bytes.extend_from_slice(&(DEPTH as u64).to_le_bytes());
     bytes.extend_from_slice(&b"\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0".repeat(DEPTH));
     let error = Transaction::decode(&bytes).expect_err("it is too deep");
-    assert!(error.to_string().contains("limit of 8"), "{error}");
+    assert!(error.to_string().contains("limit of 129"), "{error}");
+}
+
+#[test]
+fn more_than_eight_levels_need_feature_level_5() {
+    let nest = |depth| {
+        let put = Transaction::new([], [Put::new(b"k", b"v").into()]);
+        (1..depth).fold(put, |inner, _| Transaction::default().or_else([inner.into()]))
+    };
+    assert_eq!([nest(8).feature_level(), nest(9).feature_level()], [2, 5]);
+    assert!(nest(8).check_depth(2).is_ok() && nest(129).check_depth(5).is_ok());
+    assert!(nest(9).check_depth(4).is_err_and(|error| error.to_string().contains("limit of 8")));
 }
 
 #[test]

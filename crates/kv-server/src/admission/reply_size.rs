@@ -35,6 +35,7 @@ fn lease_bytes(reply: &LeaseReply) -> usize {
         LeaseReply::Renewed { ttl_millis } => size_of_val(ttl_millis.as_slice()),
         LeaseReply::Remaining { keys, .. } => keys.iter().map(|key| PAIR_BYTES + key.len()).sum(),
         LeaseReply::Leases { ids, .. } => size_of_val(ids.as_slice()),
+        LeaseReply::Expiries { leases, .. } => size_of_val(leases.as_slice()),
         _ => 0,
     }
 }

@@ -194,6 +194,15 @@ impl KvApplication {
                 (lease, write_id) = (Some(change), Some(id));
                 Feature::Leases
             }
+            // The envelope of a write with an ID does not tell how deep its transaction is.
+            Ok(
+                LogCommand::Write(Write::Transaction(transaction))
+                | LogCommand::Identified(_, Write::Transaction(transaction)),
+            ) if transaction.check_depth(self.feature_level).is_err() => {
+                self.await_level(transaction.feature_level(), &status())?;
+                // Not `LevelMissing`, which a client would retry until its timeout.
+                return transaction.check_depth(self.feature_level);
+            }
             Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Feature::WriteIds,
             Ok(LogCommand::Cluster(ClusterCommand::Settings(change))) => {
                 // Not when it is applied: entries that are in the log must keep their effect.

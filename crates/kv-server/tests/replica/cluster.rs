@@ -133,6 +133,12 @@ impl Cluster {
         self.request(node, request, TIMEOUT, Call::Write(command.into()));
     }
 
+    /// Sends a log command, and delivers what follows from it.
+    pub(crate) fn write(&mut self, node: u64, request: u64, command: Vec<u8>) {
+        self.request(node, request, TIMEOUT, Call::Write(command.into()));
+        self.settle();
+    }
+
     /// Asks for the removal of a member.
     pub(crate) fn remove(&mut self, node: u64, request: u64, id: u64) {
         let mut command = Vec::new();

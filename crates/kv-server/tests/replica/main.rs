@@ -10,8 +10,12 @@ mod transfer;
 use std::time::Duration;
 
 use cluster::{Answer, Cluster, KEEP};
-use kv_proto::{Consistency, Outcome, Revision, RpcError, RpcReply};
+use kv_proto::{
+    Consistency, LimitKind, Outcome, Put, Revision, RpcError, RpcReply, Transaction, Write, WriteId,
+};
 use kv_server::testing::{Event, Notice};
+use raft_core::NodeId;
+use raft_node::ClusterVersion;
 
 #[test]
 fn a_write_is_answered_when_it_is_applied() {
@@ -298,4 +302,22 @@ fn a_new_leader_removes_no_member_before_it_knows_the_removals_of_earlier_ones()
     cluster.event(1, Event::Notice(Notice::AppliedTerm(cluster.term(1))));
     cluster.remove(1, 2, 3);
     cluster.answer(1, 2).expect("it is recorded");
+}
+
+/// An older member would skip the entry as malformed, and so diverge.
+#[test]
+fn a_deep_transaction_stays_out_of_the_log_below_feature_level_5() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.event(1, Event::Introduced { peer: NodeId::new(3), feature_level: 3 });
+    cluster.event(1, Event::ClusterChanged(ClusterVersion { feature_level: 3, timeline: None }));
+    let put = Transaction::new([], [Put::new(b"key", b"value").into()]);
+    let deep = (1..9).fold(put, |inner, _| Transaction::new([], [inner.into()]));
+    let (write, mut bytes) = (Write::Transaction(deep), Vec::new());
+    let [mut plain, mut identified] = [Vec::new(), Vec::new()];
+    write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut plain)).unwrap();
+    WriteId::new(1, 1, 1, 60_000).enclose(&bytes, &mut identified).unwrap();
+    for (request, command) in [(1, plain), (2, identified)] {
+        cluster.write(1, request, command);
+        assert_eq!(cluster.error(1, request), LimitKind::TxnDepth.exceeded(9, 8));
+    }
 }

@@ -87,6 +87,12 @@ impl Store {
                 let ids = all.by_ref().take(most).collect();
                 LeaseReply::Leases { ids, more: all.next().is_some() }
             }
+            LeaseQuery::Expiries { after } => {
+                let mut all =
+                    leases.ids_after(after).filter_map(|id| Some((id, leases.get(id)?.ends_at)));
+                let page = all.by_ref().take(self.limits.max_reply_pairs.max(1) as usize).collect();
+                LeaseReply::Expiries { leases: page, more: all.next().is_some() }
+            }
             _ => LeaseReply::Unknown,
         }
     }
