@@ -11,7 +11,7 @@ use hyper::Request;
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use kv_proto::Caller;
 use log::{debug, error};
 use tokio::io::{AsyncReadExt, join};
@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::connections::{Arrival, Arrivals, Connections, Event, HttpVersion};
 use crate::drain::{DRAIN_TIMEOUT, GRACE_PERIOD};
+use crate::head_timer::HeadTimer;
 use crate::http2::{self, Memory};
 use crate::incoming::Incoming;
 use crate::node::Node;
@@ -150,6 +151,7 @@ async fn serve_http1<N: Node>(
     stop: impl Future,
 ) -> hyper::Result<()> {
     let (receiver, sender) = socket.into_split();
+    let (timer, receiver) = HeadTimer::watching(receiver);
     // The bytes that were read already come first.
     let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
     let service = service_fn(move |request: Request<_>| {
@@ -163,7 +165,7 @@ async fn serve_http1<N: Node>(
         }
     });
     let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
+        .timer(timer)
         .header_read_timeout(head_timeout)
         .max_buf_size(MAX_HEAD_BYTES)
         .serve_connection(stream, service);

@@ -28,6 +28,7 @@ mod dispatch;
 mod drain;
 pub mod etcd;
 mod gateway;
+mod head_timer;
 mod health;
 mod http2;
 mod incoming;
@@ -53,3 +54,10 @@ pub use report::{
 };
 pub use settings::Settings;
 pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender};
+
+/// The configuration of property tests. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` override it.
+#[cfg(test)]
+fn seeded() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, RngSeed};
+    Config { rng_seed: RngSeed::Fixed(1), ..Config::default() }
+}

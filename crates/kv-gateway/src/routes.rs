@@ -37,7 +37,7 @@ impl<N: Node> Service for Routes<N> {
     ) -> impl Future<Output = Response<Body>> + Send + 'static {
         let request = request.map(Incoming::Http2);
         // Thousands of calls wait at a time, and the less each keeps, the more stay in the caches.
-        let is_call = etcd::is_grpc(request.headers()) && !request.headers().contains_key(ORIGIN);
+        let is_call = etcd::is_grpc(&request) && !request.headers().contains_key(ORIGIN);
         let call = if is_call { Ok(GrpcCall::new(request)) } else { Err(Box::new(request)) };
         async move {
             match call {
@@ -102,17 +102,26 @@ impl<N: Node> Routes<N> {
     }
 
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
-        if etcd::is_grpc(request.headers()) {
+        if etcd::is_grpc(&request) {
             return self.etcd.answer(GrpcCall::new(request)).await;
         }
-        if request.method() == Method::POST
-            && let Some(method) = etcd::json_method(request.uri().path())
+        let (head, body) = request.into_parts();
+        let (path, parameters) = (head.uri.path(), head.uri.query().unwrap_or(""));
+        if head.method == Method::POST
+            && let Some(method) = etcd::json_method(path)
         {
-            return self.etcd.answer_json(method, request.into_body()).await;
+            return self.etcd.answer_json(method, &head.headers, body).await;
         }
-        let (path, parameters) = (request.uri().path(), request.uri().query().unwrap_or(""));
-        let is_get = request.method() == Method::GET;
-        self.route(path, Parameters(parameters), is_get).await
+        body.discard().await;
+        if etcd::is_grpc_path(path) {
+            let why = "a gRPC call needs HTTP/2 and the content type application/grpc; the JSON \
+                       API is under /v3/\n";
+            return match head.method {
+                Method::POST => response(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, why),
+                _ => method_not_allowed("POST"),
+            };
+        }
+        self.route(path, Parameters(parameters), head.method == Method::GET).await
     }
 
     async fn route(&self, path: &str, parameters: Parameters<'_>, is_get: bool) -> Response<Body> {
@@ -133,8 +142,9 @@ impl<N: Node> Routes<N> {
             ("livez", only) => self.probe(Probe::Live, only, parameters).await,
             ("readyz", only) => self.probe(Probe::Ready, only, parameters).await,
             ("version", None) => {
+                let (server, cluster) = (etcd::VERSION, etcd::CLUSTER_VERSION);
                 let versions =
-                    json!({ "etcdserver": etcd::VERSION, "etcdcluster": etcd::CLUSTER_VERSION });
+                    json!({ "etcdserver": server, "etcdcluster": cluster, "storage": cluster });
                 response(StatusCode::OK, JSON, versions.to_string())
             }
             _ => not_found(),

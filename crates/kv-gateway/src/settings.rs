@@ -18,7 +18,7 @@ pub struct Settings {
     pub scratch_dir: PathBuf,
     /// How long the node may take to answer a question.
     pub answer_timeout: Duration,
-    /// How long a client may take to send the head of a request. After that time, a connection
-    /// without a request is closed too.
+    /// How long a client may take to send the head of a request. A connection that is idle
+    /// between two requests stays open.
     pub head_timeout: Duration,
 }

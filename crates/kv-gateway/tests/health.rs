@@ -77,15 +77,15 @@ fn a_node_that_does_not_answer_is_not_alive() {
     assert_eq!(served.get("/livez"), (503, body.to_owned()));
 }
 
-/// Patroni turns each part of both versions into a number.
+/// Patroni turns each part of the versions into a number, and kubeadm rejects old ones.
 #[test]
 fn the_versions_are_plain_numbers() {
     let (status, body) = serve(|| (None, None)).get("/version");
     assert_eq!(status, 200);
     let versions: serde_json::Value = serde_json::from_str(&body).unwrap();
-    for name in ["etcdserver", "etcdcluster"] {
+    for name in ["etcdserver", "etcdcluster", "storage"] {
         let parts = versions[name].as_str().unwrap().split('.');
         let numbers: Vec<u32> = parts.map(|part| part.parse().unwrap()).collect();
-        assert!(numbers.len() == 3 && numbers >= vec![3, 4], "{body}");
+        assert!(numbers.len() == 3 && numbers >= vec![3, 7], "{body}");
     }
 }

@@ -1,6 +1,6 @@
 //! Bad requests, half requests and web pages of strangers.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
 use kv_gateway::HttpVersion;
@@ -52,6 +52,20 @@ fn the_rest_of_a_request_that_never_comes_closes_the_connection() {
         assert!(!answer.starts_with(b"HTTP/1.1 200"), "{half:?}");
     }
     served.wait_until_all_closed();
+}
+
+#[test]
+fn an_idle_connection_stays_open_until_a_request_stalls() {
+    let served = serve_with(Duration::from_millis(50), || (Some(healthy()), Some(())));
+    let (request, half) = (b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n", b"GET /ver");
+    let mut client = BufReader::new(served.connect(HttpVersion::Http1, request));
+    for next in [request.as_slice(), half] {
+        assert!(client.skip_until(b'}').unwrap() > 0, "the connection was closed");
+        // When this one is closed, the timeout has passed.
+        served.connect(HttpVersion::Http1, half).read_to_end(&mut Vec::new()).unwrap();
+        client.get_mut().write_all(next).unwrap();
+    }
+    client.read_to_end(&mut Vec::new()).unwrap();
 }
 
 #[test]

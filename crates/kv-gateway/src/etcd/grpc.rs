@@ -1,19 +1,23 @@
 //! gRPC over HTTP/2: each message has its length before it, and the status comes last, as trailers.
 //!
-//! This is all that etcd's clients use of gRPC. Messages are not compressed, as with etcd itself.
+//! This is all that etcd's clients use of gRPC. Requests may be compressed with gzip. Responses are
+//! never compressed, which every client accepts.
 
 use std::fmt::Write;
+use std::io::Read;
 use std::time::Duration;
 
+use flate2::bufread::GzDecoder;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
-use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::uri::PathAndQuery;
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode, Version};
 use kv_proto::LimitKind;
 use prost::Message;
 use prost::bytes::{Buf, BufMut, BytesMut};
 
+use super::CallLimits;
 use super::status::{Code, Result, Status};
 use crate::body::Body;
 use crate::http2::Exceeded;
@@ -22,20 +26,23 @@ use crate::incoming::Incoming;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 
 /// The largest message of a client: etcd allows requests of 1.5 MiB and half a MiB around them.
-const MAX_MESSAGE_BYTES: usize = 2 << 20;
+pub(super) const MAX_MESSAGE_BYTES: usize = 2 << 20;
 
 /// The bytes before each message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
+
+const CANCELLED: Status = Status::new(Code::Cancelled, "context canceled");
 
 /// The parts of a request that are kept while it is carried out.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(super) path: PathAndQuery,
-    pub(super) timeout: Option<Duration>,
-    /// The client wants an error at once if there is no leader. Others wait for one.
-    pub(super) needs_leader: bool,
+    /// An error if the headers are malformed.
+    pub(super) limits: Result<CallLimits>,
     pub(super) messages: Messages,
 }
 
@@ -43,24 +50,43 @@ impl Call {
     pub(crate) fn new(request: Request<Incoming>) -> Self {
         let (head, body) = request.into_parts();
         let path = head.uri.into_parts().path_and_query;
+        let needs_leader = head.headers.get("hasleader").is_some_and(|value| value == "true");
+        let timeout = timeout(&head.headers, Code::Internal);
         Self {
             path: path.unwrap_or_else(|| PathAndQuery::from_static("/")),
-            timeout: timeout(&head.headers),
-            needs_leader: head.headers.get("hasleader").is_some_and(|value| value == "true"),
-            messages: Messages::new(body),
+            limits: timeout.map(|timeout| CallLimits { timeout, needs_leader }),
+            messages: Messages::new(body, &head.headers),
         }
     }
 }
 
-/// Returns true if a request with these headers is one of gRPC.
-pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    kind.is_some_and(|kind| kind.starts_with(GRPC.as_bytes()))
+/// Returns whether a request is a gRPC call. Proxies and caches may repeat other methods than POST.
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
+    request.method() == Method::POST
+        && request.version() == Version::HTTP_2
+        && has_grpc_type(request.headers())
 }
 
-/// Returns how long the client waits, if it says so: a number of up to 8 digits, and its unit.
-fn timeout(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+/// `application/grpc-web` is another protocol.
+fn has_grpc_type(headers: &HeaderMap) -> bool {
+    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    let suffix = kind.and_then(|kind| kind.strip_prefix(GRPC.as_bytes()));
+    matches!(suffix, Some([] | [b'+' | b';', ..]))
+}
+
+/// Returns how long the client waits, if it says so. Fails with `code` if that is malformed.
+pub(super) fn timeout(headers: &HeaderMap, code: Code) -> Result<Option<Duration>> {
+    let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
+    value.to_str().ok().and_then(parse_timeout).map(Some).ok_or_else(|| {
+        let text = format!(
+            "malformed grpc-timeout {value:?}: expected up to 8 digits and a unit (H, M, S, m, u \
+             or n)"
+        );
+        Status::with_text(code, text)
+    })
+}
+
+fn parse_timeout(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u32 = number.parse().ok()?;
     let unit = match unit {
@@ -102,6 +128,11 @@ pub(crate) fn answer(result: Result<Bytes>) -> Response<Body> {
         Err(status) => {
             // Without a message, the status is a part of the head.
             let mut response = respond(Body::EMPTY);
+            if status.code == Code::Unimplemented {
+                // This is how a client tells an unknown compression from an unknown method.
+                let gzip = HeaderValue::from_static("gzip");
+                response.headers_mut().insert(GRPC_ACCEPT_ENCODING, gzip);
+            }
             response.headers_mut().extend(trailers(Err(status)));
             response
         }
@@ -110,14 +141,18 @@ pub(crate) fn answer(result: Result<Bytes>) -> Response<Body> {
 
 /// Returns the whole answer to a request that HTTP/2 has no room for, if it is one of gRPC.
 pub(crate) fn explain_refusal(exceeded: Exceeded, request: &HeaderMap) -> Option<HeaderMap> {
-    if !is_grpc(request) {
+    if !has_grpc_type(request) {
         return None;
     }
-    let error = match exceeded {
-        Exceeded::Streams(limit) => LimitKind::Streams.reached(limit as u64),
-        Exceeded::MemoryBytes(limit) => LimitKind::ResponseMemory.reached(limit as u64),
+    let status = match exceeded {
+        Exceeded::Streams(limit) => LimitKind::Streams.reached(limit as u64).into(),
+        Exceeded::MemoryBytes(limit) => LimitKind::ResponseMemory.reached(limit as u64).into(),
+        Exceeded::HeadBytes(limit) => {
+            let text = format!("grpc: the request's metadata exceeds the limit of {limit} bytes");
+            Status::with_text(Code::ResourceExhausted, text)
+        }
     };
-    let status = Status { code: Code::ResourceExhausted, ..error.into() };
+    let status = Status { code: Code::ResourceExhausted, ..status };
     Some(answer(Err(status)).into_parts().0.headers)
 }
 
@@ -166,22 +201,42 @@ pub(crate) struct Messages {
     arrived: Arrived,
     /// The size of the latest message. Its caller is done with it when it asks for the next one.
     held_bytes: usize,
+    encoding: Encoding,
+    has_content_length: bool,
+}
+
+/// How the messages that are marked as compressed are encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Encoding {
+    Identity,
+    Gzip,
+    Unknown,
 }
 
 impl Messages {
-    pub(crate) fn new(body: Incoming) -> Self {
-        Self { body, arrived: Arrived::default(), held_bytes: 0 }
+    fn new(body: Incoming, headers: &HeaderMap) -> Self {
+        let encoding = match headers.get(GRPC_ENCODING).map(HeaderValue::as_bytes) {
+            None | Some(b"identity") => Encoding::Identity,
+            Some(b"gzip") => Encoding::Gzip,
+            Some(_) => Encoding::Unknown,
+        };
+        let has_content_length = headers.contains_key(CONTENT_LENGTH);
+        Self { body, arrived: Arrived::default(), held_bytes: 0, encoding, has_content_length }
     }
 
     /// Returns the next message, or `None` after the last one. Loses nothing if it is cancelled.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
         if self.held_bytes > 0 {
             self.body.release(std::mem::take(&mut self.held_bytes));
+            if self.encoding == Encoding::Gzip {
+                // One read can bring dozens of messages that each take milliseconds to expand.
+                tokio::task::yield_now().await;
+            }
         }
         loop {
-            if let Some(message) = self.arrived.take(MAX_MESSAGE_BYTES)? {
+            if let Some((flag, message)) = self.arrived.take(MAX_MESSAGE_BYTES)? {
                 self.held_bytes = PREFIX_BYTES + message.len();
-                return Ok(Some(message));
+                return if flag == 0 { Ok(message) } else { self.expand(flag, &message) }.map(Some);
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => {
@@ -190,18 +245,70 @@ impl Messages {
                     }
                 }
                 // The client has closed the connection, so this answer is never read.
-                Some(Err(_)) => return Err(Status::new(Code::Cancelled, "context canceled")),
+                Some(Err(_)) => return Err(CANCELLED),
                 None if self.arrived.is_empty() => return Ok(None),
                 None => return Err(Status::new(Code::Internal, "unexpected EOF")),
             }
         }
     }
 
-    /// Returns the only message.
+    #[cold]
+    fn expand(&mut self, flag: u8, compressed: &[u8]) -> Result<Bytes> {
+        let message = decompress(flag, self.encoding, compressed)?;
+        // Otherwise, a few bytes on the wire would hold a thousand times as much memory unnoticed.
+        if !self.body.hold(message.len()) {
+            return Err(CANCELLED);
+        }
+        self.held_bytes += message.len();
+        Ok(message)
+    }
+
+    /// Returns the only message. Like etcd, it does not wait for the client to end its stream.
     pub(crate) async fn only(&mut self) -> Result<Bytes> {
         let message = self.next().await?;
+        // But only the end shows whether a content length is right.
+        while self.has_content_length
+            && let Some(frame) = self.body.frame().await
+        {
+            frame.map_err(|_| CANCELLED)?;
+        }
         message.ok_or(Status::new(Code::Internal, "the request has no message"))
     }
+}
+
+fn decompress(flag: u8, encoding: Encoding, mut compressed: &[u8]) -> Result<Bytes> {
+    let failed = |why: &dyn std::fmt::Display| {
+        let text = format!("grpc: failed to decompress the received message: {why}");
+        Status::with_text(Code::Internal, text)
+    };
+    match (flag, encoding) {
+        (1, Encoding::Gzip) => {}
+        (1, Encoding::Identity) => return Err(failed(&"the request has no grpc-encoding")),
+        (1, Encoding::Unknown) => {
+            return Err(Status::new(Code::Unimplemented, "grpc: unknown grpc-encoding: use gzip"));
+        }
+        _ => return Err(failed(&format_args!("its compression flag is {flag}, not 0 or 1"))),
+    }
+    let mut message = Vec::new();
+    let mut decoder = GzDecoder::new(&mut compressed).take(MAX_MESSAGE_BYTES as u64 + 1);
+    decoder.read_to_end(&mut message).map_err(|why| failed(&why))?;
+    if message.len() > MAX_MESSAGE_BYTES {
+        let text = format!(
+            "grpc: received message after decompression larger than max {MAX_MESSAGE_BYTES}"
+        );
+        return Err(Status::with_text(Code::ResourceExhausted, text));
+    }
+    if !compressed.is_empty() {
+        return Err(failed(&"there are bytes after its end"));
+    }
+    message.shrink_to_fit();
+    Ok(message.into())
+}
+
+/// Returns the error for a message above the limit, in the words of Go's gRPC.
+pub(super) fn too_large(length: usize, max_bytes: usize) -> Status {
+    let text = format!("grpc: received message larger than max ({length} vs. {max_bytes})");
+    Status::with_text(Code::ResourceExhausted, text)
 }
 
 /// Bytes that have arrived. Most messages arrive whole, and are not copied then.
@@ -227,20 +334,15 @@ impl Arrived {
         self.joined.extend_from_slice(&data);
     }
 
-    /// Takes the next message, if all of it is there.
-    pub(crate) fn take(&mut self, max_bytes: usize) -> Result<Option<Bytes>> {
+    /// Takes the next message with its compression flag, if all of it is there.
+    pub(crate) fn take(&mut self, max_bytes: usize) -> Result<Option<(u8, Bytes)>> {
         let held: &[u8] = if self.joined.is_empty() { &self.first } else { &self.joined };
-        let Some((&[is_compressed, a, b, c, d], rest)) = held.split_first_chunk() else {
+        let Some((&[flag, a, b, c, d], rest)) = held.split_first_chunk() else {
             return Ok(None);
         };
-        if is_compressed != 0 {
-            let text = "grpc: compressed messages are not supported by this server";
-            return Err(Status::new(Code::Unimplemented, text));
-        }
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if length > max_bytes {
-            let text = format!("grpc: received message larger than max ({length} vs. {max_bytes})");
-            return Err(Status::with_text(Code::ResourceExhausted, text));
+            return Err(too_large(length, max_bytes));
         }
         if rest.len() < length {
             return Ok(None);
@@ -251,13 +353,87 @@ impl Arrived {
             self.joined.split_to(PREFIX_BYTES + length).freeze()
         };
         message.advance(PREFIX_BYTES);
-        Ok(Some(message))
+        Ok(Some((flag, message)))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use flate2::Compression;
+    use flate2::bufread::GzEncoder;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+
     use super::*;
+    use crate::seeded;
+
+    fn gzip(plain: &[u8]) -> Vec<u8> {
+        let mut compressed = Vec::new();
+        GzEncoder::new(plain, Compression::fast()).read_to_end(&mut compressed).unwrap();
+        compressed
+    }
+
+    /// Returns the messages in `sent` up to the first error, and whether all of it was valid.
+    fn receive(sent: &[u8], piece_bytes: usize) -> (Vec<Bytes>, bool) {
+        let (mut arrived, mut found) = (Arrived::default(), Vec::new());
+        let mut take_all = |piece| {
+            arrived.push(Bytes::copy_from_slice(piece));
+            while let Some((flag, it)) = arrived.take(MAX_MESSAGE_BYTES)? {
+                found.push(if flag == 0 { it } else { decompress(flag, Encoding::Gzip, &it)? });
+            }
+            Ok::<_, Status>(())
+        };
+        let is_valid = sent.chunks(piece_bytes).try_for_each(&mut take_all).is_ok();
+        (found, is_valid && arrived.is_empty())
+    }
+
+    proptest! {
+        #![proptest_config(seeded())]
+
+        #[test]
+        fn any_framing_is_read_the_same_however_it_arrives(
+            messages in vec((any::<bool>(), vec(0..4_u8, 0..60)), 1..4),
+            changes in vec(any::<(Index, u8)>(), 1..4),
+            piece_bytes in 1..40_usize,
+        ) {
+            let mut sent = Vec::new();
+            for (is_compressed, plain) in &messages {
+                let message = if *is_compressed { gzip(plain) } else { plain.clone() };
+                sent.push(u8::from(*is_compressed));
+                sent.extend(u32::try_from(message.len()).unwrap().to_be_bytes());
+                sent.extend(message);
+            }
+            let expected = messages.into_iter().map(|(_, plain)| plain.into()).collect();
+            prop_assert_eq!(receive(&sent, piece_bytes), (expected, true));
+            for (at, byte) in changes {
+                *at.get_mut(&mut sent) = byte;
+            }
+            prop_assert_eq!(receive(&sent, piece_bytes), receive(&sent, sent.len()));
+        }
+
+        #[test]
+        fn any_timeout_causes_no_panic(text in "[0-9+é-]{0,12}[HMSmuné]?") {
+            parse_timeout(&text);
+        }
+    }
+
+    #[test]
+    fn a_compressed_message_is_limited_and_needs_its_encoding() {
+        let code = |flag, encoding, sent: &[u8]| {
+            decompress(flag, encoding, sent).map(|it| it.len()).map_err(|status| status.code)
+        };
+        let zeros = |length| gzip(&vec![0; length]);
+        assert_eq!(code(1, Encoding::Gzip, &zeros(MAX_MESSAGE_BYTES)), Ok(MAX_MESSAGE_BYTES));
+        let bomb = zeros(MAX_MESSAGE_BYTES + 1);
+        assert_eq!(code(1, Encoding::Gzip, &bomb), Err(Code::ResourceExhausted));
+        let sent = zeros(9);
+        assert_eq!(code(1, Encoding::Gzip, &sent[..sent.len() - 1]), Err(Code::Internal));
+        assert_eq!(code(1, Encoding::Gzip, &sent.repeat(2)), Err(Code::Internal));
+        assert_eq!(code(2, Encoding::Gzip, &sent), Err(Code::Internal));
+        assert_eq!(code(1, Encoding::Identity, &sent), Err(Code::Internal));
+        assert_eq!(code(1, Encoding::Unknown, &sent), Err(Code::Unimplemented));
+    }
 
     #[test]
     fn messages_are_found_however_they_arrive() {
@@ -270,7 +446,7 @@ mod tests {
             let (mut arrived, mut found) = (Arrived::default(), Vec::new());
             for piece in sent.chunks(piece_bytes) {
                 arrived.push(Bytes::copy_from_slice(piece));
-                while let Some(message) = arrived.take(MAX_MESSAGE_BYTES).unwrap() {
+                while let Some((_, message)) = arrived.take(MAX_MESSAGE_BYTES).unwrap() {
                     found.push(message);
                 }
             }
@@ -298,12 +474,7 @@ mod tests {
 
     #[test]
     fn timeouts_have_units() {
-        let timeout = |text| {
-            timeout(&HeaderMap::from_iter([(
-                HeaderName::from_static("grpc-timeout"),
-                HeaderValue::from_static(text),
-            )]))
-        };
+        let timeout = parse_timeout;
         assert_eq!(timeout("1500m"), Some(Duration::from_millis(1500)));
         assert_eq!(timeout("99999999H"), Some(Duration::from_hours(99_999_999)));
         assert_eq!([timeout("5"), timeout("x"), timeout(""), timeout("5x")], [None; 4]);

@@ -10,19 +10,19 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use base64::Engine;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::BASE64_STANDARD;
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Bytes;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::grpc::PREFIX_BYTES;
-use super::schema::{Field, Kind, Method, SCHEMA};
-use super::status::{Code, Result, Status};
+use super::from_json::{LENGTH, parse};
+use super::grpc::{self, PREFIX_BYTES};
+use super::schema::{Kind, Method, SCHEMA};
+use super::status::{Code, NO_LEADER, Result, Status};
 use super::stream::{Answers, Format, Requests};
-use super::{Etcd, StreamLimits, is_stream};
+use super::{CallLimits, DEADLINE_EXCEEDED, Etcd, is_stream};
 use crate::body::Body;
 use crate::incoming::Incoming;
 use crate::node::Node;
@@ -97,21 +97,29 @@ impl<N: Node> Etcd<N> {
     pub(crate) async fn answer_json(
         self: &Arc<Self>,
         method: &'static Method,
+        headers: &HeaderMap,
         body: Incoming,
     ) -> Response<Body> {
         let answer = async {
-            let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|why| {
-                let text = format!("cannot parse the request: {why}");
-                Status::with_text(Code::InvalidArgument, text)
-            })?;
-            let mut messages = parse(method, &body.to_bytes())?.into_iter();
+            let body = read_body(body).await?;
+            let limits = limits(headers)?;
+            let mut messages = parse(method, &body)?.into_iter();
+            if limits.needs_leader && !self.calls.has_leader().await {
+                return Err(NO_LEADER);
+            }
             let path = method.path();
             if is_stream(&path) {
                 let (answers, body) = Answers::new(Format::Json(method));
-                self.spawn_stream(path, Requests::Json(messages), answers, StreamLimits::default());
+                self.spawn_stream(path, Requests::Json(messages), answers, limits);
                 return Ok(body);
             }
-            let answer = self.call(&path, messages.next().unwrap_or_default()).await?;
+            let call = self.call(&path, messages.next().unwrap_or_default());
+            let answer = match limits.timeout {
+                Some(timeout) => {
+                    tokio::time::timeout(timeout, call).await.unwrap_or(Err(DEADLINE_EXCEEDED))?
+                }
+                None => call.await?,
+            };
             let answer = object(&method.response.0, answer.get(PREFIX_BYTES..).unwrap_or_default());
             Ok(Body::Whole(answer.into()))
         };
@@ -130,6 +138,27 @@ impl<N: Node> Etcd<N> {
         response.headers_mut().insert(CONTENT_TYPE, json);
         response
     }
+}
+
+async fn read_body(body: Incoming) -> Result<Bytes> {
+    match Limited::new(body, MAX_BODY_BYTES).collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(why) if why.is::<LengthLimitError>() => {
+            let text = format!("the request body exceeds the limit of {MAX_BODY_BYTES} bytes");
+            Err(Status::with_text(Code::ResourceExhausted, text))
+        }
+        Err(why) => {
+            Err(Status::with_text(Code::InvalidArgument, format!("cannot read the request: {why}")))
+        }
+    }
+}
+
+/// Reads the headers that etcd's gateway turns into gRPC metadata.
+fn limits(headers: &HeaderMap) -> Result<CallLimits> {
+    // There, a timeout of 0 stands for none.
+    let timeout = grpc::timeout(headers, Code::InvalidArgument)?.filter(|it| !it.is_zero());
+    let needs_leader = headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
+    Ok(CallLimits { timeout, needs_leader })
 }
 
 fn http_status(code: Code) -> StatusCode {
@@ -164,136 +193,6 @@ pub(super) fn error_line(status: &Status) -> Bytes {
     format!("{}\n", json!({ "error": error })).into()
 }
 
-fn invalid(why: impl std::fmt::Display) -> Status {
-    Status::with_text(Code::InvalidArgument, why.to_string())
-}
-
-/// Converts the body of a request into messages: one, unless the method takes many.
-fn parse(method: &Method, body: &[u8]) -> Result<Vec<Bytes>> {
-    // Without a body, nothing is asked for in particular.
-    let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
-    let (request, has_many) = &method.request;
-    let values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
-    let messages = values.take(if *has_many { usize::MAX } else { 1 }).map(|value| {
-        let Value::Object(object) = value.map_err(invalid)? else {
-            return Err(invalid("the request must be a JSON object"));
-        };
-        let mut message = Vec::new();
-        write_message(request, &object, &mut message)?;
-        Ok(message.into())
-    });
-    messages.collect()
-}
-
-fn write_message(message: &str, object: &Map<String, Value>, out: &mut Vec<u8>) -> Result<()> {
-    let fields = SCHEMA.fields(message);
-    for (name, value) in object {
-        // Unknown fields may come from a later version.
-        let Some(field) = fields.iter().find(|field| is_called(field, name)) else { continue };
-        match value {
-            Value::Null => {}
-            Value::Array(values) if field.is_repeated => {
-                values.iter().try_for_each(|value| write_field(field, value, out))?;
-            }
-            value => write_field(field, value, out)?,
-        }
-    }
-    Ok(())
-}
-
-/// `range_end` may also be called `rangeEnd`.
-fn is_called(field: &Field, name: &str) -> bool {
-    field.name == name || field.name.contains('_') && camel(field.name) == name
-}
-
-fn camel(name: &str) -> String {
-    let mut out = String::with_capacity(name.len());
-    let mut is_first = false;
-    for letter in name.chars() {
-        match letter {
-            '_' => is_first = true,
-            letter if std::mem::take(&mut is_first) => out.push(letter.to_ascii_uppercase()),
-            letter => out.push(letter),
-        }
-    }
-    out
-}
-
-fn write_field(field: &Field, value: &Value, out: &mut Vec<u8>) -> Result<()> {
-    let wrong = || invalid(format!("invalid value {value} for field {}", field.name));
-    let number = |value: &Value| match value {
-        Value::String(text) => text.parse::<i128>().ok(),
-        // Languages with one type of numbers may write 30 as 30.0.
-        Value::Number(number) => {
-            number.as_i128().or_else(|| number.as_f64()?.to_string().parse().ok())
-        }
-        _ => None,
-    };
-    let varint = match &field.kind {
-        Kind::Bool => u64::from(value.as_bool().ok_or_else(wrong)?),
-        Kind::Int32 | Kind::Int64 => {
-            let number = number(value).and_then(|number| i64::try_from(number).ok());
-            number.ok_or_else(wrong)?.cast_unsigned()
-        }
-        Kind::Uint32 | Kind::Uint64 => {
-            number(value).and_then(|number| u64::try_from(number).ok()).ok_or_else(wrong)?
-        }
-        Kind::Enum(name) => {
-            let named = |text: &str| {
-                let values = SCHEMA.enums.get(name)?;
-                values.iter().find(|(known, _)| *known == text).map(|(_, number)| *number)
-            };
-            let found = value.as_str().and_then(named).map(i64::from);
-            found.or_else(|| value.as_i64()).ok_or_else(wrong)?.cast_unsigned()
-        }
-        Kind::String => {
-            write_bytes(field.number, value.as_str().ok_or_else(wrong)?.as_bytes(), out);
-            return Ok(());
-        }
-        Kind::Bytes => {
-            let bytes = value.as_str().and_then(from_base64);
-            write_bytes(field.number, &bytes.ok_or_else(wrong)?, out);
-            return Ok(());
-        }
-        Kind::Message(name) => {
-            let mut message = Vec::new();
-            write_message(name, value.as_object().ok_or_else(wrong)?, &mut message)?;
-            write_bytes(field.number, &message, out);
-            return Ok(());
-        }
-    };
-    write_varint(u64::from(field.number) << 3, out);
-    write_varint(varint, out);
-    Ok(())
-}
-
-/// Some clients leave out the padding, use the alphabet for URLs, or break long lines.
-fn from_base64(text: &str) -> Option<Vec<u8>> {
-    const LENIENT: GeneralPurpose = GeneralPurpose::new(
-        &base64::alphabet::STANDARD,
-        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-    );
-    let standard = || text.replace('-', "+").replace('_', "/").replace(['\r', '\n'], "");
-    LENIENT.decode(text).or_else(|_| LENIENT.decode(standard())).ok()
-}
-
-fn write_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
-    write_varint(u64::from(number) << 3 | LENGTH, out);
-    write_varint(bytes.len() as u64, out);
-    out.extend_from_slice(bytes);
-}
-
-fn write_varint(mut value: u64, out: &mut Vec<u8>) {
-    while value > 0x7f {
-        out.push((value & 0x7f) as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push((value & 0x7f) as u8);
-}
-
-/// The kind of a field that begins with its length. All others here are numbers.
-const LENGTH: u64 = 2;
-
 /// A field as it was sent.
 #[derive(Clone, Copy)]
 enum Sent<'m> {
@@ -302,7 +201,7 @@ enum Sent<'m> {
 }
 
 /// Converts a message of this node into an object.
-fn object(message: &str, bytes: &[u8]) -> String {
+pub(super) fn object(message: &str, bytes: &[u8]) -> String {
     let mut out = String::new();
     write_object(message, bytes, &mut out);
     out
@@ -399,15 +298,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::etcd::messages::{
-        KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader, SortOrder, TxnRequest,
-        WatchRequest,
-    };
-
-    fn parsed<M: Message + Default>(path: &str, body: &str) -> Result<M> {
-        let message = parse(method(path).expect("a path"), body.as_bytes())?;
-        Ok(M::decode(&*message[0]).expect("a message"))
-    }
+    use crate::etcd::messages::{KeyValue, RangeResponse, ResponseHeader};
 
     #[test]
     fn every_path_has_a_method() {
@@ -416,47 +307,6 @@ mod tests {
             assert_eq!(found.path().trim_start_matches('/'), *name);
         }
         assert!(method("/v3beta/kv/put").is_some() && method("/v3alpha/kv/put").is_none());
-    }
-
-    #[test]
-    fn requests_are_read_in_every_form_that_clients_use() {
-        let range = RangeRequest {
-            key: "foo".into(),
-            range_end: "fop".into(),
-            limit: 5,
-            revision: 7,
-            sort_order: SortOrder::Descend as i32,
-            keys_only: true,
-            ..RangeRequest::default()
-        };
-        for body in [
-            r#"{"key":"Zm9v","range_end":"Zm9w","limit":5,"revision":"7","sort_order":"DESCEND",
-                "keys_only":true}"#,
-            r#"{"key":"Zm9v","rangeEnd":"Zm9w","limit":"5","revision":7,"sortOrder":2,
-                "keysOnly":true,"serializable":null,"unknown":[1]} trailing"#,
-        ] {
-            assert_eq!(parsed("/v3/kv/range", body), Ok(range.clone()));
-        }
-        assert_eq!(parsed("/v3/kv/range", ""), Ok(RangeRequest::default()));
-        let put: PutRequest = parsed("/v3/kv/put", r#"{"key":"-_8=\n","lease":30.0}"#).unwrap();
-        assert_eq!((&*put.key, put.lease), (&[0xfb, 0xff][..], 30));
-        let txn: TxnRequest = parsed(
-            "/v3/kv/txn",
-            r#"{"compare":[{"key":"Zm9v","target":"CREATE","createRevision":"0"}],
-                "success":[{"requestPut":{"key":"Zm9v","value":"YmE"}}]}"#,
-        )
-        .unwrap();
-        assert_eq!((txn.compare.len(), txn.success.len()), (1, 1));
-        let watch: WatchRequest =
-            parsed("/v3/watch", r#"{"create_request":{"filters":["NOPUT",1]}}"#).unwrap();
-        assert_eq!(watch.encoded_len(), 6);
-        for wrong in ["[]", "{", r#"{"key":5}"#, r#"{"key":"?"}"#, r#"{"lease":"x"}"#] {
-            assert_eq!(
-                parsed::<PutRequest>("/v3/kv/put", wrong).map_err(|status| status.code),
-                Err(Code::InvalidArgument),
-                "{wrong}"
-            );
-        }
     }
 
     #[test]

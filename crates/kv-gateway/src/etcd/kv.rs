@@ -6,6 +6,7 @@ use kv_proto::{
     Command, Compact, CompactReply, Consistency, Delete, Direction, Filters, Header, LeaseChange,
     Put, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
 };
+use prost::Message;
 
 use super::Etcd;
 use super::convert::{asked_revision, key_value, key_values, lease, signed};
@@ -62,11 +63,15 @@ impl<N: Node> Etcd<N> {
         answers: &Answers,
     ) -> Result<()> {
         let mut query = query(&request)?;
-        if !query.range.options.is_by_key_ascending() {
+        let is_sorted = !query.range.options.is_by_key_ascending();
+        if is_sorted && request.sort_order != SortOrder::None as i32 {
             return Err(NO_SORTED_STREAM);
         }
         if query.filters != Filters::default() {
             return Err(NO_FILTERED_STREAM);
+        }
+        if is_sorted {
+            return self.sorted_stream(request, answers).await;
         }
         if request.serializable {
             self.calls.catch_up().await;
@@ -89,6 +94,23 @@ impl<N: Node> Etcd<N> {
         // Only the last answer has a header.
         let header = Some(self.header(&header));
         let last = RangeResponse { header, ..range_response(RangeReply { count, ..page }) };
+        answers.send(&RangeStreamResponse { range_response: Some(last) }).await
+    }
+
+    /// Streams a range with a sort target. Its first pair is known only when all were read.
+    async fn sorted_stream(&self, request: RangeRequest, answers: &Answers) -> Result<()> {
+        let mut last = self.range(request).await?;
+        let mut chunk_bytes = 0;
+        for pair in std::mem::take(&mut last.kvs) {
+            chunk_bytes += pair.encoded_len();
+            if chunk_bytes > CHUNK_BYTES as usize && !last.kvs.is_empty() {
+                let kvs = std::mem::take(&mut last.kvs);
+                let chunk = RangeResponse { kvs, ..RangeResponse::default() };
+                answers.send(&RangeStreamResponse { range_response: Some(chunk) }).await?;
+                chunk_bytes = pair.encoded_len();
+            }
+            last.kvs.push(pair);
+        }
         answers.send(&RangeStreamResponse { range_response: Some(last) }).await
     }
 

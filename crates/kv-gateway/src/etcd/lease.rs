@@ -6,7 +6,8 @@ use std::sync::{Mutex, PoisonError};
 
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
 use kv_proto::{
-    Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Range, Rpc, RpcError, RpcReply, Write,
+    AdminCall, AdminReply, Caller, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Range,
+    Rpc, RpcError, RpcReply, Write,
 };
 use prost::bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
@@ -27,6 +28,9 @@ use kv_proto::RpcResult;
 
 /// The shortest time to live, as in etcd. Its clients look after their leases only twice a second.
 const MIN_TTL_SECONDS: i64 = 2;
+
+/// The first feature level at which every member can list the expiry times of leases.
+const EXPIRIES_LEVEL: u32 = 5;
 
 /// Renewals of leases that wait for a command. While one is under way, all others gather for the
 /// next one: a client renews each of its leases by itself.
@@ -199,9 +203,39 @@ impl<N: Node> Etcd<N> {
     }
 
     pub(super) async fn lease_leases(&self, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
-        let (header, ids) = self.all_leases().await?;
+        let (header, ids) = if self.knows_expiries().await? {
+            self.leases_by_expiry().await?
+        } else {
+            self.all_leases().await?
+        };
         let leases = ids.into_iter().map(|id| LeaseStatus { id: lease_number(id) }).collect();
         Ok(LeaseLeasesResponse { header: Some(self.header(&header)), leases })
+    }
+
+    /// Returns whether every member knows [`LeaseQuery::Expiries`]. A read may be forwarded, and an
+    /// older leader would close the connection.
+    async fn knows_expiries(&self) -> Result<bool> {
+        self.calls.catch_up().await;
+        let own = self.calls.for_caller(Caller::Local);
+        let (_, reply) = own.call_here(Rpc::Admin(AdminCall::Health)).await?;
+        let RpcReply::Admin(reply) = reply else { return Err(unexpected().into()) };
+        Ok(matches!(*reply, AdminReply::Health(health) if health.feature_level >= EXPIRIES_LEVEL))
+    }
+
+    /// Returns the ids of all leases, starting with the one that expires first.
+    async fn leases_by_expiry(&self) -> std::result::Result<(Header, Vec<LeaseId>), RpcError> {
+        let mut all: Vec<(LeaseId, u64)> = Vec::new();
+        loop {
+            let after = all.last().map(|(id, _)| *id);
+            let (header, reply) = self.ask_lease(LeaseQuery::Expiries { after }).await?;
+            let LeaseReply::Expiries { leases, more } = reply else { return Err(unexpected()) };
+            let is_last = !more || leases.is_empty();
+            all.extend(leases);
+            if is_last {
+                all.sort_unstable_by_key(|(id, expiry_millis)| (*expiry_millis, *id));
+                return Ok((header, all.into_iter().map(|(id, _)| id).collect()));
+            }
+        }
     }
 
     /// Returns the ids of all leases, in ascending order.

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep};
 use super::Etcd;
 use super::convert::{asked_revision, revision, signed};
 use super::messages::{
-    AlarmType, DefragmentRequest, DefragmentResponse, DowngradeAction, DowngradeRequest,
-    DowngradeResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, MoveLeaderRequest,
-    MoveLeaderResponse, StatusRequest, StatusResponse,
+    AlarmType, DefragmentRequest, DefragmentResponse, DowngradeAction, DowngradeInfo,
+    DowngradeRequest, DowngradeResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse,
+    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use super::ranges::Pages;
 use super::status::{BAD_TRANSFEREE, Code, NO_LEADER, NOT_LEADER, Result, Status, TIMED_OUT};
@@ -66,6 +66,8 @@ impl<N: Node> Etcd<N> {
             // The file has no space to give back.
             db_size_in_use: signed(report.store.size_bytes),
             is_learner: report.raft.is_learner,
+            storage_version: CLUSTER_VERSION.to_owned(),
+            downgrade_info: Some(DowngradeInfo::default()),
             ..StatusResponse::default()
         })
     }

@@ -7,7 +7,8 @@
 //! for locks and elections. `about` has the services of gRPC itself, `founding` the cluster id.
 //!
 //! `grpc` and `json` are the two forms of a request. Both end in `Etcd::call`, or, for a method
-//! with many messages, in `Etcd::stream`.
+//! with many messages, in `Etcd::stream`. `from_json` converts requests, and `nested` decodes deep
+//! transactions.
 //!
 //! `status` has the errors. Clients compare their texts, and the headers and revisions of answers
 //! decide what a client does next, so that both are exactly those of etcd.
@@ -19,6 +20,7 @@ mod backlog;
 mod cluster;
 mod convert;
 mod founding;
+mod from_json;
 mod grpc;
 mod json;
 mod kv;
@@ -26,6 +28,7 @@ mod lease;
 mod long_answers;
 mod maintenance;
 pub mod messages;
+mod nested;
 mod queue;
 mod ranges;
 mod schema;
@@ -64,10 +67,10 @@ pub(crate) use self::json::method as json_method;
 
 /// The version of etcd whose API the node follows. Clients compare it with the version that they
 /// need, and expect numbers.
-pub(crate) const VERSION: &str = "3.5.16";
+pub(crate) const VERSION: &str = "3.7.4";
 
 /// The same for the cluster: without the last part, as etcd has it.
-pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
+pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
 /// How often a stream that needs a leader looks for one: the election timeout of etcd.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -142,19 +145,21 @@ impl<N: Node> Etcd<N> {
 
     /// Answers a request of gRPC.
     pub(crate) async fn answer(self: &Arc<Self>, mut call: GrpcCall) -> Response<Body> {
-        let GrpcCall { timeout, needs_leader, .. } = call;
+        let limits = match call.limits {
+            Ok(limits) => limits,
+            Err(status) => return grpc::answer(Err(status)),
+        };
         let path = call.path.path();
-        if needs_leader && !self.calls.has_leader().await {
+        if limits.needs_leader && !self.calls.has_leader().await {
             return grpc::answer(Err(NO_LEADER));
         }
         if is_stream(path) {
             let (answers, body) = Answers::new(Format::Grpc);
-            let limits = StreamLimits { timeout, needs_leader };
             self.spawn_stream(path.to_owned(), Requests::Grpc(call.messages), answers, limits);
             return grpc::respond(body);
         }
         let answer = pin!(async { self.call(path, call.messages.only().await?).await });
-        grpc::answer(match timeout {
+        grpc::answer(match limits.timeout {
             Some(timeout) => {
                 tokio::time::timeout(timeout, answer).await.unwrap_or(Err(DEADLINE_EXCEEDED))
             }
@@ -172,7 +177,12 @@ impl<N: Node> Etcd<N> {
             "/etcdserverpb.KV/Range" => with(request, |it| self.range(it)).await,
             "/etcdserverpb.KV/Put" => with(request, |it| self.put(it)).await,
             // Kept apart, so that reads and puts do not carry the memory of the others.
-            "/etcdserverpb.KV/Txn" => Box::pin(with(request, |it| self.txn(it))).await,
+            "/etcdserverpb.KV/Txn" => {
+                let response = Box::pin(async {
+                    Ok(grpc::encode(&self.txn(nested::decode(request)?).await?))
+                });
+                response.await
+            }
             _ => Box::pin(self.call_rare(path, request)).await,
         }
     }
@@ -224,7 +234,7 @@ impl<N: Node> Etcd<N> {
         path: String,
         requests: Requests,
         answers: Answers,
-        limits: StreamLimits,
+        limits: CallLimits,
     ) {
         let etcd = Arc::clone(self);
         tokio::spawn(async move {
@@ -260,7 +270,7 @@ impl<N: Node> Etcd<N> {
     }
 
     /// Waits until a stream must end.
-    async fn exceeded(&self, limits: StreamLimits) -> Status {
+    async fn exceeded(&self, limits: CallLimits) -> Status {
         let timed_out = async {
             match limits.timeout {
                 Some(timeout) => tokio::time::sleep(timeout).await,
@@ -300,10 +310,11 @@ impl<N: Node> Etcd<N> {
     }
 }
 
-/// When a stream ends at the latest.
+/// When a call ends at the latest.
 #[derive(Clone, Copy, Debug, Default)]
-struct StreamLimits {
+struct CallLimits {
     timeout: Option<Duration>,
+    /// The client wants an error immediately if there is no leader. Others wait for one.
     needs_leader: bool,
 }
 
@@ -318,6 +329,11 @@ const HEALTH: &str = "/grpc.health.v1.Health/Watch";
 const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 /// The same under its older name.
 const OLD_REFLECTION: &str = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
+
+/// Returns whether this is the path of a gRPC method.
+pub(crate) fn is_grpc_path(path: &str) -> bool {
+    SCHEMA.method(path).is_some()
+}
 
 /// Returns whether a method has many requests or answers.
 fn is_stream(path: &str) -> bool {

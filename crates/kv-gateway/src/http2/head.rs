@@ -1,18 +1,19 @@
 //! Makes a request of its header fields (RFC 9113, section 8.3).
 
 use hyper::body::Bytes;
-use hyper::header::{CONNECTION, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE};
+use hyper::header::{
+    CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
+};
 use hyper::http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use hyper::{HeaderMap, Method, Request, Uri, Version};
 
-use super::frame::{Code, Violation};
-use super::hpack::Field;
+use super::hpack::{Field, MAX_STRING_BYTES};
 
-/// The largest head of a request, compressed or not.
+/// The largest head of a request, after decompression.
 pub(super) const MAX_HEAD_BYTES: u32 = 64 << 10;
 
-pub(super) const TOO_LARGE: Violation =
-    Violation(Code::EnhanceYourCalm, "the request headers exceed 64 KiB");
+// A string that HPACK skips must not pass for a value.
+const _: () = assert!(MAX_HEAD_BYTES as usize <= MAX_STRING_BYTES);
 
 /// The fields so far.
 #[derive(Debug, Default)]
@@ -21,18 +22,22 @@ pub(super) struct Head {
     scheme: Option<Bytes>,
     authority: Option<Bytes>,
     path: Option<Bytes>,
-    others: HeaderMap,
+    pub(super) others: HeaderMap,
     is_malformed: bool,
+    /// Some fields were left out.
+    pub(super) is_too_large: bool,
+    pub(super) content_length: Option<u64>,
     pub(super) size_bytes: usize,
 }
 
 impl Head {
-    pub(super) fn add(&mut self, field: Field) -> Result<(), Violation> {
-        // One byte can stand for a field of 4 KiB.
-        self.size_bytes += field.size_bytes();
-        if self.size_bytes > MAX_HEAD_BYTES as usize {
-            return Err(TOO_LARGE);
+    pub(super) fn add(&mut self, field: Field) {
+        // Later fields that still fit are kept: the content type decides the form of the rejection.
+        if self.size_bytes + field.size_bytes() > MAX_HEAD_BYTES as usize {
+            self.is_too_large = true;
+            return;
         }
+        self.size_bytes += field.size_bytes();
         let place = match &*field.name {
             b":method" => &mut self.method,
             b":scheme" => &mut self.scheme,
@@ -40,12 +45,11 @@ impl Head {
             b":path" => &mut self.path,
             _ => {
                 self.is_malformed |= self.add_other(field).is_none();
-                return Ok(());
+                return;
             }
         };
         // These four come first, and once each.
         self.is_malformed |= place.replace(field.value).is_some() || !self.others.is_empty();
-        Ok(())
     }
 
     fn add_other(&mut self, Field { name, value }: Field) -> Option<()> {
@@ -53,7 +57,20 @@ impl Head {
         let is_of_http_1 = [CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(&name)
             || (name == TE && value != "trailers");
         let value = HeaderValue::from_maybe_shared(value).ok().filter(|_| !is_of_http_1)?;
+        if name == CONTENT_LENGTH {
+            let digits = value.to_str().ok().filter(|digits| !digits.starts_with('+'))?;
+            let length = digits.parse().ok()?;
+            if *self.content_length.get_or_insert(length) != length {
+                return None;
+            }
+        }
         self.others.try_append(name, value).ok().map(drop)
+    }
+
+    /// Returns whether the fields are valid as trailers, which have no pseudo-headers.
+    pub(super) fn is_valid_trailer(&self) -> bool {
+        let pseudo = [&self.method, &self.scheme, &self.authority, &self.path];
+        !self.is_malformed && pseudo.iter().all(|field| field.is_none())
     }
 
     /// Returns `None` if the request is malformed.

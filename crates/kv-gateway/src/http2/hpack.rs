@@ -2,10 +2,15 @@
 //!
 //! A field is either a literal, or an index into two tables. The static table comes first. The
 //! dynamic table has fields that the sender has added, the latest one first.
+//!
+//! A block is decoded as its frames arrive, and very long strings are skipped. So a block of any
+//! size keeps the table in step with the client's, in bounded memory.
 
 use std::collections::VecDeque;
+use std::mem::take;
 
 use httlib_huffman::DecoderSpeed;
+use httlib_huffman::encoder::table::ENCODE_TABLE;
 use hyper::body::Bytes;
 use hyper::{HeaderMap, StatusCode};
 
@@ -22,6 +27,17 @@ const LITERAL: u8 = 0;
 
 /// The first bit of a text.
 const HUFFMAN: u8 = 0x80;
+
+/// The longest string that is decoded. A longer one fits into no table, even in Huffman code.
+pub(super) const MAX_STRING_BYTES: usize = 64 << 10;
+
+/// Stands for a string that was skipped, and exceeds the same limits.
+static SKIPPED: [u8; MAX_STRING_BYTES] = [0; MAX_STRING_BYTES];
+
+const MALFORMED: Violation = Violation(Code::CompressionError, "header fields cannot be decoded");
+
+/// The length and the bits of the Huffman code of each byte.
+static CODES: [(u8, u32); 257] = ENCODE_TABLE;
 
 /// The static table, from index 1 on.
 #[rustfmt::skip]
@@ -70,54 +86,126 @@ pub(super) struct Decoder {
     dynamic: VecDeque<Field>,
     size_bytes: usize,
     max_bytes: usize,
+    next: Next,
+    /// The beginning of an integer or a string that continues in the next frame.
+    partial: Vec<u8>,
+    /// The bytes of a very long string that are still to come.
+    skip_bytes: usize,
+}
+
+/// What comes next in a block.
+#[derive(Debug)]
+enum Next {
+    /// The table can change its size only before the first field (section 4.2).
+    FirstField,
+    Field,
+    Name {
+        is_added: bool,
+    },
+    Value {
+        is_added: bool,
+        name: Bytes,
+    },
+}
+
+/// Why decoding cannot continue.
+#[derive(Debug, PartialEq, Eq)]
+enum Stop {
+    Incomplete,
+    Malformed,
 }
 
 impl Decoder {
     pub(super) fn new() -> Self {
-        Self { dynamic: VecDeque::new(), size_bytes: 0, max_bytes: TABLE_BYTES }
+        Self {
+            dynamic: VecDeque::new(),
+            size_bytes: 0,
+            max_bytes: TABLE_BYTES,
+            next: Next::FirstField,
+            partial: Vec::new(),
+            skip_bytes: 0,
+        }
     }
 
-    /// Passes each field of a block to `each`. Every block must come here, even that of a refused
-    /// request, because it may change the table.
+    /// Passes each field in a part of a block to `each`. Every block must come here, even that of
+    /// a rejected request, because it may change the table.
     pub(super) fn decode(
         &mut self,
-        mut block: &[u8],
-        mut each: impl FnMut(Field) -> Result<(), Violation>,
+        part: &[u8],
+        is_last: bool,
+        mut each: impl FnMut(Field),
     ) -> Result<(), Violation> {
-        let malformed = Violation(Code::CompressionError, "header fields cannot be decoded");
-        while matches!(block.first(), Some(TABLE_SIZE..LITERAL_TO_INDEX)) {
-            let size = take_integer(&mut block, 5).filter(|size| *size <= TABLE_BYTES);
-            self.max_bytes = size.ok_or(malformed)?;
-            self.evict();
-        }
-        while !block.is_empty() {
-            each(self.take_field(&mut block).ok_or(malformed)?)?;
-        }
-        Ok(())
-    }
-
-    fn take_field(&mut self, block: &mut &[u8]) -> Option<Field> {
-        match *block.first()? {
-            INDEXED.. => self.entry(take_integer(block, 7)?),
-            LITERAL_TO_INDEX.. => {
-                let field = self.take_literal(block, 6)?;
-                self.size_bytes += field.size_bytes();
-                self.dynamic.push_front(field.clone());
-                self.evict();
-                Some(field)
-            }
-            // Only allowed before the first field.
-            TABLE_SIZE.. => None,
-            LITERAL.. => self.take_literal(block, 4),
-        }
-    }
-
-    fn take_literal(&self, block: &mut &[u8], bits: u32) -> Option<Field> {
-        let name = match take_integer(block, bits)? {
-            0 => take_string(block)?,
-            number => self.entry(number)?.name,
+        let mut joined = take(&mut self.partial);
+        let mut rest = if joined.is_empty() {
+            part
+        } else {
+            joined.extend_from_slice(part);
+            &joined
         };
-        Some(Field { name, value: take_string(block)? })
+        loop {
+            let skipped = self.skip_bytes.min(rest.len());
+            (self.skip_bytes, rest) = (self.skip_bytes - skipped, &rest[skipped..]);
+            let mut after = rest;
+            match self.step(&mut after) {
+                Ok(field) => field.into_iter().for_each(&mut each),
+                Err(Stop::Incomplete) => break,
+                Err(Stop::Malformed) => return Err(MALFORMED),
+            }
+            rest = after;
+        }
+        if !is_last {
+            // A string that comes in many small frames must not be copied for each of them.
+            self.partial = if rest.len() == joined.len() { joined } else { rest.to_vec() };
+            return Ok(());
+        }
+        let next = std::mem::replace(&mut self.next, Next::FirstField);
+        let is_complete = matches!(next, Next::FirstField | Next::Field);
+        if is_complete && rest.is_empty() && self.skip_bytes == 0 { Ok(()) } else { Err(MALFORMED) }
+    }
+
+    /// Removes an integer or a string, and returns the field that it completes. Changes no state
+    /// if it is incomplete.
+    fn step(&mut self, block: &mut &[u8]) -> Result<Option<Field>, Stop> {
+        let first = *block.first().ok_or(Stop::Incomplete)?;
+        match (&mut self.next, first) {
+            (&mut Next::Name { is_added }, _) => {
+                let name = take_string(block, &mut self.skip_bytes)?;
+                self.next = Next::Value { is_added, name };
+            }
+            (Next::Value { is_added, name }, _) => {
+                let value = take_string(block, &mut self.skip_bytes)?;
+                let field = Field { name: take(name), value };
+                if *is_added {
+                    self.size_bytes += field.size_bytes();
+                    self.dynamic.push_front(field.clone());
+                    self.evict();
+                }
+                self.next = Next::Field;
+                return Ok(Some(field));
+            }
+            (_, INDEXED..) => {
+                let field = self.entry(take_integer(block, 7)?).ok_or(Stop::Malformed)?;
+                self.next = Next::Field;
+                return Ok(Some(field));
+            }
+            (_, LITERAL_TO_INDEX..) => self.begin_literal(take_integer(block, 6)?, true)?,
+            (Next::FirstField, TABLE_SIZE..) => {
+                let size = Some(take_integer(block, 5)?).filter(|size| *size <= TABLE_BYTES);
+                self.max_bytes = size.ok_or(Stop::Malformed)?;
+                self.evict();
+            }
+            (_, TABLE_SIZE..) => return Err(Stop::Malformed),
+            (_, LITERAL..) => self.begin_literal(take_integer(block, 4)?, false)?,
+        }
+        Ok(None)
+    }
+
+    fn begin_literal(&mut self, name_index: usize, is_added: bool) -> Result<(), Stop> {
+        self.next = match name_index {
+            0 => Next::Name { is_added },
+            index => Next::Value { is_added, name: self.entry(index).ok_or(Stop::Malformed)?.name },
+        };
+        Ok(())
     }
 
     fn entry(&self, number: usize) -> Option<Field> {
@@ -203,21 +291,21 @@ impl Encoder {
 
 /// Removes a number that begins in the last `bits` of a byte. If these are all set, the rest
 /// follows in base 128.
-fn take_integer(block: &mut &[u8], bits: u32) -> Option<usize> {
+fn take_integer(block: &mut &[u8], bits: u32) -> Result<usize, Stop> {
     let mask = (1 << bits) - 1;
-    let mut number = usize::from(*block.split_off_first()?) & mask;
+    let mut number = usize::from(*block.split_off_first().ok_or(Stop::Incomplete)?) & mask;
     if number < mask {
-        return Some(number);
+        return Ok(number);
     }
     // No length and no index needs more digits.
     for shift in [0, 7, 14, 21] {
-        let digit = *block.split_off_first()?;
+        let digit = *block.split_off_first().ok_or(Stop::Incomplete)?;
         number += usize::from(digit & 0x7f) << shift;
         if digit < 0x80 {
-            return Some(number);
+            return Ok(number);
         }
     }
-    None
+    Err(Stop::Malformed)
 }
 
 /// Appends a number that begins after the first bit.
@@ -232,17 +320,26 @@ fn put_integer(first_bit: u8, number: usize, out: &mut Vec<u8>) {
     out.push(rest as u8);
 }
 
-fn take_string(block: &mut &[u8]) -> Option<Bytes> {
-    let is_coded = block.first()? & HUFFMAN != 0;
+/// Removes a string. Of a very long one it removes only the length, and sets `skip_bytes` to it.
+fn take_string(block: &mut &[u8], skip_bytes: &mut usize) -> Result<Bytes, Stop> {
+    let is_coded = block.first().is_some_and(|first| first & HUFFMAN != 0);
     let length = take_integer(block, 7)?;
-    let text = block.split_off(..length)?;
+    if length > MAX_STRING_BYTES {
+        *skip_bytes = length;
+        return Ok(Bytes::from_static(&SKIPPED));
+    }
+    let text = block.split_off(..length).ok_or(Stop::Incomplete)?;
     if !is_coded {
-        return Some(Bytes::copy_from_slice(text));
+        return Ok(Bytes::copy_from_slice(text));
     }
     // The shortest code has five bits.
     let mut plain = Vec::with_capacity(length * 8 / 5);
-    httlib_huffman::decode(text, &mut plain, DecoderSpeed::FiveBits).ok()?;
-    Some(plain.into())
+    httlib_huffman::decode(text, &mut plain, DecoderSpeed::FiveBits)
+        .map_err(|_| Stop::Malformed)?;
+    // The padding must be up to seven ones (section 5.2). The library lets zeros pass.
+    let code_bits: usize = plain.iter().map(|byte| usize::from(CODES[usize::from(*byte)].0)).sum();
+    let ones = text.last().map_or(0, |last| last.trailing_ones().min(7)) as usize;
+    if code_bits + ones < 8 * length { Err(Stop::Malformed) } else { Ok(plain.into()) }
 }
 
 #[cfg(test)]
@@ -253,9 +350,8 @@ mod tests {
 
     fn decode(decoder: &mut Decoder, block: &[u8]) -> Option<Vec<String>> {
         let mut fields = Vec::new();
-        let result = decoder.decode(block, |Field { name, value }| {
+        let result = decoder.decode(block, true, |Field { name, value }| {
             fields.push(format!("{}={}", name.escape_ascii(), value.escape_ascii()));
-            Ok(())
         });
         result.ok().map(|()| fields)
     }
@@ -282,7 +378,7 @@ mod tests {
             let mut bytes = Vec::new();
             put_integer(INDEXED, number, &mut bytes);
             let mut rest = bytes.as_slice();
-            assert_eq!((take_integer(&mut rest, 7), rest.len()), (Some(number), 0));
+            assert_eq!((take_integer(&mut rest, 7), rest.len()), (Ok(number), 0));
         }
     }
 
@@ -293,16 +389,17 @@ mod tests {
             httlib_huffman::encode(&text, &mut coded).unwrap();
             put_integer(HUFFMAN, coded.len(), &mut bytes);
             bytes.extend(coded);
-            assert_eq!(take_string(&mut bytes.as_slice()).unwrap(), text.as_slice());
+            assert_eq!(take_string(&mut bytes.as_slice(), &mut 0).unwrap(), text.as_slice());
             // Whatever these bits mean, they must not make the library panic.
-            take_string(&mut [HUFFMAN | 3, 0xff, one, two].as_slice());
-            take_string(&mut [HUFFMAN | 2, one, two].as_slice());
+            let _ = take_string(&mut [HUFFMAN | 3, 0xff, one, two].as_slice(), &mut 0);
+            let _ = take_string(&mut [HUFFMAN | 2, one, two].as_slice(), &mut 0);
         }
     }
 
     #[test]
     fn wrong_blocks_are_refused() {
-        let blocks: [&[u8]; 6] = [
+        let blocks: [&[u8]; 7] = [
+            &[LITERAL | 1, HUFFMAN | 1, 0b0001_1000],
             &[INDEXED],
             &[INDEXED | 0x3e],
             &[0xff; 12],

@@ -16,6 +16,8 @@ mod frame;
 mod head;
 mod hpack;
 mod memory;
+#[cfg(test)]
+mod properties;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -248,6 +250,11 @@ impl StreamHandle {
     /// Returns the next bytes of the request, or `None` after the last ones.
     pub(crate) fn poll_data(&self, context: &Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         self.session.lock().poll_data(self.id, context)
+    }
+
+    /// Counts more memory for the request. Without any, it resets the stream and returns false.
+    pub(crate) fn hold(&self, bytes: usize) -> bool {
+        self.session.lock().hold(self.id, bytes)
     }
 
     /// Notes that this many bytes of the request are not in memory any more. The others count until

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! 1. A stream is in `streams` from its head to the end of its answer, or to its reset. Later
-//!    frames for it are dropped, because they may have been in flight (section 5.1).
+//! 1. A stream is in `streams` from its head to the end of its answer, or to its reset. If the
+//!    server has reset it, later frames are dropped: they may have been in flight (section 5.1).
 //! 2. `memory` has the `request_bytes` and `answer_bytes` of all streams.
 //! 3. A stream with unsent bytes and room in its own window is in `sendable`.
 
@@ -20,7 +20,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use tokio::task::AbortHandle;
 
 use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
-use super::head::{self, Head, MAX_HEAD_BYTES};
+use super::head::{Head, MAX_HEAD_BYTES};
 use super::hpack::{Decoder, Encoder};
 use super::memory::Memory;
 
@@ -52,6 +52,9 @@ const MAX_EARLY_RESETS: usize = 10_000;
 /// How many frames of settings may arrive at once. Each can change the window of every stream.
 const MAX_SETTINGS: usize = 32;
 
+/// How many frames one field block may have: up to 64 MiB, of which little is kept.
+const MAX_BLOCK_FRAMES: usize = 4096;
+
 /// The reason in the `GOAWAY` of a graceful shutdown.
 pub(super) const STOPPING: &str = "the node is shutting down";
 
@@ -69,11 +72,12 @@ pub(crate) struct Limits {
     pub(crate) explain: fn(Exceeded, &HeaderMap) -> Option<HeaderMap>,
 }
 
-/// One of the [`Limits`], with its value.
+/// A limit that a request exceeds, with its value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Exceeded {
     Streams(usize),
     MemoryBytes(usize),
+    HeadBytes(u32),
 }
 
 /// The state of a connection.
@@ -83,6 +87,9 @@ pub(super) struct Session {
     streams: BTreeMap<StreamId, Stream>,
     /// The highest stream that the client has opened.
     last_stream: StreamId,
+    /// The highest stream that the server has reset or ignored. The client knows that all closed
+    /// streams above it are closed.
+    last_abandoned: StreamId,
     /// The client was told to open no further stream.
     is_stop_announced: bool,
     /// No further stream is served.
@@ -117,15 +124,15 @@ enum Expected {
     Settings,
     #[default]
     AnyFrame,
-    Continuation(Block),
+    Continuation(Box<Block>),
 }
 
-/// Header fields that come in several frames.
+/// Header fields, which may come in several frames.
 #[derive(Debug)]
 struct Block {
     stream: StreamId,
     is_last: bool,
-    bytes: Vec<u8>,
+    head: Head,
     frames: usize,
 }
 
@@ -138,6 +145,8 @@ struct Stream {
     /// Bytes that have arrived since the window of the stream was last extended.
     arrived_bytes: usize,
     is_request_whole: bool,
+    /// The rest of the content length, if the request has one.
+    missing_bytes: Option<u64>,
     reader: Option<Waker>,
     request_bytes: usize,
 
@@ -172,6 +181,7 @@ impl Session {
             expected: Expected::Preface,
             streams: BTreeMap::new(),
             last_stream: 0,
+            last_abandoned: 0,
             is_stop_announced: false,
             is_going_away: false,
             early_resets: 0,
@@ -276,6 +286,7 @@ impl Session {
 
     fn reset(&mut self, id: StreamId, code: Code) {
         self.put(frame::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
+        self.last_abandoned = self.last_abandoned.max(id);
         self.cancel(id);
     }
 
@@ -342,25 +353,24 @@ impl Session {
             Expected::Continuation(block)
                 if kind == frame::CONTINUATION && stream == block.stream =>
             {
-                return self.on_continuation(frame, block, requests);
+                return self.on_block(frame, frame.payload, *block, requests);
             }
             // The client's preface ends with its settings (section 3.4).
             Expected::Settings if kind == frame::SETTINGS => {}
             Expected::AnyFrame if kind != frame::CONTINUATION => {}
             _ => return Err(out_of_order),
         }
+        // The server opens no streams, so those with even IDs stay idle.
+        let is_idle = stream > self.last_stream || stream != 0 && stream.is_multiple_of(2);
         match kind {
             // Only HEADERS and PRIORITY may refer to an idle stream (section 5.1).
-            frame::DATA | frame::RST_STREAM | frame::WINDOW_UPDATE if stream > self.last_stream => {
+            frame::DATA | frame::RST_STREAM | frame::WINDOW_UPDATE if is_idle => {
                 return Err(out_of_order);
             }
             frame::HEADERS => {
-                let (bytes, is_last) = (frame.content()?, frame.has(frame::END_STREAM));
-                if frame.has(frame::END_HEADERS) {
-                    return self.on_fields(stream, bytes, is_last, requests);
-                }
-                let block = Block { stream, is_last, bytes: bytes.to_vec(), frames: 1 };
-                self.expected = Expected::Continuation(block);
+                let is_last = frame.has(frame::END_STREAM);
+                let block = Block { stream, is_last, head: Head::default(), frames: 0 };
+                self.on_block(frame, frame.content()?, block, requests)?;
             }
             frame::DATA => self.on_data(frame)?,
             frame::RST_STREAM => self.cancel(stream),
@@ -376,61 +386,67 @@ impl Session {
         Ok(())
     }
 
-    fn on_continuation(
+    /// Takes a part of a field block.
+    fn on_block(
         &mut self,
         frame: Frame<'_>,
+        part: &[u8],
         mut block: Block,
         requests: &mut Requests,
     ) -> Result<(), Violation> {
-        block.bytes.extend_from_slice(frame.payload);
+        let is_complete = frame.has(frame::END_HEADERS);
+        // Even a block that will be discarded changes the HPACK table (section 4.3).
+        self.decoder.decode(part, is_complete, |field| block.head.add(field))?;
+        if is_complete {
+            return self.on_fields(block, requests);
+        }
         block.frames += 1;
-        // Empty frames count too, or a flood of them would never end (section 10.5).
-        if block.bytes.len() + block.frames * frame::HEADER_BYTES > MAX_HEAD_BYTES as usize {
-            return Err(head::TOO_LARGE);
+        // A flood of them would never end (section 10.5).
+        if block.frames >= MAX_BLOCK_FRAMES {
+            return Err(Violation(Code::EnhanceYourCalm, "too many CONTINUATION frames"));
         }
-        if frame.has(frame::END_HEADERS) {
-            return self.on_fields(block.stream, &block.bytes, block.is_last, requests);
-        }
-        self.expected = Expected::Continuation(block);
+        self.expected = Expected::Continuation(Box::new(block));
         Ok(())
     }
 
-    fn on_fields(
-        &mut self,
-        id: StreamId,
-        block: &[u8],
-        is_last: bool,
-        requests: &mut Requests,
-    ) -> Result<(), Violation> {
+    fn on_fields(&mut self, block: Block, requests: &mut Requests) -> Result<(), Violation> {
+        let Block { stream: id, is_last, head, .. } = block;
         if id.is_multiple_of(2) {
             return Err(Violation(Code::ProtocolError, "even stream ID from a client"));
         }
-        let mut head = Head::default();
-        // Even a block that will be discarded changes the HPACK table (section 4.3).
-        self.decoder.decode(block, |field| head.add(field))?;
         // Stream IDs only grow (section 5.1.1), so this cannot be a new request.
         if id <= self.last_stream {
-            self.on_trailers(id, is_last);
-            return Ok(());
+            return self.on_trailers(id, &head, is_last);
         }
         self.last_stream = id;
-        let request_bytes = STREAM_BYTES + head.size_bytes;
+        if self.is_going_away {
+            // The GOAWAY has told the client that it may retry this stream elsewhere (section 6.8).
+            self.last_abandoned = id;
+            return Ok(());
+        }
+        if head.is_too_large {
+            self.refuse(id, &head.others, Exceeded::HeadBytes(MAX_HEAD_BYTES), is_last);
+            return Ok(());
+        }
+        let (request_bytes, missing_bytes) = (STREAM_BYTES + head.size_bytes, head.content_length);
         let Limits { streams, memory_bytes, .. } = self.limits;
         let exceeded = if self.streams.len() >= streams {
             Some(Exceeded::Streams(streams))
         } else {
             self.memory.is_exhausted(memory_bytes).then_some(Exceeded::MemoryBytes(memory_bytes))
         };
-        match (head.into_request(), exceeded) {
-            // The GOAWAY has told the client that it may retry this stream elsewhere (section 6.8).
-            _ if self.is_going_away => {}
+        let lacks_content = is_last && missing_bytes.is_some_and(|bytes| bytes > 0);
+        match (head.into_request().filter(|_| !lacks_content), exceeded) {
             // A malformed request costs only its stream (section 8.1.1).
             (None, _) => self.reset(id, Code::ProtocolError),
-            (Some(request), Some(exceeded)) => self.refuse(id, &request, exceeded, is_last),
+            (Some(request), Some(exceeded)) => {
+                self.refuse(id, request.headers(), exceeded, is_last);
+            }
             (Some(request), None) => {
                 let window_bytes = self.initial_window_bytes;
                 let stream = Stream {
                     is_request_whole: is_last,
+                    missing_bytes,
                     request_bytes,
                     window_bytes,
                     ..Stream::default()
@@ -444,29 +460,39 @@ impl Session {
     }
 
     /// Refuses a request without keeping anything of it.
-    fn refuse(&mut self, id: StreamId, request: &Request<()>, exceeded: Exceeded, is_whole: bool) {
+    fn refuse(&mut self, id: StreamId, request: &HeaderMap, exceeded: Exceeded, is_whole: bool) {
         // An explanation is longer than its request, so a client that fetches nothing gets none.
         let has_room = self.takes_input();
-        let fields = has_room.then(|| (self.limits.explain)(exceeded, request.headers()));
-        let Some(fields) = fields.flatten() else { return self.reset(id, Code::EnhanceYourCalm) };
-        self.put_fields(id, Some(StatusCode::OK), &fields, true);
+        let (status, fields) = match has_room.then(|| (self.limits.explain)(exceeded, request)) {
+            Some(Some(fields)) => (StatusCode::OK, fields),
+            Some(None) if matches!(exceeded, Exceeded::HeadBytes(_)) => {
+                (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, HeaderMap::new())
+            }
+            _ => return self.reset(id, Code::EnhanceYourCalm),
+        };
+        self.put_fields(id, Some(status), &fields, true);
         if !is_whole {
             // The response is complete, so the client need not send the rest (section 8.1).
             self.reset(id, Code::NoError);
         }
     }
 
-    fn on_trailers(&mut self, id: StreamId, is_last: bool) {
+    fn on_trailers(&mut self, id: StreamId, head: &Head, is_last: bool) -> Result<(), Violation> {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.is_request_whole => self.reset(id, Code::StreamClosed),
-            // Trailers must end the stream (section 8.1).
-            Some(_) if !is_last => self.reset(id, Code::ProtocolError),
             Some(stream) => {
-                stream.is_request_whole = true;
-                wake(&mut stream.reader);
+                // Trailers must end the stream (section 8.1).
+                if is_last && head.is_valid_trailer() && stream.count_content(0, true) {
+                    stream.is_request_whole = true;
+                    wake(&mut stream.reader);
+                } else {
+                    self.reset(id, Code::ProtocolError);
+                }
             }
-            None => {}
+            None if id <= self.last_abandoned => {}
+            None => return Err(Violation(Code::ProtocolError, "a stream ID is reused or too low")),
         }
+        Ok(())
     }
 
     fn on_data(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
@@ -477,12 +503,19 @@ impl Session {
         if let Some(more) = extension(&mut self.arrived_bytes, CONNECTION_WINDOW_BYTES) {
             self.put(frame::WINDOW_UPDATE, 0, 0, &more);
         }
-        let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
+        let Some(stream) = self.streams.get_mut(&id) else {
+            if id > self.last_abandoned {
+                self.reset(id, Code::StreamClosed);
+            }
+            return Ok(());
+        };
         stream.arrived_bytes += frame.payload.len();
         if stream.is_request_whole {
             self.reset(id, Code::StreamClosed);
         } else if stream.arrived_bytes > STREAM_WINDOW_BYTES as usize {
             self.reset(id, Code::FlowControlError);
+        } else if !stream.count_content(content.len(), frame.has(frame::END_STREAM)) {
+            self.reset(id, Code::ProtocolError);
         } else if !content.is_empty() && self.memory.is_exhausted(self.limits.memory_bytes) {
             // Waiting would not help: incomplete requests may hold all of the memory. An empty
             // frame only ends a request, which may have been executed.
@@ -561,6 +594,17 @@ impl Session {
             self.put(frame::WINDOW_UPDATE, 0, id, &more);
         }
         next
+    }
+
+    pub(super) fn hold(&mut self, id: StreamId, bytes: usize) -> bool {
+        let Some(stream) = self.streams.get_mut(&id) else { return false };
+        if self.memory.is_exhausted(self.limits.memory_bytes) {
+            self.reset(id, Code::EnhanceYourCalm);
+            return false;
+        }
+        stream.request_bytes += bytes;
+        self.memory.add(bytes);
+        true
     }
 
     pub(super) fn release(&mut self, id: StreamId, bytes: usize) {
@@ -692,6 +736,13 @@ impl Session {
 }
 
 impl Stream {
+    /// Returns false if this content contradicts the content length (section 8.1.1).
+    fn count_content(&mut self, bytes: usize, is_last: bool) -> bool {
+        let Some(missing_bytes) = self.missing_bytes else { return true };
+        self.missing_bytes = missing_bytes.checked_sub(bytes as u64);
+        self.missing_bytes.is_some_and(|missing_bytes| missing_bytes == 0 || !is_last)
+    }
+
     /// Keeps invariant 3.
     fn queue(&mut self, id: StreamId, sendable: &mut VecDeque<StreamId>) {
         if !self.is_in_sendable && !self.unsent.is_empty() && self.window_bytes > 0 {

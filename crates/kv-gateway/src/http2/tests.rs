@@ -15,7 +15,8 @@ use super::*;
 /// Answers with the fields and the content of the request.
 struct Echo;
 
-const LIMITS: Limits = Limits { streams: 200, memory_bytes: 64 << 20, explain: |_, _| None };
+pub(super) const LIMITS: Limits =
+    Limits { streams: 200, memory_bytes: 64 << 20, explain: |_, _| None };
 
 impl Service for Echo {
     fn limits(&self) -> Limits {
@@ -143,7 +144,7 @@ async fn a_stop_waits_for_requests_under_way_and_takes_no_others() {
 }
 
 /// `POST /` with `http`, from the static table.
-const POST: &[u8] = &[0x83, 0x84, 0x86];
+pub(super) const POST: &[u8] = &[0x83, 0x84, 0x86];
 
 #[test]
 fn a_request_that_crosses_the_announcement_of_a_stop_is_served() {
@@ -157,7 +158,9 @@ fn a_request_that_crosses_the_announcement_of_a_stop_is_served() {
 }
 
 /// Returns the handshake of a client, and these frames.
-fn frames<'a>(frames: impl IntoIterator<Item = (u8, u8, StreamId, &'a [u8])>) -> Vec<u8> {
+pub(super) fn frames<'a>(
+    frames: impl IntoIterator<Item = (u8, u8, StreamId, &'a [u8])>,
+) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();
     frame::put(&mut bytes, SETTINGS, 0, 0, &[]);
     for (kind, flags, stream, payload) in frames {
@@ -176,8 +179,6 @@ async fn abuse_costs_its_connection_and_nothing_else() {
         let parts = std::iter::repeat_n((CONTINUATION, 0, 1, part), count);
         frames([(HEADERS, 0, 1, POST)].into_iter().chain(parts))
     };
-    // A field of 126 bytes enters the table, and is then named a thousand times.
-    let repeated = [POST, &[0x40, 1, b'x', 126], &[b'y'; 126], &[0xbe; 1000]].concat();
     let windows: [&[u8]; 2] = [&[0, 4, 0, 0, 0, 1], &[0, 4, 0, 0, 0, 2]];
     let settings = windows.into_iter().cycle().take(500).map(|it| (SETTINGS, 0, 0, it));
     let short = Duration::from_millis(20);
@@ -185,9 +186,9 @@ async fn abuse_costs_its_connection_and_nothing_else() {
         (opened_and_ended(RST_STREAM, &[0, 0, 0, 8]), NEVER, "too many resets"),
         (opened_and_ended(WINDOW_UPDATE, &[0x7f, 0xff, 0xff, 0xff]), NEVER, "too many resets"),
         (frames(settings), NEVER, "settings"),
-        (endless([0x90; 1000].as_slice(), 70), NEVER, "exceed 64 KiB"),
-        (endless(&[], 8000), NEVER, "exceed 64 KiB"),
-        (frames([(HEADERS, END_HEADERS, 1, &*repeated)]), NEVER, "exceed 64 KiB"),
+        (endless([0x90; 10].as_slice(), 5000), NEVER, "too many CONTINUATION frames"),
+        (endless(&[], 5000), NEVER, "too many CONTINUATION frames"),
+        (frames([3, 1].map(|id| (HEADERS, END_HEADERS, id, POST))), NEVER, "too low"),
         (frames([(DATA, 0, 1, POST)]), NEVER, "unexpected frame"),
         (frames([(PING, 0, 0, POST)]), NEVER, "invalid frame length"),
         (endless(&[], 1), short, "timed out"),
@@ -207,6 +208,54 @@ async fn abuse_costs_its_connection_and_nothing_else() {
         echo(other.clone(), 1, 100).await;
         assert_eq!(memory.all_bytes(), 0, "{reason}");
     }
+}
+
+/// Returns the streams of the requests in `input`, and the resets with their codes.
+fn requests_and_resets(input: &[u8]) -> (Vec<StreamId>, Vec<(StreamId, u32)>) {
+    let (mut session, mut requests) = (Session::new(Memory::default(), LIMITS), Vec::new());
+    session.receive(input, &mut requests).unwrap();
+    let mut output = session.output();
+    let sent = std::iter::from_fn(|| Frame::take(&mut output).unwrap());
+    let resets = sent.filter(|it| it.kind == RST_STREAM).map(|it| (it.stream, it.number()));
+    (requests.iter().map(|(id, _)| *id).collect(), resets.collect())
+}
+
+#[test]
+fn an_oversized_head_costs_only_its_stream() {
+    // A field of 126 bytes enters the table, and is then named a thousand times.
+    let repeated = [&[0x40, 1, b'x', 126][..], &[b'y'; 126], &[0xbe; 1000]].concat();
+    // A value of 2 MiB and 127 bytes.
+    let long = [vec![0x40, 1, b'x', 127, 0x80, 0x80, 0x80, 1], vec![b'y'; (2 << 20) + 127]];
+    for fields in [repeated, long.concat()] {
+        // The next request names the field that follows in the same block.
+        let block = [POST, &fields, &[0x40, 1, b'z', 0]].concat();
+        let parts = block.chunks(16_000).map(|part| (CONTINUATION, 0, 1, part));
+        let last = [(CONTINUATION, END_HEADERS, 1, [].as_slice()), (DATA, END_STREAM, 1, &[0])];
+        let next = (HEADERS, END_HEADERS, 3, [0x83, 0x84, 0x86, 0xbe].as_slice());
+        let all = [(HEADERS, 0, 1, [].as_slice())].into_iter().chain(parts).chain(last);
+        let expected = (vec![3], vec![(1, Code::NoError as u32)]);
+        assert_eq!(requests_and_resets(&frames(all.chain([next]))), expected);
+    }
+}
+
+#[test]
+fn a_malformed_request_is_reset() {
+    let [two_bytes, invalid] = b"2x".map(|digit| [POST, &[0x0f, 0x0d, 1, digit]].concat());
+    let (head, whole) = ((HEADERS, END_HEADERS, 1, &*two_bytes), END_HEADERS | END_STREAM);
+    let resets = |sent: &[_]| requests_and_resets(&frames(sent.iter().copied())).1;
+    assert_eq!(resets(&[head, (DATA, 0, 1, b"a"), (DATA, END_STREAM, 1, b"b")]), []);
+    for sent in [
+        [head, (DATA, 0, 1, b"abc")].as_slice(),
+        &[head, (DATA, END_STREAM, 1, b"a")],
+        &[head, (HEADERS, whole, 1, &[])],
+        &[head, (DATA, 0, 1, b"ab"), (HEADERS, whole, 1, POST)],
+        &[(HEADERS, whole, 1, &two_bytes)],
+        &[(HEADERS, END_HEADERS, 1, &invalid)],
+    ] {
+        assert_eq!(resets(sent), [(1, Code::ProtocolError as u32)], "{sent:?}");
+    }
+    let late = [head, (RST_STREAM, 0, 1, &[0; 4]), (DATA, 0, 1, b"a"), (DATA, 0, 1, b"b")];
+    assert_eq!(resets(&late), [(1, Code::StreamClosed as u32)]);
 }
 
 #[test]

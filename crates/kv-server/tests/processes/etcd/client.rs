@@ -94,17 +94,32 @@ impl Client {
         method: &str,
         count: usize,
     ) -> Result<Vec<Stream<'_>>, Failure> {
-        (0..count).map(|_| self.begin(method, &[])).collect()
+        self.open_many_with(method, &[], count)
+    }
+
+    /// Does the same with additional headers.
+    pub(crate) fn open_many_with(
+        &mut self,
+        method: &str,
+        headers: &[(&'static str, &str)],
+        count: usize,
+    ) -> Result<Vec<Stream<'_>>, Failure> {
+        (0..count).map(|_| self.begin(method, headers)).collect()
     }
 
     fn begin(&self, method: &str, headers: &[(&'static str, &str)]) -> Result<Stream<'_>, Failure> {
         let mut request = Request::post(format!("http://{}{method}", self.address))
             .header("content-type", "application/grpc")
-            .header("te", "trailers");
+            .header("te", "trailers")
+            .body(())
+            .map_err(broken)?;
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            if *name == ":method" {
+                *request.method_mut() = value.parse().map_err(broken)?;
+            } else {
+                request.headers_mut().insert(*name, value.parse().map_err(broken)?);
+            }
         }
-        let request = request.body(()).map_err(broken)?;
         let mut requests = self.runtime.block_on(self.requests.clone().ready()).map_err(broken)?;
         let (response, sender) = requests.send_request(request, false).map_err(broken)?;
         Ok(Stream {
@@ -134,8 +149,13 @@ enum Answers {
 impl Stream<'_> {
     /// Sends a request.
     pub(crate) fn send(&mut self, request: &impl Message) {
+        self.send_bytes(encode(request));
+    }
+
+    /// Sends bytes as they are.
+    pub(crate) fn send_bytes(&mut self, bytes: Bytes) {
         // If the server has ended the stream, its status says why.
-        let _ = self.sender.send_data(encode(request), false);
+        let _ = self.sender.send_data(bytes, false);
     }
 
     /// Tells the server that there are no more requests.
@@ -205,7 +225,7 @@ fn broken(why: impl fmt::Display) -> Failure {
     Failure { code: 14, message: why.to_string() }
 }
 
-fn encode(message: &impl Message) -> Bytes {
+pub(crate) fn encode(message: &impl Message) -> Bytes {
     let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
     [&[0], &length[..], &message.encode_to_vec()].concat().into()
 }

@@ -21,10 +21,13 @@ fn post(address: &str, path: &str, headers: &str, body: &str) -> TcpStream {
 }
 
 /// Returns the status and the body of an answer.
-fn ask(address: &str, path: &str, body: &str) -> (u16, String) {
-    let mut answer = String::new();
+pub(super) fn ask(address: &str, path: &str, body: &str) -> (u16, String) {
     // curl sends this type.
-    let headers = "Content-Type: application/x-www-form-urlencoded\r\n";
+    ask_with(address, path, "Content-Type: application/x-www-form-urlencoded\r\n", body)
+}
+
+pub(super) fn ask_with(address: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
+    let mut answer = String::new();
     post(address, path, headers, body).read_to_string(&mut answer).unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
@@ -70,4 +73,40 @@ fn each_renewal_is_one_line() {
     let lines: Vec<_> = BufReader::new(stream).lines().map(Result::unwrap).collect();
     let line = lines.iter().filter(|line| line.starts_with('{')).nth(1).unwrap();
     assert!(line.starts_with(r#"{"result":{"header":{"#) && line.ends_with(r#"},"ID":"7"}}"#));
+}
+
+#[test]
+fn a_timeout_ends_a_call_or_a_stream() {
+    let served = serve(1);
+    let address = served.cluster.client_address(1);
+    let lock = r#"{"name":"bG9jaw=="}"#;
+    assert_eq!(ask(&address, "/v3/lock/lock", lock).0, 200);
+    assert_eq!(ask_with(&address, "/v3/lock/lock", "Grpc-Timeout: 50m\r\n", lock).0, 504);
+    let watch = r#"{"create_request":{"key":"YQ=="}}"#;
+    let (_, events) = ask_with(&address, "/v3/watch", "Grpc-Timeout: 50m\r\n", watch);
+    assert!(events.contains("context deadline exceeded"), "{events}");
+    assert_eq!(ask_with(&address, "/v3/lock/lock", "Grpc-Timeout: 5x\r\n", lock).0, 400);
+}
+
+#[test]
+fn a_client_that_requires_a_leader_learns_that_there_is_none() {
+    let mut served = serve(2);
+    let address = served.cluster.client_address(1);
+    let required = "Grpc-Metadata-hasleader: true\r\n";
+    let request = r#"{"create_request":{"key":"YQ=="}}"#;
+    let watch = BufReader::new(post(&address, "/v3/watch", required, request));
+    let mut lines = watch.lines().map(Result::unwrap).filter(|line| line.starts_with('{'));
+    assert!(lines.next().unwrap().contains(r#""created":true"#));
+    served.cluster.kill(2);
+    assert!(lines.next().unwrap().contains("etcdserver: no leader"));
+    // This call needs no leader otherwise.
+    assert_eq!(ask_with(&address, "/v3/maintenance/defragment", required, "").0, 503);
+}
+
+#[test]
+fn a_message_has_the_same_size_limit_as_with_grpc() {
+    let served = serve(1);
+    let body = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "eHh4".repeat(700_000));
+    let (status, error) = ask(&served.cluster.client_address(1), "/v3/kv/put", &body);
+    assert!(status == 429 && error.contains("larger than max"), "{error}");
 }

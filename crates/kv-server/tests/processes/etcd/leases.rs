@@ -113,3 +113,14 @@ fn a_renewal_at_a_follower_outlives_a_frozen_leader() {
     send_signal(served.cluster.pid(leader), "-STOP");
     assert_eq!(renew(), 1000);
 }
+
+#[test]
+fn leases_are_listed_in_the_order_of_their_expiry() {
+    let mut served = serve(1);
+    for (id, ttl) in [(1, 3000), (2, 1000), (-3, 2000), (4, 4000)] {
+        served.grant(id, ttl);
+    }
+    let all: LeaseLeasesResponse =
+        served.client.call(LEASES, &LeaseLeasesRequest::default()).unwrap();
+    assert_eq!(all.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [2, -3, 1, 4]);
+}

@@ -10,8 +10,8 @@ use kv_gateway::etcd::messages::{
     HealthCheckRequest, HealthCheckResponse, LeaseGrantRequest, LeaseGrantResponse,
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest, MoveLeaderResponse, PutRequest,
-    PutResponse, RangeStreamResponse, ServingStatus, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse,
+    PutResponse, RangeRequest, RangeStreamResponse, ServingStatus, SnapshotRequest,
+    SnapshotResponse, StatusRequest, StatusResponse,
 };
 
 use super::{PUT, connect, failure, keys, put, range, serve};
@@ -173,9 +173,26 @@ fn a_long_range_can_come_as_a_stream() {
     let all = read(range("a", "z")).unwrap();
     assert_eq!((keys(&all), all.count), (vec!["a", "b", "c"], 3));
     assert_eq!(all.header.unwrap().revision, 4);
-    let sorted = kv_gateway::etcd::messages::RangeRequest { sort_order: 2, ..range("a", "z") };
+    let sorted = RangeRequest { sort_order: 2, ..range("a", "z") };
     let text = "RangeStream does not support custom sort orders";
     assert_eq!(read(sorted), Err(failure(12, text)));
+}
+
+#[test]
+fn a_stream_is_sorted_by_its_target_if_it_has_no_order() {
+    let mut served = serve(1);
+    served.put_long_values();
+    served.put("a", "last");
+    let mut stream = served.client.open("/etcdserverpb.KV/RangeStream", &[]).unwrap();
+    let by_mod_revision = 3;
+    stream.send(&RangeRequest { sort_target: by_mod_revision, ..range("a", "z") });
+    stream.finish();
+    let mut chunks = Vec::new();
+    while let Some(RangeStreamResponse { range_response: Some(chunk) }) = stream.receive().unwrap()
+    {
+        chunks.push((keys(&chunk).concat(), chunk.count));
+    }
+    assert_eq!(chunks, [("b".into(), 0), ("c".into(), 0), ("a".into(), 3)]);
 }
 
 /// Most libraries of gRPC refuse a message of more than 4 MiB.

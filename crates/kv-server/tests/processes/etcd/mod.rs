@@ -9,6 +9,7 @@ mod leases;
 mod maintenance;
 mod members;
 mod queues;
+mod requests;
 mod stopping;
 mod streams;
 mod transactions;

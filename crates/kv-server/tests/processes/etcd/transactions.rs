@@ -7,7 +7,7 @@ use kv_gateway::etcd::messages::{
     ResponseOpResponse, TxnRequest, TxnResponse,
 };
 
-use super::{LONG_BYTES, Served, failure, keys, put, range, serve};
+use super::{LONG_BYTES, Served, connect, failure, json, keys, put, range, serve};
 
 fn operation(request: RequestOpRequest) -> RequestOp {
     RequestOp { request: Some(request) }
@@ -216,4 +216,32 @@ fn answers_to_writes_have_no_limit() {
     let sizes: Vec<_> = done.prev_kvs.iter().map(|pair| pair.value.len()).collect();
     assert_eq!(sizes, [LONG_BYTES, LONG_BYTES, LONG_BYTES, 0]);
     assert_eq!((done.deleted, done.header.unwrap().revision), (4, 7));
+}
+
+/// A follower decodes, converts and forwards it, and every node applies it.
+#[test]
+fn transactions_nest_as_deep_as_in_etcd() {
+    let served = serve(2);
+    let follower = 3 - served.cluster.leader();
+    let mut client = connect(&served.cluster, follower);
+    let mut send = |depth, success| {
+        let nest = |inner, _| {
+            let success = vec![operation(RequestOpRequest::RequestTxn(inner))];
+            TxnRequest { success, ..TxnRequest::default() }
+        };
+        let request = (1..depth).fold(TxnRequest { success, ..TxnRequest::default() }, nest);
+        // This client cannot decode such a deep response.
+        client.call::<()>("/etcdserverpb.KV/Txn", &request)
+    };
+    let too_many = Err(failure(3, "etcdserver: too many operations in txn request"));
+    assert_eq!(send(128, vec![put_operation("a", "1")]), Ok(()));
+    assert_eq!(send(129, vec![]), Ok(()));
+    assert_eq!(send(129, vec![put_operation("a", "2")]), too_many);
+    assert_eq!(send(130, vec![]), too_many);
+
+    let put = r#"{"success":[{"request_put":{"key":"YQ==","prev_kv":true}}]}"#;
+    let body = [&r#"{"success":[{"request_txn":"#.repeat(127), put, &"}]}".repeat(127)].concat();
+    let (_, response) = json::ask(&served.cluster.client_address(follower), "/v3/kv/txn", &body);
+    assert_eq!(response.matches("response_txn").count(), 127, "{response}");
+    assert!(response.contains(r#""value":"MQ==""#), "{response}");
 }

@@ -1,0 +1,413 @@
+//! Converts the JSON of a request into protobuf, with the help of the [schema](super::schema).
+//!
+//! It follows protobuf's JSON mapping, and writes each field as it is parsed. A tree of JSON values
+//! would lose duplicate fields, and the digits of numbers above 2^53.
+
+use std::fmt;
+
+use base64::Engine;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use hyper::body::Bytes;
+use kv_proto::transaction::MAX_DEPTH;
+use serde::de::{
+    self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
+};
+use serde_json::value::RawValue;
+
+use super::grpc::{MAX_MESSAGE_BYTES, too_large};
+use super::schema::{Field, Kind, Method, SCHEMA};
+use super::status::{Code, Result, Status, TOO_MANY_OPERATIONS};
+
+/// The wire type of a field that begins with its length. All others here are varints.
+pub(super) const LENGTH: u64 = 2;
+
+/// How deep messages may nest: each transaction with its operation, and the innermost request.
+const MAX_NESTING: usize = 2 * MAX_DEPTH + 1;
+
+/// How many characters of an invalid value an error shows.
+const SHOWN_CHARS: usize = 80;
+
+/// Converts the body of a request into messages: one, unless the method takes many.
+pub(super) fn parse(method: &Method, body: &[u8]) -> Result<Vec<Bytes>> {
+    // Without a body, nothing is asked for in particular.
+    let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
+    let (name, has_many) = &method.request;
+    if !has_many {
+        return Ok(vec![first_message(name, body)?]);
+    }
+    let objects = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();
+    objects.map(|json| first_message(name, json.map_err(invalid)?.get().as_bytes())).collect()
+}
+
+fn first_message(name: &str, json: &[u8]) -> Result<Bytes> {
+    let mut parser = serde_json::Deserializer::from_slice(json);
+    // Its limit allows only 42 transactions. `Object` has its own, and unknown fields are skipped
+    // without recursion.
+    parser.disable_recursion_limit();
+    let message = parser.deserialize_map(Object { name, nesting: 1 }).map_err(invalid)?;
+    if message.len() > MAX_MESSAGE_BYTES {
+        return Err(too_large(message.len(), MAX_MESSAGE_BYTES));
+    }
+    Ok(message.into())
+}
+
+fn invalid(why: impl fmt::Display) -> Status {
+    match why.to_string() {
+        // Clients compare this text, so it must come without a position.
+        why if why.starts_with(&*TOO_MANY_OPERATIONS.message) => TOO_MANY_OPERATIONS,
+        why => Status::with_text(Code::InvalidArgument, why),
+    }
+}
+
+/// Parses an object, and returns the encoded message of this name.
+struct Object<'a> {
+    name: &'a str,
+    nesting: usize,
+}
+
+impl<'de> Visitor<'de> for Object<'_> {
+    type Value = Vec<u8>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a JSON object for {}", self.name)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<Vec<u8>, A::Error> {
+        if self.nesting > MAX_NESTING {
+            // Only transactions nest this deep.
+            return Err(de::Error::custom(TOO_MANY_OPERATIONS.message));
+        }
+        let fields = SCHEMA.fields(self.name);
+        // The fields so far, each with its oneof unless it was null.
+        let mut seen: Vec<(&str, Option<&str>)> = Vec::new();
+        let mut out = Vec::new();
+        while let Some(key) = map.next_key::<String>()? {
+            let Some(field) = fields.iter().find(|field| is_called(field, &key)) else {
+                // Unknown fields may come from a later version.
+                map.next_value::<IgnoredAny>()?;
+                continue;
+            };
+            if seen.iter().any(|(name, _)| *name == field.name) {
+                return Err(de::Error::custom(format_args!("duplicate field {key}")));
+            }
+            let (before, nesting) = (out.len(), self.nesting);
+            map.next_value_seed(Value { field, nesting, is_element: false, out: &mut out })?;
+            let union = field.union.filter(|_| out.len() > before);
+            if let Some((other, _)) = seen.iter().find(|(_, it)| union.is_some() && *it == union) {
+                let why = format_args!("only one of the fields {other} and {key} may be set");
+                return Err(de::Error::custom(why));
+            }
+            seen.push((field.name, union));
+        }
+        Ok(out)
+    }
+}
+
+/// Parses the value of a field, and appends it to `out`.
+struct Value<'a> {
+    field: &'a Field,
+    /// That of the message with this field.
+    nesting: usize,
+    is_element: bool,
+    out: &'a mut Vec<u8>,
+}
+
+impl<'de> DeserializeSeed<'de> for Value<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> std::result::Result<(), D::Error> {
+        if matches!(self.field.kind, Kind::Message(_)) {
+            return parser.deserialize_any(self);
+        }
+        let text = <&RawValue>::deserialize(parser)?.get();
+        let write = |text| write_scalar(self.field, text, self.out);
+        match text {
+            "null" => Some(()),
+            _ if self.field.is_repeated && text.starts_with('[') => {
+                let elements: Vec<&RawValue> =
+                    serde_json::from_str(text).map_err(de::Error::custom)?;
+                elements.into_iter().map(RawValue::get).try_for_each(write)
+            }
+            _ => [text].into_iter().try_for_each(write),
+        }
+        .ok_or_else(|| {
+            let name = self.field.name;
+            de::Error::custom(format_args!("invalid value {text:.SHOWN_CHARS$} for field {name}"))
+        })
+    }
+}
+
+/// The forms of a field that holds messages. A repeated field may also be given a single one.
+impl<'de> Visitor<'de> for Value<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a JSON object for field {}", self.field.name)
+    }
+
+    fn visit_unit<E: de::Error>(self) -> std::result::Result<(), E> {
+        if self.is_element { Err(E::invalid_type(de::Unexpected::Unit, &self)) } else { Ok(()) }
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> std::result::Result<(), A::Error> {
+        if self.is_element || !self.field.is_repeated {
+            return Err(de::Error::invalid_type(de::Unexpected::Seq, &self));
+        }
+        let Self { field, nesting, out, .. } = self;
+        while list.next_element_seed(Value { field, nesting, is_element: true, out })?.is_some() {}
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> std::result::Result<(), A::Error> {
+        let Kind::Message(name) = &self.field.kind else {
+            return Err(de::Error::invalid_type(de::Unexpected::Map, &self));
+        };
+        let message = Object { name, nesting: self.nesting + 1 }.visit_map(map)?;
+        write_bytes(self.field.number, &message, self.out);
+        Ok(())
+    }
+}
+
+/// `range_end` may also be called `rangeEnd`.
+fn is_called(field: &Field, name: &str) -> bool {
+    field.name == name || field.name.contains('_') && camel(field.name) == name
+}
+
+fn camel(name: &str) -> String {
+    let mut out = String::with_capacity(name.len());
+    let mut is_first = false;
+    for letter in name.chars() {
+        match letter {
+            '_' => is_first = true,
+            letter if std::mem::take(&mut is_first) => out.push(letter.to_ascii_uppercase()),
+            letter => out.push(letter),
+        }
+    }
+    out
+}
+
+/// Appends a value that is not a message, or returns `None` if this JSON is invalid for its field.
+fn write_scalar(field: &Field, json: &str, out: &mut Vec<u8>) -> Option<()> {
+    let string = || serde_json::from_str::<String>(json).ok();
+    let number = || if json.starts_with('"') { integer(&string()?) } else { integer(json) };
+    let signed = |number: i32| i64::from(number).cast_unsigned();
+    let varint = match &field.kind {
+        Kind::Bool => json.parse::<bool>().ok()?.into(),
+        Kind::Int32 => signed(number()?.try_into().ok()?),
+        Kind::Int64 => i64::try_from(number()?).ok()?.cast_unsigned(),
+        Kind::Uint32 => u32::try_from(number()?).ok()?.into(),
+        Kind::Uint64 => number()?.try_into().ok()?,
+        Kind::Enum(name) => signed(match string() {
+            Some(text) => SCHEMA.enums.get(name)?.iter().find(|(known, _)| *known == text)?.1,
+            None => number()?.try_into().ok()?,
+        }),
+        Kind::String => return string().map(|it| write_bytes(field.number, it.as_bytes(), out)),
+        Kind::Bytes => {
+            return from_base64(&string()?).map(|it| write_bytes(field.number, &it, out));
+        }
+        Kind::Message(_) => return None,
+    };
+    write_varint(u64::from(field.number) << 3, out);
+    write_varint(varint, out);
+    Some(())
+}
+
+/// Parses an integer exactly. Languages with one type of numbers may write 30 as `30.0` or `3e1`.
+fn integer(text: &str) -> Option<i128> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    if !whole.ends_with(|last: char| last.is_ascii_digit()) {
+        return None;
+    }
+    let fraction = fraction.trim_end_matches('0');
+    let digits: i128 = [whole, fraction].concat().parse().ok()?;
+    let shift = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
+    let factor = 10_i128.checked_pow(shift.unsigned_abs())?;
+    if shift >= 0 {
+        digits.checked_mul(factor)
+    } else {
+        (digits % factor == 0).then(|| digits / factor)
+    }
+}
+
+/// Some clients leave out the padding, use the alphabet for URLs, or break long lines.
+fn from_base64(text: &str) -> Option<Vec<u8>> {
+    const LENIENT: GeneralPurpose = GeneralPurpose::new(
+        &base64::alphabet::STANDARD,
+        GeneralPurposeConfig::new()
+            .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+            .with_decode_allow_trailing_bits(true),
+    );
+    let standard = || text.replace('-', "+").replace('_', "/").replace(['\r', '\n'], "");
+    LENIENT.decode(text).or_else(|_| LENIENT.decode(standard())).ok()
+}
+
+fn write_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
+    write_varint(u64::from(number) << 3 | LENGTH, out);
+    write_varint(bytes.len() as u64, out);
+    out.extend_from_slice(bytes);
+}
+
+fn write_varint(mut value: u64, out: &mut Vec<u8>) {
+    while value > 0x7f {
+        out.push((value & 0x7f) as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push((value & 0x7f) as u8);
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::{Index, select};
+    use prost::Message;
+
+    use super::*;
+    use crate::etcd::json::{method, object};
+    use crate::etcd::messages::{PutRequest, RangeRequest, SortOrder, TxnRequest, WatchRequest};
+    use crate::seeded;
+
+    fn parsed<M: Message + Default>(path: &str, body: &str) -> Result<M> {
+        let message = parse(method(path).expect("a path"), body.as_bytes())?;
+        Ok(M::decode(&*message[0]).expect("a message"))
+    }
+
+    #[test]
+    fn requests_are_read_in_every_form_that_clients_use() {
+        let range = RangeRequest {
+            key: "foo".into(),
+            range_end: "fop".into(),
+            limit: 5,
+            revision: 7,
+            sort_order: SortOrder::Descend as i32,
+            keys_only: true,
+            ..RangeRequest::default()
+        };
+        for body in [
+            r#"{"key":"Zm9v","range_end":"Zm9w","limit":5,"revision":"7","sort_order":"DESCEND",
+                "keys_only":true}"#,
+            r#"{"key":"Zm9v","rangeEnd":"Zm9w","limit":"5","revision":7,"sortOrder":2,
+                "keysOnly":true,"serializable":null,"unknown":[1]} trailing"#,
+        ] {
+            assert_eq!(parsed("/v3/kv/range", body), Ok(range.clone()));
+        }
+        assert_eq!(parsed("/v3/kv/range", ""), Ok(RangeRequest::default()));
+        let put: PutRequest = parsed("/v3/kv/put", r#"{"key":"-_8=\n","lease":30.0}"#).unwrap();
+        assert_eq!((&*put.key, put.lease), (&[0xfb, 0xff][..], 30));
+        let txn: TxnRequest = parsed(
+            "/v3/kv/txn",
+            r#"{"compare":[{"key":"Zm9v","target":"CREATE","createRevision":"0"}],
+                "success":[{"requestPut":{"key":"Zm9v","value":"YmE"}}]}"#,
+        )
+        .unwrap();
+        assert_eq!((txn.compare.len(), txn.success.len()), (1, 1));
+        let watch: WatchRequest =
+            parsed("/v3/watch", r#"{"create_request":{"filters":["NOPUT",1]}}"#).unwrap();
+        assert_eq!(watch.encoded_len(), 6);
+        for wrong in ["[]", "{", r#"{"key":5}"#, r#"{"key":"?"}"#, r#"{"lease":"x"}"#] {
+            assert_eq!(
+                parsed::<PutRequest>("/v3/kv/put", wrong).map_err(|status| status.code),
+                Err(Code::InvalidArgument),
+                "{wrong}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_field_or_a_oneof_may_be_set_only_once() {
+        let error = |body| parsed::<TxnRequest>("/v3/kv/txn", body).err().map(|it| it.message);
+        for (body, why) in [
+            (r#"{"success":[{"request_put":{},"requestRange":{}}]}"#, "only one of the fields"),
+            (r#"{"compare":[{"version":0,"value":""}]}"#, "only one of the fields"),
+            (r#"{"compare":[{"range_end":"","rangeEnd":""}]}"#, "duplicate field rangeEnd"),
+            (r#"{"success":[],"success":[]}"#, "duplicate field success"),
+        ] {
+            assert!(error(body).is_some_and(|error| error.starts_with(why)), "{body}");
+        }
+        // Generated clients write every field that is not set as null.
+        assert_eq!(error(r#"{"success":[{"request_put":null,"request_range":{}}]}"#), None);
+    }
+
+    #[test]
+    fn numbers_are_exact_and_within_their_type() {
+        let limit = |number: &str| {
+            let range = parsed::<RangeRequest>("/v3/kv/range", &format!(r#"{{"limit":{number}}}"#));
+            range.ok().map(|range| range.limit)
+        };
+        assert_eq!(limit("7587869866290987779.0"), Some(7_587_869_866_290_987_779));
+        for ten in [r#""1e1""#, "1.0E+1", "100e-1", "0.010e3"] {
+            assert_eq!(limit(ten), Some(10), "{ten}");
+        }
+        for wrong in ["1.5", "1e-1", "1e99", "9223372036854775808", r#"".-5e2""#, r#""""#, "[1]"] {
+            assert_eq!(limit(wrong), None, "{wrong}");
+        }
+        assert!(parsed::<RangeRequest>("/v3/kv/range", r#"{"sort_order":4294967298}"#).is_err());
+    }
+
+    #[test]
+    fn endless_nesting_does_not_exhaust_the_stack() {
+        let txn = method("/v3/kv/txn").unwrap();
+        let nested = r#"{"success":[{"request_txn":"#.repeat(50_000);
+        assert_eq!(parse(txn, nested.as_bytes()), Err(TOO_MANY_OPERATIONS));
+        for start in ["", r#"{"unknown":"#, r#"{"success":"#, r#"{"compare":[{"key":"#] {
+            assert!(parse(txn, [start, &"[".repeat(100_000)].concat().as_bytes()).is_err());
+        }
+    }
+
+    /// Writes a valid object for a message in etcd's own form, as `choices` direct.
+    fn write_example(message: &str, choices: &mut impl Iterator<Item = u64>) -> String {
+        let (mut members, mut unions) = (Vec::new(), Vec::new());
+        for field in SCHEMA.fields(message) {
+            let Some(choice) = choices.next().filter(|choice| choice % 3 != 0) else { continue };
+            if field.union.is_some() && unions.contains(&field.union) {
+                continue;
+            }
+            unions.push(field.union);
+            let value = match &field.kind {
+                Kind::Bool => "true".to_owned(),
+                Kind::Int32 | Kind::Uint32 => (choice >> 33).to_string(),
+                Kind::Int64 => format!("\"{}\"", choice.cast_signed()),
+                Kind::Uint64 | Kind::String => format!("\"{choice}\""),
+                Kind::Bytes => format!("\"{choice:016x}\""),
+                Kind::Enum(name) => format!("\"{}\"", SCHEMA.enums[name].last().unwrap().0),
+                Kind::Message(name) => write_example(name, choices),
+            };
+            let value = if field.is_repeated { format!("[{value}]") } else { value };
+            members.push(format!("\"{}\":{value}", field.name));
+        }
+        format!("{{{}}}", members.join(","))
+    }
+
+    const TOKENS: &[&str] =
+        &["", "{", "}", "[", "]", ",", ":", "\"", "\\", "null", "-", ".", "e", "9", "é", "{}"];
+
+    proptest! {
+        #![proptest_config(seeded())]
+
+        #[test]
+        fn any_request_comes_back_and_damaged_json_causes_no_panic(
+            any_method in any::<Option<Index>>(),
+            choices in vec(any::<u64>(), 0..60),
+            changes in vec((any::<Index>(), 0..3_usize, select(TOKENS)), 1..4),
+        ) {
+            let txn = method("/v3/kv/txn").unwrap();
+            let method = any_method.map_or(txn, |index| index.get(&SCHEMA.methods));
+            let name = &method.request.0;
+            let json = write_example(name, &mut choices.into_iter());
+            let messages = parse(method, json.as_bytes()).unwrap();
+            prop_assert_eq!(&object(name, &messages[0]), &json);
+
+            let mut json = json.into_bytes();
+            for (at, removed, token) in changes {
+                let at = at.index(json.len() + 1);
+                json.splice(at..json.len().min(at + removed), token.bytes());
+            }
+            // Whatever is accepted is a message that keeps its meaning in etcd's own form.
+            for message in parse(method, &json).unwrap_or_default() {
+                let again = parse(method, object(name, &message).as_bytes()).unwrap();
+                prop_assert_eq!(object(name, &again[0]), object(name, &message));
+            }
+        }
+    }
+}
