@@ -96,6 +96,9 @@ impl Error for MembersError {}
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::{Config, RngSeed};
+
     use super::*;
 
     #[test]
@@ -119,6 +122,20 @@ mod tests {
         for (list, part) in bad {
             let error = members(list).expect_err(list).to_string();
             assert!(error.contains(part), "{list}: {error}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        #[test]
+        fn any_list_is_rejected_or_written_back(
+            list in r"(([0-9]{0,2} ?=)?(http://)?(\[::1\]|[aé:/ \[]{1,2}):\+?[0-9]{0,5}/?,){0,3}",
+        ) {
+            if let Ok(parsed) = members(&list) {
+                let texts: Vec<_> = parsed.iter().map(|(id, at)| format!("{id}={at}")).collect();
+                prop_assert_eq!(members(&texts.join(",")), Ok(parsed));
+            }
         }
     }
 }

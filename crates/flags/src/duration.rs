@@ -11,7 +11,8 @@ use jiff::{SignedDuration, Span, SpanRelativeTo};
 ///
 /// A message that says what to write instead.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    if let Ok(millis) = text.parse() {
+    // The parsers below reject more than 2^63 milliseconds, which `duration_text` may write.
+    if let Ok(millis) = text.strip_suffix("ms").unwrap_or(text).parse() {
         return Ok(Duration::from_millis(millis));
     }
     // Only a `Span` has days, and only a `SignedDuration` has the range of the milliseconds above.

@@ -470,9 +470,13 @@ mod tests {
     use std::fs;
 
     use clap::{CommandFactory, Parser};
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::{Index, select};
+    use proptest::test_runner::{Config, RngSeed};
 
     use super::*;
-    use crate::whole;
+    use crate::{Size, duration, duration_text, whole};
 
     #[derive(Debug, Parser)]
     #[command(name = "program", args_conflicts_with_subcommands = true)]
@@ -508,12 +512,14 @@ mod tests {
     }
 
     /// Loads a configuration with this file, if it is not empty.
-    fn load(flags: &str, variables: &[(&str, &str)], file: &str) -> Result<Configuration, String> {
-        let folder = std::env::temp_dir().join(format!("flags-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let hash = file.bytes().fold(7_u64, |hash, it| hash.wrapping_mul(31) + u64::from(it));
-        let path = folder.join(format!("{hash}.toml"));
-        fs::write(&path, file).unwrap();
+    fn load(
+        flags: &str,
+        variables: &[(&str, &str)],
+        file: impl AsRef<[u8]>,
+    ) -> Result<Configuration, String> {
+        let (temporary, file) = (tempfile::NamedTempFile::new().unwrap(), file.as_ref());
+        let path = temporary.path();
+        fs::write(path, file).unwrap();
         let words = std::iter::once("program").chain(flags.split_whitespace());
         let mut variables: Vec<(OsString, OsString)> =
             variables.iter().map(|(name, value)| (name.into(), value.into())).collect();
@@ -616,5 +622,69 @@ mod tests {
     #[test]
     fn help_needs_no_valid_file() {
         assert!(load("--help", &[], "what?").unwrap_err().contains("Usage"));
+    }
+
+    const LINES: &[&str] = &[
+        "node-id = 2",
+        "BIND = 'é:1' # comment",
+        r#"advertise = "a\n\u00e9\"""#,
+        "cluster = [\r\n'a:1', ['b:1'],\n]",
+        r#"endpoints = """a""""#,
+        "mode = 'Slow'",
+        "verbose = true",
+        "[section]",
+    ];
+
+    const PIECES: &[&[u8]] = &[
+        b"",
+        b"=",
+        b"'",
+        b"\"",
+        b"\\",
+        b"[",
+        b"{",
+        b".",
+        b"#",
+        b"\n",
+        b"\r",
+        b"\xc3\xa9",
+        b"\xff",
+    ];
+
+    proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        #[test]
+        fn any_file_is_rejected_or_means_what_is_printed(
+            lines in vec(select(LINES), 1..4),
+            changes in vec((any::<Index>(), 0..3_usize, select(PIECES)), 0..3),
+            is_utf_16 in any::<bool>(),
+        ) {
+            let mut file = lines.join("\n").into_bytes();
+            if is_utf_16 {
+                let units = file.iter().flat_map(|byte| [*byte, 0]);
+                file = [0xff, 0xfe].into_iter().chain(units).collect();
+            }
+            for (at, removed, piece) in changes {
+                let at = at.index(file.len() + 1);
+                file.splice(at..file.len().min(at + removed), piece.iter().copied());
+            }
+            if let Ok(loaded) = load("", &[], file) {
+                let again = load("", &[], loaded.to_string()).unwrap();
+                prop_assert_eq!(loaded.changes(&again), [""; 0]);
+            }
+        }
+
+        #[test]
+        fn any_duration_or_size_is_rejected_or_written_back(
+            text in "([-+ P]?[0-9]{0,21}([.,e][0-9]{0,12})?(ms|[smhdwé]|[kMGE]i?B?)?){1,2}",
+        ) {
+            if let Ok(parsed) = duration(&text) {
+                prop_assert_eq!(duration(&duration_text(parsed)), Ok(parsed));
+            }
+            if let Ok(parsed) = text.parse::<Size>() {
+                prop_assert_eq!(parsed.to_string().parse(), Ok(parsed));
+            }
+        }
     }
 }

@@ -90,6 +90,10 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+    use proptest::test_runner::{Config, RngSeed};
+
     use super::*;
 
     const ANSWER: &str = "HTTP/1.0 200 OK\r\ndate: Thu, 01 Jan 1970 00:01:40 GMT\r\n\r\n\
@@ -118,5 +122,22 @@ mod tests {
         assert_eq!(metrics.clock_offset(at(90)), offset(10, true));
         assert_eq!(metrics.clock_offset(at(107)), offset(7, false));
         assert_eq!(Metrics::parse("").clock_offset(at(0)), None);
+    }
+
+    proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        #[test]
+        fn any_damaged_response_causes_no_panic(
+            at in any::<Index>(),
+            text in "[0-9é\n\" e-]{0,4}",
+        ) {
+            let (mut response, at) = (ANSWER.to_owned(), at.index(ANSWER.len()));
+            response.replace_range(at..=at, &text);
+            let metrics = Metrics::parse(&response);
+            metrics.quantile("sync", 0.99);
+            metrics.clock_offset(SystemTime::UNIX_EPOCH);
+            metrics.days_since_start();
+        }
     }
 }

@@ -281,3 +281,51 @@ impl Store<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    fn read(file: &[u8], buffer_bytes: usize) -> (Vec<[Vec<u8>; 2]>, bool) {
+        let mut pairs = Vec::new();
+        let read = for_each_line(BufReader::with_capacity(buffer_bytes, file), 0, |line, _| {
+            pairs.push([line.key, line.value]);
+            Ok(())
+        });
+        (pairs, read.is_ok())
+    }
+
+    proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        #[test]
+        fn any_export_is_read_and_damage_causes_no_panic(
+            pairs in vec(("[aé\n\u{a0a}🙂\"]{1,5}", vec(any::<u8>(), 0..9)), 1..4),
+            is_utf_16 in any::<bool>(),
+            changes in vec(any::<(Index, u8)>(), 1..4),
+            buffer_bytes in 1..50_usize,
+        ) {
+            let mut text = String::new();
+            for (key, value) in &pairs {
+                let record = serde_json::json!({
+                    "key": key, "value": STANDARD.encode(value), "encoding": "base64",
+                    "lease": "7f", "lease_ttl_ms": 9000,
+                });
+                text.extend([&record.to_string(), "\r\n"]);
+            }
+            let utf_16 = text.encode_utf16().flat_map(u16::to_le_bytes);
+            let mut file = if is_utf_16 { utf_16.collect() } else { text.into_bytes() };
+            let expected = pairs.into_iter().map(|(key, value)| [key.into_bytes(), value]);
+            prop_assert_eq!(read(&file, buffer_bytes), (expected.collect(), true));
+            for (at, byte) in changes {
+                *at.get_mut(&mut file) = byte;
+            }
+            prop_assert_eq!(read(&file, buffer_bytes), read(&file, file.len()));
+        }
+    }
+}
