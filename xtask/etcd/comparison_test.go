@@ -145,6 +145,15 @@ func TestLongRequestsAndAnswersAreThoseOfEtcd(t *testing.T) {
 	both.same("KV.DeleteRange", all+` prev_kv:true`)
 }
 
+func TestTransactionsNestAsDeepAsInEtcd(t *testing.T) {
+	both := startPair(t)
+	for _, levels := range []int{8, 50, 127, 128, 129, 1000} {
+		for _, innermost := range []string{"", `success{request_put{key:"a" prev_kv:true}}`} {
+			both.same("KV.Txn", strings.Repeat("success{request_txn{", levels)+innermost+strings.Repeat("}}", levels))
+		}
+	}
+}
+
 // A generator writes requests about a few keys, so that they meet.
 type generator struct {
 	*rand.Rand

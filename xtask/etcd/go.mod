@@ -10,6 +10,7 @@ tool (
 
 require (
 	github.com/stretchr/testify v1.11.1
+	github.com/summerwind/h2spec v2.2.1+incompatible
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.4
 	go.etcd.io/etcd/server/v3 v3.7.4
