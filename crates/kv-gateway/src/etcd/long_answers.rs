@@ -126,24 +126,37 @@ impl<'a, N: Node> Replay<'a, N> {
         asked: &'a Transaction<'a>,
         outline: &TransactionReply,
     ) -> Result<TransactionReply, RpcError> {
-        let mut replies = Vec::new();
-        for (at, operation) in branch(asked, outline.succeeded).iter().enumerate() {
-            replies.push(match (operation, outline.replies.get(at)) {
-                (Operation::Put(put), _) => {
+        // No recursion: polling a hundred nested futures can overflow the stack.
+        let mut outer = Vec::new();
+        let (mut asked, mut outline, mut replies) = (asked, outline, Vec::new());
+        loop {
+            let at = replies.len();
+            let reply = match (branch(asked, outline.succeeded).get(at), outline.replies.get(at)) {
+                (Some(Operation::Put(put)), _) => {
                     let replaced = Delete { key: put.key, range_end: &[], prev: put.prev };
                     OperationReply::Put(PutReply { prev: self.delete(replaced).await?.prev.pop() })
                 }
-                (Operation::Delete(delete), _) => {
+                (Some(Operation::Delete(delete)), _) => {
                     OperationReply::Delete(self.delete(*delete).await?)
                 }
-                (Operation::Range(query), _) => OperationReply::Range(self.range(query).await?),
-                (Operation::Transaction(nested), Some(OperationReply::Transaction(outline))) => {
-                    OperationReply::Transaction(Box::pin(self.transaction(nested, outline)).await?)
+                (Some(Operation::Range(query)), _) => {
+                    OperationReply::Range(self.range(query).await?)
                 }
-                _ => return Err(unexpected()),
-            });
+                (Some(Operation::Transaction(nested)), Some(OperationReply::Transaction(its))) => {
+                    outer.push((asked, outline, replies));
+                    (asked, outline, replies) = (nested, its, Vec::new());
+                    continue;
+                }
+                (Some(_), _) => return Err(unexpected()),
+                (None, _) => {
+                    let finished = TransactionReply::new(outline.succeeded, replies);
+                    let Some(parent) = outer.pop() else { return Ok(finished) };
+                    (asked, outline, replies) = parent;
+                    OperationReply::Transaction(finished)
+                }
+            };
+            replies.push(reply);
         }
-        Ok(TransactionReply::new(outline.succeeded, replies))
     }
 
     async fn delete(&mut self, delete: Delete<'a>) -> Result<DeleteReply, RpcError> {

@@ -221,7 +221,8 @@ fn answers_to_writes_have_no_limit() {
 /// A follower decodes, converts and forwards it, and every node applies it.
 #[test]
 fn transactions_nest_as_deep_as_in_etcd() {
-    let served = serve(2);
+    let mut served = serve(2);
+    served.put_long_values();
     let follower = 3 - served.cluster.leader();
     let mut client = connect(&served.cluster, follower);
     let mut send = |depth, success| {
@@ -234,6 +235,9 @@ fn transactions_nest_as_deep_as_in_etcd() {
         client.call::<()>("/etcdserverpb.KV/Txn", &request)
     };
     let too_many = Err(failure(3, "etcdserver: too many operations in txn request"));
+    // The gateway reads a response of this size from the history.
+    let long = operation(RequestOpRequest::RequestRange(range("a", "z")));
+    assert_eq!(send(127, vec![put_operation("z", ""), long]), Ok(()));
     assert_eq!(send(128, vec![put_operation("a", "1")]), Ok(()));
     assert_eq!(send(129, vec![]), Ok(()));
     assert_eq!(send(129, vec![put_operation("a", "2")]), too_many);
