@@ -141,6 +141,11 @@ impl fmt::Display for Failure {
                 "{error}; if it was interrupted, run the same 'kv-cli import' again, or give up \
                  with 'kv-cli import --abort'"
             ),
+            Self::Client(error) | Self::Write(error)
+                if error.rpc_error().is_some_and(|it| it.needs_login()) =>
+            {
+                write!(f, "{error}, with 'kv-cli login NAME' or --user")
+            }
             Self::Write(error) if error.exit_code() == ExitCode::Unavailable => {
                 write!(f, "nothing was changed: {error}")
             }

@@ -5,12 +5,14 @@
 //!
 //! 1. [`args`] defines the commands and options. Help, man pages and completions derive from it.
 //! 2. [`input`] splits scripts into lines and words, and [`shell`] dispatches each command.
-//! 3. [`keys`], [`coordination`], [`cluster`], [`transfer`] and [`mod@bench`] implement them.
+//! 3. [`keys`], [`coordination`], [`cluster`], [`auth`], [`transfer`] and [`mod@bench`] implement
+//!    them.
 //! 4. [`output`] prints results, and [`failure`] maps errors to messages and exit codes.
 //!
 //! It contains no server, and leaves retries to `kv-client`.
 
 mod args;
+mod auth;
 mod bench;
 mod cluster;
 mod coordination;

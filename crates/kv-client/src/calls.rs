@@ -204,7 +204,7 @@ impl Client {
         self.call(&Rpc::Admin(AdminCall::TransferLeadership { to }), |reply| admin(reply).map(drop))
     }
 
-    fn change_cluster(&mut self, command: &ClusterCommand) -> Result<Answer<()>, Error> {
+    pub(crate) fn change_cluster(&mut self, command: &ClusterCommand) -> Result<Answer<()>, Error> {
         let mut bytes = Vec::new();
         command.encode(&mut bytes).map_err(Error::Server)?;
         self.call(&Rpc::Write(&bytes), applied)

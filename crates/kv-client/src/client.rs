@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kv_proto::auth::AuthError;
 use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::write_id::WriteIds;
 use kv_proto::{
@@ -17,7 +18,7 @@ use crate::attempt::{FailedAttempt, Failure};
 use crate::clock::since_boot;
 use crate::config::Config;
 pub use crate::config::Options;
-use crate::connection::Connector;
+use crate::connection::{ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
 use crate::error::Error;
@@ -163,6 +164,11 @@ impl Client {
 
     pub(crate) fn endpoints_mut(&mut self) -> &mut Endpoints {
         &mut self.endpoints
+    }
+
+    /// Returns the configuration, for another client of the same cluster.
+    pub fn config(&self) -> Config {
+        Config { timeout: self.options.timeout, ..self.connector.config.clone() }
     }
 
     /// Returns the options.
@@ -364,6 +370,7 @@ impl Client {
                     return Ok(Answer { header, reply });
                 }
                 RpcResponse::Failed { id: failed, error } if failed == id => {
+                    let error = self.log_in_again(&mut connection, error, &wait_until);
                     if error.is_temporary() && self.endpoints.all().len() == 1 {
                         self.await_members(&mut connection, deadline);
                     }
@@ -388,6 +395,31 @@ impl Client {
                 // A late response to a request that this client has abandoned.
                 _ => {}
             }
+        }
+    }
+
+    /// Logs in if `error` asks for that: authentication was enabled, or the password was set again,
+    /// since the connection was opened. Returns the error that the attempt ends with.
+    fn log_in_again(&self, connection: &mut Transport, error: RpcError, by: &Deadline) -> RpcError {
+        let Some(login) = error.needs_login().then(|| self.connector.config.login()).flatten()
+        else {
+            return error;
+        };
+        let exchange = || {
+            let id = connection.queue(login, by)?;
+            connection.flush(by)?;
+            loop {
+                let response = connection.next_response(by)?;
+                if response.id() == Some(id) {
+                    return Ok::<_, ConnectionError>(response.into_result());
+                }
+            }
+        };
+        match exchange() {
+            // The policy retries this error on the same connection, and the last one on another.
+            Ok(Ok(_) | Err(RpcError::Auth(AuthError::NotEnabled))) => RpcError::Overwritten,
+            Ok(Err(error)) => error,
+            Err(_) => RpcError::NoLeader,
         }
     }
 

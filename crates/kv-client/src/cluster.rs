@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kv_proto::admin::Health;
 use kv_proto::{
-    AdminCall, AdminReply, Difference, DigestsReply, Header, Member, NodeStatus, Rpc, RpcReply,
-    StatusReply, Welcome,
+    AdminCall, AdminReply, Difference, DigestsReply, ExitCode, Header, Member, NodeStatus, Rpc,
+    RpcReply, StatusReply, Welcome,
 };
 use log::warn;
 
@@ -149,6 +149,8 @@ struct Survey {
     members: BTreeMap<u64, Member>,
     alive: BTreeMap<u64, (NodeStatus, Option<Difference>)>,
     silent: BTreeMap<String, String>,
+    /// Why a node has rejected this client's credentials.
+    denial: Option<kv_proto::Error>,
 }
 
 impl Survey {
@@ -178,6 +180,11 @@ impl Survey {
             Ok(answer) => answer,
             Err(error) => {
                 self.silent.insert(address.into(), error.to_string());
+                if let ConnectionError::Refused(error) = error
+                    && ExitCode::of(&error) == ExitCode::NotPermitted
+                {
+                    self.denial = Some(error);
+                }
                 return;
             }
         };
@@ -206,6 +213,9 @@ impl Survey {
 
     fn finish(mut self, deadline: &Deadline) -> Result<ClusterStatus, Error> {
         let Some(cluster_id) = self.cluster_id.filter(|_| !self.alive.is_empty()) else {
+            if let Some(denial) = self.denial {
+                return Err(Error::Server(denial));
+            }
             let (address, reason) = self.silent.pop_first().unwrap_or_default();
             let reason = with_hint(&reason);
             return Err(Error::Unavailable { waited: deadline.allowed(), address, reason });
@@ -267,9 +277,15 @@ fn ask(
     let mut connection = connector.open(address, deadline)?;
     let status = status(&mut connection, deadline)?;
     // A node with an older protocol version does not compare states.
-    let digests = match connection.welcome().version {
-        ..DIGESTS_SINCE_VERSION => None,
-        _ => Some(digests(&mut connection, deadline)?),
+    let compares = connection.welcome().version >= DIGESTS_SINCE_VERSION;
+    let digests = match compares.then(|| digests(&mut connection, deadline)) {
+        // Only root sees them.
+        Some(Err(ConnectionError::Refused(error)))
+            if ExitCode::of(&error) == ExitCode::NotPermitted =>
+        {
+            None
+        }
+        result => result.transpose()?,
     };
     let difference = digests.and_then(|answer| answer.reply.difference);
     Ok(NodeAnswer { status, difference, timeline: connection.timeline() })

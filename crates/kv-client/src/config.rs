@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use kv_proto::Rpc;
+use kv_proto::auth::{AuthCall, Credentials};
+
 /// Client configuration. Start with the default and set the fields that you need.
 ///
 /// ```
@@ -20,6 +23,15 @@ pub struct Config {
     pub connect_timeout: Option<Duration>,
     /// How long a connection is idle before TCP keepalive probes begin. The default is 30 seconds.
     pub keepalive: Duration,
+    /// What every connection logs in with. They are ignored while authentication is disabled.
+    pub credentials: Option<Credentials>,
+}
+
+impl Config {
+    /// Returns the request that logs a connection in.
+    pub(crate) fn login(&self) -> Option<Rpc<'static>> {
+        Some(Rpc::Auth(Box::new(AuthCall::Login(self.credentials.clone()?))))
+    }
 }
 
 impl Default for Config {
@@ -43,6 +55,11 @@ impl Default for Options {
 
 impl From<Options> for Config {
     fn from(Options { timeout }: Options) -> Self {
-        Self { timeout, connect_timeout: None, keepalive: Duration::from_secs(30) }
+        Self {
+            timeout,
+            connect_timeout: None,
+            keepalive: Duration::from_secs(30),
+            credentials: None,
+        }
     }
 }

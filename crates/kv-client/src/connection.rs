@@ -13,6 +13,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
+use kv_proto::auth::AuthError;
 use kv_proto::{
     AdminCall, ClientHello, FrameReader, HEADER_BYTES, Limits, MAX_HELLO_BYTES, Part, Rpc,
     RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
@@ -25,11 +26,12 @@ use crate::deadline::Deadline;
 pub use crate::error::ConnectionError;
 use crate::error::plain;
 use crate::pin::{AwaitedTimeline, OpenError, Pin, TIMELINE_REQUEST};
+use crate::version::expect_version;
 
 /// Opens every connection of one client, with its configuration. Clones share the pin.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
-    config: Config,
+    pub(crate) config: Config,
     pub(crate) pin: Pin,
 }
 
@@ -49,9 +51,11 @@ impl Connector {
         address: &str,
         by: &Deadline,
     ) -> Result<Connection, OpenError> {
-        let mut connection = self.open(address, by)?;
+        let mut connection = Connection::connect(address, &self.config, by)?;
         let Welcome { cluster_id, version, .. } = connection.welcome;
         self.pin.admit(cluster_id, connection.timeline).map_err(OpenError::Mismatch)?;
+        // Only now, so that no password goes to another cluster.
+        connection.log_in(&self.config, by)?;
         if connection.timeline.is_none() {
             connection.awaited = Some(AwaitedTimeline::new(&self.pin));
             if version >= TIMELINE_SINCE_VERSION {
@@ -94,6 +98,31 @@ impl Connection {
     ///
     /// See [`open`](Self::open).
     pub fn open_with(
+        address: &str,
+        config: &Config,
+        deadline: &Deadline,
+    ) -> Result<Self, ConnectionError> {
+        let mut connection = Self::connect(address, config, deadline)?;
+        connection.log_in(config, deadline)?;
+        Ok(connection)
+    }
+
+    fn log_in(&mut self, config: &Config, deadline: &Deadline) -> Result<(), ConnectionError> {
+        // An older server has no users.
+        let login =
+            config.login().filter(|login| expect_version(login, self.welcome.version).is_ok());
+        let Some(login) = login else { return Ok(()) };
+        match self.call(login, deadline) {
+            Err(ConnectionError::Refused(error))
+                if error == RpcError::from(AuthError::NotEnabled).into() =>
+            {
+                Ok(())
+            }
+            result => result.map(drop),
+        }
+    }
+
+    fn connect(
         address: &str,
         config: &Config,
         deadline: &Deadline,

@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 
 use kv_proto::{
     Compact, CompactReply, Delete, DeleteReply, KeyValue, LeaseCommand, LeaseQuery, LeaseReply,
-    Put, PutReply, Range, RangeReply, Revision, Transaction, TransactionReply,
+    Put, PutReply, Range, RangeReply, Revision, RpcError, Transaction, TransactionReply,
 };
 
 use crate::answer::Answer;
@@ -240,7 +240,13 @@ impl Kv {
     pub fn revision(&self) -> Result<Revision, Error> {
         let mut range = Range::key(*b"\0");
         range.options.count_only = true;
-        self.range(&range).map(|answer| answer.header.revision)
+        match self.range(&range) {
+            // Every user may run an empty transaction, but not every server knows one.
+            Err(error) if error.rpc_error() == Some(RpcError::NotPermitted) => self
+                .with(|client| client.transaction(&Transaction::default()))
+                .map(|it| it.header.revision),
+            result => result.map(|answer| answer.header.revision),
+        }
     }
 
     /// Returns the oldest revision that can still be read.

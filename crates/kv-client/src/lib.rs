@@ -53,6 +53,7 @@ mod answer;
 #[cfg(feature = "async")]
 pub mod asynchronous;
 mod attempt;
+mod auth;
 pub mod backup;
 mod calls;
 pub mod client;
@@ -80,6 +81,7 @@ pub mod watch;
 
 #[cfg(feature = "async")]
 pub use asynchronous::{AsyncKv, AsyncWatcher};
+pub use auth::AuthStatus;
 pub use backup::{Backup, BackupOptions};
 pub use client::{Answer, Client, Options};
 pub use cluster::{ClusterStatus, NodeRow};
@@ -91,6 +93,7 @@ pub use endpoints::Endpoints;
 pub use error::Error;
 pub use kv::{Kv, Pairs};
 pub use kv_proto;
+pub use kv_proto::auth::Credentials;
 pub use lease::Lease;
 pub use pages::Pages;
 pub use resolve::{Resolution, Unanswered};

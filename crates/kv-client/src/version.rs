@@ -12,11 +12,24 @@ pub(crate) const HEALTH_SINCE_VERSION: u16 = 6;
 /// The first protocol version with [`LeaseQuery::Expiries`].
 const EXPIRIES_SINCE_VERSION: u16 = 6;
 
+/// The first protocol version with users and roles.
+const USERS_SINCE_VERSION: u16 = 6;
+
 /// Fails with the missing feature if a server of this protocol version does not know the call.
 pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcError> {
     Err(RpcError::LevelMissing(match call {
         Rpc::Lease(LeaseQuery::Expiries { .. }) if version < EXPIRIES_SINCE_VERSION => {
             Feature::Other
+        }
+        Rpc::Auth(_) if version < USERS_SINCE_VERSION => Feature::Users,
+        Rpc::Write(bytes)
+            if version < USERS_SINCE_VERSION
+                && matches!(
+                    LogCommand::decode(bytes),
+                    Ok(LogCommand::Cluster(ClusterCommand::Auth(_)))
+                ) =>
+        {
+            Feature::Users
         }
         _ if version >= FULL_API_SINCE_VERSION => return Ok(()),
         Rpc::Range(_) | Rpc::Status | Rpc::Backup(_) | Rpc::Digests => return Ok(()),

@@ -245,6 +245,12 @@ impl Watcher {
             RpcResponse::Failed { id, error } if id == open.id && !error.is_temporary() => {
                 Err(error.into())
             }
+            // A user may not read the key of the check. The denial took a quorum all the same.
+            RpcResponse::Failed { id, error } if open.check == Some(id) && error.is_denial() => {
+                (open.check, open.heard) = (None, Instant::now());
+                self.connection = Some(open);
+                Ok(())
+            }
             RpcResponse::Failed { error, .. } | RpcResponse::Closing { error } => {
                 self.lose(&error.into(), deadline)
             }
@@ -283,7 +289,10 @@ impl Watcher {
                 let asked = self.place.next;
                 return Err(Error::Server(kv_proto::Error::Compacted { asked, compacted }));
             }
-            WatchReply::Ended(WatchEnd::Failed(error)) if !error.is_temporary() => {
+            // A new connection logs in again.
+            WatchReply::Ended(WatchEnd::Failed(error))
+                if !error.is_temporary() && !RpcError::from(error.clone()).needs_login() =>
+            {
                 return Err(Error::Server(error));
             }
             WatchReply::Ended(why) => return Ok(Some(why)),

@@ -12,7 +12,7 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kv_proto::Caller;
+use kv_proto::{Caller, Principal};
 use log::{debug, error};
 use tokio::io::{AsyncReadExt, join};
 use tokio::net::TcpStream;
@@ -91,7 +91,8 @@ async fn serve<N: Node>(
             Some(Event::Arrived(arrival)) => {
                 // Without an address, the client has disconnected already.
                 let Ok(peer) = arrival.stream.peer_addr() else { continue };
-                let routes = Arc::new(routes.for_caller(Caller::Client(peer)));
+                let routes =
+                    Arc::new(routes.for_caller(Caller::Client(peer, Principal::Anonymous)));
                 let (hold, memory) = (drain.hold(), memory.for_connection());
                 tokio::spawn(async move {
                     if let Err(why) = serve_connection(arrival, routes, memory, head_timeout).await

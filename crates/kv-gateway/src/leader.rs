@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kv_proto::{
-    Forward, FrameReader, HEADER_BYTES, Outcome, Rpc, RpcError, RpcRequest, RpcResponse,
+    Forward, FrameReader, HEADER_BYTES, Outcome, Principal, Rpc, RpcError, RpcRequest, RpcResponse,
 };
 use log::debug;
 use tokio::io::AsyncWriteExt;
@@ -62,6 +62,7 @@ struct Queue {
 struct Asked {
     id: u64,
     timeout_millis: u32,
+    principal: Principal,
     frame: Vec<u8>,
     waiter: Waiter,
 }
@@ -81,7 +82,7 @@ impl Leader {
         &self,
         node: &Arc<impl Node>,
         leader: &Target,
-        call: Rpc<'_>,
+        (principal, call): (Principal, Rpc<'_>),
         timeout: Duration,
         superseded: impl Future<Output = ()>,
     ) -> RpcResult {
@@ -92,7 +93,8 @@ impl Leader {
         RpcRequest::new(id, timeout_millis, call).write(&mut frame)?;
         let deadline = Instant::now() + timeout;
         let asked = async {
-            let asked = Asked { id, timeout_millis, frame, waiter: Waiter { answer, deadline } };
+            let asked =
+                Asked { id, timeout_millis, principal, frame, waiter: Waiter { answer, deadline } };
             requests.send(asked).await.map_err(|_| RpcError::NoLeader)?;
             drop(requests);
             // Without an answer, the request may have arrived or not.
@@ -209,7 +211,7 @@ async fn write(
         frames.clear();
         {
             let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            for Asked { id, timeout_millis, frame, waiter } in batch.drain(..) {
+            for Asked { id, timeout_millis, principal, frame, waiter } in batch.drain(..) {
                 if waiter.answer.is_closed() {
                     // Its client has left.
                     continue;
@@ -217,7 +219,8 @@ async fn write(
                 if version < FORWARD_SINCE_VERSION {
                     frames.extend_from_slice(&frame);
                 } else {
-                    let call = Rpc::Forward(Forward::new(&frame[HEADER_BYTES..]));
+                    let caller = principal.to_bytes();
+                    let call = Rpc::Forward(Forward::on_behalf_of(&caller, &frame[HEADER_BYTES..]));
                     let request = RpcRequest::new(id, timeout_millis, call);
                     request.write(&mut frames).map_err(io::Error::other)?;
                 }

@@ -46,7 +46,7 @@ mod watches;
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gateway::Gateway;
-pub use node::{Action, Answer, Founding, MAX_QUESTIONS, MemberConnection, Node};
+pub use node::{Action, Answer, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node};
 pub use relay::Relay;
 pub use report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report, RequestReport,

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::{Caller, ClusterSettings, LeaseId, RpcError, RpcRequest, Setting, Welcome};
+use kv_proto::{Caller, ClusterSettings, Principal, RpcError, RpcRequest, Setting, Welcome};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -36,6 +36,11 @@ pub trait Node: Send + Sync + 'static {
     ///
     /// See [`admit`](Self::admit).
     fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError>;
+
+    /// Returns whom a credential stands for, or `None` if the node may have to catch up to tell.
+    fn identify(&self, _credential: Credential<'_>) -> Option<Principal> {
+        Some(Principal::Anonymous)
+    }
 
     /// Executes requests. Their responses return through
     /// [`Connections::answer`](crate::Connections::answer).
@@ -76,10 +81,25 @@ pub trait Node: Send + Sync + 'static {
 /// What a client can do in the gateway without a request to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Add a lease to the next batch of renewals, which the gateway submits for many clients.
-    RenewLease(LeaseId),
-    /// Activate or deactivate an alarm.
-    ChangeAlarm,
+    /// Look at the status, the members or the alarms. Every user may.
+    Observe,
+    /// Maintain the node or the cluster. Only root may.
+    Administer,
+}
+
+/// What a request identifies its sender with.
+#[derive(Clone, Copy)]
+pub enum Credential<'a> {
+    /// A token from a login.
+    Token(&'a [u8]),
+    /// The Common Name of a verified client certificate.
+    Certificate(&'a str),
+}
+
+impl fmt::Debug for Credential<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Credential")
+    }
 }
 
 /// A connection of the native protocol to another member, after its handshake.

@@ -38,10 +38,11 @@ impl<N: Node> Service for Routes<N> {
         let request = request.map(Incoming::Http2);
         // Thousands of calls wait at a time, and the less each keeps, the more stay in the caches.
         let is_call = etcd::is_grpc(&request) && !request.headers().contains_key(ORIGIN);
+        let token = is_call.then(|| etcd::token(request.headers())).flatten();
         let call = if is_call { Ok(GrpcCall::new(request)) } else { Err(Box::new(request)) };
         async move {
             match call {
-                Ok(call) => self.etcd.answer(call).await,
+                Ok(call) => self.sender(token).await.answer(call).await,
                 Err(request) => Box::pin(self.answer_any(*request)).await,
             }
         }
@@ -101,16 +102,23 @@ impl<N: Node> Routes<N> {
         answer
     }
 
+    /// Returns etcd's API for the sender of a request with this token.
+    async fn sender(&self, token: Option<HeaderValue>) -> Arc<Etcd<N>> {
+        self.etcd.for_sender(token.as_ref(), None).await
+    }
+
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
         if etcd::is_grpc(&request) {
-            return self.etcd.answer(GrpcCall::new(request)).await;
+            let etcd = self.sender(etcd::token(request.headers())).await;
+            return etcd.answer(GrpcCall::new(request)).await;
         }
         let (head, body) = request.into_parts();
         let (path, parameters) = (head.uri.path(), head.uri.query().unwrap_or(""));
         if head.method == Method::POST
             && let Some(method) = etcd::json_method(path)
         {
-            return self.etcd.answer_json(method, &head.headers, body).await;
+            let etcd = self.sender(etcd::token(&head.headers)).await;
+            return etcd.answer_json(method, &head.headers, body).await;
         }
         body.discard().await;
         if etcd::is_grpc_path(path) {

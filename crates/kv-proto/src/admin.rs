@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::auth::AuthReply;
 use crate::members::MemberRecords;
 use crate::settings::ClusterSettings;
 
@@ -58,6 +59,8 @@ pub enum AdminReply {
     Health(Health),
     /// The ID of the cluster's timeline.
     Timeline(u64),
+    /// The reply to an [`AuthCall`](crate::auth::AuthCall).
+    Auth(AuthReply),
 }
 
 /// What a node reports in addition to its [status](crate::NodeStatus): which cluster it belongs to,

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use wire::codec::CodecError;
 
+use crate::auth::AuthError;
 pub use crate::compat::error::Error;
 use crate::ids::{LeaseId, Revision};
 
@@ -72,6 +73,8 @@ pub enum RpcError {
     ZeroLeaseId,
     /// A lease grant entered the log without the ID that the leader must choose.
     MissingLeaseId,
+    /// The caller is not a valid user, or a change of users or roles is invalid.
+    Auth(AuthError),
 }
 
 /// The effect of a failed write.
@@ -134,6 +137,7 @@ pub enum Feature {
     WriteIds,
     Settings,
     Imports,
+    Users,
 }
 
 impl RpcError {
@@ -154,6 +158,16 @@ impl RpcError {
             Self::Timeout { outcome, .. } => *outcome,
             _ => Outcome::NotApplied,
         }
+    }
+
+    /// Returns whether the caller must log in, or log in again.
+    pub fn needs_login(&self) -> bool {
+        matches!(self, Self::Auth(AuthError::NoCredentials | AuthError::InvalidToken))
+    }
+
+    /// Returns whether the caller lacks a login or a permission.
+    pub fn is_denial(&self) -> bool {
+        self.needs_login() || *self == Self::NotPermitted
     }
 
     /// Returns whether the same request may succeed later, or on another node.
@@ -213,6 +227,12 @@ impl LimitKind {
                 ("the memory for unread responses", "read them sooner", "max-answer-memory")
             }
         }
+    }
+}
+
+impl From<AuthError> for RpcError {
+    fn from(error: AuthError) -> Self {
+        Self::Auth(error)
     }
 }
 
@@ -300,6 +320,7 @@ impl fmt::Display for RpcError {
             Self::ZeroLimit => f.write_str("a limit of 0 returns nothing: omit it, or count only"),
             Self::ZeroLeaseId => f.write_str("0 is not a valid lease ID: omit it, or use another"),
             Self::MissingLeaseId => f.write_str("the leader proposed a lease without an ID"),
+            Self::Auth(error) => error.fmt(f),
         }
     }
 }
@@ -348,6 +369,7 @@ impl fmt::Display for Feature {
             Self::WriteIds => "write IDs",
             Self::Settings => "cluster settings",
             Self::Imports => "imports",
+            Self::Users => "users and roles",
         })
     }
 }

@@ -1,5 +1,6 @@
 //! Exit codes of the command-line tools.
 
+use crate::auth::AuthError;
 use crate::error::{Error, Outcome, RpcError};
 
 /// The exit code of a command-line tool.
@@ -34,9 +35,12 @@ impl ExitCode {
         match RpcError::from(error.clone()) {
             error if error.outcome() == Outcome::Unknown => Self::Unknown,
             error if error.is_temporary() => Self::Unavailable,
-            RpcError::KeyNotFound | RpcError::LeaseNotFound { .. } => Self::NotFound,
             RpcError::LevelMissing(_) => Self::Unavailable,
-            RpcError::NotPermitted => Self::NotPermitted,
+            RpcError::KeyNotFound
+            | RpcError::LeaseNotFound { .. }
+            | RpcError::Auth(AuthError::UserNotFound | AuthError::RoleNotFound) => Self::NotFound,
+            RpcError::Auth(AuthError::LoginFailed) => Self::NotPermitted,
+            error if error.is_denial() => Self::NotPermitted,
             _ => Self::Usage,
         }
     }

@@ -19,7 +19,7 @@ use crate::limits::Limits;
 /// | 3 | snapshot transfers in the status |
 /// | 4 | transactions |
 /// | 5 | write IDs, leases, watches, imports, filters and administrative requests |
-/// | 6 | typed errors, forwarding, health, expiries, [timeline](ServerHello::write_with_timeline) |
+/// | 6 | typed errors, forwarding, health, expiries, users, and the timeline in the handshake |
 ///
 /// A client never receives a response that its version does not define.
 pub const PROTOCOL_VERSION: u16 = 6;

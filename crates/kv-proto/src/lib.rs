@@ -9,6 +9,7 @@
 //! | [`range`], [`span`], [`watch`] | reads and watches, and the keys that they select |
 //! | [`write_id`], [`retry`] | exactly-once writes, and the retry policy of every client |
 //! | [`admin`], [`members`], [`settings`] | cluster administration |
+//! | [`auth`] | users, roles and permissions |
 //! | [`log_command`] | what the Raft log holds |
 //! | [`ids`], [`limits`], [`exit`] | revisions and lease IDs, size limits, exit codes |
 //!
@@ -22,6 +23,7 @@
 //! What this crate does not do: it opens no socket, knows no Raft, and stores nothing.
 
 pub mod admin;
+pub mod auth;
 mod caller;
 pub mod command;
 mod compat;
@@ -47,7 +49,7 @@ pub mod write;
 pub mod write_id;
 
 pub use admin::{AdminCall, AdminReply};
-pub use caller::Caller;
+pub use caller::{Caller, Principal};
 pub use command::{Command, Compact, Delete, LeaseChange, Put};
 pub use compat::*;
 pub use error::{Error, Feature, LimitKind, Outcome, Part, RpcError};

@@ -13,6 +13,9 @@
 //!               sent them
 //! ```
 //!
+//! Once a cluster has users, a command that a user or a node has requested is wrapped in one more
+//! envelope, which names that [`Principal`]. A command without it is anonymous.
+//!
 //! The first five bytes have the same meaning in every release. A leader proposes a command only if
 //! every member supports its level. A node that reads an unsupported level exits with an error.
 
@@ -21,6 +24,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
+use crate::auth::{AUTH_LEVEL, AuthCommand};
+use crate::caller::Principal;
 use crate::command::Command;
 use crate::error::Error;
 use crate::ids::Revision;
@@ -38,7 +43,7 @@ use crate::write_id::{WRITE_ID_LEVEL, WriteId};
 /// | 2 | transactions |
 /// | 3 | ticks of the clock, leases, imports, write IDs, settings, reads of old state in writes |
 /// | 4 | a timeline in every cluster |
-/// | 5 | typed errors in write outcomes, a revision for each expired lease, deep transactions |
+/// | 5 | users, typed errors in outcomes, a revision for each expired lease, deep transactions |
 pub const FEATURE_LEVEL: u32 = 5;
 
 /// The feature level from which every cluster has a timeline.
@@ -57,6 +62,9 @@ const IDENTIFIED: u8 = 1;
 /// [`IDENTIFIED`]. Nearly every entry of a log begins so. They are recognised without the codec,
 /// which would take longer for them and the identity than for the write.
 const BEFORE_IDENTITY: [u8; 10] = [ENVELOPE, 3, 0, 0, 0, 3, 0, 0, 0, IDENTIFIED];
+
+/// What stands before a principal: the envelope of level 5, and [`Kind::Principal`].
+const BEFORE_PRINCIPAL: [u8; 9] = [ENVELOPE, 5, 0, 0, 0, 9, 0, 0, 0];
 
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,6 +111,8 @@ pub enum ClusterCommand {
         /// The cluster is bootstrapping, so no client has seen it without this timeline.
         is_founding: bool,
     },
+    /// A change of users or roles, issued by an operator.
+    Auth(AuthCommand),
 }
 
 /// The kind of command in an envelope. The order of the variants and fields is the wire format.
@@ -117,7 +127,7 @@ enum Kind {
     /// The bytes of the write follow.
     Write {
         /// Which attributes of the write stand before its bytes: 1, its [`WriteId`]. Level 2 has
-        /// none, and the caller of a write gets another bit.
+        /// none.
         attributes: u8,
     },
     Tick {
@@ -129,6 +139,9 @@ enum Kind {
         id: u64,
         is_founding: bool,
     },
+    Auth(AuthCommand),
+    /// A principal follows, and then a command.
+    Principal,
 }
 
 /// The reason why a log command cannot be applied.
@@ -144,14 +157,19 @@ pub enum LogCommandError {
 impl<'a> LogCommand<'a> {
     /// Returns the feature level that a node needs to apply the command with these bytes.
     pub fn feature_level(bytes: &[u8]) -> u32 {
-        match bytes.split_first() {
+        let level = |bytes: &[u8]| match bytes.split_first() {
             Some((&ENVELOPE, rest)) => rest.first_chunk().map_or(0, |it| u32::from_le_bytes(*it)),
             _ => 0,
+        };
+        match level(bytes) {
+            AUTH_LEVEL => AUTH_LEVEL.max(level(Principal::split(bytes).1)),
+            level => level,
         }
     }
 
-    /// Unwraps a put, delete or compaction from its write ID, if any. Returns other commands as is.
+    /// Unwraps a put, delete or compaction from its envelopes. Other commands keep their own.
     pub fn plain(bytes: &[u8]) -> &[u8] {
+        let (_, bytes) = Principal::split(bytes);
         let write = WriteId::split(bytes).map(|(_, write)| write);
         write.filter(|write| Command::has_format_of(write)).unwrap_or(bytes)
     }
@@ -161,12 +179,14 @@ impl<'a> LogCommand<'a> {
         Command::has_format_of(Self::plain(bytes))
     }
 
-    /// Decodes a command from the bytes of a log entry. It borrows keys and values from them.
+    /// Decodes a command from the bytes of a log entry. It borrows keys and values from them,
+    /// and skips the [principal](Principal::split).
     ///
     /// # Errors
     ///
     /// [`LogCommandError`].
     pub fn decode(bytes: &'a [u8]) -> Result<Self, LogCommandError> {
+        let (_, bytes) = Principal::split(bytes);
         let Some((&ENVELOPE, rest)) = bytes.split_first() else {
             // A write of a later level without its envelope is refused by every node, because those
             // of level 0 do not know it.
@@ -200,6 +220,7 @@ impl<'a> LogCommand<'a> {
             (Kind::NameTimeline { id, is_founding }, []) if level >= TIMELINE_LEVEL => {
                 ClusterCommand::NameTimeline { id, is_founding }
             }
+            (Kind::Auth(command), []) if level >= AUTH_LEVEL => ClusterCommand::Auth(command),
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
             }
@@ -225,6 +246,31 @@ impl Write<'_> {
         }
         out.extend_from_slice(bytes);
         Ok(())
+    }
+}
+
+impl Principal {
+    /// The size that a principal adds to a log command.
+    pub const ENVELOPE_BYTES: usize = BEFORE_PRINCIPAL.len() + Self::BYTES;
+
+    /// Makes the log command that is appended to `out` next run as this principal. Unless that is
+    /// anonymous, the command then needs [`AUTH_LEVEL`].
+    #[inline]
+    pub fn enclose(self, out: &mut Vec<u8>) {
+        if self != Self::Anonymous {
+            out.extend_from_slice(&BEFORE_PRINCIPAL);
+            out.extend_from_slice(&self.to_bytes());
+        }
+    }
+
+    /// Returns the principal of a log command, and the command without it.
+    #[inline]
+    pub fn split(command: &[u8]) -> (Self, &[u8]) {
+        let rest = command.strip_prefix(&BEFORE_PRINCIPAL);
+        match rest.and_then(<[u8]>::split_first_chunk::<{ Self::BYTES }>) {
+            Some((principal, command)) => (Self::from_bytes(principal), command),
+            None => (Self::Anonymous, command),
+        }
     }
 }
 
@@ -273,6 +319,7 @@ impl ClusterCommand {
             Self::RaiseFeatureLevel(_) | Self::BeginTimeline { .. } | Self::Members(_) => 1,
             Self::Tick { .. } | Self::Settings(_) => 3,
             Self::NameTimeline { .. } => TIMELINE_LEVEL,
+            Self::Auth(_) => AUTH_LEVEL,
         }
     }
 
@@ -289,6 +336,7 @@ impl ClusterCommand {
             Self::Members(command) => Kind::Members(command),
             Self::Tick { millis } => Kind::Tick { millis },
             Self::NameTimeline { id, is_founding } => Kind::NameTimeline { id, is_founding },
+            Self::Auth(command) => Kind::Auth(command),
         };
         put_envelope(self.feature_level(), &kind, out)
     }
@@ -352,6 +400,28 @@ mod tests {
         identity.encode_question(&mut question).expect("it is short");
         assert_eq!(LogCommand::decode(&question), Ok(LogCommand::Outcome(identity)));
         assert!(!LogCommand::is_plain(&question));
+    }
+
+    #[test]
+    fn a_principal_wraps_any_command_once() {
+        let mut before = Vec::new();
+        put_envelope(AUTH_LEVEL, &Kind::Principal, &mut before).expect("it is short");
+        assert_eq!(before, BEFORE_PRINCIPAL);
+        let command = ClusterCommand::Members(MemberCommand::Remove { id: 4 });
+        let wrapped = |principal: Principal, inner: &[u8]| {
+            let mut bytes = Vec::new();
+            principal.enclose(&mut bytes);
+            [&bytes, inner].concat()
+        };
+        let (user, inner) = (Principal::User { id: 7, generation: u32::MAX }, encoded(&command));
+        for principal in [user, Principal::Node, Principal::Invalid] {
+            let bytes = wrapped(principal, &inner);
+            assert_eq!(Principal::split(&bytes), (principal, &*inner));
+            assert_eq!(LogCommand::feature_level(&bytes), AUTH_LEVEL);
+            assert_eq!(LogCommand::decode(&bytes), Ok(LogCommand::Cluster(command.clone())));
+            assert!(is_malformed(&wrapped(user, &bytes)));
+        }
+        assert_eq!(wrapped(Principal::Anonymous, &inner), inner);
     }
 
     fn encoded(command: &ClusterCommand) -> Vec<u8> {

@@ -5,6 +5,7 @@ use wire::codec::{self, CodecError};
 use wire::frame::{HEADER_BYTES, write_frame};
 
 use crate::admin::AdminCall;
+use crate::auth::AuthCall;
 pub use crate::compat::messages::request::*;
 use crate::error::RpcError;
 use crate::lease::LeaseQuery;
@@ -61,6 +62,8 @@ pub enum Rpc<'a> {
     Trace(&'a [u8]),
     /// Wraps another request. Since protocol version 6.
     Forward(Forward<'a>),
+    /// Logs in, or reads users and roles. Since protocol version 6.
+    Auth(Box<AuthCall>),
 }
 
 /// A request that reaches the leader through another node.
@@ -71,7 +74,7 @@ pub enum Rpc<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Forward<'a> {
-    /// The original caller, as the forwarder identified it. Currently always empty (anonymous).
+    /// The encoded [`Principal`](crate::Principal) of the first caller. Only a member may set it.
     pub caller: &'a [u8],
     /// The body of the request's frame. The outer request's ID and timeout override its own.
     pub request: &'a [u8],
@@ -81,6 +84,11 @@ impl<'a> Forward<'a> {
     /// Wraps the body of a request of an anonymous caller.
     pub const fn new(request: &'a [u8]) -> Self {
         Self { caller: &[], request }
+    }
+
+    /// Wraps the body of a request whose caller the forwarding member has identified.
+    pub const fn on_behalf_of(caller: &'a [u8], request: &'a [u8]) -> Self {
+        Self { caller, request }
     }
 }
 
@@ -144,6 +152,8 @@ enum ExtendedKind {
     Trace,
     /// Raw bytes: the caller, then the request.
     Forward { caller_bytes: u32 },
+    /// Raw bytes: none.
+    Auth(AuthCall),
 }
 
 impl Rpc<'_> {
@@ -187,6 +197,7 @@ impl Rpc<'_> {
             Self::WatchProgress => (ExtendedKind::WatchProgress, [&[], &[]]),
             Self::EndWatch => (ExtendedKind::EndWatch, [&[], &[]]),
             Self::Admin(call) => (ExtendedKind::Admin(*call), [&[], &[]]),
+            Self::Auth(call) => (ExtendedKind::Auth((**call).clone()), [&[], &[]]),
             Self::Trace(command) => (ExtendedKind::Trace, [command, &[]]),
             Self::Forward(Forward { caller, request }) => {
                 (ExtendedKind::Forward { caller_bytes: length(caller) }, [caller, request])
@@ -255,6 +266,7 @@ fn decode_extended(kind: ExtendedKind, raw: &[u8]) -> Result<Rpc<'_>, RpcError> 
             let (caller, request) = parts.ok_or_else(truncated)?;
             Rpc::Forward(Forward { caller, request })
         }
+        (ExtendedKind::Auth(call), []) => Rpc::Auth(Box::new(call)),
         (ExtendedKind::Lease(query), []) => Rpc::Lease(query),
         (ExtendedKind::WatchProgress, []) => Rpc::WatchProgress,
         (ExtendedKind::EndWatch, []) => Rpc::EndWatch,

@@ -106,6 +106,7 @@ impl Retry {
             | Rpc::Status
             | Rpc::Backup(_)
             | Rpc::Digests
+            | Rpc::Auth(_)
             | Rpc::Admin(_) => Duplicates::Harmless,
         };
         let stage = if let Rpc::Outcome(_) = call { Stage::Resolving } else { Stage::NotApplied };
@@ -199,7 +200,7 @@ impl Retry {
                 Decision::Retry
             }
             // These reject the query. Any other error is the recorded outcome of the write.
-            E::UnsupportedVersion { .. } | E::NotPermitted if self.is_resolving() => {
+            E::UnsupportedVersion { .. } | E::NotPermitted | E::Auth(_) if self.is_resolving() => {
                 Decision::Unknown
             }
             _ => Decision::Return,

@@ -43,6 +43,8 @@ pub enum Setting {
     /// The maximum bytes of unread responses to a node's native clients. The gateway applies it to
     /// its responses, and separately to events that wait for the rest of their revision.
     MaxAnswerMemory = 11,
+    /// How long a token is valid after it was issued, or last used on the same node.
+    AuthTokenTtl = 12,
 }
 
 /// The unit of a setting's value.
@@ -72,6 +74,7 @@ impl Setting {
         Self::MaxStreams,
         Self::MaxRequestMemory,
         Self::MaxAnswerMemory,
+        Self::AuthTokenTtl,
     ];
 
     /// Returns the name, which is also that of the corresponding server flag, if any.
@@ -89,6 +92,7 @@ impl Setting {
             Self::MaxStreams => "max-streams",
             Self::MaxRequestMemory => "max-request-memory",
             Self::MaxAnswerMemory => "max-answer-memory",
+            Self::AuthTokenTtl => "auth-token-ttl",
         }
     }
 
@@ -101,7 +105,7 @@ impl Setting {
             | Self::MaxLeases
             | Self::MaxWatches
             | Self::MaxStreams => Unit::Count,
-            Self::KeepTime => Unit::Millis,
+            Self::KeepTime | Self::AuthTokenTtl => Unit::Millis,
             Self::LogKeepSize
             | Self::SnapshotRate
             | Self::KeepSize
@@ -125,6 +129,7 @@ impl Setting {
             // A watch takes about half a kibibyte.
             Self::MaxWatches => Some(1 << 18),
             Self::MaxStreams => Some(1 << 16),
+            Self::AuthTokenTtl => Some(3_600_000),
             Self::MaxRequestMemory => Some(256 << 20),
             Self::KeepSize | Self::MaxAnswerMemory => Some(1 << 30),
         }
@@ -150,6 +155,9 @@ impl Setting {
             }
             Self::MaxRequestMemory | Self::MaxAnswerMemory if value < 4 << 20 => {
                 format!("at least 4MiB, to fit the largest message; {NO_LIMIT}")
+            }
+            Self::AuthTokenTtl if value < 1000 => {
+                format!("at least 1s, or nobody could use a token; {NO_LIMIT}")
             }
             Self::KeepSize if value < 16 << 10 => {
                 format!("at least 16KiB, or watches could not resume; {NO_LIMIT}")

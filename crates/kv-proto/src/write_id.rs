@@ -123,7 +123,7 @@ impl WriteIds {
 
     /// Adopts the time that another client of the same cluster has learned.
     pub fn follow(&mut self, other: &Self) {
-        if other.time.map(|(_, at)| at) > self.time.map(|(_, at)| at) {
+        if other.time.map(|(time, at)| (at, time)) > self.time.map(|(time, at)| (at, time)) {
             self.time = other.time;
         }
     }
@@ -153,6 +153,11 @@ impl WriteIds {
         }
         let last = self.series.last().map(|last| last.client);
         self.series.retain(|it| !it.pending.is_empty() || Some(it.client) == last);
+    }
+
+    /// Returns whether any ID has not been released yet.
+    pub fn has_pending(&self) -> bool {
+        self.series.iter().any(|series| !series.pending.is_empty())
     }
 
     /// Ends the series of a write, so that the store keeps its outcome for a later query.

@@ -16,6 +16,7 @@
 //! * `gateway` connects `kv-gateway` (HTTP and etcd's API) to the node.
 //! * `startup` opens the data directory and restores the node's state.
 //! * `state` owns the store: the apply thread, the readers and backups.
+//! * `auth` checks passwords and tokens.
 //! * `clients` serves the native protocol, for clients and for other nodes.
 //! * `admission` is the single entry point: it checks every request's permissions and limits.
 //! * `watches` streams changes to the clients that watch them.
@@ -37,6 +38,7 @@
 //! (`kv-store`), or any format (`wire`, `kv-proto`, `raft-storage`, `raft-net-tcp`).
 
 mod admission;
+mod auth;
 mod clients;
 mod cluster;
 mod config;

@@ -131,6 +131,7 @@ fn offline(command: Command) -> ExitCode {
         Command::Snapshot { command: SnapshotCommand::Verify { file } } => {
             offline::snapshot::verify(&file, out)
         }
+        Command::ResetRootPassword { dir } => offline::reset_root::run(&dir, out),
         Command::Restore(options) => offline::restore::run(options, out),
         Command::Recover(options) => {
             offline::recover::run(&options, &mut std::io::stdin().lock(), out)

@@ -5,8 +5,8 @@ pub use crate::clients::{Bounds, Clients, Elsewhere, FREE_HELD_BYTES, Reply};
 pub use crate::cluster::settings::SettingsInForce;
 pub use crate::config::{Members, Timing, TimingMode};
 pub use crate::replica::{
-    ApplyWork, Call, ClusterCommands, Deadline, Effect, Event, KvApplication, MemberAddresses,
-    Notice, PendingQuery, Query, Replica, Request, RequestId, read_error,
+    ApplyWork, Call, ClusterCommands, Deadline, Denied, Effect, Event, KvApplication,
+    MemberAddresses, Notice, PendingQuery, Query, Replica, Request, RequestId, read_error,
 };
 pub use crate::snapshots::{
     OutboundSnapshots, Pieces, Received, StateFile, check_arrival, offer, position, read_members,

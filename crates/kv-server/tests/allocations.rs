@@ -145,7 +145,12 @@ impl Cluster {
             self.client.fill(&mut arriving).unwrap();
             while let Some(body) = self.client.next_frame().unwrap() {
                 let operation = Operation::Rpc(7, RpcRequest::decode(body).expect("a request"));
-                match admit(Caller::Local, operation, &Limits::default()) {
+                match admit(
+                    Caller::Local,
+                    operation,
+                    &Limits::default(),
+                    &kv_store::Auth::default(),
+                ) {
                     Ok(Admitted::Request(request)) => requests.push(request),
                     other => panic!("{other:?}"),
                 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use kv_proto::{Bytes, Event, EventKind, KeyValue, Revision};
 
+use crate::auth::{Auth, SharedAuth};
 use crate::error::StoreError;
 use crate::tables::cluster::ImportState;
 use crate::value_log::lineage::Lineage;
@@ -20,7 +21,7 @@ use crate::value_log::{ChangeReader, Checkpoint, Chunk, Record, Row, Rows, Sourc
 /// Reads the changes of a store, on any thread and while the store applies further entries. It
 /// keeps the state file open.
 #[derive(Clone, Debug)]
-pub struct Feed(Arc<Sources>);
+pub struct Feed(Arc<Sources>, SharedAuth);
 
 /// A place between two changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,8 +82,13 @@ pub enum Previous {
 }
 
 impl Feed {
-    pub(crate) fn new(sources: Arc<Sources>) -> Self {
-        Self(sources)
+    pub(crate) fn new(sources: Arc<Sources>, auth: SharedAuth) -> Self {
+        Self(sources, auth)
+    }
+
+    /// Returns users and roles that are at least as new as every change that was read before.
+    pub fn auth(&self) -> Arc<Auth> {
+        self.1.get()
     }
 
     /// Returns the position after all changes.

@@ -25,6 +25,7 @@
 //!
 //! * `store`: [`Store`], which applies entries. `error`: what can go wrong with its file.
 //! * `apply`: what each command does. `changes`: the one place that every change of a key passes.
+//! * `auth`: users and roles, and the function that permits or denies an operation.
 //! * `feed`: the changes in order, for watches.
 //! * `read`: ranges, and the [`PendingRange`] whose values are still to be read from the disk.
 //! * `mvcc`: the keys and their versions, in memory.
@@ -55,6 +56,7 @@
 //! between two writes of the file do. It does not continue after an error of the disk.
 
 mod apply;
+mod auth;
 mod changes;
 mod codec;
 mod digest;
@@ -68,6 +70,7 @@ mod tables;
 mod value_log;
 
 pub use apply::LeaseCounts;
+pub use auth::{Auth, Need, SharedAuth};
 pub use error::StoreError;
 pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Previous, PreviousPairs};
 pub use mvcc::retention::Retention;

@@ -14,6 +14,7 @@ use kv_proto::{
 use redb::StorageBackend;
 
 use crate::apply::LeaseCounts;
+use crate::auth::{Auth, SharedAuth};
 use crate::digest::Digest;
 use crate::error::{Failure, StoreError};
 use crate::feed::Feed;
@@ -61,7 +62,11 @@ pub struct Store {
     /// The number of the next record.
     pub(crate) next_seq: u64,
     position: Position,
-    tables: Tables,
+    pub(crate) tables: Tables,
+    /// The decoded users and roles.
+    pub(crate) auth: Arc<Auth>,
+    /// The same for the feed.
+    pub(crate) shared_auth: SharedAuth,
     /// The clock and the leases. [`change_table`](Self::change_table) changes them.
     pub(crate) timed: TimedTables,
     journal: Journal,
@@ -164,6 +169,8 @@ impl Store {
             next_seq: 0,
             position: Position::default(),
             tables: Tables::default(),
+            auth: Arc::default(),
+            shared_auth: SharedAuth::default(),
             timed: TimedTables::default(),
             journal: Journal::default(),
             cluster: ClusterState::default(),
@@ -255,6 +262,7 @@ impl Store {
         if store.cluster.feature_level > FEATURE_LEVEL {
             return Err(StoreError::NeedsLevel(store.cluster.feature_level));
         }
+        store.load_auth().ok_or_else(|| file.damaged("its users and roles are invalid"))?;
         let Options { cache_bytes, read_cache_bytes, max_unwritten_bytes, .. } = *options;
         let bounds = Bounds { cache_bytes, read_cache_bytes, max_unwritten_bytes };
         let log = ValueLog::start(file, loaded, bounds, steps)?;
@@ -430,6 +438,7 @@ impl Store {
         self.tables.begin_cluster();
         self.cluster = self.tables.cluster().unwrap_or_default();
         self.member_records = Arc::default();
+        self.load_auth();
         self.values.set_tables(self.tables.clone());
         if self.timed.is_awaiting() {
             self.journal.push(&TableChange::ClusterBegan);
@@ -463,7 +472,7 @@ impl Store {
 
     /// Replaces a table, as part of the current entry. The state file and snapshots carry it from
     /// then on.
-    fn set_table(&mut self, id: TableId, bytes: Vec<u8>) {
+    pub(crate) fn set_table(&mut self, id: TableId, bytes: Vec<u8>) {
         self.tables.set(id, bytes);
         self.values.set_tables(self.tables.clone());
     }
@@ -519,7 +528,7 @@ impl Store {
     pub fn feed(&self) -> Option<Feed> {
         match &self.values {
             Values::Memory(_) => None,
-            Values::Disk(disk) => Some(Feed::new(disk.sources())),
+            Values::Disk(disk) => Some(Feed::new(disk.sources(), self.shared_auth.clone())),
         }
     }
 

@@ -19,6 +19,8 @@ mod pending_ranges;
 mod rejections;
 mod restart;
 mod retention;
+mod rights;
+mod rights_and_retries;
 mod rules;
 mod snapshot;
 mod steps;

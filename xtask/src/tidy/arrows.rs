@@ -44,7 +44,6 @@ const ARROWS: [(&str, &[&str]); 23] = [
             "kv-client",
             "etcd-file",
             "kv-gateway",
-            "etcd-file",
         ],
     ),
     // `kv-store` verifies the snapshots that are saved.

@@ -11,6 +11,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use flags::whole;
 use kv_client::kv_proto::{LeaseId, Setting};
 
+use crate::args::auth::{AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::hints;
 use crate::args::selection::{COMMON, Selection, View, duration, lease_id, time_to_live};
@@ -107,6 +108,31 @@ pub(crate) enum Action {
         #[command(subcommand)]
         action: MemberAction,
     },
+    /// Manage users
+    User {
+        /// The user command.
+        #[command(subcommand)]
+        action: UserAction,
+    },
+    /// Manage roles and their permissions
+    Role {
+        /// The role command.
+        #[command(subcommand)]
+        action: RoleAction,
+    },
+    /// Enable or disable authentication
+    Auth {
+        /// The auth command.
+        #[command(subcommand)]
+        action: AuthAction,
+    },
+    /// Log in, so that later commands need no password
+    Login {
+        /// The name of the user
+        name: String,
+    },
+    /// Forget the login for this cluster
+    Logout,
     /// Discard old revisions to free space
     Compact(CompactArgs),
     /// Back up a running cluster

@@ -1,5 +1,6 @@
 //! The command line: global options here, and every command with its help in [`commands`].
 
+pub(crate) mod auth;
 pub(crate) mod bench;
 pub(crate) mod commands;
 pub(crate) mod config;
@@ -71,6 +72,9 @@ pub(crate) struct Args {
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
     #[arg(global = true, help_heading = COMMON)]
     pub(crate) output: Format,
+
+    #[command(flatten)]
+    pub(crate) login: auth::LoginArgs,
 
     #[command(flatten)]
     pub(crate) configuration: ConfigurationFlags,

@@ -170,7 +170,14 @@ fn warning(id: u64, difference: &Difference) -> String {
 pub(crate) fn can_serve(client: &mut Client, cluster: &ClusterStatus) -> bool {
     // The status alone is not enough: a leader that has just lost its followers still reports that
     // it leads, and unreachable nodes may be down only from this machine's view. A read settles it.
-    leader(cluster).is_some() && (has_majority(cluster) || client.range(&Range::key(b"\0")).is_ok())
+    // A denial takes a quorum too.
+    let serves_reads = |client: &mut Client| {
+        client
+            .range(&Range::key(b"\0"))
+            .err()
+            .is_none_or(|it| it.rpc_error().is_some_and(|it| it.is_denial()))
+    };
+    leader(cluster).is_some() && (has_majority(cluster) || serves_reads(client))
 }
 
 /// Returns the id and the term of the leader. If several nodes report that they lead, the latest

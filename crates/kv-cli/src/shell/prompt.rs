@@ -1,6 +1,5 @@
 //! The interactive prompt.
 
-use std::env;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
@@ -40,7 +39,7 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Reads and runs commands until the user leaves.
 pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
     let mut editor = editor(session)?;
-    let mut history = history_path();
+    let mut history = crate::input::state_directory().map(|state| state.join("history"));
     if let Some(path) = &history {
         // The file does not exist the first time.
         let _ = editor.load_history(path);
@@ -126,15 +125,6 @@ fn remember(editor: &mut PromptEditor, line: &str, history: &mut Option<PathBuf>
         warn!("cannot save the command history to {}: {error}", path.display());
         *history = None;
     }
-}
-
-/// Returns the path of the history: in `$XDG_STATE_HOME`, or in `~/.local/state`.
-fn history_path() -> Option<PathBuf> {
-    let state = match env::var_os("XDG_STATE_HOME") {
-        Some(state) if !state.is_empty() => PathBuf::from(state),
-        _ => env::home_dir()?.join(".local/state"),
-    };
-    Some(state.join("kv-cli/history"))
 }
 
 /// Completes the first word of a line, and keys.

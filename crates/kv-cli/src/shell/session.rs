@@ -5,10 +5,12 @@ use std::mem;
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::{Compact, Consistency, Revision};
-use kv_client::{BackupOptions, Client, Kv, Options};
+use kv_client::{BackupOptions, Client, Config, Kv};
 
+use crate::args::auth::LoginArgs;
 use crate::args::commands::{Action, CompactArgs, Overrides, SnapshotAction};
 use crate::args::{Args, Environment};
+use crate::auth::{self, roles, users};
 use crate::bench;
 use crate::cluster::{doctor, leader, members, refresh, settings, status, trace};
 use crate::coordination::{lease, lock, supervisor};
@@ -21,6 +23,7 @@ use crate::transfer::{export, import, snapshot};
 /// The client and the output format of a series of commands.
 pub(crate) struct Session {
     client: Client,
+    login: LoginArgs,
     format: Format,
     environment: Environment,
     /// The last output has no newline at its end.
@@ -30,10 +33,25 @@ pub(crate) struct Session {
 impl Session {
     /// Opens no connection yet.
     pub(crate) fn new(args: &Args) -> Result<Self, Failure> {
-        let options = Options { timeout: args.timeout };
-        let client = Client::new(args.endpoints()?, options)?;
+        let (endpoints, mut config) = (args.endpoints()?, Config::default());
+        config.timeout = args.timeout;
+        // These must neither prompt for a password nor fail for a login that has expired.
+        let is_anonymous = matches!(
+            args.action,
+            Some(
+                Action::Login { .. }
+                    | Action::Logout
+                    | Action::Supervise { .. }
+                    | Action::RunWithParent { .. }
+            )
+        );
+        if !is_anonymous {
+            config.credentials = auth::credentials(&args.login, &endpoints)?;
+        }
+        let client = Client::with_config(endpoints, config)?;
         Ok(Self {
             client,
+            login: args.login.clone(),
             format: args.output,
             environment: args.environment()?,
             is_in_line: false,
@@ -60,7 +78,9 @@ impl Session {
         let usual_client = match overrides.timeout {
             None => None,
             Some(timeout) => {
-                let client = Client::new(self.client.endpoints().all(), Options { timeout })?;
+                let mut config = self.client.config();
+                config.timeout = timeout;
+                let client = Client::with_config(self.client.endpoints().all(), config)?;
                 Some(mem::replace(&mut self.client, client))
             }
         };
@@ -120,6 +140,13 @@ impl Session {
             Action::Trace { action } => trace::run(&action, client, format, &mut out),
             Action::TransferLeader { id } => leader::run(id, client, format, &mut out),
             Action::Member { action } => members::run(&action, client, format, &mut out),
+            Action::User { action } => users::run(action, client, (format, input), &mut out),
+            Action::Role { action } => roles::run(action, client, format, &mut out),
+            Action::Auth { action } => auth::run(&action, client, format, &mut out),
+            Action::Login { name } => {
+                auth::login(&name, &self.login, client, (format, input), &mut out)
+            }
+            Action::Logout => auth::logout(client, format, &mut out),
             Action::Compact(args) => self.compact(args, &mut out),
             Action::Snapshot { action: SnapshotAction::Save { file, force, stale } } => {
                 let consistency = if stale { Consistency::Stale } else { Consistency::default() };
@@ -138,7 +165,7 @@ impl Session {
     /// Returns a client for commands that need threads in the background.
     pub(crate) fn kv(&self) -> Result<Kv, Failure> {
         let endpoints = self.client.endpoints().all();
-        Ok(Kv::with_options(endpoints, *self.client.options())?)
+        Ok(Kv::with_config(endpoints, self.client.config())?)
     }
 
     fn compact(&mut self, args: CompactArgs, out: &mut impl Write) -> Result<(), Failure> {

@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -43,6 +44,9 @@ const ATTEMPT_PARTS: u32 = 3;
 /// But at least this long.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Beyond this number of users, those without a pending write get new client numbers.
+const MAX_IDLE_USERS: usize = 4096;
+
 /// Executes operations on behalf of one caller.
 pub(crate) struct Calls<N: Node> {
     pub(crate) caller: Caller,
@@ -67,9 +71,24 @@ struct Shared<N: Node> {
 }
 
 struct State {
+    /// The write IDs of anonymous callers, and the store's time for all.
     write_ids: WriteIds,
+    /// The store gives each client number to one user.
+    of_users: HashMap<u32, WriteIds>,
     named_leader: Recent<Target>,
     had_leader: Recent<()>,
+}
+
+impl State {
+    fn write_ids(&mut self, caller: Caller) -> &mut WriteIds {
+        let Some(user) = caller.principal().user_id() else { return &mut self.write_ids };
+        if self.of_users.len() >= MAX_IDLE_USERS && !self.of_users.contains_key(&user) {
+            self.of_users.retain(|_, ids| ids.has_pending());
+        }
+        let ids = self.of_users.entry(user).or_default();
+        ids.follow(&self.write_ids);
+        ids
+    }
 }
 
 /// A value that is cached for [`LEADER_KNOWN`].
@@ -91,7 +110,7 @@ struct Allocated<'a, N: Node>(WriteId, &'a Calls<N>);
 
 impl<N: Node> Drop for Allocated<'_, N> {
     fn drop(&mut self) {
-        self.1.state().write_ids.release(self.0);
+        self.1.state().write_ids(self.1.caller).release(self.0);
     }
 }
 
@@ -104,7 +123,12 @@ impl<N: Node> Calls<N> {
             leader: Leader::default(),
             timeout,
             started_at: Instant::now(),
-            state: Mutex::new(State { write_ids: WriteIds::default(), named_leader, had_leader }),
+            state: Mutex::new(State {
+                write_ids: WriteIds::default(),
+                of_users: HashMap::new(),
+                named_leader,
+                had_leader,
+            }),
             known_leader: AsyncMutex::new(Recent(None)),
             written: AtomicU64::new(0),
             applied: AtomicU64::new(0),
@@ -114,6 +138,11 @@ impl<N: Node> Calls<N> {
 
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
         Self { caller, shared: Arc::clone(&self.shared) }
+    }
+
+    /// Returns the calls for steps that the caller has not asked for, and needs no right to.
+    pub(crate) fn as_node(&self) -> Self {
+        self.for_caller(Caller::Local)
     }
 
     pub(crate) fn dispatcher(&self) -> &Dispatcher<N> {
@@ -133,9 +162,9 @@ impl<N: Node> Calls<N> {
         let mut needs_time = self.state().write_ids.needs_time(now - self.shared.started_at);
         while write.can_have_id() {
             if needs_time {
-                Box::pin(self.learn_time(self.call(&Rpc::Time))).await;
+                Box::pin(self.learn_time(self.as_node().call(&Rpc::Time))).await;
             }
-            let id = self.state().write_ids.allocate();
+            let id = self.state().write_ids(self.caller).allocate();
             let Some(id) = id.map(|id| Allocated(id, self)) else { break };
             if let Some(result) = self.execute(&Rpc::WriteOnce(id.0, &bytes), deadline).await {
                 return result;
@@ -171,7 +200,7 @@ impl<N: Node> Calls<N> {
 
     /// Returns what this node knows of itself and of the cluster.
     pub(crate) async fn status(&self) -> Result<(Header, StatusReply), RpcError> {
-        match self.call(&Rpc::Status).await? {
+        match self.as_node().call(&Rpc::Status).await? {
             (header, RpcReply::Status(status)) => Ok((header, status)),
             _ => Err(unexpected()),
         }
@@ -181,7 +210,22 @@ impl<N: Node> Calls<N> {
     pub(crate) async fn confirm(&self) -> Result<(), RpcError> {
         let mut nothing = Range::key(*b"\0");
         nothing.options.count_only = true;
-        self.read(nothing.into()).await.map(|_| ())
+        self.as_node().read(nothing.into()).await.map(|_| ())
+    }
+
+    /// Runs a check of the caller's rights. A denial counts only after this node has caught up,
+    /// because it may lack a permission that was granted a moment ago.
+    pub(crate) async fn unless_denied(
+        &self,
+        mut check: impl FnMut() -> Result<(), RpcError>,
+    ) -> Result<(), RpcError> {
+        match check() {
+            Err(error) if error.is_denial() => {
+                Box::pin(self.confirm()).await?;
+                check()
+            }
+            result => result,
+        }
     }
 
     /// Executes an operation that has no write ID, with retries.
@@ -282,7 +326,10 @@ impl<N: Node> Calls<N> {
                 sleep(HANDOVER_GRACE).await;
             }
         };
-        let ask = |call| self.shared.leader.ask(self.node(), &leader, call, timeout, superseded());
+        let ask = |call| {
+            let request = (self.caller.principal(), call);
+            self.shared.leader.ask(self.node(), &leader, request, timeout, superseded())
+        };
         let (header, reply) = ask(call.clone()).await?;
         self.shared.written.fetch_max(header.revision.get(), Ordering::Relaxed);
         if let RpcReply::Outcome(WriteOutcome::NotApplied | WriteOutcome::Forgotten) = reply {
@@ -337,7 +384,8 @@ impl<N: Node> Calls<N> {
         }
     }
 
-    async fn confirm_while_led(&self) {
+    /// Waits as [`confirm`](Self::confirm) does, but gives up as soon as there is no leader.
+    pub(crate) async fn confirm_while_led(&self) {
         let leader_lost = async {
             sleep(POLL_INTERVAL).await;
             while self.has_leader().await {

@@ -55,7 +55,7 @@ impl<N: Node> Etcd<N> {
         let named = (kind, request.member_id);
         let action = AlarmAction::try_from(request.action).map_err(unknown)?;
         if action != AlarmAction::Get {
-            self.calls.node().admit_action(self.calls.caller, Action::ChangeAlarm)?;
+            self.authorize(Action::Administer).await?;
         }
         let alarms = match action {
             AlarmAction::Get => {

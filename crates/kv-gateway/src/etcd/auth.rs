@@ -1,56 +1,261 @@
-//! The service `Auth`, as an etcd answers it whose permissions are off. There are no users and no
-//! roles.
+//! The service `Auth`, and the callers of all other services.
+//!
+//! The gateway decides nothing about rights. It finds out who has sent a request, and the node
+//! decides each operation that it executes for that caller.
+
+use std::sync::{Arc, PoisonError};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use hyper::HeaderMap;
+use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use kv_proto::auth::{
+    self, AuthCall, AuthCommand as Change, AuthError, AuthReply, Credentials, Right, Secret,
+};
+use kv_proto::{AdminReply, ClusterCommand, Principal, Rpc, RpcError, RpcReply};
 
 use super::Etcd;
-use super::messages::{
-    AuthDisableRequest, AuthDisableResponse, AuthRoleListRequest, AuthRoleListResponse,
-    AuthStatusRequest, AuthStatusResponse, AuthUserListRequest, AuthUserListResponse,
-};
-use super::status::{Code, Result, Status};
-use crate::node::Node;
+use super::messages::{self as m, Permission, PermissionType, ResponseHeader};
+use super::status::{Result, Status};
+use crate::calls::unexpected;
+use crate::node::{Action, Credential, Node};
 
-const NOT_ENABLED: Status =
-    Status::new(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-const NO_ROOT: Status =
-    Status::new(Code::FailedPrecondition, "etcdserver: root user does not exist");
-const NO_USER: Status = Status::new(Code::FailedPrecondition, "etcdserver: user name not found");
-const NO_ROLE: Status = Status::new(Code::FailedPrecondition, "etcdserver: role name not found");
-const NO_PERMISSIONS: Status = Status::new(
-    Code::FailedPrecondition,
-    "etcdserver: authentication is not supported: all clients have full access",
-);
+const TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// Returns why a method of this service fails, if it does so whatever the request says.
-pub(super) fn refusal(method: &str) -> Option<Status> {
-    Some(match method {
-        "Authenticate" => NOT_ENABLED,
-        "AuthEnable" => NO_ROOT,
-        "UserAdd" | "RoleAdd" => NO_PERMISSIONS,
-        "UserGet" | "UserDelete" | "UserChangePassword" | "UserGrantRole" | "UserRevokeRole" => {
-            NO_USER
-        }
-        "RoleGet" | "RoleDelete" | "RoleGrantPermission" | "RoleRevokePermission" => NO_ROLE,
-        _ => return None,
-    })
+const NO_PERMISSION: Status = Status::invalid("etcdserver: permission not given");
+
+/// Returns the token of a request, as etcd's clients send it.
+pub(crate) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
+    headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION)).cloned()
+}
+
+/// Returns what a method needs before it begins. Most of them look at the node as the node itself,
+/// so a method that is not listed needs root.
+pub(super) fn action_of(service: &str, method: &str) -> Option<Action> {
+    match (service, method) {
+        // These do nothing but execute operations as their caller.
+        ("etcdserverpb.KV", "DeleteRange")
+        | (
+            "etcdserverpb.Lease"
+            | "etcdserverpb.Auth"
+            | "v3lockpb.Lock"
+            | "v3electionpb.Election"
+            | "grpc.health.v1.Health",
+            _,
+        ) => None,
+        ("etcdserverpb.Cluster", "MemberList")
+        | ("etcdserverpb.Maintenance", "Status" | "Alarm") => Some(Action::Observe),
+        _ => Some(Action::Administer),
+    }
+}
+
+/// Defines the methods that make one change, and respond with only a header.
+macro_rules! changes {
+    ($($method:ident($request:ident { $($field:ident),* }) -> $response:ident $change:block)*) => {
+        $(pub(super) async fn $method(&self, request: m::$request) -> Result<m::$response> {
+            let m::$request { $($field),* } = request;
+            Ok(m::$response { header: self.change($change).await? })
+        })*
+    };
 }
 
 impl<N: Node> Etcd<N> {
-    pub(super) async fn auth_status(&self, _: AuthStatusRequest) -> Result<AuthStatusResponse> {
-        let header = Some(self.current_header().await?);
-        Ok(AuthStatusResponse { header, enabled: false, auth_revision: 1 })
+    /// Returns this service for the sender of a request. A bad token never falls back to the
+    /// certificate.
+    pub(crate) async fn for_sender(
+        self: &Arc<Self>,
+        token: Option<&HeaderValue>,
+        certificate_name: Option<&str>,
+    ) -> Arc<Self> {
+        let token = token.map(HeaderValue::as_bytes);
+        let token = token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token));
+        let (credential, unknown) = match (token, certificate_name) {
+            (Some(token), _) => (Credential::Token(token), Principal::Invalid),
+            (None, Some(name)) => (Credential::Certificate(name), Principal::Anonymous),
+            (None, None) => return Arc::clone(self),
+        };
+        let mut principal = self.calls.node().identify(credential);
+        if principal.is_none() {
+            // Without a leader this fails, and the request gets what this node knows.
+            Box::pin(self.calls.confirm_while_led()).await;
+            principal = self.calls.node().identify(credential);
+        }
+        let caller = self.calls.caller.identified_as(principal.unwrap_or(unknown));
+        let mut last = self.last_sender.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|last| last.calls.caller != caller);
+        Arc::clone(last.get_or_insert_with(|| Arc::new(self.for_caller(caller))))
     }
 
-    pub(super) async fn auth_disable(&self, _: AuthDisableRequest) -> Result<AuthDisableResponse> {
-        Ok(AuthDisableResponse { header: Some(self.current_header().await?) })
+    /// Checks that the caller may do what the gateway executes by itself.
+    pub(super) async fn authorize(&self, action: Action) -> std::result::Result<(), RpcError> {
+        self.calls.unless_denied(|| self.calls.node().admit_action(self.calls.caller, action)).await
     }
 
-    pub(super) async fn user_list(&self, _: AuthUserListRequest) -> Result<AuthUserListResponse> {
-        let header = Some(self.current_header().await?);
-        Ok(AuthUserListResponse { header, users: Vec::new() })
+    pub(super) async fn authenticate(
+        &self,
+        request: m::AuthenticateRequest,
+    ) -> Result<m::AuthenticateResponse> {
+        let credentials = Credentials::password(request.name, request.password);
+        match self.ask(AuthCall::Login(credentials)).await? {
+            (header, AuthReply::LoggedIn { token, .. }) => {
+                Ok(m::AuthenticateResponse { header, token: token.expose().to_owned() })
+            }
+            _ => Err(unexpected().into()),
+        }
     }
 
-    pub(super) async fn role_list(&self, _: AuthRoleListRequest) -> Result<AuthRoleListResponse> {
-        let header = Some(self.current_header().await?);
-        Ok(AuthRoleListResponse { header, roles: Vec::new() })
+    pub(super) async fn auth_status(
+        &self,
+        _: m::AuthStatusRequest,
+    ) -> Result<m::AuthStatusResponse> {
+        match self.ask(AuthCall::Status).await? {
+            (header, AuthReply::Status { is_enabled, revision, .. }) => {
+                Ok(m::AuthStatusResponse { header, enabled: is_enabled, auth_revision: revision })
+            }
+            _ => Err(unexpected().into()),
+        }
     }
+
+    changes! {
+        auth_enable(AuthEnableRequest {}) -> AuthEnableResponse { Change::Enable }
+        auth_disable(AuthDisableRequest {}) -> AuthDisableResponse { Change::Disable }
+        user_delete(AuthUserDeleteRequest { name }) -> AuthUserDeleteResponse {
+            Change::DeleteUser { name }
+        }
+        user_grant_role(AuthUserGrantRoleRequest { user, role }) -> AuthUserGrantRoleResponse {
+            Change::GrantRole { user, role }
+        }
+        user_revoke_role(AuthUserRevokeRoleRequest { name, role }) -> AuthUserRevokeRoleResponse {
+            Change::RevokeRole { user: name, role }
+        }
+        role_add(AuthRoleAddRequest { name }) -> AuthRoleAddResponse { Change::AddRole { name } }
+        role_delete(AuthRoleDeleteRequest { role }) -> AuthRoleDeleteResponse {
+            Change::DeleteRole { name: role }
+        }
+        role_grant(AuthRoleGrantPermissionRequest { name, perm })
+            -> AuthRoleGrantPermissionResponse {
+            Change::GrantPermission { role: name, permission: from_etcd(perm)? }
+        }
+        role_revoke(AuthRoleRevokePermissionRequest { role, key, range_end })
+            -> AuthRoleRevokePermissionResponse {
+            Change::RevokePermission { role, key: key.into(), range_end: range_end.into() }
+        }
+    }
+
+    pub(super) async fn user_add(
+        &self,
+        request: m::AuthUserAddRequest,
+    ) -> Result<m::AuthUserAddResponse> {
+        let hash = if request.options.is_some_and(|options| options.no_password) {
+            None
+        } else {
+            Some(self.hash_of(request.password, &request.hashed_password).await?)
+        };
+        let header = self.change(Change::AddUser { name: request.name, hash }).await?;
+        Ok(m::AuthUserAddResponse { header })
+    }
+
+    pub(super) async fn user_change_password(
+        &self,
+        request: m::AuthUserChangePasswordRequest,
+    ) -> Result<m::AuthUserChangePasswordResponse> {
+        let hash = self.hash_of(request.password, &request.hashed_password).await?;
+        let header = self.change(Change::SetPassword { name: request.name, hash }).await?;
+        Ok(m::AuthUserChangePasswordResponse { header })
+    }
+
+    pub(super) async fn user_get(
+        &self,
+        it: m::AuthUserGetRequest,
+    ) -> Result<m::AuthUserGetResponse> {
+        let (header, roles) = self.names(AuthCall::User(it.name)).await?;
+        Ok(m::AuthUserGetResponse { header, roles })
+    }
+
+    pub(super) async fn user_list(
+        &self,
+        _: m::AuthUserListRequest,
+    ) -> Result<m::AuthUserListResponse> {
+        let (header, users) = self.names(AuthCall::Users).await?;
+        Ok(m::AuthUserListResponse { header, users })
+    }
+
+    pub(super) async fn role_list(
+        &self,
+        _: m::AuthRoleListRequest,
+    ) -> Result<m::AuthRoleListResponse> {
+        let (header, roles) = self.names(AuthCall::Roles).await?;
+        Ok(m::AuthRoleListResponse { header, roles })
+    }
+
+    pub(super) async fn role_get(
+        &self,
+        it: m::AuthRoleGetRequest,
+    ) -> Result<m::AuthRoleGetResponse> {
+        match self.ask(AuthCall::Role(it.role)).await? {
+            (header, AuthReply::Permissions(all)) => {
+                Ok(m::AuthRoleGetResponse { header, perm: all.into_iter().map(to_etcd).collect() })
+            }
+            _ => Err(unexpected().into()),
+        }
+    }
+
+    /// Returns the hash of a password, or else the hash that the client has made.
+    async fn hash_of(&self, password: String, hashed: &str) -> Result<Secret> {
+        if password.is_empty() && !hashed.is_empty() {
+            let hash =
+                BASE64_STANDARD.decode(hashed).ok().and_then(|it| String::from_utf8(it).ok());
+            return Ok(hash.ok_or(RpcError::Auth(AuthError::InvalidHash))?.into());
+        }
+        match self.ask(AuthCall::Hash(password.into())).await? {
+            (_, AuthReply::Hash(hash)) => Ok(hash),
+            _ => Err(unexpected().into()),
+        }
+    }
+
+    async fn change(&self, change: Change) -> Result<Option<ResponseHeader>> {
+        let mut bytes = Vec::new();
+        ClusterCommand::Auth(change).encode(&mut bytes)?;
+        let (header, _) = self.calls.call(&Rpc::Write(&bytes)).await?;
+        // The client expects its change in force on this node, also for reads that may be stale.
+        self.calls.confirm_while_led().await;
+        Ok(Some(self.header(&header)))
+    }
+
+    async fn names(&self, call: AuthCall) -> Result<(Option<ResponseHeader>, Vec<String>)> {
+        match self.ask(call).await? {
+            (header, AuthReply::Names(names)) => Ok((header, names)),
+            _ => Err(unexpected().into()),
+        }
+    }
+
+    async fn ask(&self, call: AuthCall) -> Result<(Option<ResponseHeader>, AuthReply)> {
+        if let (header, RpcReply::Admin(reply)) =
+            self.calls.call(&Rpc::Auth(Box::new(call))).await?
+            && let AdminReply::Auth(reply) = *reply
+        {
+            return Ok((Some(self.header(&header)), reply));
+        }
+        Err(unexpected().into())
+    }
+}
+
+fn from_etcd(permission: Option<Permission>) -> Result<auth::Permission> {
+    let Permission { perm_type, key, range_end } = permission.ok_or(NO_PERMISSION)?;
+    let right = match PermissionType::try_from(perm_type).map_err(|_| NO_PERMISSION)? {
+        PermissionType::Read => Right::Read,
+        PermissionType::Write => Right::Write,
+        PermissionType::Readwrite => Right::ReadWrite,
+    };
+    Ok(auth::Permission::new(right, key, range_end))
+}
+
+fn to_etcd(permission: auth::Permission) -> Permission {
+    let perm_type = match permission.right {
+        Right::Read => PermissionType::Read,
+        Right::Write => PermissionType::Write,
+        Right::ReadWrite => PermissionType::Readwrite,
+    };
+    let (key, range_end) = (permission.key.into(), permission.range_end.into());
+    Permission { perm_type: perm_type as i32, key, range_end }
 }

@@ -1,16 +1,17 @@
 //! The service `Lease`.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
 use kv_proto::{
-    AdminCall, AdminReply, Caller, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Range,
-    Rpc, RpcError, RpcReply, Write,
+    AdminCall, AdminReply, Caller, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply,
+    Principal, Range, Rpc, RpcError, RpcReply, Write,
 };
 use prost::bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinSet;
 
 use super::Etcd;
 use super::convert::{lease, lease_number, signed};
@@ -20,10 +21,10 @@ use super::messages::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use super::ranges::Pages;
-use super::status::{LEASE_EXISTS, Result, STOPPED, TTL_TOO_LARGE};
+use super::status::{Code, LEASE_EXISTS, Result, STOPPED, Status, TTL_TOO_LARGE};
 use super::stream::{Answers, Requests};
-use crate::calls::unexpected;
-use crate::node::{Action, Node};
+use crate::calls::{Calls, unexpected};
+use crate::node::Node;
 use kv_proto::RpcResult;
 
 /// The shortest time to live, as in etcd. Its clients look after their leases only twice a second.
@@ -42,6 +43,7 @@ pub(super) struct Renewals {
 
 #[derive(Debug)]
 struct Renewal {
+    caller: Caller,
     id: LeaseId,
     answer: oneshot::Sender<Renewed>,
 }
@@ -105,6 +107,7 @@ impl<N: Node> Etcd<N> {
         answers: &Answers,
     ) -> Result<()> {
         let (mut waiting, mut is_open, mut is_draining) = (VecDeque::new(), true, false);
+        let mut has_renewed = false;
         let mut drain = pin!(self.drain.begun());
         loop {
             let may_receive = is_open && !is_draining && waiting.len() < MAX_RENEWALS;
@@ -113,12 +116,19 @@ impl<N: Node> Etcd<N> {
                 biased;
                 request = requests.next::<LeaseKeepAliveRequest>(), if may_receive => {
                     match request? {
-                        Some(request) => waiting.push_back((request.id, self.renew(request.id)?)),
+                        Some(request) => waiting.push_back((request.id, self.renew(request.id))),
                         None => is_open = false,
                     }
                 }
                 Some((id, renewed)) = first(&mut waiting) => {
-                    let (header, ttl_millis) = renewed?;
+                    let (header, ttl_millis) = match renewed {
+                        // The client opens another stream, and logs in for it.
+                        Err(error) if error.needs_login() && has_renewed => {
+                            return Err(Status { code: Code::Unavailable, ..error.into() });
+                        }
+                        renewed => renewed?,
+                    };
+                    has_renewed = true;
                     let header = Some(self.header(&header));
                     let answer = LeaseKeepAliveResponse { header, id, ttl: seconds(ttl_millis) };
                     answers.send(&answer).await?;
@@ -129,14 +139,12 @@ impl<N: Node> Etcd<N> {
         }
     }
 
-    fn renew(&self, id: i64) -> Result<oneshot::Receiver<Renewed>> {
-        // The batch is a request of the node, so each renewal is admitted for its own caller.
-        self.calls.node().admit_action(self.calls.caller, Action::RenewLease(lease(id)))?;
+    fn renew(&self, id: i64) -> oneshot::Receiver<Renewed> {
         let (answer, renewed) = oneshot::channel();
-        let renewal = Renewal { id: lease(id), answer };
+        let renewal = Renewal { caller: self.calls.caller, id: lease(id), answer };
         self.shared.renewals.queued.lock().unwrap_or_else(PoisonError::into_inner).push(renewal);
         self.shared.renewals.has_queued.notify_one();
-        Ok(renewed)
+        renewed
     }
 
     /// Carries out renewals for ever.
@@ -147,20 +155,16 @@ impl<N: Node> Etcd<N> {
                 self.shared.renewals.has_queued.notified().await;
                 continue;
             }
-            let ids = renewals.iter().map(|renewal| renewal.id).collect();
-            let renew = Write::Lease(LeaseCommand::Renew { ids });
-            let renewed = match lease_reply(self.calls.write(&renew).await) {
-                Ok((header, LeaseReply::Renewed { ttl_millis })) => Ok((header, ttl_millis)),
-                Ok(_) => Err(unexpected()),
-                Err(error) => Err(error),
-            };
-            for (at, Renewal { answer, .. }) in renewals.into_iter().enumerate() {
-                let one = |(header, all): &(Header, Vec<u64>)| {
-                    (*header, all.get(at).copied().unwrap_or_default())
-                };
-                // The client may have left.
-                let _ = answer.send(renewed.as_ref().map(one).map_err(RpcError::clone));
+            // A command runs with the rights of one principal.
+            let mut batches: HashMap<Principal, Vec<Renewal>> = HashMap::new();
+            for renewal in renewals {
+                batches.entry(renewal.caller.principal()).or_default().push(renewal);
             }
+            let mut running = JoinSet::new();
+            for batch in batches.into_values() {
+                running.spawn(renew_batch(self.calls.for_caller(batch[0].caller), batch));
+            }
+            running.join_all().await;
         }
     }
 
@@ -195,10 +199,14 @@ impl<N: Node> Etcd<N> {
         let mut all = Range::prefix(b"");
         all.options.keys_only = true;
         let (mut pages, mut keys) = (Pages::new(all.into()), Vec::new());
+        // The caller may read these keys, but not all others.
+        let node = self.calls.as_node();
         while pages.continues {
-            let pairs = pages.next(&self.calls).await?.1.kvs.into_iter();
+            let pairs = pages.next(&node).await?.1.kvs.into_iter();
             keys.extend(pairs.filter(|pair| pair.lease == Some(id)).map(|pair| pair.key));
         }
+        // Keys that it may not read could have been attached meanwhile.
+        self.ask_lease(LeaseQuery::TimeToLive { id, keys: true }).await?;
         Ok(keys)
     }
 
@@ -261,6 +269,38 @@ impl<N: Node> Etcd<N> {
         query: LeaseQuery,
     ) -> std::result::Result<(Header, LeaseReply), RpcError> {
         lease_reply(self.calls.call(&Rpc::Lease(query)).await)
+    }
+}
+
+/// Renews the leases of one principal with one command.
+async fn renew_batch<N: Node>(calls: Calls<N>, mut renewals: Vec<Renewal>) {
+    let ids = renewals.iter().map(|renewal| renewal.id).collect();
+    let renewed = match lease_reply(calls.write(&Write::Lease(LeaseCommand::Renew { ids })).await) {
+        Ok((header, LeaseReply::Renewed { ttl_millis })) => Ok((header, ttl_millis)),
+        Ok(_) => Err(unexpected()),
+        // One forbidden lease must not cost the same user its others. The halves find it, apart
+        // from the next batch, which would otherwise wait for whoever provokes this.
+        Err(RpcError::NotPermitted) if renewals.len() > 1 => {
+            for half in [renewals.split_off(renewals.len() / 2), renewals] {
+                spawn_batch(calls.for_caller(calls.caller), half);
+            }
+            return;
+        }
+        Err(error) => Err(error),
+    };
+    for (at, Renewal { answer, .. }) in renewals.into_iter().enumerate() {
+        let one = |(header, all): &(Header, Vec<u64>)| {
+            (*header, all.get(at).copied().unwrap_or_default())
+        };
+        // The client may have left.
+        let _ = answer.send(renewed.as_ref().map(one).map_err(RpcError::clone));
+    }
+}
+
+fn spawn_batch<N: Node>(calls: Calls<N>, renewals: Vec<Renewal>) {
+    // A denial ends its stream, and with it the need for the other renewals of that stream.
+    if renewals.iter().any(|renewal| !renewal.answer.is_closed()) {
+        tokio::spawn(renew_batch(calls, renewals));
     }
 }
 

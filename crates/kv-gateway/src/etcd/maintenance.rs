@@ -122,7 +122,7 @@ impl<N: Node> Etcd<N> {
         let give_up_at = Instant::now() + TRANSFER_TIMEOUT;
         let transfer = AdminCall::TransferLeadership { to: Some(target) };
         while let Err(error) = self.calls.call_here(Rpc::Admin(transfer)).await {
-            if error == RpcError::NotPermitted {
+            if error.is_denial() {
                 return Err(error.into());
             }
             sleep(TRANSFER_PAUSE).await;

@@ -40,8 +40,8 @@ mod watch;
 mod watch_stream;
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper::Response;
@@ -58,10 +58,11 @@ use crate::body::Body;
 use crate::calls::Calls;
 use crate::drain::Drain;
 use crate::http2::Memory;
-use crate::node::{Node, Questions};
+use crate::node::{Action, Node, Questions};
 use crate::settings::Settings;
 
 pub use self::alarms::RaisedAlarms;
+pub(crate) use self::auth::token;
 pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
 pub(crate) use self::json::method as json_method;
 
@@ -87,6 +88,8 @@ pub(crate) struct Etcd<N: Node> {
     backlogs: Memory,
     raised: RaisedAlarms,
     drain: Drain,
+    /// This service for the last request of the connection that had credentials.
+    last_sender: Mutex<Option<Arc<Self>>>,
     shared: Arc<Shared>,
 }
 
@@ -113,6 +116,7 @@ impl<N: Node> Etcd<N> {
             backlogs: Memory::default(),
             raised,
             drain: Drain::default(),
+            last_sender: Mutex::default(),
             shared: Arc::new(Shared {
                 settings,
                 is_founded: AtomicBool::new(false),
@@ -131,6 +135,7 @@ impl<N: Node> Etcd<N> {
             backlogs: self.backlogs.for_connection(),
             raised: self.raised.clone(),
             drain: self.drain.clone(),
+            last_sender: Mutex::default(),
             shared: Arc::clone(&self.shared),
         }
     }
@@ -192,10 +197,12 @@ impl<N: Node> Etcd<N> {
         macro_rules! route {
             ($($service:literal { $($method:literal => $handler:ident),* })*) => {
                 match (service, method) {
-                    $($(($service, $method) => with(request, |it| self.$handler(it)).await,)*)*
-                    ("etcdserverpb.Auth", _) => {
-                        Err(auth::refusal(method).unwrap_or_else(|| unknown(service, method)))
-                    }
+                    $($(($service, $method) => with(request, async |it| {
+                        if let Some(action) = auth::action_of(service, method) {
+                            self.authorize(action).await?;
+                        }
+                        self.$handler(it).await
+                    }).await,)*)*
                     _ => Err(unknown(service, method)),
                 }
             };
@@ -216,8 +223,14 @@ impl<N: Node> Etcd<N> {
                 "HashKV" => hash_kv, "MoveLeader" => move_leader, "Downgrade" => downgrade
             }
             "etcdserverpb.Auth" {
-                "AuthStatus" => auth_status, "AuthDisable" => auth_disable, "UserList" => user_list,
-                "RoleList" => role_list
+                "AuthStatus" => auth_status, "AuthEnable" => auth_enable,
+                "AuthDisable" => auth_disable, "Authenticate" => authenticate,
+                "UserAdd" => user_add, "UserGet" => user_get, "UserList" => user_list,
+                "UserDelete" => user_delete, "UserChangePassword" => user_change_password,
+                "UserGrantRole" => user_grant_role, "UserRevokeRole" => user_revoke_role,
+                "RoleAdd" => role_add, "RoleGet" => role_get, "RoleList" => role_list,
+                "RoleDelete" => role_delete, "RoleGrantPermission" => role_grant,
+                "RoleRevokePermission" => role_revoke
             }
             "v3lockpb.Lock" { "Lock" => lock, "Unlock" => unlock }
             "v3electionpb.Election" {
@@ -256,6 +269,9 @@ impl<N: Node> Etcd<N> {
     ) -> Result<()> {
         if self.needs_founding(path) {
             Box::pin(self.await_founding()).await?;
+        }
+        if path == SNAPSHOT {
+            Box::pin(self.authorize(Action::Administer)).await?;
         }
         // In boxes, so that each of many streams has only the memory of its own method.
         match path {

@@ -301,10 +301,14 @@ impl<N: Node> Changes<N> {
     }
 }
 
-/// etcd's locks are clients of its store, and pass a refusal on without its code. The code that
-/// lets a client try again stays.
+/// etcd's locks are clients of its store, and pass a refusal on without its code. The codes that
+/// let a client try again or log in stay.
 fn passed_on(status: Status) -> Status {
-    if status.code == Code::Unavailable { status } else { Status { code: Code::Unknown, ..status } }
+    if status.code == Code::Unavailable || status.is_denial() {
+        status
+    } else {
+        Status { code: Code::Unknown, ..status }
+    }
 }
 
 /// Returns the revision that a read has seen.

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use kv_proto::auth::AuthError;
 use kv_proto::{LimitKind, Outcome, RpcError};
 use log::warn;
 
@@ -21,6 +22,7 @@ pub(crate) enum Code {
     Unimplemented = 12,
     Internal = 13,
     Unavailable = 14,
+    Unauthenticated = 16,
 }
 
 /// Why a request has failed.
@@ -105,6 +107,51 @@ pub(crate) const LEADER_LOST: Status = Status::new(
     "etcdserver: request timed out, possibly due to previous leader failure",
 );
 
+impl Status {
+    /// Returns whether the caller lacks a login or a permission.
+    pub(crate) fn is_denial(&self) -> bool {
+        matches!(self.code, Code::PermissionDenied | Code::Unauthenticated)
+            || *self == AuthError::NoCredentials.into()
+    }
+
+    /// Returns the text for the reason of a cancelled watch. etcd's Go client recognises the
+    /// denials there in the form in which its gRPC library prints them.
+    pub(crate) fn cancel_reason(&self) -> String {
+        if self.is_denial() {
+            format!("rpc error: code = {:?} desc = {}", self.code, self.message)
+        } else {
+            self.message.clone().into_owned()
+        }
+    }
+}
+
+impl From<AuthError> for Status {
+    fn from(error: AuthError) -> Self {
+        use AuthError as E;
+        use Code::{FailedPrecondition as State, InvalidArgument as Invalid};
+        let (code, text) = match error {
+            E::NoCredentials | E::EmptyUserName => (Invalid, "user name is empty"),
+            E::InvalidToken => (Code::Unauthenticated, "invalid auth token"),
+            E::LoginFailed => (Invalid, "authentication failed, invalid user ID or password"),
+            E::NotEnabled => (State, "authentication is not enabled"),
+            E::NoRootUser => (State, "root user does not exist"),
+            E::RootWithoutRole => (State, "root user does not have root role"),
+            E::RootRequired | E::EmptyRange => (Invalid, "invalid auth management"),
+            E::UserExists => (State, "user name already exists"),
+            E::UserNotFound => (State, "user name not found"),
+            E::RoleExists => (State, "role name already exists"),
+            E::RoleNotFound => (State, "role name not found"),
+            E::RoleNotGranted => (State, "role is not granted to the user"),
+            E::PermissionNotGranted => (State, "permission is not granted to the role"),
+            E::EmptyRoleName => (Invalid, "role name is empty"),
+            E::NameTooLong | E::PasswordTooLong | E::InvalidHash | E::TooMany => {
+                return Self::with_text(Invalid, format!("etcdserver: {error}"));
+            }
+        };
+        Self::with_text(code, format!("etcdserver: {text}"))
+    }
+}
+
 impl From<kv_proto::Error> for Status {
     fn from(error: kv_proto::Error) -> Self {
         RpcError::from(error).into()
@@ -136,6 +183,7 @@ impl From<RpcError> for Status {
                 ..
             } => TOO_MANY_OPERATIONS,
             RpcError::NotPermitted => PERMISSION_DENIED,
+            RpcError::Auth(error) => error.into(),
             RpcError::InvalidArgument { .. }
             | RpcError::LimitExceeded { .. }
             | RpcError::Importing

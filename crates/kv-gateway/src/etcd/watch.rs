@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use kv_proto::{
-    Event, EventKind, Header, LimitKind, Revision, Setting, Watch, WatchEnd, WatchReply,
+    Event, EventKind, Header, LimitKind, Revision, RpcError, Setting, Watch, WatchEnd, WatchReply,
 };
 use prost::Message;
 
@@ -183,8 +183,10 @@ impl<N: Node> Session<'_, N> {
         self.etcd.calls.catch_up().await;
         let number = self.next_number;
         self.next_number += 1;
-        if let Err(error) = self.stream.create(number, watch) {
-            return self.reject_in_order(&Status::from(error).message).await;
+        match self.etcd.calls.unless_denied(|| self.stream.create(number, watch.clone())).await {
+            Ok(()) => {}
+            Err(error) if error.is_temporary() => return Err(error.into()),
+            Err(error) => return self.reject_in_order(&Status::from(error).cancel_reason()).await,
         }
         self.numbers.insert(id, number);
         let (is_created, is_cancelled, cancel_reason) = (false, false, String::new());
@@ -390,11 +392,18 @@ impl<N: Node> Session<'_, N> {
                 let ended = WatchResponse { header, compact_revision, ..ended };
                 self.answers.send(&ended).await?;
             }
-            // With another connection, perhaps to another node, the client gets the rest.
+            WatchEnd::Failed(error)
+                if watch.is_created && RpcError::from(error.clone()) == RpcError::NotPermitted =>
+            {
+                let cancel_reason = Status::from(error).cancel_reason();
+                self.answers.send(&WatchResponse { cancel_reason, ..ended }).await?;
+            }
+            // With a new stream, perhaps to another node or after a new login, the client gets the
+            // rest.
             WatchEnd::Failed(error) if watch.is_created || error.is_temporary() => {
                 return Err(Status { code: Code::Unavailable, ..Status::from(error) });
             }
-            WatchEnd::Failed(error) => self.refuse(&Status::from(error).message).await?,
+            WatchEnd::Failed(error) => self.refuse(&Status::from(error).cancel_reason()).await?,
             _ => return Err(Status::new(Code::Unavailable, "etcdserver: the watch has ended")),
         }
         // It holds up the answer for all watches no more.

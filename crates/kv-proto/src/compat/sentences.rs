@@ -6,6 +6,7 @@
 //! errors are converted back before they are displayed. Errors without a sentence here are never
 //! replicated, and are sent as they are displayed.
 
+use crate::auth::AuthError;
 use crate::error::{Feature, LimitKind, RpcError};
 use crate::limits::Limits;
 
@@ -28,6 +29,7 @@ pub(super) fn sentence(error: &RpcError) -> String {
                 Feature::WriteIds => "identities of writes are not possible",
                 Feature::Settings => "the cluster cannot store settings",
                 Feature::Imports => "imports are not possible",
+                Feature::Users => "users are not possible",
                 Feature::Other => "such requests are not possible",
             };
             format!("{what}{LEVEL_MISSING}")
@@ -127,10 +129,12 @@ pub(super) fn recognize(text: &str) -> Option<RpcError> {
             .chain([L::ResponseMemory])
             .map(|limit| E::LimitExceeded { limit, actual, maximum });
     let features = [F::MemberChanges, F::Transactions, F::Leases, F::Watches, F::WriteIds];
-    let features = features.into_iter().chain([F::Settings, F::Imports]).map(E::LevelMissing);
+    let features =
+        features.into_iter().chain([F::Settings, F::Imports, F::Users]).map(E::LevelMissing);
     let key = text.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"'));
     let others = [E::Importing, E::NotPermitted, E::ZeroLimit, E::ZeroLeaseId, E::MissingLeaseId];
     let others = others.into_iter().chain(key.map(|(key, _)| E::DuplicateKey { key: key.into() }));
+    let others = others.chain(AuthError::ALL.iter().copied().map(E::Auth));
     let exact = limits.chain(features).chain(others).find(|error| sentence(error) == text);
     exact.or_else(|| text.ends_with(LEVEL_MISSING).then_some(E::LevelMissing(F::Other)))
 }

@@ -10,8 +10,10 @@
 //! No `match` over an operation here has a wildcard, so a new operation does not compile until it
 //! has an [`Access`] and a route.
 //!
-//! Admission decides from the request alone. What depends on the node's state is decided later:
-//! leadership and the feature level in `replica`, and the rest when the entry is applied.
+//! Admission gives each request its [`Principal`], and decides what the request alone can tell.
+//! Leadership and the feature level are checked in `replica`. A user's rights are decided finally
+//! by [`Store::authorize`](kv_store::Store::authorize), on the state that answers a read or applies
+//! a write. Admission asks the same function first, so that a denied write costs no log entry.
 
 mod reply_size;
 #[cfg(test)]
@@ -22,16 +24,21 @@ use std::time::Duration;
 
 use handoff::Sender;
 use kv_gateway::Action;
+use kv_proto::auth::{AuthCall, AuthError, Credentials, MAX_NAME_BYTES};
 use kv_proto::{
     AdminCall, Caller, ClusterCommand, Command, Forward, Limits, LogCommand, MemberCommand, Part,
-    Rpc, RpcError, RpcRequest, Write, WriteId,
+    Principal, Rpc, RpcError, RpcRequest, Write, WriteId,
 };
+use kv_store::{Auth, Need};
 use log::debug;
 use raft_core::{Index, NodeId};
 
 pub(crate) use self::reply_size::{range_reply_bytes, reply_bytes};
-use crate::replica::{Call, Event, Inspection, Inspector, Query, Request, RequestId};
+use crate::replica::{Call, Denied, Event, Inspection, Inspector, Query, Request, RequestId};
 use crate::watches::WatchCall;
+
+/// More than the envelopes of a write take: those of its principal and of its write ID.
+const ENVELOPES_BYTES: usize = 64;
 
 /// Anything that a node can be asked to do.
 #[derive(Debug)]
@@ -73,7 +80,7 @@ pub struct Forwarded {
     pub(crate) body: Vec<u8>,
 }
 
-/// The right that an operation needs.
+/// The kind of an operation, which decides whether another node may request it.
 #[derive(Clone, Copy, Debug)]
 enum Access {
     /// Learn who the members are.
@@ -98,11 +105,28 @@ pub fn admit(
     caller: Caller,
     operation: Operation<'_>,
     limits: &Limits,
+    auth: &Auth,
 ) -> Result<Admitted, RpcError> {
+    admit_as(&Context { caller, principal: caller.principal(), limits, auth }, operation)
+}
+
+/// A request's sender, and the rules for it.
+#[derive(Clone, Copy)]
+struct Context<'a> {
+    caller: Caller,
+    /// That of the caller, unless a member forwards the request for someone else.
+    principal: Principal,
+    limits: &'a Limits,
+    auth: &'a Auth,
+}
+
+#[inline]
+fn admit_as(context: &Context<'_>, operation: Operation<'_>) -> Result<Admitted, RpcError> {
+    let Context { caller, principal, auth, .. } = *context;
     let access = access(&operation);
     let is_permitted = match caller {
-        // There are no users, so anyone who reaches the client port has every right.
-        Caller::Client(_) | Caller::Local => true,
+        // For clients, the rights of the principal decide.
+        Caller::Client(..) | Caller::Local => true,
         // A watch would outlive the removal of the member.
         Caller::Member(_) => !matches!(access, Access::Watch),
         Caller::Joining => matches!(access, Access::Discover | Access::Join),
@@ -112,14 +136,20 @@ pub fn admit(
         return Err(RpcError::NotPermitted);
     }
     match operation {
-        Operation::Rpc(connection, request) => route(caller, connection, request, limits),
+        Operation::Rpc(connection, request) => route(context, connection, request),
         Operation::Inspect { inspector, is_linearizable, timeout } => {
             let query = Query::Inspect(inspector, None);
             let call = if is_linearizable { Call::Read(query) } else { Call::Local(query) };
             // It belongs to no connection, so an error is dropped, and the inspector with it.
             Ok(Admitted::Request(Request { waiter: RequestId::default(), timeout, call }))
         }
-        Operation::Gateway(_) => Ok(Admitted::InPlace),
+        Operation::Gateway(action) => {
+            let need = match action {
+                Action::Observe => Need::AnyUser,
+                Action::Administer => Need::Root,
+            };
+            auth.authorize(principal, need).map(|()| Admitted::InPlace)
+        }
     }
 }
 
@@ -134,7 +164,9 @@ pub(crate) fn inspect(
 ) {
     let inspector = Inspector(Arc::new(inspector));
     let operation = Operation::Inspect { inspector, is_linearizable, timeout };
-    if let Ok(Admitted::Request(request)) = admit(caller, operation, &Limits::default()) {
+    // An inspection has no size, and is open to everyone.
+    let admitted = admit(caller, operation, &Limits::default(), &Auth::default());
+    if let Ok(Admitted::Request(request)) = admitted {
         let _ = events.send(Event::Requests(vec![request]));
     }
 }
@@ -142,14 +174,17 @@ pub(crate) fn inspect(
 fn access(operation: &Operation<'_>) -> Access {
     let call = match operation {
         Operation::Rpc(_, request) => &request.call,
-        Operation::Inspect { .. } => return Access::Monitor,
-        Operation::Gateway(Action::RenewLease(_)) => return Access::Write,
-        Operation::Gateway(Action::ChangeAlarm) => return Access::Administer,
+        Operation::Inspect { .. } | Operation::Gateway(Action::Observe) => return Access::Monitor,
+        Operation::Gateway(Action::Administer) => return Access::Administer,
     };
     match call {
-        Rpc::Write(bytes) => operator_access(bytes).unwrap_or(Access::Write),
+        Rpc::Write(bytes) => match operator_command(bytes) {
+            Some(ClusterCommand::Members(MemberCommand::Add { .. })) => Access::Join,
+            Some(_) => Access::Administer,
+            None => Access::Write,
+        },
         Rpc::WriteOnce(..) | Rpc::Outcome(_) | Rpc::Time | Rpc::Trace(_) => Access::Write,
-        Rpc::Range(_) | Rpc::Query(_) | Rpc::Lease(_) => Access::Read,
+        Rpc::Range(_) | Rpc::Query(_) | Rpc::Lease(_) | Rpc::Auth(_) => Access::Read,
         Rpc::Watch(_) | Rpc::WatchProgress | Rpc::EndWatch => Access::Watch,
         Rpc::Status | Rpc::Admin(AdminCall::Membership | AdminCall::Timeline) => Access::Discover,
         Rpc::Digests
@@ -161,48 +196,51 @@ fn access(operation: &Operation<'_>) -> Access {
     }
 }
 
-/// Returns the right for a change of the members or the settings. Only a leader may propose the
-/// other cluster commands: from a caller, they fail to decode as a [`Write`].
-fn operator_access(bytes: &[u8]) -> Option<Access> {
+/// Decodes a change of the members, the settings or the users. Only a leader may propose the other
+/// cluster commands: from a caller, they fail to decode as a [`Write`].
+fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
+    use ClusterCommand::{Auth, Members, Settings};
     // Ordinary writes have no envelope, and need not be decoded twice.
     if LogCommand::feature_level(bytes) == 0 {
         return None;
     }
-    let LogCommand::Cluster(command) = LogCommand::decode(bytes).ok()? else { return None };
-    match command {
-        ClusterCommand::Members(MemberCommand::Add { .. }) => Some(Access::Join),
-        ClusterCommand::Members(_) | ClusterCommand::Settings(_) => Some(Access::Administer),
+    match LogCommand::decode(bytes).ok()? {
+        LogCommand::Cluster(command @ (Members(_) | Settings(_) | Auth(_))) => Some(command),
         _ => None,
     }
 }
 
 /// Checks a request against the limits, and translates it for its destination.
 fn route(
-    caller: Caller,
+    context: &Context<'_>,
     connection: u64,
     request: RpcRequest<'_>,
-    limits: &Limits,
 ) -> Result<Admitted, RpcError> {
+    let Context { caller, principal, limits, auth } = *context;
     let RpcRequest { id, timeout_millis, call, .. } = request;
     let mut most_reply_bytes = reply_size::of_call(&call, limits);
     let mut write = |id, bytes| {
         let write = Write::decode(bytes)?;
         most_reply_bytes = reply_size::of_write(&write, limits);
-        write_call(id, &write, bytes, limits)
+        write_call(context, id, &write, bytes)
     };
     let call = match call {
-        Rpc::Write(bytes) if operator_access(bytes).is_some() => Call::Write(bytes.into()),
-        Rpc::Write(bytes) => write(None, bytes)?,
+        Rpc::Write(bytes) => match operator_command(bytes) {
+            Some(command) => operator_call(context, command)?,
+            None => write(None, bytes)?,
+        },
         Rpc::WriteOnce(write_id, bytes) => write(Some(write_id), bytes)?,
         Rpc::Outcome(write_id) => {
-            let mut command = Vec::new();
+            let mut command = context.begin_command(0);
             write_id.encode_question(&mut command)?;
-            Call::Write(command.into())
+            context.propose(Need::AnyUser, command)
         }
         Rpc::Trace(bytes) => {
-            // The log gets these bytes without an envelope, so every release must know them.
+            // The log gets these bytes without a feature level, so every release must know them.
             Command::decode(bytes)?.validate(limits)?;
-            Call::Trace(bytes.into(), Query::Trace(Index::ZERO, Vec::new()))
+            let mut command = context.begin_command(bytes.len());
+            command.extend_from_slice(bytes);
+            context.for_root(Call::Trace(command.into(), Query::Trace(Index::ZERO, Vec::new())))
         }
         Rpc::Range(range) => {
             range.validate(limits)?;
@@ -217,84 +255,148 @@ fn route(
         Rpc::Status => Query::Status(None).into_call(),
         Rpc::Backup(backup) => Query::Backup(backup).into_call(),
         Rpc::Digests => Query::Digests(None).into_call(),
+        Rpc::Auth(call) => auth_query(caller, call)?.into_call(),
         Rpc::Admin(call @ AdminCall::TransferLeadership { to }) => {
-            Call::TransferLeadership(to.map(NodeId::new), Query::Admin(call))
+            context.for_root(Call::TransferLeadership(to.map(NodeId::new), Query::Admin(call)))
         }
         Rpc::Admin(AdminCall::Health) => Query::Health(Box::default()).into_call(),
+        // The handshake tells it to everyone too.
         Rpc::Admin(AdminCall::Timeline) => return Ok(Admitted::InPlace),
         Rpc::Admin(
             call @ (AdminCall::Settings | AdminCall::Membership | AdminCall::SyncTime { .. }),
         ) => Query::Admin(call).into_call(),
         Rpc::Watch(watch) => {
             watch.validate(limits)?;
-            return Ok(Admitted::Watch(WatchCall::Create(watch)));
+            if auth.authorize(principal, Need::Read(&watch.key, &watch.range_end)).is_ok() {
+                return Ok(Admitted::Watch(WatchCall::Create(watch, principal)));
+            }
+            Query::Denied(Denied::Read(watch.key, watch.range_end)).into_call()
         }
         Rpc::WatchProgress => return Ok(Admitted::Watch(WatchCall::Progress)),
         Rpc::EndWatch => return Ok(Admitted::Watch(WatchCall::Cancel)),
         Rpc::Forward(forward) => {
-            let inner = RpcRequest::new(id, timeout_millis, unwrap(forward, limits)?);
-            return admit_forwarded(caller, connection, inner, forward.request, limits);
+            return admit_forwarded(context, connection, (id, timeout_millis), forward);
         }
     };
-    let waiter = RequestId { connection, request: id, most_reply_bytes, arrived_nanos: 0 };
+    let waiter =
+        RequestId { connection, request: id, most_reply_bytes, arrived_nanos: 0, principal };
     let timeout = Duration::from_millis(timeout_millis.into());
     Ok(Admitted::Request(Request { waiter, timeout, call }))
+}
+
+impl Context<'_> {
+    /// Returns the principal that a log entry names. A cluster that never had a user needs none,
+    /// and may have members that cannot read one.
+    #[inline]
+    fn logged_principal(&self) -> Principal {
+        if self.auth.changes() == 0 { Principal::Anonymous } else { self.principal }
+    }
+
+    /// Returns the beginning of a log command, with room for a write of this size.
+    #[inline]
+    fn begin_command(&self, write_bytes: usize) -> Vec<u8> {
+        let mut command = Vec::with_capacity(write_bytes + ENVELOPES_BYTES);
+        self.logged_principal().enclose(&mut command);
+        command
+    }
+
+    /// Returns the call that proposes a command, or that finds out why it is denied.
+    #[inline]
+    fn propose(&self, need: Need<'_>, command: impl Into<raft_core::Command>) -> Call {
+        match self.auth.authorize(self.principal, need) {
+            Ok(()) => Call::Write(command.into()),
+            Err(_) => Query::Denied(Denied::Command(command.into())).into_call(),
+        }
+    }
+
+    fn for_root(&self, call: Call) -> Call {
+        match self.auth.authorize(self.principal, Need::Root) {
+            Ok(()) => call,
+            Err(_) => Query::Denied(Denied::Root).into_call(),
+        }
+    }
 }
 
 /// Validates a write, and copies it once, into memory that the log, the network and the store
 /// share.
 #[inline]
 fn write_call(
+    context: &Context<'_>,
     id: Option<WriteId>,
     write: &Write<'_>,
     bytes: &[u8],
-    limits: &Limits,
 ) -> Result<Call, RpcError> {
+    let limits = context.limits;
     write.validate(&if id.is_some() { limits.with_long_values() } else { *limits })?;
-    let mut command = Vec::new();
-    match (id, write) {
+    match write {
         // Without changes, there is nothing to replicate.
-        (_, Write::Transaction(transaction)) if transaction.is_read_only() => {
+        Write::Transaction(transaction) if transaction.is_read_only() => {
             return Ok(Query::Transaction(bytes.into()).into_call());
         }
-        (Some(id), _) => id.enclose(bytes, &mut command)?,
-        (None, Write::Command(_)) => return Ok(Call::Write(bytes.into())),
-        (None, Write::Transaction(_) | Write::Lease(_) | Write::Import(_)) => {
-            write.enclose(bytes, &mut command)?;
+        Write::Command(_) if id.is_none() && context.logged_principal() == Principal::Anonymous => {
+            return Ok(context.propose(Need::Write(write), bytes));
         }
+        Write::Command(_) | Write::Transaction(_) | Write::Lease(_) | Write::Import(_) => {}
     }
-    Ok(Call::Write(command.into()))
+    let mut command = context.begin_command(bytes.len());
+    match id {
+        Some(id) => id.enclose(bytes, &mut command)?,
+        None => write.enclose(bytes, &mut command)?,
+    }
+    Ok(context.propose(Need::Write(write), command))
 }
 
-/// Returns the operation inside a forwarded request.
+/// Encodes an operator's command anew. The caller's own bytes could name any principal.
 #[inline(never)]
-fn unwrap<'a>(forward: Forward<'a>, limits: &Limits) -> Result<Rpc<'a>, RpcError> {
-    // The request must not run with more rights than the named user would have.
-    if !forward.caller.is_empty() {
-        return Err(RpcError::invalid("a forwarded request names a user, but there are no users"));
+fn operator_call(context: &Context<'_>, command: ClusterCommand) -> Result<Call, RpcError> {
+    if let ClusterCommand::Auth(change) = &command {
+        change.validate()?;
     }
-    let (size_bytes, limit_bytes) = (forward.request.len() as u64, limits.max_request_bytes.into());
-    if size_bytes > limit_bytes {
-        return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
+    let mut bytes = context.begin_command(0);
+    command.encode(&mut bytes)?;
+    Ok(context.propose(Need::Command(&LogCommand::Cluster(command)), bytes))
+}
+
+/// Anyone may log in, and logins wait in a queue, so they must be small.
+#[inline(never)]
+fn auth_query(caller: Caller, call: Box<AuthCall>) -> Result<Query, RpcError> {
+    if let AuthCall::Login(Credentials::Password { user, password }) = &*call
+        && user.len().max(password.expose().len()) > MAX_NAME_BYTES
+    {
+        return Err(AuthError::LoginFailed.into());
     }
-    Ok(RpcRequest::decode(forward.request)?.call)
+    Ok(Query::Auth(call, caller))
 }
 
 #[inline(never)]
 fn admit_forwarded(
-    caller: Caller,
+    context: &Context<'_>,
     connection: u64,
-    request: RpcRequest<'_>,
-    body: &[u8],
-    limits: &Limits,
+    (id, timeout_millis): (u64, u32),
+    forward: Forward<'_>,
 ) -> Result<Admitted, RpcError> {
+    let (caller, body) = (context.caller, forward.request);
+    let principal = match caller {
+        // The leader takes a member's word for who has sent a request, and decides by itself.
+        Caller::Member(_) => Principal::from_bytes(forward.caller),
+        _ if forward.caller.is_empty() => context.principal,
+        _ => return Err(RpcError::NotPermitted),
+    };
+    let (size_bytes, limit_bytes) = (body.len() as u64, context.limits.max_request_bytes.into());
+    if size_bytes > limit_bytes {
+        return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
+    }
+    let request = RpcRequest::new(id, timeout_millis, RpcRequest::decode(body)?.call);
+    let is_watch = matches!(request.call, Rpc::Watch(_));
     let unforwardable = || RpcError::invalid("this kind of request cannot be forwarded");
     // A backup belongs to one connection, and nesting would let a client exhaust the stack.
     if matches!(request.call, Rpc::Backup(_) | Rpc::Forward(_)) {
         return Err(unforwardable());
     }
-    match (admit(caller, Operation::Rpc(connection, request), limits)?, caller) {
-        (Admitted::Request(Request { waiter, timeout, .. }), Caller::Client(_)) => {
+    let operation = Operation::Rpc(connection, request);
+    match (admit_as(&Context { principal, ..*context }, operation)?, caller) {
+        _ if is_watch => Err(unforwardable()),
+        (Admitted::Request(Request { waiter, timeout, .. }), Caller::Client(..)) => {
             let body = body.to_vec();
             Ok(Admitted::Forward(Box::new(Forwarded { caller, waiter, timeout, body })))
         }

@@ -1,5 +1,6 @@
 //! The memory of responses: the maximum that admission reserves, and the actual size.
 
+use kv_proto::auth::AuthCall;
 use kv_proto::transaction::MAX_STEPS;
 use kv_proto::{
     Command, Delete, KeyValue, LeaseCommand, LeaseReply, Limits, Operation, OperationReply, Put,
@@ -84,6 +85,7 @@ pub(super) fn of_call(call: &Rpc<'_>, limits: &Limits) -> usize {
         + match call {
             Rpc::Range(range) => most.range(range),
             Rpc::Query(query) => most.range(&query.range),
+            Rpc::Auth(call) if !matches!(**call, AuthCall::Login(_)) => most.whole_page(),
             Rpc::Outcome(_) => KEPT_ANSWER_BYTES,
             // A piece is much smaller than the largest page: see `kv_store::snapshot`.
             Rpc::Backup(_) | Rpc::Lease(_) => most.whole_page(),

@@ -3,17 +3,24 @@
 use std::net::SocketAddr;
 
 use kv_proto::{
-    BackupRequest, Consistency, LeaseId, LeaseQuery, NewMember, Put, Range, SettingsChange, Watch,
+    BackupRequest, Consistency, LeaseQuery, NewMember, Put, Range, SettingsChange, Watch,
 };
 
 use super::*;
 
-const CLIENT: Caller =
-    Caller::Client(SocketAddr::V4(std::net::SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, 1)));
+const CLIENT: Caller = Caller::Client(
+    SocketAddr::V4(std::net::SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, 1)),
+    Principal::Anonymous,
+);
 const MEMBER: Caller = Caller::Member(2);
 
 fn admit_call(caller: Caller, call: Rpc<'_>) -> Result<Admitted, RpcError> {
-    admit(caller, Operation::Rpc(1, RpcRequest::new(1, 1000, call)), &Limits::default())
+    admit(
+        caller,
+        Operation::Rpc(1, RpcRequest::new(1, 1000, call)),
+        &Limits::default(),
+        &Auth::default(),
+    )
 }
 
 fn encoded(command: &ClusterCommand) -> Vec<u8> {
@@ -62,8 +69,10 @@ fn each_caller_has_exactly_its_rights() {
             assert_eq!(admit_call(caller, call.clone()).err(), expected, "{caller:?}: {call:?}");
         }
     }
-    for action in [Action::RenewLease(LeaseId::new(1)), Action::ChangeAlarm] {
-        let denied = |caller| admit(caller, Operation::Gateway(action), &Limits::default()).err();
+    for action in [Action::Observe, Action::Administer] {
+        let denied = |caller| {
+            admit(caller, Operation::Gateway(action), &Limits::default(), &Auth::default()).err()
+        };
         assert_eq!((denied(CLIENT), denied(Caller::Joining)), (None, Some(RpcError::NotPermitted)));
     }
 }

@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_gateway::HttpVersion;
+use kv_proto::auth::AuthReply;
 use kv_proto::{
     AdminReply, Caller, ClientHello, Header, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, Part,
     RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
 };
+use kv_store::Auth;
 use log::{debug, trace};
 use mio::Registry;
 use mio::net::TcpStream;
@@ -148,7 +150,7 @@ impl Connection {
     }
 
     pub(super) fn is_client(&self) -> bool {
-        matches!(self.caller, Caller::Client(_))
+        matches!(self.caller, Caller::Client(..))
     }
 
     pub(super) fn is_new(&self) -> bool {
@@ -156,14 +158,19 @@ impl Connection {
     }
 
     /// Reads the input. Adds valid requests to `incoming`, and answers invalid ones at once.
-    pub(super) fn read(&mut self, welcome: &Welcome, incoming: &mut Incoming) -> Reading {
+    pub(super) fn read(
+        &mut self,
+        welcome: &Welcome,
+        auth: &Auth,
+        incoming: &mut Incoming,
+    ) -> Reading {
         for _ in 0..MAX_READS_IN_A_ROW {
             let may_be_http = self.is_new() && self.is_client();
             let protocol =
                 if may_be_http { protocol(self.reader.unread()) } else { Some(Protocol::Native) };
             match protocol {
                 Some(Protocol::Http(version)) => return Reading::Http(version),
-                Some(Protocol::Native) if !self.take_frames(welcome, incoming) => {
+                Some(Protocol::Native) if !self.take_frames(welcome, auth, incoming) => {
                     return Reading::Closed;
                 }
                 Some(Protocol::Native) | None => {}
@@ -250,7 +257,7 @@ impl Connection {
 
     /// Handles complete frames while no limit is reached. Returns false if the connection must be
     /// closed.
-    fn take_frames(&mut self, welcome: &Welcome, incoming: &mut Incoming) -> bool {
+    fn take_frames(&mut self, welcome: &Welcome, auth: &Auth, incoming: &mut Incoming) -> bool {
         while !self.is_saturated() {
             let is_new = self.is_new();
             let body = match self.reader.next_frame() {
@@ -271,7 +278,8 @@ impl Connection {
                 Err(error) => return self.fail(error),
             };
             let id = request.id;
-            match admit(self.caller, Operation::Rpc(self.id as u64, request), &welcome.limits) {
+            let operation = Operation::Rpc(self.id as u64, request);
+            match admit(self.caller, operation, &welcome.limits, auth) {
                 Ok(Admitted::Request(request)) => {
                     self.in_flight += 1;
                     self.promised_bytes += request.waiter.most_reply_bytes;
@@ -326,7 +334,7 @@ impl Connection {
         self.version = version;
         let max_request_bytes = welcome.limits.max_request_bytes as usize;
         self.reader.set_max_body_bytes(match self.caller {
-            Caller::Client(_) | Caller::Local => max_request_bytes,
+            Caller::Client(..) | Caller::Local => max_request_bytes,
             Caller::Member(_) => max_request_bytes + ENVELOPE_BYTES,
             Caller::Joining => MAX_HELLO_BYTES,
         });
@@ -354,6 +362,11 @@ impl Connection {
     pub(super) fn reply(&mut self, reply: Reply) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.promised_bytes = self.promised_bytes.saturating_sub(reply.request_id.most_reply_bytes);
+        if let Ok((_, RpcReply::Admin(reply))) = &reply.result
+            && let AdminReply::Auth(AuthReply::LoggedIn { principal, .. }) = **reply
+        {
+            self.caller = self.caller.identified_as(principal);
+        }
         if self.waiting.is_empty() && self.has_room() {
             return self.write(reply.into_response());
         }

@@ -46,7 +46,7 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{AfterDrain, Connections, HttpVersion};
-use kv_proto::{Caller, LimitKind, RpcError, ServerHello, Setting, Welcome};
+use kv_proto::{Caller, LimitKind, Principal, RpcError, ServerHello, Setting, Welcome};
 use log::{debug, error};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -487,7 +487,9 @@ impl Server {
         let mut drained = 0;
         while let Some(listener) = self.listeners.get(drained) {
             match listener.accept() {
-                Ok((stream, peer)) => self.accept(Caller::Client(peer), stream, peer),
+                Ok((stream, peer)) => {
+                    self.accept(Caller::Client(peer, Principal::Anonymous), stream, peer);
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained += 1,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -525,7 +527,7 @@ impl Server {
         let mut connection =
             Connection::new(id, caller, stream, peer, max_owed_bytes, counters, timeline);
         let count = self.native_clients() + self.elsewhere.http.open();
-        if matches!(caller, Caller::Client(_)) && count >= self.bounds.max_connections {
+        if matches!(caller, Caller::Client(..)) && count >= self.bounds.max_connections {
             self.counters.refused_connections.fetch_add(1, Ordering::Relaxed);
             self.warn(&format_args!("client {peer} was refused: {count} are already connected"));
             connection.say_hello(&ServerHello::Refused(RpcError::Busy.into()));
@@ -533,7 +535,7 @@ impl Server {
             return;
         }
         self.connections.insert(id, connection);
-        if !matches!(caller, Caller::Client(_))
+        if !matches!(caller, Caller::Client(..))
             && let Some(oldest) = self.nodes.add(id, caller)
         {
             self.close(oldest);
@@ -652,6 +654,7 @@ impl Server {
     }
 
     fn read_all(&mut self) {
+        let auth = self.replies.auth.get();
         for id in std::mem::take(&mut self.readable) {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
             if self.nodes.is_removed(connection.caller) {
@@ -660,7 +663,7 @@ impl Server {
                 continue;
             }
             let before = connection.held_bytes();
-            let reading = connection.read(&self.welcome, &mut self.incoming);
+            let reading = connection.read(&self.welcome, &auth, &mut self.incoming);
             let has_room = self.held.change(before, connection.held_bytes());
             if !has_room && reading != Reading::Closed {
                 self.close_for_requests(id);

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use kv_proto::lease::MAX_RENEWALS;
-use kv_proto::{LeaseCommand, LeaseId, LeaseReply, LogCommand, RpcReply, Write};
+use kv_proto::{LeaseCommand, LeaseId, LeaseReply, LogCommand, Principal, RpcReply, Write};
 
 use super::Reply;
 use crate::replica::{Call, Request, RequestId};
@@ -56,7 +56,10 @@ impl Renewals {
         let mut place = 0;
         requests.retain(|request| {
             match lease_command(request) {
-                Some((LeaseCommand::Renew { mut ids }, false)) => {
+                // An entry has one principal, and is denied as a whole.
+                Some((LeaseCommand::Renew { mut ids }, false))
+                    if request.waiter.principal == Principal::Anonymous =>
+                {
                     let (class, timeout) = (timeout_class(request.timeout), request.timeout);
                     let part = Part { waiter: request.waiter, leases: ids.len() };
                     let group = open.get(&class).map(|at| &mut groups[*at]);

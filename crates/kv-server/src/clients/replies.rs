@@ -7,6 +7,7 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kv_gateway::Connections;
 use kv_proto::{Header, RpcError, RpcReply, RpcResponse};
+use kv_store::SharedAuth;
 use log::warn;
 use mio::Waker;
 
@@ -59,6 +60,8 @@ pub struct Replies {
     is_woken: Arc<AtomicBool>,
     /// Clients learn it ahead of the responses.
     pub(crate) timeline: KnownTimeline,
+    /// The users and roles, for admission. They are at least as new as every response.
+    pub(crate) auth: SharedAuth,
 }
 
 /// Memory that is reserved for answers that are not complete. It counts as under way until this is
@@ -104,7 +107,17 @@ pub(super) fn queue(
     let of_watches = watch_sender;
     let timeline = KnownTimeline::default();
     (
-        Replies { sender, http, counters, of_watches, under_way_bytes, waker, is_woken, timeline },
+        Replies {
+            sender,
+            http,
+            counters,
+            of_watches,
+            under_way_bytes,
+            waker,
+            is_woken,
+            timeline,
+            auth: SharedAuth::default(),
+        },
         queue,
     )
 }

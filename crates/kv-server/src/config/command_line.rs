@@ -89,6 +89,15 @@ pub enum Command {
     /// ('kv-server snapshot verify') with the one shown here. Afterwards, start the node with its
     /// usual flags.
     Recover(RecoverOptions),
+    /// Give the user root a new random password, and print it
+    ///
+    /// Use this when you are locked out. Run it on the machine of any running node, as a user who
+    /// may write its data directory. The cluster must have a leader.
+    ResetRootPassword {
+        /// The data directory of the node
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
 }
 
 /// The actions on a log.

@@ -9,13 +9,15 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Action, Answer, Founding, MemberConnection, Node, Report, WatchAnswer, WatchCall,
+    Action, Answer, Credential, Founding, MemberConnection, Node, Report, WatchAnswer, WatchCall,
 };
-use kv_proto::{Caller, Limits, Part, Rpc, RpcError, RpcRequest, Setting};
+use kv_proto::{Caller, Limits, Part, Principal, Rpc, RpcError, RpcRequest, Setting};
+use kv_store::{Need, SharedAuth};
 use log::debug;
 
 pub(crate) use self::report::Reporter;
 use crate::admission::{Admitted, Operation, admit, inspect};
+use crate::auth::Tokens;
 use crate::clients::Reply;
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
@@ -36,6 +38,8 @@ pub(crate) struct GatewayEntrance {
     pub(crate) limits: Limits,
     pub(crate) events: Sender<Event>,
     pub(crate) calls: NodeCalls,
+    pub(crate) auth: SharedAuth,
+    pub(crate) tokens: Tokens,
     pub(crate) parts: Reporter,
 }
 
@@ -57,14 +61,29 @@ impl Node for GatewayEntrance {
                 return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
             }
         }
-        match admit(caller, Operation::Rpc(RequestId::GATEWAY, request), &self.limits)? {
+        let operation = Operation::Rpc(RequestId::GATEWAY, request);
+        match admit(caller, operation, &self.limits, &self.auth.get())? {
             Admitted::Request(request) => Ok(request),
             _ => Err(RpcError::invalid("this request needs a dedicated connection")),
         }
     }
 
     fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError> {
-        admit(caller, Operation::Gateway(action), &self.limits).map(drop)
+        admit(caller, Operation::Gateway(action), &self.limits, &self.auth.get()).map(drop)
+    }
+
+    fn identify(&self, credential: Credential<'_>) -> Option<Principal> {
+        let auth = self.auth.get();
+        match credential {
+            Credential::Token(token) => {
+                let ttl_millis = self.limit(Setting::AuthTokenTtl);
+                self.tokens.identify(&auth, token, Tokens::now(), ttl_millis)
+            }
+            Credential::Certificate(name) => match auth.user(name) {
+                Some((principal, _)) => Some(principal),
+                None => (!auth.is_enabled()).then_some(Principal::Anonymous),
+            },
+        }
     }
 
     fn submit(&self, mut requests: Vec<Request>) {
@@ -95,9 +114,12 @@ impl Node for GatewayEntrance {
             }
         };
         let operation = Operation::Rpc(RequestId::GATEWAY, RpcRequest::new(id, 0, call));
-        if let Admitted::Watch(call) = admit(caller, operation, &self.limits)? {
-            hub.call(client, id, call, outlet);
-        }
+        let auth = self.auth.get();
+        let Admitted::Watch(call) = admit(caller, operation, &self.limits, &auth)? else {
+            // It is denied. The gateway lets the node catch up by itself, and tries again.
+            return auth.authorize(caller.principal(), Need::Root).and(Err(RpcError::NotPermitted));
+        };
+        hub.call(client, id, call, outlet);
         Ok(())
     }
 

@@ -9,6 +9,7 @@
 //!   reports the difference in the node's status, and stops serving clients if the state is
 //!   corrupt.
 //! * A node whose flags have changed proposes their values as settings of the cluster.
+//! * A node passes on a new password for root from its data directory.
 //! * A node without a leader asks the others whether the members have changed.
 //! * The leader removes revisions older than `--keep-time` (`revision_ages`), with a command in the
 //!   log.
@@ -24,6 +25,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Answer, ConnectionError};
 use kv_proto::admin::Membership;
+use kv_proto::auth::AuthCommand;
 use kv_proto::{
     AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, Difference,
     DigestsReply, Error, Member, Revision, Role, Rpc, RpcReply, StatusReply,
@@ -36,6 +38,7 @@ pub(crate) use digest_history::DigestHistory;
 use compare::{Comparison, compare};
 use revision_ages::RevisionAges;
 
+use crate::auth::reset;
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::own_address::OwnAddress;
 use crate::cluster::peers::Peers;
@@ -146,6 +149,7 @@ impl Maintenance {
                 debug!("cannot record this node's address yet: {why}");
             }
             self.propose_flags();
+            self.reset_root();
             ages.keep(self.news.settings.keep_time());
             let expired = ages.note(Instant::now(), status.header.revision);
             if let (Some(oldest), Role::Leader) = (expired, status.reply.node.role) {
@@ -192,6 +196,18 @@ impl Maintenance {
                 self.news.changed_flags = None;
             }
             Err(why) => debug!("cannot apply the changed flags to the cluster yet: {why}"),
+        }
+    }
+
+    /// Proposes the password that an operator has left in the data directory.
+    fn reset_root(&self) {
+        let request = reset::Request::of(&self.data_dir);
+        let Some(hash) = request.read() else { return };
+        let command = ClusterCommand::Auth(AuthCommand::ResetRoot { hash });
+        match self.propose(&command, &[], self.timeout()).map(|()| request.remove()) {
+            Ok(Ok(())) => warn!("the password of root was reset through the data directory"),
+            Ok(Err(why)) => error!("cannot remove {}: {why}", request.path().display()),
+            Err(why) => warn!("cannot reset the password of root: {why}"),
         }
     }
 

@@ -2,13 +2,16 @@
 //!
 //! Reading order: [`log`] and [`snapshot`] only read. `bootstrap` creates the log for a node that
 //! starts with a state; [`restore`] uses it with a backup, and [`recover`] with the data of a
-//! surviving node. Each returns an error of one sentence, which the program prints before it exits
+//! surviving node. [`reset_root`] is the one command for a running node.
+//!
+//! Each returns an error of one sentence, which the program prints before it exits
 //! with code 1.
 
 mod bootstrap;
 mod files;
 pub mod log;
 pub mod recover;
+pub mod reset_root;
 pub mod restore;
 pub mod snapshot;
 

@@ -57,6 +57,8 @@ impl Divergence {
                 | Query::Inspect(..)
                 | Query::Health(_),
             ) => Ok(()),
+            // All of those need a login.
+            Call::Read(query) if query.is_login() => Ok(()),
             _ => Err(RpcError::Diverged { node: self.node, index }),
         }
     }

@@ -23,10 +23,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery, LogCommand,
-    MemberRecords, Revision, RpcError, Write,
+    MemberRecords, Principal, Revision, RpcError, Write,
 };
 use kv_store::Clock;
 use raft_core::{
@@ -43,8 +44,8 @@ pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
 pub(crate) use members::peers;
 pub use raft_node::replica::Deadline;
+pub use request::{Denied, Query, RequestId};
 pub(crate) use request::{Inspection, Inspector, ReplicaState};
-pub use request::{Query, RequestId};
 use ticks::Ticks;
 
 /// A replica of the store.
@@ -83,6 +84,8 @@ pub struct KvApplication {
     peer_levels: BTreeMap<NodeId, u32>,
     /// The revision to compact to, because there is too much history.
     excess: Option<Revision>,
+    /// The key to propose, because the cluster has none to sign tokens with.
+    token_key: Option<Secret>,
     next_transfer_at: Time,
     log_retention: Option<LogRetention>,
 }
@@ -102,6 +105,8 @@ pub enum Notice {
     Clock(Clock),
     /// There is too much history before this revision. The leader compacts it.
     ExcessHistory(Revision),
+    /// A random key while the cluster has none to sign tokens with. The leader proposes it.
+    TokenKey(Option<Secret>),
     /// How much of the log stays for nodes that are behind.
     LogRetention(LogRetention),
 }
@@ -122,6 +127,7 @@ impl KvApplication {
             feature_level: 0,
             peer_levels: BTreeMap::new(),
             excess: None,
+            token_key: None,
             next_transfer_at: Time::ZERO,
             log_retention: None,
         }
@@ -209,6 +215,7 @@ impl KvApplication {
                 change.check().map_err(|reason| RpcError::InvalidArgument { reason })?;
                 Feature::Settings
             }
+            Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) => Feature::Users,
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
             _ => Feature::Transactions,
         };
@@ -231,6 +238,7 @@ impl KvApplication {
             }
             let (write, mut bytes, mut enclosed) = (Write::Lease(lease), Vec::new(), Vec::new());
             write.encode(&mut bytes)?;
+            Principal::split(command).0.enclose(&mut enclosed);
             match write_id {
                 Some(id) => id.enclose(&bytes, &mut enclosed)?,
                 None => write.enclose(&bytes, &mut enclosed)?,
@@ -276,6 +284,14 @@ impl Application for KvApplication {
                 *call = Call::Read(query.clone());
                 Ok(())
             }
+            // An operator must be able to examine a cluster without a leader. An outdated password
+            // gains nothing but stale reads: everything else is decided on the current state.
+            Call::Read(query) if query.is_login() => {
+                if self.has_complete_state && status().raft.leader.is_none() {
+                    *call = Call::Local(query.clone());
+                }
+                Ok(())
+            }
             // A client that read the old revision would watch from one that is compacted next.
             Call::Read(_)
                 if self.commands.as_ref().is_some_and(ClusterCommands::awaits_timeline) =>
@@ -303,7 +319,9 @@ impl Application for KvApplication {
             | Query::Backup(_)
             | Query::Admin(_)
             | Query::Trace(..)
-            | Query::CaughtUp => {}
+            | Query::CaughtUp
+            | Query::Auth(..)
+            | Query::Denied(_) => {}
             Query::Status(known) => {
                 *known = Some(Box::new(answers::status(&status(), &self.addresses)));
             }
@@ -342,6 +360,7 @@ impl Application for KvApplication {
             Notice::AppliedTerm(term) => self.changes.learn_applied_term(term),
             Notice::Clock(clock) => self.ticks.learn(clock),
             Notice::ExcessHistory(oldest) => self.excess = Some(oldest),
+            Notice::TokenKey(key) => self.token_key = key,
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
         }
     }
@@ -377,12 +396,21 @@ impl Application for KvApplication {
             let command = members::replaced(&self.records, members)?;
             commands.may_repeat(now).then_some(command)
         });
+        let key =
+            || Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(self.token_key.take()?)));
         let mut bytes = Vec::new();
-        if let Some(command) = command {
+        // A client could request some of the same commands.
+        let node =
+            if self.feature_level >= AUTH_LEVEL { Principal::Node } else { Principal::Anonymous };
+        if let Some(command) = command.or_else(key) {
+            if matches!(command, ClusterCommand::Members(_) | ClusterCommand::Auth(_)) {
+                node.enclose(&mut bytes);
+            }
             command.encode(&mut bytes).ok()?;
         } else {
             // If this command is lost, the store will report the excess again.
             let compact = Compact::Revision(self.excess.take()?);
+            node.enclose(&mut bytes);
             kv_proto::Command::Compact(compact).encode(&mut bytes).ok()?;
         }
         Some(bytes.into())

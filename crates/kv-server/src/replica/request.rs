@@ -4,8 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use kv_proto::admin::Health;
+use kv_proto::auth::AuthCall;
 use kv_proto::{
-    AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, MemberRecords, StatusReply,
+    AdminCall, BackupRequest, Caller, Consistency, Difference, LeaseQuery, MemberRecords,
+    Principal, StatusReply,
 };
 use kv_store::Store;
 use raft_core::Index;
@@ -25,6 +27,8 @@ pub struct RequestId {
     pub most_reply_bytes: usize,
     /// When it arrived, in nanoseconds since the start of the thread that serves clients.
     pub arrived_nanos: u64,
+    /// Whose rights it runs with.
+    pub principal: Principal,
 }
 
 impl RequestId {
@@ -64,12 +68,32 @@ pub enum Query {
     Trace(Index, Vec<Stage>),
     /// Note that this node has caught up with its cluster. No client waits for this.
     CaughtUp,
+    /// Log in, or read users and roles, for this caller.
+    Auth(Box<AuthCall>, Caller),
+    /// Decide again on a request that admission has denied: this node may have lacked a change.
+    Denied(Denied),
+}
+
+/// What a denied request needs.
+#[derive(Clone, Debug)]
+pub enum Denied {
+    /// The right to this log command.
+    Command(raft_core::Command),
+    /// The right to read the keys that this key and range end select.
+    Read(Vec<u8>, Vec<u8>),
+    /// The role root.
+    Root,
 }
 
 impl Query {
     /// Returns true if the query begins to read keys.
     pub(super) fn reads_keys(&self) -> bool {
         matches!(self, Self::Range(_) | Self::Backup(BackupRequest { piece: 0, .. }))
+    }
+
+    /// Returns true for a login.
+    pub(super) fn is_login(&self) -> bool {
+        matches!(self, Self::Auth(call, _) if matches!(**call, AuthCall::Login(_)))
     }
 
     /// Returns the operation that answers this query with the consistency that it asks for.
@@ -83,7 +107,12 @@ impl Query {
             | Self::Inspect(..)
             | Self::Health(_) => true,
             Self::Admin(call) => matches!(call, AdminCall::Membership | AdminCall::SyncTime { .. }),
-            Self::Lease(..) | Self::Transaction(_) | Self::Trace(..) | Self::CaughtUp => false,
+            Self::Lease(..)
+            | Self::Transaction(_)
+            | Self::Trace(..)
+            | Self::CaughtUp
+            | Self::Auth(..)
+            | Self::Denied(_) => false,
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }
     }

@@ -16,6 +16,7 @@ use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
 
 pub use self::signals::SignalThread;
 use crate::admission::inspect;
+use crate::auth::Tokens;
 use crate::clients::{Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Reply};
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::peers::Peers;
@@ -97,7 +98,7 @@ impl Server {
             is_paced: settings.timing.is_paced,
         };
         let (senders, inbox) = raft_node::queues(timing);
-        let limits = Limits::default();
+        let (limits, tokens) = (Limits::default(), Tokens::default());
         let welcome = Welcome {
             version: PROTOCOL_VERSION,
             cluster_id,
@@ -166,6 +167,7 @@ impl Server {
                 alarms,
                 completeness,
                 peers,
+                tokens: tokens.clone(),
             });
             Ok(backend)
         };
@@ -181,7 +183,9 @@ impl Server {
             watches: watches.clone(),
         };
         let (timeout, events) = (request_timeout(&settings.timing), engine.events().clone());
-        let entrance = GatewayEntrance { timeout, limits, events, calls: calls.clone(), parts };
+        let auth = clients.replies().auth;
+        let entrance =
+            GatewayEntrance { timeout, limits, events, calls: calls.clone(), auth, tokens, parts };
         let gateway =
             Gateway::start(http_arrivals, entrance, gateway_settings(settings, cluster_id))?;
         let advertised_address = settings.client_address.to_string();

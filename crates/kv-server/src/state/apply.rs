@@ -10,15 +10,18 @@ use std::time::{Duration, Instant};
 use handoff::Sender;
 use kv_gateway::etcd::RaisedAlarms;
 use kv_proto::admin::{Health, Membership, Trace};
+use kv_proto::auth::AuthCall;
 use kv_proto::{
     AdminCall, AdminReply, BackupRequest, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting,
 };
-use kv_store::{Clock as StoreClock, Store, StoreError};
+use kv_store::{Auth, Clock as StoreClock, Store, StoreError};
+use log::error;
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
 use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem, SyncTimes};
 
 use crate::admission::reply_bytes;
+use crate::auth::{Job, Passwords, Task, Tokens, random_key};
 use crate::clients::{Replies, Reply};
 use crate::cluster::peers::Peers;
 use crate::cluster::settings::SettingsInForce;
@@ -26,6 +29,7 @@ use crate::replica::{
     Deadline, Event, Inspection, KvApplication, Notice, PendingQuery, Query, RequestId, read_error,
 };
 use crate::snapshots::{OutboundSnapshots, Pieces, Received, StateFile, offer, read_members};
+use crate::state::auth_calls::{AuthCalls, Step};
 use crate::state::backups::{Backups, Work};
 use crate::state::change_log::ChangeLog;
 use crate::state::completeness::Completeness;
@@ -58,6 +62,10 @@ pub struct KvBackend {
     unread: Vec<QueuedRead>,
     readers: Readers,
     backups: Backups,
+    passwords: Passwords,
+    tokens: Tokens,
+    /// The users and roles that other threads know.
+    known_auth: Arc<Auth>,
     watches: Option<WatchThread>,
     outbound: OutboundSnapshots,
     events: Sender<Event>,
@@ -87,6 +95,7 @@ pub(crate) struct ServerParts {
     pub(crate) alarms: RaisedAlarms,
     pub(crate) completeness: Completeness,
     pub(crate) peers: Peers,
+    pub(crate) tokens: Tokens,
 }
 
 impl KvBackend {
@@ -111,12 +120,15 @@ impl KvBackend {
         outbound: OutboundSnapshots,
     ) -> io::Result<Self> {
         let data_dir = file.path.parent().map(Path::to_owned).unwrap_or_default();
-        let backend = Self {
+        let mut backend = Self {
             peers: Peers::new(identity.node_id, file.started_with.clone(), events.clone()),
             watched: WatchedFile::new(file.path.clone()),
             file,
             readers: Readers::start(replies.clone(), clock)?,
             backups: Backups::start(replies.clone(), clock, data_dir)?,
+            passwords: Passwords::start(replies.clone(), clock)?,
+            tokens: Tokens::default(),
+            known_auth: Arc::default(),
             state_machine: StateMachine::new(store, identity),
             clock,
             replies,
@@ -138,7 +150,7 @@ impl KvBackend {
             change_log: ChangeLog::default(),
         };
         backend.listen_to_store();
-        backend.publish_timeline();
+        backend.publish();
         Ok(backend)
     }
 
@@ -148,6 +160,7 @@ impl KvBackend {
         (self.watches, self.settings) = (Some(parts.watches), Some(parts.settings));
         (self.sync_times, self.alarms) = (parts.sync_times, parts.alarms);
         (self.completeness, self.peers) = (parts.completeness, parts.peers);
+        self.tokens = parts.tokens;
         self.notify(Notice::CompleteState(self.completeness.is_complete()));
         self.known_changes = u64::MAX;
         self.report_members();
@@ -187,9 +200,50 @@ impl KvBackend {
     }
 
     /// Must be called whenever the state has changed, before any response from it is sent.
-    fn publish_timeline(&self) {
+    fn publish(&mut self) {
         let store = self.state_machine.store();
         self.replies.timeline.follow(store.cluster(), store.revision());
+        if !Arc::ptr_eq(&self.known_auth, store.auth()) {
+            let before = std::mem::replace(&mut self.known_auth, Arc::clone(store.auth()));
+            self.replies.auth.set(Arc::clone(store.auth()));
+            if before.is_enabled() || store.auth().is_enabled() {
+                self.offer_token_key();
+            }
+        }
+    }
+
+    /// Gives the loop a key for tokens if the cluster needs one, and takes it back otherwise.
+    fn offer_token_key(&self) {
+        let is_missing = self.known_auth.is_enabled() && self.known_auth.token_key().is_none();
+        match is_missing.then(random_key).transpose() {
+            Ok(key) => self.notify(Notice::TokenKey(key)),
+            Err(why) => error!("nobody can log in: cannot generate a key for tokens: {why}"),
+        }
+    }
+
+    /// Answers a login, or a question about users.
+    fn auth(
+        &mut self,
+        job: impl FnOnce(Task) -> Job,
+        request_id: RequestId,
+        header: Header,
+        call: AuthCall,
+    ) {
+        let ttl = self.settings.as_ref().map(|it| it.get(Setting::AuthTokenTtl));
+        let calls = AuthCalls {
+            auth: self.state_machine.store().auth(),
+            tokens: &self.tokens,
+            token_ttl_millis: ttl.unwrap_or(u64::MAX),
+            principal: request_id.principal,
+        };
+        let result = match calls.answer(call) {
+            Ok(Step::Slow(task)) => return self.passwords.submit(job(task)),
+            Ok(Step::Done(reply)) => {
+                Ok((header, RpcReply::Admin(Box::new(AdminReply::Auth(reply)))))
+            }
+            Err(error) => Err(error),
+        };
+        self.batch.push(Reply { request_id, result });
     }
 
     /// Passes the settings in force on to the parts of the node.
@@ -289,14 +343,18 @@ impl KvBackend {
         }
     }
 
-    /// Notifies the loop now and then if there is too much history.
-    fn report_excess_history(&mut self) {
+    /// Notifies the loop now and then if there is too much history, or no key for tokens.
+    fn report_due_commands(&mut self) {
         if self.history_checked_at.elapsed() < HISTORY_INTERVAL {
             return;
         }
         self.history_checked_at = Instant::now();
         if let Some(oldest) = self.state_machine.store().excess() {
             self.notify(Notice::ExcessHistory(oldest));
+        }
+        // A change of the leader may have lost the last one.
+        if self.known_auth.is_enabled() && self.known_auth.token_key().is_none() {
+            self.offer_token_key();
         }
     }
 
@@ -349,12 +407,16 @@ impl Backend for KvBackend {
         waiters: Vec<(Index, RequestId)>,
     ) -> Result<(), Problem> {
         self.state_machine.apply(entries, &waiters, &mut self.batch).map_err(|it| failed(&it))?;
-        self.publish_timeline();
+        self.publish();
         Ok(())
     }
 
     fn query(&mut self, query: PendingQuery) -> Result<(), Problem> {
         let PendingQuery { waiter: request_id, query, term, deadline } = query;
+        if let Err(error) = self.state_machine.authorize(request_id.principal, &query) {
+            self.batch.push(Reply { request_id, result: Err(error) });
+            return Ok(());
+        }
         match query {
             Query::Range(query) => {
                 let may = self.may_read(deadline);
@@ -406,6 +468,15 @@ impl Backend for KvBackend {
                 let reply = RpcReply::Admin(Box::new(AdminReply::Traced(trace)));
                 self.batch.push(Reply { request_id, result: Ok((header, reply)) });
             }
+            Query::Auth(call, caller) => {
+                let header = self.state_machine.header(term);
+                let job = |task| Job { request_id, header, deadline, caller, task };
+                self.auth(job, request_id, header, *call);
+            }
+            // The node has the permission now. Every client retries this error at once.
+            Query::Denied(_) => {
+                self.batch.push(Reply { request_id, result: Err(RpcError::Overwritten) });
+            }
             Query::CaughtUp => self.finish_state(),
         }
         Ok(())
@@ -440,7 +511,7 @@ impl Backend for KvBackend {
 
     fn check(&mut self) -> Result<(), Problem> {
         self.state_machine.store().check().map_err(|error| failed(&error))?;
-        self.report_excess_history();
+        self.report_due_commands();
         if self.watched.is_missing() {
             return Err(Problem::FileMissing(self.watched.path().display().to_string()));
         }
@@ -475,7 +546,7 @@ impl Backend for KvBackend {
             .replace(|store| file.install(store, received))
             .map_err(|error| failed(&error))?;
         self.listen_to_store();
-        self.publish_timeline();
+        self.publish();
         // The members of the snapshot may be others.
         self.known_changes = u64::MAX;
         self.watched = WatchedFile::new(self.file.path.clone());

@@ -175,6 +175,7 @@ impl Worker {
         let Some(mut snapshot) = taken else {
             return Err(read_error(&deadline.timed_out(self.clock.now())));
         };
+        snapshot.remove_secrets();
         if let Some(time) = time {
             snapshot.set_time(time);
         }

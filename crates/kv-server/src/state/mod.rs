@@ -4,6 +4,7 @@
 //! `readers` read values from disk, and `backups` streams the state to clients.
 
 pub(crate) mod apply;
+mod auth_calls;
 mod backups;
 mod change_log;
 pub(crate) mod completeness;

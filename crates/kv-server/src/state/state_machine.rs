@@ -5,17 +5,17 @@
 
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
-    Difference, DigestsReply, Header, LeaseQuery, Query, RpcError, RpcReply, StatusReply,
-    Transaction,
+    AdminCall, Difference, DigestsReply, Header, LeaseQuery, LogCommand, Principal, Query,
+    Revision, RpcError, RpcReply, StatusReply, Transaction, Write,
 };
-use kv_store::{AHEAD, PendingRange, Position, Store, StoreError};
+use kv_store::{AHEAD, Need, PendingRange, Position, Store, StoreError};
 use raft_core::{Entries, Entry, Index, Payload};
 use raft_node::ClusterVersion;
 
 use crate::admission::range_reply_bytes;
 use crate::clients::Reply;
 use crate::maintenance::DigestHistory;
-use crate::replica::RequestId;
+use crate::replica::{self, Denied, RequestId};
 use crate::snapshots::write_members;
 
 /// A store with the identity of its node and earlier digests of its state.
@@ -114,6 +114,61 @@ impl StateMachine {
         }))
     }
 
+    /// Decides whether `principal` may have a query answered from the current state.
+    ///
+    /// # Errors
+    ///
+    /// The response, if it may not.
+    #[inline]
+    pub fn authorize(&self, principal: Principal, query: &replica::Query) -> Result<(), RpcError> {
+        use replica::Query as Q;
+        if !self.store.auth().is_enabled() {
+            return Ok(());
+        }
+        let (write, command);
+        let need = match query {
+            // kv-client finds the oldest revision so. The first revision holds no key.
+            Q::Range(Query { range, .. })
+                if range.options.revision == Some(Revision::FRESH)
+                    && (&*range.key, &*range.range_end) == (b"\0", b"") =>
+            {
+                Need::AnyUser
+            }
+            Q::Range(Query { range, .. }) => Need::Read(&range.key, &range.range_end),
+            Q::Transaction(bytes) => {
+                write = Write::decode(bytes)?;
+                Need::Write(&write)
+            }
+            Q::Denied(Denied::Command(bytes)) => {
+                command =
+                    LogCommand::decode(bytes).map_err(|it| RpcError::malformed(it.to_string()))?;
+                Need::Command(&command)
+            }
+            Q::Denied(Denied::Read(key, range_end)) => Need::Read(key, range_end),
+            Q::Lease(query, _) => Need::Lease(query),
+            Q::Auth(call, _) => Need::Auth(call),
+            Q::Time
+            | Q::Status(_)
+            | Q::Health(_)
+            | Q::Admin(
+                AdminCall::Membership
+                | AdminCall::Settings
+                | AdminCall::Health
+                | AdminCall::Timeline,
+            ) => Need::AnyUser,
+            Q::Backup(_)
+            | Q::Digests(_)
+            | Q::Denied(Denied::Root)
+            | Q::Admin(AdminCall::SyncTime { .. }) => Need::Root,
+            // The first two report what has happened already. Metrics name no keys or users.
+            Q::Trace(..)
+            | Q::Admin(AdminCall::TransferLeadership { .. })
+            | Q::Inspect(..)
+            | Q::CaughtUp => return Ok(()),
+        };
+        self.store.authorize(principal, need)
+    }
+
     /// Starts a read on the current state, or refuses it with the error in `may`. The result is
     /// fixed on return; another thread can read the values that are on disk.
     pub fn read(
@@ -169,7 +224,9 @@ impl StateMachine {
     pub fn status(&self, request_id: RequestId, mut status: StatusReply) -> Reply {
         let (applied_index, state_digest) = self.store.digest();
         status.node.applied_index = applied_index;
-        status.node.state_digest = state_digest;
+        // Its steps are invertible, so two readings could reveal a value.
+        let is_root = self.store.authorize(request_id.principal, Need::Root).is_ok();
+        status.node.state_digest = if is_root { state_digest } else { 0 };
         let header = self.header(status.node.term);
         Reply { request_id, result: Ok((header, RpcReply::Status(status))) }
     }

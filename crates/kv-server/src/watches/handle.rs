@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crossbeam_channel::{SendError, Sender, unbounded};
 use kv_gateway::WatchReport;
-use kv_proto::{ClusterSettings, Header, RpcError, Watch, WatchEnd, WatchReply};
+use kv_proto::{ClusterSettings, Header, Principal, RpcError, Watch, WatchEnd, WatchReply};
 use kv_store::{Changes, Feed, FeedError};
 
 use super::scan::{Batch, ScanId};
@@ -25,8 +25,8 @@ pub enum ClientId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchCall {
     /// Begins a watch. The first answer is [`WatchReply::Created`], unless the watch is refused;
-    /// the last one is [`WatchReply::Ended`].
-    Create(Watch),
+    /// the last one is [`WatchReply::Ended`]. It ends if the principal loses the right to it.
+    Create(Watch, Principal),
     /// Asks for [`WatchReply::Progress`].
     Progress,
     /// Ends the watch. Has no effect if there is none.
@@ -136,7 +136,7 @@ impl Watches {
 
 /// Rejects a message that does not reach the hub.
 pub(super) fn refuse(message: Message, why: &RpcError) {
-    if let Message::Call { id, call: WatchCall::Create(_), outlet, .. } = message {
+    if let Message::Call { id, call: WatchCall::Create(..), outlet, .. } = message {
         let reply = WatchReply::Ended(WatchEnd::Failed(why.clone().into()));
         outlet(Answer { id, header: Header::default(), reply, unfetched: Unfetched::none() });
     }

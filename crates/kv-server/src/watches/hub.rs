@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam_channel::Sender;
 use kv_gateway::WatchReport;
 use kv_proto::{
-    ClusterSettings, Event, EventKind, Header, LimitKind, Revision, RpcError, Setting, Watch,
-    WatchEnd, WatchReply,
+    ClusterSettings, Event, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting,
+    Watch, WatchEnd, WatchReply,
 };
-use kv_store::{Changes, Feed, FeedError, FeedPosition, ImportState};
+use kv_store::{Auth, Changes, Feed, FeedError, FeedPosition, ImportState, Need};
 
 use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall};
 use super::history::{HistoryReader, Job};
@@ -58,6 +58,8 @@ pub(super) struct Hub {
     refusal: Option<RpcError>,
     /// How far the store was with an import when that was last checked.
     import: ImportState,
+    /// The users and roles that permit all watches.
+    auth: Arc<Auth>,
     settings: ClusterSettings,
     /// The sum of [`Client::stalled`] over all clients.
     stalled: usize,
@@ -90,6 +92,9 @@ struct ActiveWatch {
     is_quiet: bool,
     /// The client waits for progress up to this revision.
     asked: Option<Revision>,
+    principal: Principal,
+    /// The key and the range end, to decide on the watch again.
+    span: (Vec<u8>, Vec<u8>),
 }
 
 /// Which changes of its keys a watch reports.
@@ -111,6 +116,7 @@ impl Hub {
         messages: Sender<Message>,
     ) -> Self {
         Self {
+            auth: feed.auth(),
             feed,
             identity,
             signal,
@@ -135,8 +141,8 @@ impl Hub {
 
     pub(super) fn handle(&mut self, message: Message) {
         match message {
-            Message::Call { client, id, call: WatchCall::Create(watch), outlet } => {
-                self.create(client, id, &watch, outlet);
+            Message::Call { client, id, call: WatchCall::Create(watch, principal), outlet } => {
+                self.create(client, id, watch, principal, outlet);
             }
             Message::Call { client, id, call: WatchCall::Progress, .. } => self.ask(client, id),
             Message::Call { client, id, call: WatchCall::Cancel, .. } => {
@@ -174,6 +180,7 @@ impl Hub {
     pub(super) fn advance(&mut self) -> bool {
         self.signal.begin();
         self.follow_import();
+        self.follow_auth();
         self.place();
         let mut has_more = false;
         for id in self.scans.keys().copied().collect::<Vec<_>>() {
@@ -203,12 +210,35 @@ impl Hub {
         }
     }
 
+    /// Ends the watches that are no longer permitted, if users or roles have changed.
+    fn follow_auth(&mut self) {
+        let before = std::mem::replace(&mut self.auth, self.feed.auth());
+        if Arc::ptr_eq(&before, &self.auth) {
+            return;
+        }
+        let denied = self.watches.values().filter_map(|watch| {
+            let need = Need::Read(&watch.span.0, &watch.span.1);
+            Some((watch.client, watch.id, self.auth.authorize(watch.principal, need).err()?))
+        });
+        for (client, id, why) in denied.collect::<Vec<_>>() {
+            self.end(client, id, WatchEnd::Failed(why.into()));
+        }
+    }
+
     fn header(&self, revision: Revision) -> Header {
         Header { revision, term: self.signal.term(), ..self.identity }
     }
 
-    fn create(&mut self, client_id: ClientId, id: u64, watch: &Watch, outlet: Outlet) {
+    fn create(
+        &mut self,
+        client_id: ClientId,
+        id: u64,
+        watch: Watch,
+        principal: Principal,
+        outlet: Outlet,
+    ) {
         self.follow_import();
+        self.follow_auth();
         // From now on the apply thread reports every entry. So none is missed after the end of the
         // feed, which is read below.
         self.signal.set_watched(true);
@@ -224,6 +254,8 @@ impl Hub {
         let of_import = || (self.import == ImportState::UnderWay).then_some(RpcError::Importing);
         let may = self.refusal.clone().or_else(of_import).map_or(Ok(()), Err);
         let may = may.and_then(|()| may_create(client, id, self.watches.len(), &self.settings));
+        let need = Need::Read(&watch.key, &watch.range_end);
+        let may = self.auth.authorize(principal, need).and(may);
         let span = match may.and_then(|()| Ok(watch.span()?)) {
             Ok(span) => span,
             Err(error) => {
@@ -265,6 +297,8 @@ impl Hub {
             wants_progress: watch.options.progress,
             is_quiet: false,
             asked: None,
+            principal,
+            span: (watch.key, watch.range_end),
         };
         client.watches.insert(id, self.next_watch);
         self.watches.insert(self.next_watch, active);
@@ -509,6 +543,8 @@ impl Hub {
 
     /// Reports the changes of a step.
     fn report(&mut self, id: ScanId, batch: &Batch) {
+        // After the changes were read: they may have been applied after a right was revoked.
+        self.follow_auth();
         for matches in batch.matches.chunk_by(|(left, _), (right, _)| left == right) {
             let found = matches.iter().filter_map(|(_, place)| batch.found.get(*place));
             self.report_to(matches[0].0, id, found, batch.end);

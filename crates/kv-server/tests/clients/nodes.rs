@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_client::{Connection, ConnectionError, Deadline};
 use kv_proto::{
-    AdminCall, ClusterCommand, Command, Forward, HEADER_BYTES, MemberCommand, NewMember, Put,
-    Range, Rpc, RpcRequest, Watch,
+    AdminCall, ClusterCommand, Command, Forward, HEADER_BYTES, MemberCommand, NewMember, Principal,
+    Put, Range, Rpc, RpcRequest, Watch,
 };
 use kv_server::testing::{self, Bounds};
 use raft_core::NodeId;
@@ -117,9 +117,9 @@ fn a_member_forwards_requests_until_it_is_removed() {
     assert!(matches!(&requests[0].call, testing::Call::Write(command) if **command == *put));
     assert_eq!(requests[0].waiter.request, 1, "the id of the outer request counts");
 
-    let mut of_a_user = forward;
-    of_a_user.caller = b"root";
-    assert!(is_rejected(&mut member, Rpc::Forward(of_a_user)));
+    let user = Principal::User { id: 7, generation: 1 };
+    send(&mut member, Rpc::Forward(Forward::on_behalf_of(&user.to_bytes(), &request)));
+    assert_eq!(next_requests(&events)[0].waiter.principal, user);
     let nested = body(Rpc::Forward(forward));
     assert!(is_rejected(&mut member, Rpc::Forward(Forward::new(&nested))));
 

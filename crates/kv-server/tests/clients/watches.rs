@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kv_proto::{
-    Command, Compact, Delete, Event, EventKind, Header, KeyValue, Put, Revision, RpcReply, Watch,
-    WatchEnd, WatchReply,
+    Command, Compact, Delete, Event, EventKind, Header, KeyValue, Principal, Put, Revision,
+    RpcReply, Watch, WatchEnd, WatchReply,
 };
 use kv_server::testing::{Answer, ClientId, WatchCall, WatchThread, Watches};
 use kv_store::{Options, Position, Retention, Store};
@@ -143,7 +143,7 @@ impl Listeners {
             has_progress: false,
         };
         self.all.insert(id, listener);
-        self.call(client, id, WatchCall::Create(watch));
+        self.call(client, id, WatchCall::Create(watch, Principal::Anonymous));
     }
 
     fn call(&self, client: ClientId, id: u64, call: WatchCall) {
@@ -204,7 +204,11 @@ impl Listeners {
                 listener.is_created = false;
                 listener.reported = Revision::new(compacted.get() - 1);
                 let (client, watch) = (listener.client, listener.watch.clone());
-                self.call(client, id, WatchCall::Create(watch.from_revision(compacted)));
+                self.call(
+                    client,
+                    id,
+                    WatchCall::Create(watch.from_revision(compacted), Principal::Anonymous),
+                );
             }
             other => panic!("{id}: {other:?}"),
         }

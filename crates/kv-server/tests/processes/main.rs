@@ -55,5 +55,6 @@ mod text_format;
 mod traces;
 mod transfer;
 mod unread_log;
+mod users;
 mod values;
 mod watches;

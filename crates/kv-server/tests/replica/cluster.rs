@@ -505,6 +505,8 @@ impl Node {
             Query::Trace(..) => return,
             Query::Transaction(_)
             | Query::Lease(..)
+            | Query::Auth(..)
+            | Query::Denied(_)
             | Query::Time
             | Query::Digests(_)
             | Query::Admin(_)

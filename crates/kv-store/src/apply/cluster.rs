@@ -42,6 +42,7 @@ impl Store {
             ClusterCommand::Members(command) => self.change_members(command)?,
             ClusterCommand::Tick { millis } => self.tick(millis),
             ClusterCommand::Settings(change) => self.change_settings(&change)?,
+            ClusterCommand::Auth(command) => self.change_auth(&command)?,
             // The timeline was named before.
             _ => {}
         }

@@ -12,7 +12,7 @@ use kv_proto::hello::TYPED_ERRORS_SINCE_VERSION;
 use kv_proto::log_command::TYPED_OUTCOMES_LEVEL;
 use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    HEADER_BYTES, Header, OperationReply, PutReply, RpcError, RpcReply, RpcResponse,
+    HEADER_BYTES, Header, OperationReply, Principal, PutReply, RpcError, RpcReply, RpcResponse,
     TransactionReply, Write, WriteId, WriteOutcome,
 };
 
@@ -67,12 +67,17 @@ impl Store {
     }
 
     /// Answers what became of a write. One that was not applied never will be after this.
-    pub(super) fn settle(&mut self, identity: &WriteId) -> Result<RpcReply, Failure> {
+    pub(super) fn settle(
+        &mut self,
+        principal: Principal,
+        identity: &WriteId,
+    ) -> Result<RpcReply, Failure> {
         if let Some(outcome) = self.known(identity)? {
             return Err(Failure::Repeated(outcome.into()));
         }
         self.check_until(identity)?;
         self.make_room(0)?;
+        self.claim(principal, identity);
         self.change_table(TableChange::Outcome(*identity, Outcome::NotApplied));
         Ok(RpcReply::Outcome(WriteOutcome::NotApplied))
     }
@@ -84,24 +89,31 @@ impl Store {
         if !self.timed.outcomes.is_confirmed(client, lowest_unanswered) {
             self.change_table(TableChange::Confirmed { client, lowest_unanswered });
         }
-        let said =
-            |outcome| Applied { revision: self.revision, result: Ok(RpcReply::Outcome(outcome)) };
         Ok(match self.timed.outcomes.find(identity, self.timed.now) {
             Known::New => None,
-            Known::Forgotten => Some(said(WriteOutcome::Forgotten)),
-            Known::TooLate | Known::Outcome(Outcome::NotApplied) => {
-                Some(said(WriteOutcome::NotApplied))
+            Known::Forgotten => Some(self.said(WriteOutcome::Forgotten)),
+            Known::TooLate => Some(self.said(WriteOutcome::NotApplied)),
+            Known::Outcome(outcome) => Some(self.recorded(outcome)),
+        })
+    }
+
+    /// Returns the result for a copy of a write with this outcome.
+    pub(super) fn recorded(&self, outcome: &Outcome) -> Applied {
+        match outcome {
+            Outcome::NotApplied => self.said(WriteOutcome::NotApplied),
+            Outcome::Put(revision) => {
+                Applied { revision: *revision, result: Ok(RpcReply::Put(PutReply { prev: None })) }
             }
-            Known::Outcome(Outcome::Put(revision)) => {
-                let reply = RpcReply::Put(PutReply { prev: None });
-                Some(Applied { revision: *revision, result: Ok(reply) })
-            }
-            Known::Outcome(Outcome::Answer(bytes)) => {
+            Outcome::Answer(bytes) => {
                 let result = RpcResponse::decode(bytes).and_then(RpcResponse::into_result);
                 let revision = result.as_ref().map_or(self.revision, |(header, _)| header.revision);
-                Some(Applied { revision, result: result.map(|(_, reply)| reply) })
+                Applied { revision, result: result.map(|(_, reply)| reply) }
             }
-        })
+        }
+    }
+
+    fn said(&self, outcome: WriteOutcome) -> Applied {
+        Applied { revision: self.revision, result: Ok(RpcReply::Outcome(outcome)) }
     }
 
     /// Forgets old outcomes if there is no room for one more.
@@ -126,7 +138,7 @@ impl Store {
         }
     }
 
-    fn forget_outcomes(&mut self, until: u64) {
+    pub(super) fn forget_outcomes(&mut self, until: u64) {
         self.timed.outcomes.forget(until);
         let forgotten_until = self.timed.outcomes.forgotten_until();
         self.change_table(TableChange::OutcomesForgotten { until, forgotten_until });
@@ -160,7 +172,7 @@ impl Store {
     }
 }
 
-fn without_pairs(result: &Result<RpcReply, RpcError>) -> WriteOutcome {
+pub(super) fn without_pairs(result: &Result<RpcReply, RpcError>) -> WriteOutcome {
     let (succeeded, deleted) = match result {
         Ok(RpcReply::Delete(delete)) => (true, delete.deleted),
         Ok(RpcReply::Transaction(reply)) => (reply.succeeded, deleted_by(reply)),

@@ -5,7 +5,7 @@
 //! that the leader has counted.
 
 use kv_proto::LimitKind;
-use kv_proto::{LeaseCommand, LeaseId, LeaseQuery, LeaseReply, RpcError, Setting};
+use kv_proto::{LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Principal, RpcError, Setting};
 
 use crate::error::Failure;
 use crate::mvcc::key::Key;
@@ -97,7 +97,11 @@ impl Store {
         }
     }
 
-    pub(super) fn change_leases(&mut self, command: &LeaseCommand) -> Result<LeaseReply, Failure> {
+    pub(super) fn change_leases(
+        &mut self,
+        principal: Principal,
+        command: &LeaseCommand,
+    ) -> Result<LeaseReply, Failure> {
         let now = self.timed.now;
         match *command {
             LeaseCommand::Grant { id: None, .. } => Err(RpcError::MissingLeaseId.into()),
@@ -108,6 +112,9 @@ impl Store {
                 self.check_room_for_lease()?;
                 self.lease_counts.granted += 1;
                 self.change_table(TableChange::Lease(id, Lease::renewed(ttl_millis, now)));
+                if let Some(user) = principal.user_id().filter(|_| self.auth.is_enabled()) {
+                    self.change_table(TableChange::Granter { lease: id, user });
+                }
                 Ok(LeaseReply::Granted { id, ttl_millis })
             }
             LeaseCommand::Renew { ref ids } => {

@@ -1,11 +1,13 @@
 //! Applies commands: what each of them does to the store.
 //!
 //! `execute` checks a command again, although its proposer has checked it: a replica must not
-//! depend on that. `kv` has puts and deletes, `transaction`, `compact`, `import` and `cluster` the
-//! other commands. `lease` has the leases, and the ticks that end them; `identified` applies a
-//! write once, however many copies of it come. Every change of a key goes through `Store::change`,
-//! and every change of the clock, the leases and the outcomes through `Store::change_table`.
+//! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster` and
+//! `auth` have the other commands. `lease` has the leases, and the ticks that end them;
+//! `identified` applies a write once, however many copies of it come. Every change of a key goes
+//! through `Store::change`, and every change of the clock, the leases and the outcomes through
+//! `Store::change_table`.
 
+mod auth;
 mod cluster;
 mod compact;
 mod identified;
@@ -15,7 +17,8 @@ mod lease;
 mod transaction;
 
 use kv_proto::{
-    Command, LeaseCommand, LogCommand, LogCommandError, Part, RpcError, RpcReply, Write, WriteId,
+    Command, LeaseCommand, LogCommand, LogCommandError, Part, Principal, RpcError, RpcReply, Write,
+    WriteId,
 };
 
 use crate::error::{Failure, StoreError};
@@ -32,18 +35,26 @@ impl Store {
         admitted: &mut Option<WriteId>,
     ) -> Result<RpcReply, Failure> {
         let hint = self.ahead.next();
+        let (principal, unwrapped) = Principal::split(command);
         let limit_bytes = self.limits.max_request_bytes;
-        if command.len() > limit_bytes as usize {
-            return Err(too_large(Part::Request, command.len(), limit_bytes).into());
+        if unwrapped.len() > limit_bytes as usize {
+            return Err(too_large(Part::Request, unwrapped.len(), limit_bytes).into());
         }
-        let write = match LogCommand::decode(command) {
+        let command = LogCommand::decode(command);
+        if self.auth.is_enabled()
+            && let Ok(command) = &command
+        {
+            self.authorize_command(principal, command)?;
+        }
+        let write = match command {
             Ok(LogCommand::Write(write)) => write,
             Ok(LogCommand::Identified(identity, write)) => {
                 self.admit(&identity, &write)?;
+                self.claim(principal, &identity);
                 *admitted = Some(identity);
                 write
             }
-            Ok(LogCommand::Outcome(identity)) => return self.settle(&identity),
+            Ok(LogCommand::Outcome(identity)) => return self.settle(principal, &identity),
             Ok(LogCommand::Cluster(command)) => {
                 return self.command_cluster(command).map(|()| RpcReply::Applied);
             }
@@ -74,7 +85,7 @@ impl Store {
             Write::Command(Command::Compact(compact)) => RpcReply::Compact(self.compact(compact)?),
             Write::Import(import) => self.import(&import).map(|()| RpcReply::Applied)?,
             Write::Transaction(txn) => RpcReply::Transaction(self.transaction(&txn)?),
-            Write::Lease(command) => RpcReply::Lease(self.change_leases(&command)?),
+            Write::Lease(command) => RpcReply::Lease(self.change_leases(principal, &command)?),
         })
     }
 }

@@ -33,6 +33,11 @@ impl LeasedKeys {
         }
     }
 
+    /// Returns the keys of all leases.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Key> {
+        self.0.iter().map(|(_, key)| key)
+    }
+
     /// Returns the keys of a lease, in order.
     pub(crate) fn of(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
         // No key is empty, so this stands before all keys of the lease.

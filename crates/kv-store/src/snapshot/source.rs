@@ -8,7 +8,7 @@ use redb::{ReadOnlyTable, ReadableTableMetadata};
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
 use crate::error::StoreError;
 use crate::tables::revision_time::RevisionTime;
-use crate::tables::{MEMBERS, REVISION_TIME};
+use crate::tables::{MEMBERS, REVISION_TIME, TOKEN_KEY};
 use crate::value_log::{
     Block, FileView, GarbageBitmap, GarbageBitmaps, Position, Queue, RECORDS, SEGMENT_RECORDS,
     State, StateFile, ValueLog, bad_block, journal_row,
@@ -136,6 +136,12 @@ impl Snapshot {
         if !self.state.tables.has_only_members() {
             self.state.tables.set(REVISION_TIME, time.encode());
         }
+    }
+
+    /// Leaves out the key that signs tokens, with which the reader of a backup could become root.
+    /// Call this before the first piece is made.
+    pub fn remove_secrets(&mut self) {
+        self.state.tables.set(TOKEN_KEY, Vec::new());
     }
 
     /// The progress, as the part that is done and the total. Only for people: the unit has no

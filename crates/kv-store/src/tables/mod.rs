@@ -12,6 +12,8 @@
 //! | 1 | [`cluster`]: the feature level, and the timeline | 1 |
 //! | 2 | `kv_proto::MemberRecords`: members that were added, removed or moved | 1 |
 //! | 3 | `kv_proto::ClusterSettings`: settings that all nodes follow | 3 |
+//! | 4 | users and roles: see `auth` | 5 |
+//! | 5 | the key that signs tokens; in neither the digest nor a backup | 5 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //!
 //! Invariants:
@@ -52,6 +54,12 @@ pub(crate) const MEMBER_RECORDS: TableId = TableId(2);
 
 /// See [`ClusterSettings`](kv_proto::ClusterSettings).
 pub(crate) const SETTINGS: TableId = TableId(3);
+
+/// The users and roles.
+pub(crate) const AUTH: TableId = TableId(4);
+
+/// The key that signs tokens.
+pub(crate) const TOKEN_KEY: TableId = TableId(5);
 
 /// See [`revision_time`].
 pub(crate) const REVISION_TIME: TableId = TableId(64);
@@ -95,6 +103,7 @@ impl Tables {
         self.set(MEMBERS, Vec::new());
         self.set(MEMBER_RECORDS, Vec::new());
         self.set(REVISION_TIME, Vec::new());
+        self.set(TOKEN_KEY, Vec::new());
         let before = self.cluster().unwrap_or_default();
         let feature_level = before.feature_level.max(RESTORED_FEATURE_LEVEL);
         let cluster = ClusterState { feature_level, timeline: Timeline::Awaited, ..before };

@@ -65,6 +65,31 @@ struct Ages {
     /// Each `until` of a client or of one of its outcomes, with that client.
     by_until: BTreeSet<(u64, u64)>,
     memory_bytes: usize,
+    /// The part of that memory which the clients of each user hold.
+    by_owner: BTreeMap<u32, usize>,
+}
+
+impl Ages {
+    #[inline]
+    fn take(&mut self, owner: Option<u32>, bytes: usize) {
+        self.memory_bytes += bytes;
+        if let Some(owner) = owner {
+            *self.by_owner.entry(owner).or_default() += bytes;
+        }
+    }
+
+    #[inline]
+    fn free(&mut self, owner: Option<u32>, bytes: usize) {
+        self.memory_bytes -= bytes;
+        if let Some(owner) = owner
+            && let Some(held) = self.by_owner.get_mut(&owner)
+        {
+            *held -= bytes;
+            if *held == 0 {
+                self.by_owner.remove(&owner);
+            }
+        }
+    }
 }
 
 /// A client with its outcomes.
@@ -73,6 +98,8 @@ pub(crate) struct Client {
     pub(crate) lowest_unanswered: u64,
     /// The latest `until` of its writes.
     pub(crate) until: u64,
+    /// The first user that wrote with this client number.
+    pub(crate) owner: Option<u32>,
     /// In the order of the numbers.
     pub(crate) outcomes: VecDeque<Entry>,
 }
@@ -110,7 +137,7 @@ impl Client {
         }
         self.lowest_unanswered = lowest_unanswered;
         while let Some(gone) = self.outcomes.pop_front_if(|it| it.number < lowest_unanswered) {
-            ages.memory_bytes -= gone.memory_bytes();
+            ages.free(self.owner, gone.memory_bytes());
             self.unlist(id, gone.until, ages);
         }
         self.shrink();
@@ -196,16 +223,39 @@ impl Outcomes {
             ages.by_until.insert((until, id));
         }
         let entry = Entry { number, until, outcome };
-        ages.memory_bytes += entry.memory_bytes();
+        ages.take(client.owner, entry.memory_bytes());
         match client.find(number) {
             Ok(place) => {
                 let old = std::mem::replace(&mut client.outcomes[place], entry);
-                ages.memory_bytes -= old.memory_bytes();
+                ages.free(client.owner, old.memory_bytes());
                 client.unlist(id, old.until, ages);
             }
             Err(place) if place == client.outcomes.len() => client.outcomes.push_back(entry),
             Err(place) => client.outcomes.insert(place, entry),
         }
+    }
+
+    /// Returns the user that a client belongs to.
+    pub(crate) fn owner(&self, id: u64) -> Option<u32> {
+        self.clients.get(&id)?.owner
+    }
+
+    /// Gives a client to a user.
+    pub(crate) fn set_owner(&mut self, id: u64, user: u32) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let bytes = CLIENT_BYTES + client.outcomes.iter().map(Entry::memory_bytes).sum::<usize>();
+        self.ages.free(client.owner.replace(user), bytes);
+        self.ages.take(client.owner, bytes);
+    }
+
+    /// Returns whether the clients of a user hold less than a quarter of all memory.
+    pub(crate) fn has_share(&self, user: u32) -> bool {
+        self.ages.by_owner.get(&user).is_none_or(|bytes| *bytes < MAX_BYTES / 4)
+    }
+
+    /// Returns the `until` up to which outcomes may be forgotten at this time, if there are any.
+    pub(crate) fn expired(&self, now: u64) -> Option<u64> {
+        self.ages.by_until.range(..(now, 0)).next_back().map(|(until, _)| *until)
     }
 
     /// Creates a client, or raises its numbers.
@@ -220,7 +270,7 @@ impl Outcomes {
         let client = self.clients.entry(id).or_insert_with(|| {
             ages.memory_bytes += CLIENT_BYTES;
             ages.by_until.insert((until, id));
-            Client { lowest_unanswered, until, outcomes: VecDeque::new() }
+            Client { lowest_unanswered, until, owner: None, outcomes: VecDeque::new() }
         });
         client.confirm(id, lowest_unanswered, ages);
         if until > client.until {
@@ -258,15 +308,14 @@ impl Outcomes {
 
     /// Forgets every outcome and every client whose `until` is at or before this one.
     pub(crate) fn forget(&mut self, upto: u64) {
-        let (Ages { by_until, memory_bytes }, forgotten) =
-            (&mut self.ages, &mut self.forgotten_until);
-        while let Some((until, id)) = by_until.first().copied().filter(|(it, _)| *it <= upto) {
-            by_until.pop_first();
+        let (ages, forgotten) = (&mut self.ages, &mut self.forgotten_until);
+        while let Some((until, id)) = ages.by_until.first().copied().filter(|(it, _)| *it <= upto) {
+            ages.by_until.pop_first();
             let Some(client) = self.clients.get_mut(&id) else { continue };
             client.outcomes.retain(|it| {
                 let stays = it.until > until;
                 if !stays {
-                    *memory_bytes -= it.memory_bytes();
+                    ages.free(client.owner, it.memory_bytes());
                     *forgotten = (*forgotten).max(it.until);
                 }
                 stays
@@ -274,7 +323,7 @@ impl Outcomes {
             client.shrink();
             if client.until <= until {
                 *forgotten = (*forgotten).max(client.until);
-                *memory_bytes -= CLIENT_BYTES;
+                ages.free(client.owner, CLIENT_BYTES);
                 self.clients.remove(&id);
             }
         }

@@ -4,6 +4,8 @@
 //! whole. It has a journal of their [changes](TableChange). To load them is to apply the journal to
 //! empty tables, with the code that changed them first: the result cannot differ.
 
+use std::collections::BTreeMap;
+
 use kv_proto::{LeaseId, Revision, WriteId};
 
 use super::leases::{Lease, Leases};
@@ -16,6 +18,8 @@ pub(crate) struct TimedTables {
     /// The time, in milliseconds. Only ticks of the log advance it.
     pub(crate) now: u64,
     pub(crate) leases: Leases,
+    /// The user that granted each lease, if authentication was enabled.
+    pub(crate) granters: BTreeMap<LeaseId, u32>,
     pub(crate) outcomes: Outcomes,
 }
 
@@ -44,6 +48,10 @@ pub(crate) enum TableChange {
         /// The latest `until` of all that was forgotten.
         forgotten_until: u64,
     },
+    /// A user has granted a lease.
+    Granter { lease: LeaseId, user: u32 },
+    /// A client belongs to a user.
+    Owner { client: u64, user: u32 },
 }
 
 /// The first byte of a change.
@@ -57,6 +65,8 @@ const ANSWER_OUTCOME: u8 = 6;
 const CONFIRMED: u8 = 7;
 const CLIENT: u8 = 8;
 const OUTCOMES_FORGOTTEN: u8 = 9;
+const GRANTER: u8 = 10;
+const OWNER: u8 = 11;
 
 impl TableChange {
     /// Appends the change: its kind, then its numbers in base 128.
@@ -98,6 +108,8 @@ impl TableChange {
             Self::OutcomesForgotten { until, forgotten_until } => {
                 put(OUTCOMES_FORGOTTEN, &[*until, *forgotten_until]);
             }
+            Self::Granter { lease, user } => put(GRANTER, &[lease.get(), (*user).into()]),
+            Self::Owner { client, user } => put(OWNER, &[*client, (*user).into()]),
         }
     }
 
@@ -146,6 +158,10 @@ impl TableChange {
                 until: cursor.number()?,
                 forgotten_until: cursor.number()?,
             },
+            GRANTER => {
+                Self::Granter { lease: LeaseId::new(cursor.number()?), user: cursor.number_u32()? }
+            }
+            OWNER => Self::Owner { client: cursor.number()?, user: cursor.number_u32()? },
             _ => return None,
         })
     }
@@ -180,7 +196,12 @@ impl TimedTables {
         match change {
             TableChange::Time(now) => self.now = now,
             TableChange::Lease(id, lease) => self.leases.set(id, lease),
-            TableChange::LeaseEnded(id) => self.leases.remove(id),
+            TableChange::LeaseEnded(id) => {
+                self.leases.remove(id);
+                self.granters.remove(&id);
+            }
+            TableChange::Granter { lease, user } => _ = self.granters.insert(lease, user),
+            TableChange::Owner { client, user } => self.outcomes.set_owner(client, user),
             TableChange::ClusterBegan => self.leases.renew_all(self.now),
             TableChange::Outcome(identity, outcome) => self.outcomes.add(&identity, outcome),
             TableChange::Confirmed { client, lowest_unanswered } => {
@@ -204,7 +225,7 @@ impl TimedTables {
     /// The approximate size of the journal that creates these tables.
     pub(crate) fn size_bytes(&self) -> usize {
         const LEASE_BYTES: usize = 20;
-        self.leases.len() * LEASE_BYTES + self.outcomes.size_bytes()
+        (self.leases.len() + self.granters.len()) * LEASE_BYTES + self.outcomes.size_bytes()
     }
 }
 
@@ -231,6 +252,9 @@ impl TimedTables {
                 return false;
             }
             TableChange::Lease(id, lease).encode(out);
+            if let Some(&user) = self.granters.get(&id) {
+                TableChange::Granter { lease: id, user }.encode(out);
+            }
             progress.lease_slot = slot + 1;
         }
         for (id, client) in self.outcomes.clients_after(progress.client) {
@@ -239,6 +263,9 @@ impl TimedTables {
             }
             let (lowest_unanswered, until) = (client.lowest_unanswered, client.until);
             TableChange::Client { client: id, lowest_unanswered, until }.encode(out);
+            if let Some(user) = client.owner {
+                TableChange::Owner { client: id, user }.encode(out);
+            }
             for Entry { number, until, outcome } in &client.outcomes {
                 let identity = WriteId::new(id, *number, lowest_unanswered, *until);
                 TableChange::Outcome(identity, outcome.clone()).encode(out);

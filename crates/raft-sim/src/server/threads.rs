@@ -421,6 +421,8 @@ impl World {
             | Query::Admin(_)
             | Query::Health(_)
             | Query::CaughtUp
+            | Query::Auth(..)
+            | Query::Denied(_)
             | Query::Trace(..)
             | Query::Inspect(..) => {}
         }

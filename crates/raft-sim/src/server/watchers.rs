@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use kv_proto::{Event, EventKind, Revision, Watch, WatchEnd, WatchReply};
+use kv_proto::{Event, EventKind, Principal, Revision, Watch, WatchEnd, WatchReply};
 use kv_server::testing::{Answer, ClientId, WatchCall};
 
 use super::Tally;
@@ -134,7 +134,7 @@ impl World {
         let (id, at) = (self.watchers.last_id, self.watchers.rng.place(self.nodes.len()));
         self.note(|| format!("watch {id} asks node {} for {watch:?}", at + 1));
         let (start, unfetched) = (self.nodes[at].starts, VecDeque::new());
-        let call = WatchCall::Create(watch.clone());
+        let call = WatchCall::Create(watch.clone(), Principal::Anonymous);
         self.watchers.all[place] =
             Some(Watcher { id, at, start, watch, received: 0, reported: None, unfetched });
         self.call_hub(place, call);

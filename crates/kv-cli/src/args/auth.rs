@@ -1,0 +1,150 @@
+//! The options that say who the user is, and the commands for users and roles.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use crate::args::selection::{COMMON, Selection};
+
+/// Who to act as.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LoginArgs {
+    /// Act as this user. The password comes from --password-file, KV_PASSWORD or a prompt
+    /// [default: the user from 'kv-cli login']
+    #[arg(long, value_name = "NAME", global = true, help_heading = COMMON)]
+    pub(crate) user: Option<String>,
+
+    /// Read the password for --user or 'login' from the first line of this file
+    #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
+    pub(crate) password_file: Option<PathBuf>,
+}
+
+/// Subcommands of `auth`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AuthAction {
+    /// Require every client to log in. Add the user root first
+    Enable,
+    /// Give every client full access again. Users and roles are kept
+    Disable,
+    /// Show whether authentication is enabled, and who you are
+    Status,
+}
+
+/// Subcommands of `user`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserAction {
+    /// Add a user. The password is read from a prompt or from standard input
+    Add {
+        /// The name of the user
+        name: String,
+        /// Give the user this role; may be repeated
+        #[arg(long = "role", value_name = "ROLE")]
+        roles: Vec<String>,
+        /// Let the user log in only with a client certificate
+        #[arg(long, conflicts_with = "new_password_file")]
+        no_password: bool,
+        #[command(flatten)]
+        password: NewPassword,
+    },
+    /// Delete a user
+    #[command(aliases = ["del", "rm"])]
+    Delete {
+        /// The name of the user
+        name: String,
+    },
+    /// List all users and their roles
+    #[command(alias = "ls")]
+    List,
+    /// List the roles of a user
+    Get {
+        /// The name of the user
+        name: String,
+    },
+    /// Change a user's password, which ends its logins
+    Passwd {
+        /// The name of the user
+        name: String,
+        #[command(flatten)]
+        password: NewPassword,
+    },
+    /// Give a role to a user
+    #[command(alias = "grant-role")]
+    Grant {
+        /// The name of the user
+        name: String,
+        /// The role; 'root' may do everything
+        role: String,
+    },
+    /// Take a role from a user
+    #[command(alias = "revoke-role")]
+    Revoke {
+        /// The name of the user
+        name: String,
+        /// The role
+        role: String,
+    },
+}
+
+/// Where a new password comes from.
+#[derive(Debug, Args)]
+pub(crate) struct NewPassword {
+    /// Read the new password from the first line of this file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) new_password_file: Option<PathBuf>,
+}
+
+/// Subcommands of `role`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RoleAction {
+    /// Add a role without permissions
+    Add {
+        /// The name of the role
+        name: String,
+    },
+    /// Delete a role, and take it from its users
+    #[command(aliases = ["del", "rm"])]
+    Delete {
+        /// The name of the role
+        name: String,
+    },
+    /// List all roles
+    #[command(alias = "ls")]
+    List,
+    /// List the permissions of a role
+    Get {
+        /// The name of the role
+        name: String,
+    },
+    /// Give a role access to a key or a range of keys
+    #[command(alias = "grant-permission")]
+    Grant {
+        /// The name of the role
+        name: String,
+        /// The kind of access
+        #[arg(value_enum)]
+        access: Access,
+        /// The key
+        key: OsString,
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Remove a permission. Name its keys exactly as they were granted
+    #[command(alias = "revoke-permission")]
+    Revoke {
+        /// The name of the role
+        name: String,
+        /// The key
+        key: OsString,
+        #[command(flatten)]
+        selection: Selection,
+    },
+}
+
+/// What a permission allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Access {
+    Read,
+    Write,
+    Readwrite,
+}

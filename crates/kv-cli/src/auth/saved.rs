@@ -1,0 +1,56 @@
+//! The tokens that `login` has saved, in a file that only its owner can read.
+//!
+//! A token is used only with the addresses of its own cluster: any server that receives it could
+//! act as the user.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use kv_client::kv_proto::auth::Secret;
+use serde::{Deserialize, Serialize};
+
+use crate::failure::Failure;
+use crate::input::state_directory;
+
+#[derive(Serialize, Deserialize)]
+struct Login {
+    endpoints: Vec<String>,
+    token: Secret,
+}
+
+/// Returns the token for a cluster that has all of these addresses.
+pub(super) fn find(endpoints: &[String]) -> Option<Secret> {
+    let mut logins = read(&path()?).into_iter();
+    let login = logins.find(|login| endpoints.iter().all(|it| login.endpoints.contains(it)))?;
+    Some(login.token)
+}
+
+/// Forgets the tokens for any of these addresses, and saves a new one.
+pub(super) fn replace(endpoints: &[String], token: Option<&Secret>) -> Result<(), Failure> {
+    let no_home = || Failure::Usage("cannot save a login: set HOME or XDG_STATE_HOME".into());
+    let path = path().ok_or_else(no_home)?;
+    let mut logins = read(&path);
+    logins.retain(|login| !endpoints.iter().any(|it| login.endpoints.contains(it)));
+    logins.extend(token.map(|token| Login { endpoints: endpoints.to_vec(), token: token.clone() }));
+    write(&path, &logins)
+        .map_err(|why| Failure::Usage(format!("cannot write {}: {why}", path.display())))
+}
+
+fn path() -> Option<PathBuf> {
+    Some(state_directory()?.join("logins.json"))
+}
+
+/// A missing or damaged file only means that the user has to log in.
+fn read(path: &Path) -> Vec<Login> {
+    fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+fn write(path: &Path, logins: &[Login]) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let partial = path.with_extension(std::process::id().to_string());
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
+    file.write_all(&serde_json::to_vec(logins)?)?;
+    fs::rename(partial, path)
+}

@@ -1,0 +1,146 @@
+//! [`Throttle`]: the queue of logins, which makes addresses with failed logins wait.
+//!
+//! No account is ever locked, because anyone could then lock out root. A successful login forgives
+//! nothing, or an attacker could use its own account between guesses.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+/// The maximum number of waiting logins from one address, and from all of them.
+const MAX_OF_SOURCE: usize = 1024;
+const MAX_WAITING: usize = 8192;
+
+/// The maximum number of addresses whose failures are remembered.
+const MAX_SOURCES: usize = 1 << 16;
+
+/// The number of failures without a delay: people mistype.
+const FREE_FAILURES: u32 = 3;
+
+/// Each further failure adds this to the pause before the next attempt, up to the maximum.
+const PAUSE_STEP: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long after its last failure an address is forgiven.
+const MEMORY: Duration = Duration::from_mins(1);
+
+/// Where a login comes from. `None` for another node, which has forwarded it.
+pub(super) type Source = Option<IpAddr>;
+
+#[derive(Debug)]
+pub(super) struct Throttle<T> {
+    waiting: HashMap<Source, VecDeque<T>>,
+    /// The sources with waiting logins. They take turns.
+    turns: VecDeque<Source>,
+    count: usize,
+    /// The number of recent failures, and the time of the last one.
+    failures: HashMap<Source, (u32, Instant)>,
+}
+
+/// Returns the source of an address. One IPv6 host usually has a whole /64 network.
+pub(super) fn source(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address @ IpAddr::V4(_) => address,
+    }
+}
+
+impl<T> Throttle<T> {
+    pub(super) fn new() -> Self {
+        Self { waiting: HashMap::new(), turns: VecDeque::new(), count: 0, failures: HashMap::new() }
+    }
+
+    /// Queues a login, or returns it if there is no room.
+    pub(super) fn push(&mut self, source: Source, login: T) -> Result<(), T> {
+        let of_source = self.waiting.get(&source).map_or(0, VecDeque::len);
+        // A few flooding addresses must not take the room of all others.
+        let is_full = self.count >= MAX_WAITING / if of_source == 0 { 1 } else { 2 };
+        if is_full || of_source >= MAX_OF_SOURCE {
+            return Err(login);
+        }
+        if of_source == 0 {
+            self.turns.push_back(source);
+        }
+        self.waiting.entry(source).or_default().push_back(login);
+        self.count += 1;
+        Ok(())
+    }
+
+    /// Returns the next login that is due. Sources without failures go first.
+    pub(super) fn pop(&mut self, now: Instant) -> Option<T> {
+        let turns = || self.turns.iter().map(|source| self.due_at(*source, now));
+        let clean = turns().position(|due_at| due_at.is_none());
+        let place = clean.or_else(|| turns().position(|due_at| due_at <= Some(now)))?;
+        let source = self.turns.remove(place)?;
+        let queue = self.waiting.get_mut(&source)?;
+        let login = queue.pop_front();
+        if queue.is_empty() {
+            self.waiting.remove(&source);
+        } else {
+            self.turns.push_back(source);
+        }
+        self.count -= 1;
+        login
+    }
+
+    /// Returns when the next login is due, if any is waiting.
+    pub(super) fn next_due(&self, now: Instant) -> Option<Instant> {
+        self.turns.iter().map(|source| self.due_at(*source, now).unwrap_or(now)).min()
+    }
+
+    /// Notes a failed login.
+    pub(super) fn fail(&mut self, source: Source, now: Instant) {
+        if self.failures.len() >= MAX_SOURCES {
+            // bcrypt allows far fewer failures than that within the time that they are remembered.
+            self.failures.retain(|_, (_, at)| now < *at + MEMORY);
+        }
+        let recent = self.failures.get(&source).filter(|(_, at)| now < *at + MEMORY);
+        let count = recent.map_or(1, |(count, _)| count.saturating_add(1));
+        self.failures.insert(source, (count, now));
+    }
+
+    /// Returns `None` for a source that need not wait.
+    fn due_at(&self, source: Source, now: Instant) -> Option<Instant> {
+        let (count, at) = self.failures.get(&source).filter(|(_, at)| now < *at + MEMORY)?;
+        let steps = count.checked_sub(FREE_FAILURES)?;
+        Some(*at + PAUSE_STEP.saturating_mul(steps).min(MAX_PAUSE))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GUESSER: Source = Some(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST));
+
+    #[test]
+    fn a_guesser_waits_and_others_do_not() {
+        let (mut queue, now) = (Throttle::new(), Instant::now());
+        (0..100).for_each(|_| queue.fail(GUESSER, now));
+        queue.push(GUESSER, "guess").unwrap();
+        queue.push(None, "honest").unwrap();
+        assert_eq!([queue.pop(now), queue.pop(now)], [Some("honest"), None]);
+        assert_eq!(queue.next_due(now), Some(now + MAX_PAUSE));
+        assert_eq!(queue.pop(now + MAX_PAUSE), Some("guess"));
+        // A minute later, a single typo costs nothing.
+        queue.fail(GUESSER, now + MEMORY);
+        queue.push(GUESSER, "again").unwrap();
+        assert_eq!(queue.pop(now + MEMORY), Some("again"));
+    }
+
+    #[test]
+    fn a_flood_is_bounded_and_leaves_room_for_newcomers() {
+        let mut queue = Throttle::new();
+        let flood = (0..20).flat_map(|host| vec![Some(IpAddr::from([10, 0, 0, host])); 2000]);
+        let accepted = flood.filter(|source| queue.push(*source, ()).is_ok()).count();
+        assert!(accepted < MAX_WAITING, "{accepted}");
+        assert_eq!(queue.push(GUESSER, ()), Ok(()));
+    }
+
+    #[test]
+    fn an_ipv6_network_is_one_source() {
+        let of = |address: &str| source(address.parse().unwrap());
+        assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:2"));
+        assert_ne!(of("::ffff:10.0.0.1"), of("::ffff:10.0.0.2"));
+    }
+}

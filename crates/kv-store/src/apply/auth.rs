@@ -1,0 +1,142 @@
+//! Changes of users and roles, and the rules for write IDs while authentication is enabled.
+
+use std::sync::Arc;
+
+use kv_proto::auth::{AuthCommand, AuthError, Secret};
+use kv_proto::{
+    KeyValue, LogCommand, OperationReply, Principal, RpcError, RpcReply, TransactionReply, WriteId,
+};
+
+use super::identified::without_pairs;
+use crate::auth::{Auth, Need, Table};
+use crate::error::Failure;
+use crate::store::Store;
+use crate::tables::outcomes::Known;
+use crate::tables::timed::TableChange;
+use crate::tables::{AUTH, TOKEN_KEY};
+
+/// The maximum size of the table. Every commit of the state file writes all of it.
+const MAX_TABLE_BYTES: usize = 512 << 10;
+
+impl Store {
+    /// The users and roles.
+    pub fn auth(&self) -> &Arc<Auth> {
+        &self.auth
+    }
+
+    /// Decodes the users and roles from the tables. Returns `None` if they are invalid.
+    pub(crate) fn load_auth(&mut self) -> Option<()> {
+        let key = str::from_utf8(self.tables.get(TOKEN_KEY)).ok()?;
+        let key = (!key.is_empty()).then(|| Secret::from(key));
+        self.auth = Arc::new(Auth::new(Table::decode(self.tables.get(AUTH))?, key));
+        // Within the entry, so that a watch sees the change before any later event.
+        self.shared_auth.set(Arc::clone(&self.auth));
+        Some(())
+    }
+
+    pub(super) fn change_auth(&mut self, command: &AuthCommand) -> Result<(), RpcError> {
+        let mut table = self.auth.table().after(command)?;
+        let mut key = self.auth.token_key().filter(|_| table.is_enabled).cloned();
+        if let AuthCommand::ProvideTokenKey(provided) = command
+            && table.is_enabled
+            && key.is_none()
+        {
+            (key, table.changes) = (Some(provided.clone()), table.changes + 1);
+        }
+        if table == *self.auth.table() {
+            return Ok(());
+        }
+        let bytes = table.encode();
+        // Counters grow too, and a full table must not stand in the way of anything else.
+        let adds = matches!(
+            command,
+            AuthCommand::AddUser { .. }
+                | AuthCommand::AddRole { .. }
+                | AuthCommand::GrantRole { .. }
+                | AuthCommand::GrantPermission { .. }
+        );
+        if adds && bytes.len() > MAX_TABLE_BYTES {
+            return Err(AuthError::TooMany.into());
+        }
+        self.digest.bytes(&bytes);
+        self.set_table(AUTH, bytes);
+        self.set_table(TOKEN_KEY, key.unwrap_or_default().expose().into());
+        self.load_auth();
+        Ok(())
+    }
+
+    /// Decides whether a command may run. A denial is not recorded as the outcome of a write ID: a
+    /// client that may have another copy in flight asks for the outcome before it believes it.
+    #[inline(never)]
+    pub(super) fn authorize_command(
+        &mut self,
+        principal: Principal,
+        command: &LogCommand<'_>,
+    ) -> Result<(), Failure> {
+        let (LogCommand::Identified(id, _) | LogCommand::Outcome(id)) = command else {
+            return Ok(self.authorize(principal, Need::Command(command))?);
+        };
+        // A write ID reads, erases and blocks the outcomes of its whole client number.
+        let owner = self.timed.outcomes.owner(id.client);
+        if owner.is_some_and(|owner| Some(owner) != principal.user_id()) {
+            self.authorize(principal, Need::AnyUser)?;
+            return Err(RpcError::NotPermitted.into());
+        }
+        // The outcome comes before the right: a write that was applied must never look denied.
+        if let Known::Outcome(outcome) = self.timed.outcomes.find(id, self.timed.now) {
+            let mut first = self.recorded(outcome);
+            if first.result.as_ref().is_ok_and(|reply| !self.may_see(principal, reply)) {
+                first.result = Ok(RpcReply::Outcome(without_pairs(&first.result)));
+            }
+            return Err(Failure::Repeated(first.into()));
+        }
+        self.authorize(principal, Need::Command(command))?;
+        self.check_share(principal)
+    }
+
+    /// Keeps one user from filling the table of outcomes, which would stop everyone's writes.
+    fn check_share(&mut self, principal: Principal) -> Result<(), Failure> {
+        let Some(user) = principal.user_id() else { return Ok(()) };
+        if self.timed.outcomes.has_share(user) || self.authorize(principal, Need::Root).is_ok() {
+            return Ok(());
+        }
+        if let Some(until) = self.timed.outcomes.expired(self.timed.now) {
+            self.forget_outcomes(until);
+        }
+        if self.timed.outcomes.has_share(user) { Ok(()) } else { Err(RpcError::Busy.into()) }
+    }
+
+    /// Gives a client number to the first user that writes with it. There must be room for it.
+    #[inline]
+    pub(super) fn claim(&mut self, principal: Principal, id: &WriteId) {
+        if let Principal::User { id: user, .. } = principal
+            && self.auth.is_enabled()
+            && self.timed.outcomes.owner(id.client).is_none()
+        {
+            let WriteId { client, lowest_unanswered, until_millis: until, .. } = *id;
+            self.change_table(TableChange::Client { client, lowest_unanswered, until });
+            self.change_table(TableChange::Owner { client, user });
+        }
+    }
+
+    fn may_see(&self, principal: Principal, reply: &RpcReply) -> bool {
+        let readable =
+            |pair: &KeyValue| self.authorize(principal, Need::Read(&pair.key, b"")).is_ok();
+        match reply {
+            RpcReply::Put(put) => put.prev.iter().all(readable),
+            RpcReply::Delete(delete) => delete.prev.iter().all(readable),
+            RpcReply::Transaction(transaction) => all_pairs(transaction, &readable),
+            _ => true,
+        }
+    }
+}
+
+fn all_pairs(transaction: &TransactionReply, holds: &impl Fn(&KeyValue) -> bool) -> bool {
+    transaction.replies.iter().all(|reply| match reply {
+        OperationReply::Put(put) => put.prev.iter().all(holds),
+        OperationReply::Delete(delete) => delete.prev.iter().all(holds),
+        OperationReply::Range(range) => range.kvs.iter().all(holds),
+        OperationReply::Transaction(nested) => all_pairs(nested, holds),
+        _ => false,
+    })
+}

@@ -1,0 +1,221 @@
+//! The one function that permits or denies an operation.
+//!
+//! It runs on the state that answers a read, and again on every replica when a write is applied.
+//! The node that receives a write runs it too, so that most denied writes never enter the log.
+//! Whatever this code does not know is denied.
+
+use kv_proto::auth::{AuthCall, AuthCommand, AuthError};
+use kv_proto::{
+    ClusterCommand, Command, Delete, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LogCommand,
+    Operation, Principal, Put, RpcError, Span, Transaction, Write,
+};
+
+use super::ranges::Ranges;
+use super::{Auth, Rights};
+use crate::store::Store;
+
+/// What a caller wants to do.
+#[derive(Clone, Copy, Debug)]
+pub enum Need<'a> {
+    /// Something that every user may do.
+    AnyUser,
+    /// Something that takes the role `root`.
+    Root,
+    /// Read or watch the keys that a key and a range end select.
+    Read(&'a [u8], &'a [u8]),
+    /// Execute a write.
+    Write(&'a Write<'a>),
+    /// Execute a command of the log.
+    Command(&'a LogCommand<'a>),
+    /// Read leases.
+    Lease(&'a LeaseQuery),
+    /// Log in, or read users and roles.
+    Auth(&'a AuthCall),
+}
+
+/// Every key. No key is below a single zero byte.
+const ALL_KEYS: Span<'static> = Span::From(b"\0");
+
+impl Auth {
+    /// Decides as [`Store::authorize`] does, as if there were no leases. So an operation that
+    /// passes here may still be denied there, but not the reverse.
+    ///
+    /// # Errors
+    ///
+    /// See [`Store::authorize`].
+    #[inline]
+    pub fn authorize(&self, principal: Principal, need: Need<'_>) -> Result<(), RpcError> {
+        if self.is_enabled() { self.decide(principal, need, None) } else { Ok(()) }
+    }
+
+    #[inline(never)]
+    fn decide(
+        &self,
+        principal: Principal,
+        need: Need<'_>,
+        store: Option<&Store>,
+    ) -> Result<(), RpcError> {
+        let (id, rights) = match principal {
+            _ if is_open_to_all(need) => return Ok(()),
+            Principal::Node => return Ok(()),
+            Principal::Anonymous => return Err(AuthError::NoCredentials.into()),
+            Principal::Invalid => return Err(AuthError::InvalidToken.into()),
+            Principal::User { id, .. } => {
+                (id, self.rights_of(principal).ok_or(AuthError::InvalidToken)?)
+            }
+        };
+        let is_permitted = if rights.is_root {
+            !is_for_nodes(need)
+        } else {
+            Judge { auth: self, id, rights, store }.permits(need)
+        };
+        if is_permitted { Ok(()) } else { Err(RpcError::NotPermitted) }
+    }
+}
+
+impl Store {
+    /// Decides whether `principal` may do something now. Without authentication, anyone may.
+    ///
+    /// # Errors
+    ///
+    /// [`RpcError::NotPermitted`], or [`RpcError::Auth`] if the principal is no valid user.
+    #[inline]
+    pub fn authorize(&self, principal: Principal, need: Need<'_>) -> Result<(), RpcError> {
+        if self.auth.is_enabled() { self.auth.decide(principal, need, Some(self)) } else { Ok(()) }
+    }
+}
+
+fn is_open_to_all(need: Need<'_>) -> bool {
+    matches!(
+        need,
+        Need::Auth(AuthCall::Status | AuthCall::Login(_))
+            // These carry no principal: no request can contain them, only a leader proposes them.
+            | Need::Command(LogCommand::Cluster(
+                ClusterCommand::Tick { .. }
+                    | ClusterCommand::RaiseFeatureLevel(_)
+                    | ClusterCommand::BeginTimeline { .. }
+                    | ClusterCommand::NameTimeline { .. }
+            ))
+    )
+}
+
+/// Whoever knows the token key stays root after losing that role.
+fn is_for_nodes(need: Need<'_>) -> bool {
+    matches!(
+        need,
+        Need::Command(LogCommand::Cluster(ClusterCommand::Auth(
+            AuthCommand::ProvideTokenKey(_) | AuthCommand::ResetRoot { .. }
+        )))
+    )
+}
+
+/// Decides for a user without the role `root`.
+struct Judge<'a> {
+    auth: &'a Auth,
+    id: u32,
+    rights: &'a Rights,
+    /// Has the leases.
+    store: Option<&'a Store>,
+}
+
+impl Judge<'_> {
+    fn permits(&self, need: Need<'_>) -> bool {
+        let Rights { name, read, .. } = self.rights;
+        match need {
+            Need::AnyUser
+            | Need::Command(LogCommand::Outcome(_))
+            | Need::Lease(LeaseQuery::TimeToLive { keys: false, .. })
+            | Need::Auth(AuthCall::Status | AuthCall::Login(_)) => true,
+            Need::Read(key, range_end) => covers(read, key, range_end),
+            Need::Write(write)
+            | Need::Command(LogCommand::Write(write) | LogCommand::Identified(_, write)) => {
+                self.write(write)
+            }
+            Need::Lease(LeaseQuery::TimeToLive { id, .. }) => self.covers_keys_of(read, *id),
+            Need::Lease(LeaseQuery::List { .. } | LeaseQuery::Expiries { .. }) => {
+                let mut leased = self.store.into_iter().flat_map(|store| store.leased_keys.all());
+                read.cover(ALL_KEYS) || leased.all(|key| read.cover(Span::One(key.as_slice())))
+            }
+            Need::Auth(AuthCall::User(user)) => user == name,
+            Need::Auth(AuthCall::Role(role)) => {
+                self.auth.table.users.get(name).is_some_and(|user| user.roles.contains(role))
+            }
+            Need::Root
+            | Need::Command(_)
+            | Need::Lease(_)
+            | Need::Auth(AuthCall::Hash(_) | AuthCall::Users | AuthCall::Roles) => false,
+        }
+    }
+
+    fn write(&self, write: &Write<'_>) -> bool {
+        match write {
+            Write::Command(Command::Put(put)) => self.put(put),
+            Write::Command(Command::Delete(delete)) => self.delete(delete),
+            Write::Transaction(transaction) => self.transaction(transaction),
+            Write::Lease(LeaseCommand::Grant { .. }) => true,
+            Write::Lease(LeaseCommand::Renew { ids }) => ids.iter().all(|id| self.controls(*id)),
+            Write::Lease(LeaseCommand::Revoke { id }) => self.controls(*id),
+            Write::Command(Command::Compact(_)) | Write::Import(_) | Write::Lease(_) => false,
+        }
+    }
+
+    fn put(&self, put: &Put<'_>) -> bool {
+        let may_attach = match put.lease {
+            // Its granter could no longer renew a lease that has a stranger's key.
+            LeaseChange::Attach(lease) => {
+                self.is_granter(lease) && self.covers_keys_of(&self.rights.write, lease)
+            }
+            LeaseChange::Detach | LeaseChange::Keep => true,
+        };
+        may_attach && self.change(put.key, b"", put.prev)
+    }
+
+    fn delete(&self, delete: &Delete<'_>) -> bool {
+        self.change(delete.key, delete.range_end, delete.prev)
+    }
+
+    fn change(&self, key: &[u8], range_end: &[u8], returns_previous: bool) -> bool {
+        covers(&self.rights.write, key, range_end)
+            && (!returns_previous || covers(&self.rights.read, key, range_end))
+    }
+
+    /// Both branches count, so that a denial does not reveal the result of a comparison.
+    fn transaction(&self, transaction: &Transaction<'_>) -> bool {
+        let read = &self.rights.read;
+        let mut operations = transaction.then.iter().chain(&transaction.otherwise);
+        transaction.compare.iter().all(|compare| covers(read, compare.key, compare.range_end))
+            && operations.all(|operation| match operation {
+                Operation::Put(put) => self.put(put),
+                Operation::Delete(delete) => self.delete(delete),
+                Operation::Range(query) => covers(read, &query.range.key, &query.range.range_end),
+                Operation::Transaction(nested) => self.transaction(nested),
+                _ => false,
+            })
+    }
+
+    /// Returns whether the user may renew and revoke a lease.
+    fn controls(&self, lease: LeaseId) -> bool {
+        let has_keys = self.store.is_some_and(|it| it.leased_keys.of(lease).next().is_some());
+        if has_keys {
+            self.covers_keys_of(&self.rights.write, lease)
+        } else {
+            self.is_granter(lease)
+        }
+    }
+
+    /// A lease that was granted without authentication belongs to everyone.
+    fn is_granter(&self, lease: LeaseId) -> bool {
+        self.store
+            .and_then(|store| store.timed.granters.get(&lease))
+            .is_none_or(|id| *id == self.id)
+    }
+
+    fn covers_keys_of(&self, ranges: &Ranges, lease: LeaseId) -> bool {
+        let mut keys = self.store.into_iter().flat_map(|store| store.leased_keys.of(lease));
+        ranges.cover(ALL_KEYS) || keys.all(|key| ranges.cover(Span::One(key.as_slice())))
+    }
+}
+
+fn covers(ranges: &Ranges, key: &[u8], range_end: &[u8]) -> bool {
+    Span::parse(key, range_end).is_ok_and(|span| ranges.cover(span))
+}

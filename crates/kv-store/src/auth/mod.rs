@@ -1,0 +1,146 @@
+//! [`Auth`]: the users and roles of a cluster, and what each of them may do.
+//!
+//! `table` is the replicated part, with the commands that change it. `decide` has the one function
+//! that permits or denies an operation, on the merged key ranges of `ranges`.
+
+mod decide;
+mod ranges;
+mod table;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use kv_proto::Principal;
+use kv_proto::auth::{AuthError, Permission, ROOT, Right, Secret};
+
+pub use self::decide::Need;
+use self::ranges::Ranges;
+pub(crate) use self::table::Table;
+
+/// The users and roles at one moment. A change creates a new one, so threads share it freely.
+#[derive(Debug, Default)]
+pub struct Auth {
+    table: Table,
+    /// Signs tokens. It is in neither the digest nor a backup.
+    token_key: Option<Secret>,
+    /// Derived from the table, by the numbers of the users.
+    rights: BTreeMap<u32, Rights>,
+}
+
+/// Everything that the roles of one user allow.
+#[derive(Debug)]
+struct Rights {
+    name: String,
+    generation: u32,
+    is_root: bool,
+    read: Ranges,
+    write: Ranges,
+}
+
+impl Auth {
+    pub(crate) fn new(table: Table, token_key: Option<Secret>) -> Self {
+        let rights = table.users.iter().map(|(name, user)| {
+            let permissions = user.roles.iter().filter_map(|role| table.roles.get(role)).flatten();
+            let except = |right| permissions.clone().filter(|it| it.right != right).collect();
+            let rights = Rights {
+                name: name.clone(),
+                generation: user.generation,
+                is_root: user.roles.contains(ROOT),
+                read: except(Right::Write),
+                write: except(Right::Read),
+            };
+            (user.id, rights)
+        });
+        Self { rights: rights.collect(), table, token_key }
+    }
+
+    pub(crate) fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Returns whether requests need credentials.
+    #[inline]
+    pub fn is_enabled(&self) -> bool {
+        self.table.is_enabled
+    }
+
+    /// Returns the revision that etcd's API shows. Enabling does not raise it.
+    pub fn revision(&self) -> u64 {
+        self.table.revision
+    }
+
+    /// Returns a number that rises with every change. It is 0 if the cluster never had a user or a
+    /// role, and so may have members that do not know them.
+    #[inline]
+    pub fn changes(&self) -> u64 {
+        self.table.changes
+    }
+
+    /// Returns the key that signs tokens. After enabling or a restore, the leader provides one.
+    pub fn token_key(&self) -> Option<&Secret> {
+        self.token_key.as_ref()
+    }
+
+    /// Returns a user, and the hash of its password if it has one.
+    pub fn user(&self, name: &str) -> Option<(Principal, Option<&Secret>)> {
+        let user = self.table.users.get(name)?;
+        Some((Principal::User { id: user.id, generation: user.generation }, user.hash.as_ref()))
+    }
+
+    /// Returns the name of a user whose login is still valid.
+    pub fn name_of(&self, principal: Principal) -> Option<&str> {
+        self.rights_of(principal).map(|rights| &*rights.name)
+    }
+
+    fn rights_of(&self, principal: Principal) -> Option<&Rights> {
+        let Principal::User { id, generation } = principal else { return None };
+        self.rights.get(&id).filter(|rights| rights.generation == generation)
+    }
+
+    /// Returns the names of all users, in order.
+    pub fn users(&self) -> Vec<String> {
+        self.table.users.keys().cloned().collect()
+    }
+
+    /// Returns the names of all roles, in order.
+    pub fn roles(&self) -> Vec<String> {
+        self.table.roles.keys().cloned().collect()
+    }
+
+    /// Returns the roles of a user, in order.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such user.
+    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, AuthError> {
+        let user = self.table.users.get(user).ok_or(AuthError::UserNotFound)?;
+        Ok(user.roles.iter().cloned().collect())
+    }
+
+    /// Returns the permissions of a role, in key order.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such role.
+    pub fn permissions_of(&self, role: &str) -> Result<Vec<Permission>, AuthError> {
+        let granted = self.table.roles.get(role).ok_or(AuthError::RoleNotFound)?;
+        let everything = || vec![Permission::new(Right::ReadWrite, *b"", *b"\0")];
+        Ok(if role == ROOT { everything() } else { granted.clone() })
+    }
+}
+
+/// The latest [`Auth`], for other threads. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct SharedAuth(Arc<RwLock<Arc<Auth>>>);
+
+impl SharedAuth {
+    /// Returns the latest one.
+    pub fn get(&self) -> Arc<Auth> {
+        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Replaces it.
+    pub fn set(&self, auth: Arc<Auth>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = auth;
+    }
+}

@@ -1,0 +1,55 @@
+//! [`Ranges`]: the union of the key ranges of some permissions.
+
+use kv_proto::Span;
+use kv_proto::auth::Permission;
+
+/// Ranges in key order, which neither overlap nor touch. So a span that is covered lies in one.
+#[derive(Debug)]
+pub(super) struct Ranges(Vec<(Vec<u8>, End)>);
+
+/// The exclusive end of a range. The order of the variants is that of the ends.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    Before(Vec<u8>),
+    Unbounded,
+}
+
+impl<'a> FromIterator<&'a Permission> for Ranges {
+    fn from_iter<T: IntoIterator<Item = &'a Permission>>(permissions: T) -> Self {
+        let spans = permissions.into_iter().flat_map(|it| Span::parse(&it.key, &it.range_end));
+        let mut all: Vec<_> = spans
+            .map(|span| match span {
+                // No key lies between a key and the same with a zero byte.
+                Span::One(key) => (key.to_vec(), End::Before([key, b"\0"].concat())),
+                Span::Between(start, end) => (start.to_vec(), End::Before(end.to_vec())),
+                Span::From(start) => (start.to_vec(), End::Unbounded),
+            })
+            .collect();
+        all.sort_unstable();
+        let mut merged: Vec<(Vec<u8>, End)> = Vec::new();
+        for (start, end) in all {
+            match merged.last_mut() {
+                Some((_, End::Unbounded)) => break,
+                Some((_, End::Before(last))) if *last < start => merged.push((start, end)),
+                Some((_, last)) if *last < end => *last = end,
+                Some(_) => {}
+                None => merged.push((start, end)),
+            }
+        }
+        Self(merged)
+    }
+}
+
+impl Ranges {
+    /// Returns whether every key of the span is covered. An empty span counts as its first key.
+    pub(super) fn cover(&self, span: Span<'_>) -> bool {
+        let (Span::One(first) | Span::Between(first, _) | Span::From(first)) = span;
+        let before = self.0.partition_point(|(start, _)| **start <= *first);
+        match (self.0[..before].last(), span) {
+            (Some((_, End::Unbounded)), _) => true,
+            (Some((_, End::Before(end))), Span::One(_)) => *first < **end,
+            (Some((_, End::Before(end))), Span::Between(_, to)) => *first < **end && *to <= **end,
+            (None, _) | (_, Span::From(_)) => false,
+        }
+    }
+}
