@@ -77,7 +77,7 @@ fn parse(text: &str) -> Result<Address, &'static str> {
         None => text,
         Some(("http", rest)) => rest.strip_suffix('/').unwrap_or(rest),
         Some(_) => {
-            return Err("TLS is not supported; use HOST:PORT or http://HOST:PORT");
+            return Err("use HOST:PORT; TLS is enabled by the options for certificates");
         }
     };
     let (host, port) = text.rsplit_once(':').ok_or("it has no port; use HOST:PORT")?;
@@ -146,7 +146,7 @@ mod tests {
             ("1=host:80", "the host name is invalid"),
             ("my host:80", "the host name is invalid"),
             ("http://host:80/path", "1 to 65535"),
-            ("https://host:80", "TLS is not supported"),
+            ("https://host:80", "TLS is enabled by"),
             ("host:", "1 to 65535"),
             ("host:0", "1 to 65535"),
             ("host:65536", "1 to 65535"),

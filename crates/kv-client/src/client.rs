@@ -106,7 +106,9 @@ impl Client {
     ) -> Result<Self, Error> {
         Ok(Self {
             options: Options { timeout: config.timeout },
-            endpoints: Endpoints::new(endpoints)?,
+            endpoints: Endpoints::new(
+                endpoints.into_iter().map(|it| config.address_of(it.into())),
+            )?,
             connection: None,
             shared: None,
             connector: Connector::new(config),

@@ -25,9 +25,41 @@ pub struct Config {
     pub keepalive: Duration,
     /// What every connection logs in with. They are ignored while authentication is disabled.
     pub credentials: Option<Credentials>,
+    /// Encrypts every connection, and verifies the certificates of the nodes. With it, an endpoint
+    /// may be written as `https://HOST:PORT`.
+    ///
+    /// ```no_run
+    /// use kv_client::tls::{ClientTls, KeyFiles, Options};
+    ///
+    /// let mut files = Options::default();
+    /// files.trusted_ca_file = Some("ca.crt".into());
+    /// files.identity = Some(KeyFiles::new("alice.crt", "alice.key"));
+    /// let mut config = kv_client::Config::default();
+    /// config.tls = Some(ClientTls::load(files)?);
+    /// let kv = kv_client::Kv::with_config(["https://10.0.0.1:9080"], config)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[cfg(feature = "tls")]
+    pub tls: Option<wire_tls::ClientTls>,
 }
 
 impl Config {
+    /// Returns the same configuration with another [`timeout`](Self::timeout).
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Removes the scheme `https`, but only with TLS, so that it can never mean plaintext.
+    pub(crate) fn address_of(&self, endpoint: String) -> String {
+        #[cfg(feature = "tls")]
+        if let (Some(_), Some(rest)) = (&self.tls, endpoint.trim().strip_prefix("https://")) {
+            return rest.trim_end_matches('/').to_owned();
+        }
+        let _ = self;
+        endpoint
+    }
+
     /// Returns the request that logs a connection in.
     pub(crate) fn login(&self) -> Option<Rpc<'static>> {
         Some(Rpc::Auth(Box::new(AuthCall::Login(self.credentials.clone()?))))
@@ -60,6 +92,8 @@ impl From<Options> for Config {
             connect_timeout: None,
             keepalive: Duration::from_secs(30),
             credentials: None,
+            #[cfg(feature = "tls")]
+            tls: None,
         }
     }
 }

@@ -7,10 +7,12 @@
 //!    supports only [`Connection::try_flush`] and [`Connection::try_next_response`] for I/O.
 
 use std::fmt::Display;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::mem;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::auth::AuthError;
@@ -19,6 +21,7 @@ use kv_proto::{
     RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
 };
 use socket2::{SockRef, TcpKeepalive};
+use wire::transport::Transport;
 
 use crate::answer::Answer;
 use crate::config::Config;
@@ -71,7 +74,8 @@ impl Connector {
 #[derive(Debug)]
 pub struct Connection {
     address: String,
-    stream: TcpStream,
+    /// A transport is shared between threads like a socket, and is as safe after a panic.
+    stream: AssertUnwindSafe<Arc<dyn Transport>>,
     frames: FrameReader,
     /// Requests that are queued and not yet written.
     out: Vec<u8>,
@@ -147,7 +151,8 @@ impl Connection {
             // An address that never answers must leave time for the remaining ones.
             let parts = u32::try_from(resolved.len() - tried).unwrap_or(u32::MAX);
             let deadline = deadline.part(parts);
-            let stream = connect(*socket_address, &deadline);
+            let stream = connect(*socket_address, &deadline)
+                .and_then(|it| secure(it, address, config, &deadline));
             match stream.and_then(|stream| Self::greet(address.into(), stream, config, &deadline)) {
                 Ok(connection) => return Ok(connection),
                 // An answer of a server explains more than the silence of another address.
@@ -163,31 +168,32 @@ impl Connection {
     /// # Errors
     ///
     /// Same as [`open`](Self::open).
-    pub fn over(stream: TcpStream, deadline: &Deadline) -> Result<Self, ConnectionError> {
-        Self::greet(stream.peer_addr()?.to_string(), stream, &Config::default(), deadline)
+    pub fn over(stream: Arc<dyn Transport>, deadline: &Deadline) -> Result<Self, ConnectionError> {
+        Self::greet(stream.socket().peer_addr()?.to_string(), stream, &Config::default(), deadline)
     }
 
     fn greet(
         address: String,
-        stream: TcpStream,
+        stream: Arc<dyn Transport>,
         config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
-        stream.set_nodelay(true)?;
+        stream.socket().set_nodelay(true)?;
         // The kernel rejects an idle time of less than a second, or of more than nine hours.
         let idle = config.keepalive.clamp(Duration::from_secs(1), Duration::from_hours(9));
-        SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE.with_time(idle))?;
+        SockRef::from(stream.socket()).set_tcp_keepalive(&KEEPALIVE.with_time(idle))?;
         let mut frames = FrameReader::new(MAX_HELLO_BYTES);
         let mut out = Vec::new();
         ClientHello::default().write(&mut out).map_err(ConnectionError::Refused)?;
-        write_all(&stream, &mut out, deadline)?;
+        write_all(&*stream, &mut out, deadline)?;
         let (hello, timeline) =
-            read_frame(&stream, &mut frames, deadline, ServerHello::decode_with_timeline)?;
+            read_frame(&*stream, &mut frames, deadline, ServerHello::decode_with_timeline)?;
         let welcome = match hello {
             ServerHello::Welcome(welcome) => welcome,
             ServerHello::Refused(error) => return Err(ConnectionError::Refused(error)),
         };
         frames.set_max_body_bytes(welcome.limits.max_response_frame_bytes());
+        let stream = AssertUnwindSafe(stream);
         Ok(Self { address, stream, frames, out, welcome, timeline, awaited: None, next_id: 1 })
     }
 
@@ -263,11 +269,11 @@ impl Connection {
     ///
     /// Fails on an I/O error or a timeout. The last queued request was then not sent in full.
     pub fn flush(&mut self, deadline: &Deadline) -> Result<(), ConnectionError> {
-        let written = write_all(&self.stream, &mut self.out, deadline);
+        let written = write_all(&**self.stream, &mut self.out, deadline);
         if written.is_err() {
             // After half a frame the server must receive nothing more: it would read the next
             // request as the rest of this one.
-            let _ = self.stream.shutdown(Shutdown::Both);
+            let _ = self.stream.socket().shutdown(Shutdown::Both);
         }
         written
     }
@@ -278,7 +284,7 @@ impl Connection {
     ///
     /// Any error except [`ConnectionError::TimedOut`] closes the connection.
     pub fn next_response(&mut self, deadline: &Deadline) -> Result<RpcResponse, ConnectionError> {
-        read_response(&self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
+        read_response(&**self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
     }
 
     /// Returns the next response if it is already buffered, without reading from the socket.
@@ -296,7 +302,7 @@ impl Connection {
     ///
     /// Fails if the operating system cannot change the mode.
     pub fn set_nonblocking(&mut self) -> Result<(), ConnectionError> {
-        Ok(self.stream.set_nonblocking(true)?)
+        Ok(self.stream.socket().set_nonblocking(true)?)
     }
 
     /// Writes queued requests until the socket would block. Returns `false` if some remain: call it
@@ -307,7 +313,7 @@ impl Connection {
     /// Same as [`flush`](Self::flush), but never times out.
     pub fn try_flush(&mut self) -> Result<bool, ConnectionError> {
         while !self.out.is_empty() {
-            match (&self.stream).write(&self.out) {
+            match self.stream.send(&self.out) {
                 Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),
                 Ok(count) => drop(self.out.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -328,7 +334,7 @@ impl Connection {
             if let Some(response) = self.buffered_response()? {
                 return Ok(Some(response));
             }
-            match self.frames.fill(&mut Interruptible(&self.stream)) {
+            match self.frames.fill(&mut Interruptible(&**self.stream)) {
                 Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
@@ -339,32 +345,31 @@ impl Connection {
 
     /// Moves the receiving half out of the connection, for a thread of its own. From then on this
     /// half can only send.
-    pub(crate) fn take_receiver(&mut self) -> Result<Receiver, ConnectionError> {
-        let stream = self.stream.try_clone()?;
+    pub(crate) fn take_receiver(&mut self) -> Receiver {
         let frames = mem::replace(&mut self.frames, FrameReader::new(0));
-        Ok(Receiver { stream, frames, awaited: self.awaited.clone() })
+        Receiver { stream: self.stream(), frames, awaited: self.awaited.clone() }
     }
 
-    /// Returns another handle of the socket, to close the connection from another thread.
-    pub(crate) fn socket(&self) -> Result<TcpStream, ConnectionError> {
-        Ok(self.stream.try_clone()?)
+    /// Returns the underlying stream, which stays open as long as either of them exists.
+    pub fn stream(&self) -> Arc<dyn Transport> {
+        Arc::clone(&self.stream)
     }
 
     /// Returns whether the connection still looks open, without sending anything.
     pub(crate) fn is_open(&mut self) -> bool {
         let is_rejected = self.awaited.as_ref().is_some_and(|awaited| awaited.check().is_err());
-        if is_rejected || self.stream.set_nonblocking(true).is_err() {
+        if is_rejected || self.stream.socket().set_nonblocking(true).is_err() {
             return false;
         }
         let is_open = self.drain();
-        is_open && self.stream.set_nonblocking(false).is_ok()
+        is_open && self.stream.socket().set_nonblocking(false).is_ok()
     }
 
     /// Buffers the bytes that have arrived, up to a bound. Returns `false` at the end of the
     /// stream.
     fn drain(&mut self) -> bool {
         for _ in 0..MAX_IDLE_READS {
-            match self.frames.fill(&mut &self.stream) {
+            match self.frames.fill(&mut &**self.stream) {
                 Ok(0) => return false,
                 Ok(_) => {}
                 Err(error) => return error.kind() == io::ErrorKind::WouldBlock,
@@ -378,7 +383,7 @@ impl Connection {
 /// The receiving half of a connection.
 #[derive(Debug)]
 pub(crate) struct Receiver {
-    stream: TcpStream,
+    stream: Arc<dyn Transport>,
     frames: FrameReader,
     pub(crate) awaited: Option<AwaitedTimeline>,
 }
@@ -389,7 +394,7 @@ impl Receiver {
         &mut self,
         deadline: &Deadline,
     ) -> Result<RpcResponse, ConnectionError> {
-        read_response(&self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
+        read_response(&*self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
     }
 }
 
@@ -413,7 +418,7 @@ pub(crate) fn queue_request(
 
 impl AsFd for Connection {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.stream.as_fd()
+        self.stream.socket().as_fd()
     }
 }
 
@@ -433,9 +438,26 @@ fn connect(address: SocketAddr, deadline: &Deadline) -> Result<TcpStream, Connec
     })
 }
 
+/// Performs the TLS handshake, if the configuration asks for one.
+#[cfg_attr(not(feature = "tls"), expect(unused_variables, clippy::unnecessary_wraps))]
+fn secure(
+    socket: TcpStream,
+    address: &str,
+    config: &Config,
+    deadline: &Deadline,
+) -> Result<Arc<dyn Transport>, ConnectionError> {
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &config.tls {
+        socket.set_nodelay(true)?;
+        let left = deadline.remaining().ok_or(ConnectionError::TimedOut)?;
+        return Ok(tls.connect(Arc::new(socket), address, left)?);
+    }
+    Ok(Arc::new(socket))
+}
+
 /// Writes all of `out`, and empties it even on an error.
 fn write_all(
-    stream: &TcpStream,
+    stream: &dyn Transport,
     out: &mut Vec<u8>,
     deadline: &Deadline,
 ) -> Result<(), ConnectionError> {
@@ -448,7 +470,7 @@ fn write_all(
 
 /// Writes all of `out`. Returns the number of written bytes, also on an error.
 pub(crate) fn write_counted(
-    mut stream: &TcpStream,
+    stream: &dyn Transport,
     out: &[u8],
     deadline: &Deadline,
 ) -> (usize, Result<(), ConnectionError>) {
@@ -458,7 +480,11 @@ pub(crate) fn write_counted(
             break Ok(());
         }
         let Some(left) = deadline.remaining() else { break Err(ConnectionError::TimedOut) };
-        match stream.set_write_timeout(Some(left)).and_then(|()| stream.write(&out[written..])) {
+        match stream
+            .socket()
+            .set_write_timeout(Some(left))
+            .and_then(|()| stream.send(&out[written..]))
+        {
             Ok(0) => break Err(ConnectionError::Lost(CLOSED.into())),
             Ok(count) => written += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -470,7 +496,7 @@ pub(crate) fn write_counted(
 
 /// Reads the next response to a request of the caller.
 fn read_response(
-    stream: &TcpStream,
+    stream: &dyn Transport,
     frames: &mut FrameReader,
     awaited: Option<&AwaitedTimeline>,
     deadline: &Deadline,
@@ -485,7 +511,7 @@ fn read_response(
 
 /// Reads until a whole frame has arrived.
 fn read_frame<T, E: Display>(
-    stream: &TcpStream,
+    stream: &dyn Transport,
     frames: &mut FrameReader,
     deadline: &Deadline,
     decode: fn(&[u8]) -> Result<T, E>,
@@ -495,7 +521,7 @@ fn read_frame<T, E: Display>(
             return Ok(decoded);
         }
         let left = deadline.remaining().ok_or(ConnectionError::TimedOut)?;
-        stream.set_read_timeout(Some(left))?;
+        stream.socket().set_read_timeout(Some(left))?;
         match frames.fill(&mut Interruptible(stream)) {
             Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),
             Ok(_) => {}
@@ -519,12 +545,12 @@ fn next_frame<T, E: Display>(
 }
 
 /// A stream that repeats calls which a signal interrupted.
-struct Interruptible<'a>(&'a TcpStream);
+struct Interruptible<'a>(&'a dyn Transport);
 
 impl Read for Interruptible<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            match self.0.read(buffer) {
+            match self.0.receive(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 other => return other,
             }

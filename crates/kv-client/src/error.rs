@@ -81,8 +81,15 @@ impl From<RpcError> for Error {
     }
 }
 
+/// The beginning of the message for every failure of TLS.
+const TLS: &str = "TLS: ";
+
 /// Adds what to check to the reason why an address is unreachable.
 pub(crate) fn with_hint(reason: &str) -> String {
+    // A failure of TLS has its own remedy, and shows that a server is running.
+    if reason.starts_with(TLS) {
+        return reason.into();
+    }
     format!("{reason}; is a server running, and is this its client address?")
 }
 
@@ -153,6 +160,8 @@ impl From<io::Error> for ConnectionError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Self::TimedOut,
+            // A sentence of the TLS layer, whose names must keep their case.
+            io::ErrorKind::InvalidData => Self::Lost(format!("{TLS}{error}")),
             _ => Self::Lost(plain(&error)),
         }
     }

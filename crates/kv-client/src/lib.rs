@@ -48,6 +48,7 @@
 //! loopback or load balancer address, the client asks a follower to forward its writes.
 //!
 //! With the `async` feature, `AsyncKv` provides the same calls as futures, for any executor.
+//! With the `tls` feature, `Config::tls` encrypts all connections.
 
 mod answer;
 #[cfg(feature = "async")]
@@ -99,3 +100,5 @@ pub use pages::Pages;
 pub use resolve::{Resolution, Unanswered};
 pub use txn::Txn;
 pub use watch::{Changes, Watcher};
+#[cfg(feature = "tls")]
+pub use wire_tls as tls;

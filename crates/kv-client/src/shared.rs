@@ -9,13 +9,14 @@
 //!    system would need many minutes to notice. Requests in flight still get their answers.
 
 use std::collections::HashMap;
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use std::{mem, thread};
 
 use kv_proto::{Rpc, RpcRequest, RpcResponse, Welcome};
+use wire::transport::Transport;
 
 use crate::connection::{Connection, ConnectionError, Receiver, queue_request, write_counted};
 use crate::deadline::Deadline;
@@ -79,7 +80,7 @@ struct Queue {
 
 #[derive(Debug)]
 struct Writer {
-    socket: TcpStream,
+    stream: Arc<dyn Transport>,
     buffer: Vec<u8>,
     /// Number of bytes that were ever written.
     end: u64,
@@ -102,7 +103,7 @@ struct WaitingState {
 
 impl SharedConnection {
     fn start(mut connection: Connection) -> Result<Arc<Self>, ConnectionError> {
-        let receiver = connection.take_receiver()?;
+        let receiver = connection.take_receiver();
         let awaited = receiver.awaited.clone();
         let waiting = Arc::new(Waiting::default());
         let receiving = Arc::clone(&waiting);
@@ -110,13 +111,13 @@ impl SharedConnection {
             .name("kv-client receive".into())
             .spawn(move || receiving.serve(receiver))
             .map_err(|error| ConnectionError::Lost(format!("cannot start a thread: {error}")))?;
-        let (socket, buffer) = (connection.socket()?, Vec::new());
+        let (stream, buffer) = (connection.stream(), Vec::new());
         Ok(Arc::new(Self {
             address: connection.address().to_owned(),
             welcome: connection.welcome().clone(),
             awaited,
             queue: Mutex::default(),
-            writer: Mutex::new(Writer { socket, buffer, end: 0, failure: None }),
+            writer: Mutex::new(Writer { stream, buffer, end: 0, failure: None }),
             waiting,
         }))
     }
@@ -166,10 +167,10 @@ impl SharedConnection {
         if let Some(failure) = &writer.failure {
             return Err(failure.clone());
         }
-        let Writer { socket, buffer, .. } = &mut *writer;
+        let Writer { stream, buffer, .. } = &mut *writer;
         buffer.clear();
         mem::swap(buffer, &mut locked(&self.queue).bytes);
-        let (written, result) = write_counted(socket, buffer, deadline);
+        let (written, result) = write_counted(&**stream, buffer, deadline);
         // One large value must not occupy its memory for the life of the connection.
         buffer.clear();
         buffer.shrink_to(64 << 10);
@@ -177,7 +178,7 @@ impl SharedConnection {
         if let Err(failure) = result {
             // After half a frame the server must receive nothing more: it would read the next
             // request as the rest of this one.
-            let _ = writer.socket.shutdown(Shutdown::Both);
+            let _ = writer.stream.socket().shutdown(Shutdown::Both);
             writer.failure = Some(failure.clone());
             // A request that was written whole may take effect, so its sender waits for an answer.
             return if writer.end >= end { Ok(()) } else { Err(failure) };
@@ -189,7 +190,7 @@ impl SharedConnection {
 impl Drop for SharedConnection {
     fn drop(&mut self) {
         // Ends the receiving thread.
-        let _ = locked(&self.writer).socket.shutdown(Shutdown::Both);
+        let _ = locked(&self.writer).stream.socket().shutdown(Shutdown::Both);
     }
 }
 

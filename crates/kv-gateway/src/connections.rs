@@ -1,12 +1,13 @@
 //! [`Connections`]: takes over connections from the thread that accepts them, and takes the answers
 //! of the node.
 
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kv_proto::RpcResponse;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use wire::transport::Transport;
 
 use crate::dispatch::Responses;
 use crate::drain::AfterDrain;
@@ -38,6 +39,7 @@ pub struct Connections {
 #[derive(Debug)]
 pub(crate) enum Event {
     Arrived(Arrival),
+    MetricsPort(TcpListener),
     Drain(AfterDrain),
     Stop,
 }
@@ -45,7 +47,9 @@ pub(crate) enum Event {
 /// A connection that was handed over.
 #[derive(Debug)]
 pub(crate) struct Arrival {
-    pub(crate) stream: TcpStream,
+    pub(crate) stream: Arc<dyn Transport>,
+    /// With `--client-cert-auth`, the Common Name of the client's verified certificate.
+    pub(crate) certificate_name: Option<Arc<str>>,
     pub(crate) version: HttpVersion,
     pub(crate) first_bytes: Vec<u8>,
     pub(crate) counted: Counted,
@@ -89,11 +93,28 @@ impl Connections {
     /// Serves a connection, of which `first_bytes` were already read. Closes it if the gateway
     /// stops.
     pub fn accept(&self, stream: TcpStream, version: HttpVersion, first_bytes: Vec<u8>) {
+        self.accept_transport(Arc::new(stream), None, version, first_bytes);
+    }
+
+    /// Like [`accept`](Self::accept), for a connection that may have completed a TLS handshake.
+    pub fn accept_transport(
+        &self,
+        stream: Arc<dyn Transport>,
+        certificate_name: Option<Arc<str>>,
+        version: HttpVersion,
+        first_bytes: Vec<u8>,
+    ) {
         self.open.fetch_add(1, Ordering::Relaxed);
         let counted = Counted(Arc::clone(&self.open));
         // The queue is closed when the gateway stops; then this drops the connection.
-        let arrival = Arrival { stream, version, first_bytes, counted };
+        let arrival = Arrival { stream, certificate_name, version, first_bytes, counted };
         let _ = self.queue.send(Event::Arrived(arrival));
+    }
+
+    /// Serves only the metrics and the health checks on `listener`.
+    pub fn serve_metrics(&self, listener: TcpListener) {
+        // An error means that the gateway has stopped.
+        let _ = self.queue.send(Event::MetricsPort(listener));
     }
 
     /// Answers requests of the gateway ([`Node::submit`](crate::Node::submit)). `held` is dropped

@@ -14,8 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kv_proto::{Caller, Principal};
 use log::{debug, error};
-use tokio::io::{AsyncReadExt, join};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, join, split};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
 
@@ -24,10 +23,12 @@ use crate::drain::{DRAIN_TIMEOUT, GRACE_PERIOD};
 use crate::head_timer::HeadTimer;
 use crate::http2::{self, Memory};
 use crate::incoming::Incoming;
+use crate::metrics_port;
 use crate::node::Node;
 use crate::relay;
 use crate::routes::Routes;
 use crate::settings::Settings;
+use crate::socket::Socket;
 
 /// The largest head of a request.
 const MAX_HEAD_BYTES: usize = 64 << 10;
@@ -90,9 +91,9 @@ async fn serve<N: Node>(
         match events.recv().await {
             Some(Event::Arrived(arrival)) => {
                 // Without an address, the client has disconnected already.
-                let Ok(peer) = arrival.stream.peer_addr() else { continue };
-                let routes =
-                    Arc::new(routes.for_caller(Caller::Client(peer, Principal::Anonymous)));
+                let Ok(peer) = arrival.stream.socket().peer_addr() else { continue };
+                let routes = routes.for_caller(Caller::Client(peer, Principal::Anonymous));
+                let routes = Arc::new(routes.with_certificate(arrival.certificate_name.clone()));
                 let (hold, memory) = (drain.hold(), memory.for_connection());
                 tokio::spawn(async move {
                     if let Err(why) = serve_connection(arrival, routes, memory, head_timeout).await
@@ -100,6 +101,14 @@ async fn serve<N: Node>(
                         debug!("an HTTP connection was closed: {why}");
                     }
                     drop(hold);
+                });
+            }
+            Some(Event::MetricsPort(listener)) => {
+                let routes = routes.for_caller(Caller::Local);
+                tokio::spawn(async move {
+                    if let Err(why) = metrics_port::serve(listener, routes, head_timeout).await {
+                        error!("cannot serve the port for metrics: {why}");
+                    }
                 });
             }
             Some(Event::Drain(after)) => {
@@ -129,10 +138,9 @@ async fn serve_connection<N: Node>(
     memory: Memory,
     head_timeout: Duration,
 ) -> io::Result<()> {
-    let Arrival { stream, version, first_bytes, counted: _counted } = arrival;
-    stream.set_nonblocking(true)?;
+    let Arrival { stream, version, first_bytes, counted: _counted, .. } = arrival;
     let drain = routes.etcd().drain().clone();
-    let (socket, stop) = (TcpStream::from_std(stream)?, drain.begun());
+    let (socket, stop) = (Socket::new(stream)?, drain.begun());
     match version {
         HttpVersion::Http1 => {
             let served = Box::pin(serve_http1(socket, first_bytes, routes, head_timeout, stop));
@@ -145,13 +153,13 @@ async fn serve_connection<N: Node>(
 }
 
 async fn serve_http1<N: Node>(
-    socket: TcpStream,
+    socket: Socket,
     first_bytes: Vec<u8>,
     routes: Arc<Routes<N>>,
     head_timeout: Duration,
     stop: impl Future,
 ) -> hyper::Result<()> {
-    let (receiver, sender) = socket.into_split();
+    let (receiver, sender) = split(socket);
     let (timer, receiver) = HeadTimer::watching(receiver);
     // The bytes that were read already come first.
     let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));

@@ -2,23 +2,25 @@
 //! connection ([`Node::connect`]) and makes sure that it leads to that member.
 
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::io::{self, Read};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kv_proto::{
     Forward, FrameReader, HEADER_BYTES, Outcome, Principal, Rpc, RpcError, RpcRequest, RpcResponse,
 };
 use log::debug;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::{Answer, MemberConnection, Node};
+use crate::socket::Socket;
 use kv_proto::RpcResult;
 
 /// The first protocol version with [`Forward`].
@@ -140,8 +142,7 @@ async fn serve(
     let client_address = client_address.as_deref().map(str::to_owned);
     let connected = Answer::to(|answer| node.connect(id, client_address, answer)).await;
     let Some((stream, welcome)) = connected.and_then(|MemberConnection { stream, welcome }| {
-        stream.set_nonblocking(true).ok()?;
-        Some((TcpStream::from_std(stream).ok()?, welcome))
+        Some((Socket::new(stream).ok()?, welcome))
     }) else {
         asked.close();
         while let Some(Asked { waiter, .. }) = asked.recv().await {
@@ -151,7 +152,7 @@ async fn serve(
         return;
     };
     is_connected.store(true, Ordering::Relaxed);
-    let (reader, writer) = stream.into_split();
+    let (reader, writer) = split(stream);
     let frames = FrameReader::new(welcome.limits.max_response_frame_bytes());
     let waiting = Waiting::default();
     let ended = tokio::select! {
@@ -175,7 +176,11 @@ async fn overdue(waiting: &Waiting) {
     }
 }
 
-async fn read(reader: OwnedReadHalf, mut frames: FrameReader, waiting: &Waiting) -> io::Result<()> {
+async fn read(
+    mut reader: ReadHalf<Socket>,
+    mut frames: FrameReader,
+    waiting: &Waiting,
+) -> io::Result<()> {
     loop {
         while let Some(body) = frames.next_frame().map_err(io::Error::other)? {
             let response = RpcResponse::decode(body).map_err(io::Error::other)?;
@@ -188,7 +193,7 @@ async fn read(reader: OwnedReadHalf, mut frames: FrameReader, waiting: &Waiting)
                 let _ = answer.send(answered(response));
             }
         }
-        fill(&mut frames, &reader).await?;
+        fill(&mut frames, &mut reader).await?;
     }
 }
 
@@ -201,7 +206,7 @@ fn answered(response: RpcResponse) -> RpcResult {
 }
 
 async fn write(
-    mut writer: OwnedWriteHalf,
+    mut writer: WriteHalf<Socket>,
     version: u16,
     mut asked: Receiver<Asked>,
     waiting: &Waiting,
@@ -243,23 +248,24 @@ async fn write(
 }
 
 /// Reads once from the connection.
-async fn fill(frames: &mut FrameReader, reader: &OwnedReadHalf) -> io::Result<()> {
-    loop {
-        reader.readable().await?;
-        match frames.fill(&mut Ready(reader)) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
-        }
-    }
+async fn fill(frames: &mut FrameReader, reader: &mut ReadHalf<Socket>) -> io::Result<()> {
+    poll_fn(|context| match frames.fill(&mut Ready(reader, context)) {
+        Ok(0) => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+        read => Poll::Ready(read.map(drop)),
+    })
+    .await
 }
 
-/// Reads what has arrived, without waiting.
-struct Ready<'a>(&'a OwnedReadHalf);
+/// Reads what has arrived. If nothing has, the task is woken when something does.
+struct Ready<'a, 'b>(&'a mut ReadHalf<Socket>, &'a mut Context<'b>);
 
-impl Read for Ready<'_> {
+impl Read for Ready<'_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.try_read(buffer)
+        let mut buffer = ReadBuf::new(buffer);
+        match Pin::new(&mut *self.0).poll_read(self.1, &mut buffer)? {
+            Poll::Ready(()) => Ok(buffer.filled().len()),
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
     }
 }

@@ -19,7 +19,7 @@
 //! These connections count toward `kv-server`'s client limit. Request headers are limited to 64 KiB
 //! and must arrive within [`Settings::head_timeout`]. Bodies are read only for etcd's API, up to 2
 //! MiB per message. At most [`MAX_QUESTIONS`] queries about the node are pending at a time, and
-//! `http2` limits streams and their memory. TLS is not supported.
+//! `http2` limits streams and their memory. `kv-server` performs the TLS handshakes.
 
 mod body;
 mod calls;
@@ -34,6 +34,7 @@ mod http2;
 mod incoming;
 mod leader;
 mod metrics;
+mod metrics_port;
 mod node;
 mod origin;
 mod process;
@@ -41,6 +42,7 @@ mod relay;
 mod report;
 mod routes;
 mod settings;
+mod socket;
 mod watches;
 
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
@@ -49,8 +51,8 @@ pub use gateway::Gateway;
 pub use node::{Action, Answer, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node};
 pub use relay::Relay;
 pub use report::{
-    ClientReport, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report, RequestReport,
-    StoreReport, WatchReport,
+    ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
+    RequestReport, StoreReport, WatchReport,
 };
 pub use settings::Settings;
 pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender};

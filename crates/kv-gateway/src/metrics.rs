@@ -14,8 +14,8 @@ use prometheus_client::registry::Registry;
 
 use crate::process::Process;
 use crate::report::{
-    ClientReport, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report, StoreReport,
-    WatchReport,
+    ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
+    StoreReport, WatchReport,
 };
 
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
@@ -52,6 +52,7 @@ impl Collector for Numbers {
             page.histogram(name, help, once((None, commits)))?;
         }
         page.clients(clients)?;
+        page.ports(&self.report.ports)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
         page.process(&self.process)
@@ -214,6 +215,8 @@ impl Page<'_> {
         self.gauge(&["kv_client_connections_limit"], help, clients.max_connections)?;
         let help = "Connections refused at the connection limit";
         self.counter(&["kv_client_connections_refused"], help, clients.refused_connections)?;
+        let help = "TLS handshakes of clients that failed or timed out";
+        self.counter(&["kv_client_handshakes_rejected"], help, clients.rejected_handshakes)?;
         self.counter(
             &["kv_client_received_bytes", "etcd_network_client_grpc_received_bytes"],
             "Bytes received from clients",
@@ -236,6 +239,19 @@ impl Page<'_> {
             "Failed client requests",
             clients.failures.iter().map(|(reason, count)| ([("reason", *reason)], *count)),
         )
+    }
+
+    fn ports(&mut self, ports: &[PortReport]) -> fmt::Result {
+        let mut gauge = |name, help, value: fn(&PortReport) -> Option<u64>| {
+            let values = ports.iter().filter_map(|it| Some(([("port", it.name)], value(it)?)));
+            self.labelled(Gauge, name, help, values)
+        };
+        let help = "Whether the port is reachable beyond loopback without verified TLS";
+        gauge("kv_port_unprotected", help, |it| Some(it.is_unprotected.into()))?;
+        let help = "When the certificate of the port expires, since the Unix epoch";
+        gauge("kv_tls_expiry_timestamp_seconds", help, |it| it.expires_at_unix_seconds)?;
+        let help = "Whether a changed TLS file is invalid, so that its old contents are in use";
+        gauge("kv_tls_files_invalid", help, |it| it.has_invalid_files.map(u64::from))
     }
 
     fn watches(&mut self, watches: &WatchReport) -> fmt::Result {

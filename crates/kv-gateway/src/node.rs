@@ -1,7 +1,6 @@
 //! [`Node`]: what the gateway asks of the node behind it.
 
 use std::fmt;
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,8 +104,8 @@ impl fmt::Debug for Credential<'_> {
 /// A connection of the native protocol to another member, after its handshake.
 #[derive(Debug)]
 pub struct MemberConnection {
-    /// The socket.
-    pub stream: TcpStream,
+    /// The connection.
+    pub stream: Arc<dyn wire::transport::Transport>,
     /// The member's part of the handshake.
     pub welcome: Welcome,
 }

@@ -31,6 +31,21 @@ pub struct Report {
     pub watches: WatchReport,
     /// The leases of the cluster.
     pub leases: LeaseReport,
+    /// The protection of the client port and the Raft port.
+    pub ports: Vec<PortReport>,
+}
+
+/// The protection of a port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PortReport {
+    /// `client` or `raft`.
+    pub name: &'static str,
+    /// It listens beyond loopback, and does not require TLS with a certificate from an authority.
+    pub is_unprotected: bool,
+    /// With TLS: when its certificate expires.
+    pub expires_at_unix_seconds: Option<u64>,
+    /// With TLS: whether a file has changed, and cannot be used.
+    pub has_invalid_files: Option<bool>,
 }
 
 /// The part of the node in consensus.
@@ -160,6 +175,8 @@ pub struct ClientReport {
     pub max_connections: u64,
     /// Connections that were refused, because there were too many.
     pub refused_connections: u64,
+    /// TLS handshakes that failed, or were given up.
+    pub rejected_handshakes: u64,
     /// Bytes received from clients with the native protocol.
     pub received_bytes: u64,
     /// Bytes sent to them.

@@ -28,6 +28,8 @@ pub(crate) struct Routes<N: Node> {
     etcd: Arc<Etcd<N>>,
     origins: Arc<Origins>,
     started_at: SystemTime,
+    /// The user of requests without a token.
+    certificate_name: Option<Arc<str>>,
 }
 
 impl<N: Node> Service for Routes<N> {
@@ -63,13 +65,23 @@ impl<N: Node> Routes<N> {
     pub(crate) fn new(node: Arc<N>, settings: Settings, raised: RaisedAlarms) -> Self {
         let (names, allowed) = (settings.names.clone(), settings.allowed_origins.clone());
         let etcd = Arc::new(Etcd::new(node, settings, raised));
-        Self { etcd, origins: Arc::new(Origins { names, allowed }), started_at: SystemTime::now() }
+        Self {
+            etcd,
+            origins: Arc::new(Origins { names, allowed }),
+            started_at: SystemTime::now(),
+            certificate_name: None,
+        }
     }
 
     /// Returns the routes of one connection.
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
         let etcd = Arc::new(self.etcd.for_caller(caller));
-        Self { etcd, origins: Arc::clone(&self.origins), ..*self }
+        Self { etcd, origins: Arc::clone(&self.origins), certificate_name: None, ..*self }
+    }
+
+    /// Adds the Common Name of the connection's verified certificate.
+    pub(crate) fn with_certificate(self, certificate_name: Option<Arc<str>>) -> Self {
+        Self { certificate_name, ..self }
     }
 
     pub(crate) fn etcd(&self) -> &Arc<Etcd<N>> {
@@ -102,9 +114,22 @@ impl<N: Node> Routes<N> {
         answer
     }
 
+    /// Answers a request on the port that has only the metrics and the health checks.
+    pub(crate) async fn answer_monitoring(&self, request: &Request<()>) -> Response<Body> {
+        let (path, parameters) = (request.uri().path(), request.uri().query().unwrap_or(""));
+        if !matches!(path.split('/').nth(1), Some("metrics" | "health" | "livez" | "readyz")) {
+            let why = "not found: this port serves /metrics, /health, /livez and /readyz\n";
+            return response(StatusCode::NOT_FOUND, TEXT, why);
+        }
+        if origin::check(request, &self.origins).is_err() {
+            return response(StatusCode::FORBIDDEN, TEXT, "invalid Host or Origin\n");
+        }
+        self.route(path, Parameters(parameters), request.method() == Method::GET).await
+    }
+
     /// Returns etcd's API for the sender of a request with this token.
     async fn sender(&self, token: Option<HeaderValue>) -> Arc<Etcd<N>> {
-        self.etcd.for_sender(token.as_ref(), None).await
+        self.etcd.for_sender(token.as_ref(), self.certificate_name.as_deref()).await
     }
 
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {

@@ -10,6 +10,10 @@ pub struct Settings {
     pub names: Vec<String>,
     /// Other origins whose web pages may use the node, such as `https://admin.example`.
     pub allowed_origins: Vec<String>,
+    /// Whether the client URLs of members begin with `https`.
+    pub clients_use_tls: bool,
+    /// Whether their peer URLs do.
+    pub peers_use_tls: bool,
     /// The id of the cluster.
     pub cluster_id: u64,
     /// The id of the node.

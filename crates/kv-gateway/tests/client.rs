@@ -70,6 +70,8 @@ pub(crate) fn serve_with(
     let names = vec!["node1.example".to_owned()];
     let settings = Settings {
         names,
+        clients_use_tls: false,
+        peers_use_tls: false,
         allowed_origins: vec!["https://admin.example".to_owned()],
         cluster_id: 7,
         node_id: 1,

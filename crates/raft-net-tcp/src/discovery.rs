@@ -25,6 +25,7 @@ use crate::event::{Refusal, RefusalCode};
 use crate::handshake::{Details, Hello};
 use crate::link::{Link, Shared, SocketShutdown, lock};
 use crate::roster::{self, Roster};
+use crate::security::Security;
 
 /// The shortest and the longest time between two rounds of inquiries.
 const ROUND_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
@@ -63,6 +64,8 @@ pub struct Discovery {
     /// Whether the data directory was created by a rejoin, so that all members at that time know
     /// it.
     pub has_rejoined: bool,
+    /// How all connections of the network are protected.
+    pub security: Security,
 }
 
 /// Something that a node has learned about itself from its peers, after which it should stop.
@@ -270,7 +273,9 @@ impl Discoverer {
             addresses.extend(unknown.map(|(_, address)| address.clone()));
         }
         let timeout = shared.timing.handshake_timeout;
-        let ask = |address: &String| roster::ask(address, timeout, &self.socket_shutdown).ok();
+        let ask = |address: &String| {
+            roster::ask(address, &shared.security, timeout, &self.socket_shutdown).ok()
+        };
         let rosters = addresses.iter().filter_map(ask).filter(|roster| {
             roster.cluster_id == shared.me.cluster_id && roster.node_id != shared.me.node_id
         });

@@ -202,6 +202,8 @@ pub(crate) enum HandshakeError {
     TooSlow(Duration),
     /// The other side does not speak this protocol.
     NotOurs(String),
+    /// One side has rejected the other's certificate, or its lack of TLS.
+    Tls(String),
 }
 
 /// Returns whether `address` is valid in a handshake: short, and without characters that
@@ -373,7 +375,7 @@ pub(crate) fn read_hello(
 pub(crate) fn read_answer(protocol: Protocol, body: &[u8]) -> Result<Answer, HandshakeError> {
     let (purpose, version, rest) = read_preamble(body)?;
     if purpose != protocol.purpose {
-        return Err(malformed(&"a reply to a different request"));
+        return Err(other_reply(rest));
     }
     let (reply, rest) = codec::decode(rest).map_err(|error| malformed(&error))?;
     match reply {
@@ -436,9 +438,28 @@ pub(crate) fn read_message<T: DeserializeOwned>(
 ) -> Result<T, HandshakeError> {
     let (found, _, rest) = read_preamble(body)?;
     if found != purpose {
-        return Err(malformed(&"a reply to a different request"));
+        return Err(other_reply(rest));
     }
     codec::decode(rest).map(|(message, _)| message).map_err(|error| malformed(&error))
+}
+
+/// Tells a caller without TLS that this node requires it. The hello of a stranger is not decoded,
+/// so the refusal has the same purpose whatever that was.
+#[cfg(feature = "tls")]
+pub(crate) fn refuse_plaintext(stream: &dyn Transport, timeout: Duration) {
+    // A socket that is closed with unread input is reset, and the refusal could be lost.
+    let _ = read_frame(stream, &mut FrameReader::new(MAX_BODY_BYTES), timeout);
+    let sentence = "it requires TLS: give this node a peer certificate".to_owned();
+    let refusal = Refusal { code: RefusalCode::Malformed, sentence };
+    let _ = stream.send_now(&refusal_frame(Protocol::newest(Purpose::Messages), &refusal));
+}
+
+/// Explains a reply with another purpose than the hello's. Only a node that requires TLS sends one.
+fn other_reply(rest: &[u8]) -> HandshakeError {
+    match codec::decode_all(rest) {
+        Ok(Reply::Refused { sentence, .. }) => HandshakeError::Tls(sentence),
+        _ => malformed(&"a reply to a different request"),
+    }
 }
 
 fn malformed(what: &dyn fmt::Display) -> HandshakeError {
@@ -464,8 +485,15 @@ pub(crate) fn read_frame(
 ) -> Result<Vec<u8>, HandshakeError> {
     let deadline = Instant::now() + timeout;
     loop {
-        if let Some(body) = frames.next_frame()? {
-            return Ok(body.to_vec());
+        let is_tls = frames.unread().starts_with(&[22, 3]);
+        match frames.next_frame() {
+            Ok(Some(body)) => return Ok(body.to_vec()),
+            Ok(None) => {}
+            Err(_) if is_tls => {
+                let why = "it uses TLS, but this node does not: give this node a peer certificate";
+                return Err(HandshakeError::Tls(why.into()));
+            }
+            Err(error) => return Err(error.into()),
         }
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
@@ -490,6 +518,10 @@ pub(crate) fn is_interruption(error: &io::Error) -> bool {
 
 impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
+        // A plain socket never reports this kind.
+        if error.kind() == io::ErrorKind::InvalidData {
+            return Self::Tls(error.to_string());
+        }
         Self::Io(error)
     }
 }
@@ -506,6 +538,7 @@ impl fmt::Display for HandshakeError {
             Self::Io(error) => error.fmt(f),
             Self::Closed => write!(f, "it closed the connection during the handshake"),
             Self::TooSlow(timeout) => write!(f, "the handshake timed out after {timeout:?}"),
+            Self::Tls(why) => f.write_str(why),
             Self::NotOurs(what) => write!(f, "it does not speak the Raft protocol: {what}"),
         }
     }

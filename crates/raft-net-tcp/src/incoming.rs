@@ -21,6 +21,7 @@ use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
 use crate::introduction::Profile;
 use crate::link::{Link, Shared, lock};
 use crate::problem::Problem;
+use crate::security::MAX_TLS_TIMEOUT;
 use crate::{requests, roster, snapshot};
 
 /// The pause after the system failed to accept a connection, because it lacks files or threads.
@@ -84,7 +85,10 @@ fn start_reader(
     let connection_id = registered.id;
     let theirs = Arc::clone(shared);
     let started = thread::Builder::new().name("raft-net-in".into()).spawn(move || {
-        serve(&theirs, connection_id, &*stream, remote);
+        match theirs.security.accept(stream, MAX_TLS_TIMEOUT) {
+            Ok(stream) => serve(&theirs, connection_id, &stream, remote),
+            Err(error) => report_stranger(&theirs, remote, &error),
+        }
         theirs.inbound_connections.remove(connection_id);
     });
     if started.is_err() {
@@ -107,9 +111,10 @@ fn refuse_surplus(shared: &Shared) {
 fn serve(
     shared: &Arc<Shared>,
     connection_id: ConnectionId,
-    stream: &dyn Transport,
+    connection: &Arc<dyn Transport>,
     remote: SocketAddr,
 ) {
+    let stream = &**connection;
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
     let caller = match read_hello(shared, stream, &mut frames) {
         Ok((Protocol { purpose: Purpose::Inquiry, .. }, Ok(_))) => {
@@ -119,7 +124,7 @@ fn serve(
             None
         }
         Ok((protocol @ Protocol { purpose: Purpose::Requests | Purpose::Join, .. }, Ok(hello))) => {
-            accept_requests(shared, protocol, stream, remote, &hello);
+            accept_requests(shared, protocol, connection, remote, &hello);
             None
         }
         Ok((protocol, Ok(hello))) => {
@@ -131,10 +136,7 @@ fn serve(
             None
         }
         Err(error) => {
-            shared.connections_refused.add(1);
-            if shared.may_log(None, Problem::Stranger) {
-                log::warn!("closed a connection from {remote}: {error}");
-            }
+            report_stranger(shared, remote, &error);
             None
         }
     };
@@ -147,6 +149,15 @@ fn serve(
         }
         Some((Purpose::Snapshot, link)) => snapshot::receive(shared, &link, stream, &mut frames),
         _ => {}
+    }
+}
+
+fn report_stranger(shared: &Shared, remote: SocketAddr, error: &HandshakeError) {
+    shared.connections_refused.add(1);
+    // A port scan must not hide a certificate that needs attention.
+    let is_tls = matches!(error, HandshakeError::Tls(_));
+    if shared.may_log(None, if is_tls { Problem::Tls } else { Problem::Stranger }) {
+        log::warn!("closed a connection from {remote}: {error}");
     }
 }
 
@@ -166,7 +177,7 @@ fn read_hello(
 fn accept_requests(
     shared: &Shared,
     protocol: Protocol,
-    stream: &dyn Transport,
+    stream: &Arc<dyn Transport>,
     remote: SocketAddr,
     hello: &Hello,
 ) {
@@ -180,7 +191,14 @@ fn accept_requests(
         shared.known_peers.admit(link, hello.claim, hello.profile).map(drop)
     });
     if let Err(refusal) = checked {
-        return refuse(shared, claimed.map(|link| link.peer), protocol, stream, remote, &refusal);
+        return refuse(
+            shared,
+            claimed.map(|link| link.peer),
+            protocol,
+            &**stream,
+            remote,
+            &refusal,
+        );
     }
     let details = member.and_then(|peer| shared.details(peer));
     let acceptance = shared.me.acceptance(protocol, shared.known_peers.profile(), details);

@@ -49,6 +49,7 @@
 //! # Reading order
 //!
 //! - `config`, `directory`, `introduction`, `event` and `stats` are the interface.
+//! - `security` puts TLS between a socket and everything else.
 //! - `format` and `wire_types` encode messages, `handshake` the first frames of a connection.
 //!   `compression` compresses large frames.
 //! - `outbox` queues the messages for one peer; `direct_write` bypasses the queue when it is empty.
@@ -66,8 +67,9 @@
 //!
 //! # What it does not do
 //!
-//! There is no encryption or authentication: the handshake protects against misconfiguration, not
-//! against an attacker who can reach the port. Snapshot contents are opaque to this crate.
+//! By default there is no encryption or authentication: the handshake protects against
+//! misconfiguration, not against an attacker who can reach the port. For that, enable the `tls`
+//! feature and see [`Security`]. Snapshot contents are opaque to this crate.
 
 pub mod compression;
 mod config;
@@ -94,6 +96,7 @@ mod problem;
 mod requests;
 mod roster;
 mod routes;
+mod security;
 mod snapshot;
 mod start_error;
 mod stats;
@@ -109,6 +112,9 @@ pub use network::{Network, StatsReader};
 pub use requests::{Requests, connect_to_join};
 pub use roster::{RequestsError, Roster, RosterPeer, await_caller, inquire};
 pub use routes::Routes;
+pub use security::Security;
 pub use snapshot::{SnapshotReceiver, SnapshotSender, SnapshotSink, SnapshotSource};
 pub use start_error::StartError;
 pub use stats::{NetStats, PeerStats, SnapshotProgress};
+#[cfg(feature = "tls")]
+pub use wire_tls as tls;

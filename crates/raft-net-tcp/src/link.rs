@@ -28,12 +28,14 @@ use crate::pings::Distance;
 use crate::problem::{LOG_INTERVAL, Problem};
 use crate::requests::Acceptor;
 use crate::routes::Routes;
+use crate::security::Security;
 use crate::snapshot::{InboundSnapshot, OutboundSnapshot, SnapshotReceiver};
 use crate::stats::{Counter, Counters};
 
 /// The state of the whole network.
 pub(crate) struct Shared {
     pub(crate) me: Identity,
+    pub(crate) security: Security,
     pub(crate) timing: Timing,
     pub(crate) limits: Limits,
     pub(crate) network_delay: Duration,
@@ -69,6 +71,7 @@ type OnIntroduction = dyn Fn(NodeId, Introduction) + Send;
 impl Shared {
     pub(crate) fn new(
         config: Config,
+        security: Security,
         known_peers: KnownPeers,
         discoverer: Option<Discoverer>,
         on_event: Box<dyn Fn(NetEvent) + Send + Sync>,
@@ -80,6 +83,7 @@ impl Shared {
                 client_address: config.client_address,
                 claim: Claim::of(config.directory.as_ref()),
             },
+            security,
             timing: config.timing,
             limits: config.limits,
             network_delay: config.network_delay,

@@ -20,6 +20,7 @@ use crate::link::{Distant, Link, Shared, lock};
 use crate::links::spawn;
 use crate::outbox::Pushed;
 use crate::requests::Requests;
+use crate::security::Security;
 use crate::snapshot::{SnapshotSender, SnapshotSink};
 use crate::start_error::StartError;
 use crate::stats::{NetStats, PeerStats};
@@ -112,7 +113,22 @@ impl Network {
         introduction: Introduction,
         on_event: impl Fn(NetEvent) + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
-        Self::start_with(listener, config, introduction, None, Box::new(on_event))
+        Self::start_secured(listener, config, introduction, Security::default(), on_event)
+    }
+
+    /// Like [`start_introduced`](Self::start_introduced), but protects all connections.
+    ///
+    /// # Errors
+    ///
+    /// See [`start`](Self::start).
+    pub fn start_secured(
+        listener: TcpListener,
+        config: Config,
+        introduction: Introduction,
+        security: Security,
+        on_event: impl Fn(NetEvent) + Send + Sync + 'static,
+    ) -> Result<Self, StartError> {
+        Self::start_with(listener, config, introduction, security, None, Box::new(on_event))
     }
 
     /// Like [`start_introduced`](Self::start_introduced), but also discovers members that joined or
@@ -141,14 +157,23 @@ impl Network {
         if discovery.address.is_empty() || !handshake::is_address(&discovery.address) {
             discovery.address = listener.local_addr().unwrap_or(config.listen).to_string();
         }
+        let security = discovery.security.clone();
         let discoverer = Discoverer::new(discovery, Box::new(on_finding));
-        Self::start_with(listener, config, introduction, Some(discoverer), Box::new(on_event))
+        Self::start_with(
+            listener,
+            config,
+            introduction,
+            security,
+            Some(discoverer),
+            Box::new(on_event),
+        )
     }
 
     fn start_with(
         listener: TcpListener,
         config: Config,
         introduction: Introduction,
+        security: Security,
         discoverer: Option<Discoverer>,
         on_event: Box<dyn Fn(NetEvent) + Send + Sync>,
     ) -> Result<Self, StartError> {
@@ -161,7 +186,7 @@ impl Network {
         listener.set_nonblocking(false).map_err(cannot_listen)?;
         let accepting = listener.try_clone().map_err(cannot_listen)?;
         let network = Self {
-            shared: Arc::new(Shared::new(config, known_peers, discoverer, on_event)),
+            shared: Arc::new(Shared::new(config, security, known_peers, discoverer, on_event)),
             listener,
             local_address,
         };

@@ -22,6 +22,7 @@ use crate::link::{Link, Shared, SocketShutdown};
 use crate::outbox::Woken;
 use crate::pings::{Due, Pings};
 use crate::problem::Problem;
+use crate::security::MAX_TLS_TIMEOUT;
 use pacing::Backoff;
 
 /// The largest body of a frame that answers a ping.
@@ -32,6 +33,10 @@ const MAX_READS: usize = 4;
 
 /// How much memory the buffer keeps from one write to the next, in bytes.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
+
+/// A TLS handshake may take this many times the timeout of the other one: it has up to two round
+/// trips, and signatures.
+const TLS_TIMEOUT_FACTOR: u32 = 4;
 
 /// Keeps a connection to the peer until the network stops or the peer is removed.
 pub(crate) fn run(shared: &Shared, link: &Link) {
@@ -165,7 +170,8 @@ pub(crate) fn open_connection(
     let mut refused = None;
     let mut not_reached = HandshakeError::Closed;
     for address in addresses {
-        match open_at(shared, link, purpose, socket_shutdown, (address, connect_timeout)) {
+        match open_at(shared, link, purpose, socket_shutdown, (host_port, address, connect_timeout))
+        {
             Err(ConnectError::NotReached(error)) => not_reached = error,
             Err(refusal) if !refusal.is_final() => refused = refused.or(Some(refusal)),
             // The peer moved meanwhile: see `Link::reroute`.
@@ -185,12 +191,14 @@ fn open_at(
     link: &Link,
     purpose: Purpose,
     socket_shutdown: &SocketShutdown,
-    (address, connect_timeout): (SocketAddr, Duration),
+    (host_port, address, connect_timeout): (&str, SocketAddr, Duration),
 ) -> Result<OpenConnection, ConnectError> {
     let mut protocol = Protocol::newest(purpose);
+    let tls_timeout = (TLS_TIMEOUT_FACTOR * shared.timing.handshake_timeout).min(MAX_TLS_TIMEOUT);
     loop {
-        let stream =
+        let socket =
             dial::connect(address, connect_timeout, socket_shutdown).map_err(HandshakeError::Io)?;
+        let stream = shared.security.connect(socket, host_port, tls_timeout)?;
         let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
         match shake_hands(shared, link, protocol, &*stream, &mut frames)? {
             Answer::Acceptance(Acceptance { client_address, claim, profile, details }) => {
@@ -250,6 +258,11 @@ fn report(shared: &Shared, link: &Link, address: &str, end: &AttemptEnd) {
         // This node ended it, or is about to call elsewhere.
         _ if link.address() != address => {}
         AttemptEnd::Lost { .. } if was_renewed => {}
+        AttemptEnd::NotReached(HandshakeError::Tls(why))
+            if !shared.is_stopped() && shared.may_log(Some(peer), Problem::Tls) =>
+        {
+            log::warn!("cannot connect to {peer} at {address}: {why}; still trying");
+        }
         AttemptEnd::NotReached(error) if shared.may_log(Some(peer), Problem::Dial) => {
             log::debug!("cannot connect to {peer} at {address}: {error}; still trying");
         }

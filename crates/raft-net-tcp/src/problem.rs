@@ -26,6 +26,8 @@ pub(crate) enum Problem {
     Refused(RefusalCode),
     /// The handshake of an unknown caller failed.
     Stranger,
+    /// TLS with the peer, or with an unknown caller, failed.
+    Tls,
     /// There were too many connections.
     Crowd,
     /// The peer sent invalid bytes.

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::io::{self, Write};
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,9 +13,10 @@ use crate::handshake::{self, Answer, Hello, Protocol, Purpose};
 use crate::link::{Shared, SocketShutdown};
 use crate::outgoing::{ConnectError, open_connection};
 use crate::roster::{self, RequestsError};
+use crate::security::Security;
 
 /// Takes a connection, with the id of its caller if that is a member.
-pub(crate) type Acceptor = dyn Fn(Option<NodeId>, TcpStream) + Send + Sync;
+pub(crate) type Acceptor = dyn Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync;
 
 /// Opens and accepts connections for the application's own node-to-node protocol, such as forwarded
 /// requests. They use the same handshake as Raft connections, so each end knows that the other is
@@ -34,7 +34,7 @@ impl Requests {
     /// # Errors
     ///
     /// If the peer is unknown, cannot be reached, or runs an older release.
-    pub fn connect(&self, peer: NodeId) -> Result<TcpStream, RequestsError> {
+    pub fn connect(&self, peer: NodeId) -> Result<Arc<dyn Transport>, RequestsError> {
         let failed = |why: &dyn fmt::Display| RequestsError::Failed(format!("{peer}: {why}"));
         let link = self.0.links.get(peer).ok_or_else(|| failed(&"not a peer of this node"))?;
         if link.runs_earlier_release() {
@@ -43,7 +43,7 @@ impl Requests {
         let socket_shutdown = SocketShutdown::default();
         match open_connection(&self.0, &link, &link.address(), Purpose::Requests, &socket_shutdown)
         {
-            Ok(open) => detach(&*open.stream).map_err(|error| failed(&error)),
+            Ok(open) => detach(open.stream).map_err(|error| failed(&error)),
             Err(ConnectError::NotReached(error)) => Err(failed(&error)),
             Err(ConnectError::Refused(why) | ConnectError::NotWanted(why)) => Err(failed(&why)),
         }
@@ -52,7 +52,10 @@ impl Requests {
     /// Sets the handler for incoming connections. It is passed the id of a member, or `None` for a
     /// node that [wants to join](connect_to_join). It is called on the network's threads, and
     /// should return quickly. Only the first call has an effect.
-    pub fn accept(&self, acceptor: impl Fn(Option<NodeId>, TcpStream) + Send + Sync + 'static) {
+    pub fn accept(
+        &self,
+        acceptor: impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + 'static,
+    ) {
         // A second one is dropped.
         let _ = self.0.acceptor.set(Box::new(acceptor));
     }
@@ -79,15 +82,17 @@ impl fmt::Debug for Requests {
 pub fn connect_to_join(
     address: &str,
     cluster_id: u64,
+    security: &Security,
     timeout: Duration,
-) -> Result<TcpStream, RequestsError> {
+) -> Result<Arc<dyn Transport>, RequestsError> {
     let failed = |why: &dyn fmt::Display| RequestsError::Failed(why.to_string());
     let protocol = Protocol::newest(Purpose::Join);
     let hello = handshake::anonymous_hello(protocol, cluster_id);
-    let (stream, body) = roster::exchange(address, &hello, timeout, &SocketShutdown::default())
-        .map_err(|why| roster::explain(address, timeout, &why))?;
+    let (stream, body) =
+        roster::exchange(address, security, &hello, timeout, &SocketShutdown::default())
+            .map_err(|why| roster::explain(address, security, timeout, &why))?;
     match handshake::read_answer(protocol, &body).map_err(|why| failed(&why))? {
-        Answer::Acceptance(_) => detach(&*stream).map_err(|error| failed(&error)),
+        Answer::Acceptance(_) => detach(stream).map_err(|error| failed(&error)),
         Answer::Refused(refusal) => Err(failed(&refusal)),
         Answer::CallAgainIn(_) => Err(RequestsError::Unsupported),
     }
@@ -112,20 +117,19 @@ pub(crate) fn check(shared: &Shared, hello: &Hello, member: Option<NodeId>) -> R
 pub(crate) fn hand_over(
     shared: &Shared,
     member: Option<NodeId>,
-    mut stream: &dyn Transport,
+    stream: &Arc<dyn Transport>,
     acceptance: &[u8],
 ) -> io::Result<()> {
-    stream.write_all(acceptance)?;
+    (&**stream).write_all(acceptance)?;
     if let Some(acceptor) = shared.acceptor.get() {
-        acceptor(member, detach(stream)?);
+        acceptor(member, detach(Arc::clone(stream))?);
     }
     Ok(())
 }
 
-/// Returns the socket of a connection, without the timeouts of the handshake.
-fn detach(stream: &dyn Transport) -> io::Result<TcpStream> {
-    let socket = stream.socket().try_clone()?;
-    socket.set_read_timeout(None)?;
-    socket.set_write_timeout(None)?;
-    Ok(socket)
+/// Returns a connection without the timeouts of the handshake.
+fn detach(stream: Arc<dyn Transport>) -> io::Result<Arc<dyn Transport>> {
+    stream.socket().set_read_timeout(None)?;
+    stream.socket().set_write_timeout(None)?;
+    Ok(stream)
 }

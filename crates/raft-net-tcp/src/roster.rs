@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::io::{self, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,6 +17,7 @@ use crate::dial;
 use crate::discovery::reachable;
 use crate::handshake::{self, HandshakeError, Protocol, Purpose, WirePosition};
 use crate::link::{Link, Shared, SocketShutdown, lock};
+use crate::security::Security;
 
 /// The largest encoded roster: enough for hundreds of peers.
 const MAX_ROSTER_BYTES: usize = 256 << 10;
@@ -85,6 +86,8 @@ struct WireRoster {
 pub enum RequestsError {
     /// It runs an older release, which has only connections for Raft messages and snapshots.
     Unsupported,
+    /// One side has rejected the other's certificate, or its lack of TLS, for this reason.
+    Tls(String),
     /// It was unreachable or rejected this node, for this reason.
     Failed(String),
 }
@@ -93,7 +96,7 @@ impl fmt::Display for RequestsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unsupported => f.write_str("it runs an earlier release"),
-            Self::Failed(why) => f.write_str(why),
+            Self::Tls(why) | Self::Failed(why) => f.write_str(why),
         }
     }
 }
@@ -105,33 +108,45 @@ impl std::error::Error for RequestsError {}
 /// # Errors
 ///
 /// If no node responds there, or it runs an older release.
-pub fn inquire(address: &str, timeout: Duration) -> Result<Roster, RequestsError> {
-    ask(address, timeout, &SocketShutdown::default()).map_err(|why| explain(address, timeout, &why))
+pub fn inquire(
+    address: &str,
+    security: &Security,
+    timeout: Duration,
+) -> Result<Roster, RequestsError> {
+    ask(address, security, timeout, &SocketShutdown::default())
+        .map_err(|why| explain(address, security, timeout, &why))
 }
 
 /// Turns the failure of a connection of a newer kind into an error.
-pub(crate) fn explain(address: &str, timeout: Duration, why: &HandshakeError) -> RequestsError {
+pub(crate) fn explain(
+    address: &str,
+    security: &Security,
+    timeout: Duration,
+    why: &HandshakeError,
+) -> RequestsError {
     // An earlier release closes a connection of an unknown kind, but so does a proxy without a node
     // behind it. Only a node rejects an unknown version in so many words.
     let is_node = || {
         let probe = Protocol { purpose: Purpose::Messages, version: u32::MAX };
         let hello = handshake::anonymous_hello(probe, 0);
-        let reply = exchange(address, &hello, timeout, &SocketShutdown::default());
+        let reply = exchange(address, security, &hello, timeout, &SocketShutdown::default());
         reply.is_ok_and(|(_, body)| handshake::read_answer(probe, &body).is_ok())
     };
-    if matches!(why, HandshakeError::Closed) && is_node() {
-        return RequestsError::Unsupported;
+    match why {
+        HandshakeError::Closed if is_node() => RequestsError::Unsupported,
+        HandshakeError::Tls(why) => RequestsError::Tls(why.clone()),
+        _ => RequestsError::Failed(why.to_string()),
     }
-    RequestsError::Failed(why.to_string())
 }
 
 pub(crate) fn ask(
     address: &str,
+    security: &Security,
     timeout: Duration,
     socket_shutdown: &SocketShutdown,
 ) -> Result<Roster, HandshakeError> {
     let hello = handshake::anonymous_hello(Protocol::newest(Purpose::Inquiry), 0);
-    let (_, body) = exchange(address, &hello, timeout, socket_shutdown)?;
+    let (_, body) = exchange(address, security, &hello, timeout, socket_shutdown)?;
     let WireRoster { node_id, cluster_id, timeline, applied, peers } =
         handshake::read_message(Purpose::Inquiry, &body)?;
     let peer = |(id, mut addresses, was_met, is_connected): (u64, Vec<String>, _, _)| {
@@ -152,14 +167,16 @@ pub(crate) fn ask(
 /// of the response.
 pub(crate) fn exchange(
     address: &str,
+    security: &Security,
     hello: &[u8],
     timeout: Duration,
     socket_shutdown: &SocketShutdown,
-) -> Result<(Arc<TcpStream>, Vec<u8>), HandshakeError> {
+) -> Result<(Arc<dyn Transport>, Vec<u8>), HandshakeError> {
     let mut outcome = Err(HandshakeError::Closed);
-    for address in dial::look_up_within(address, timeout, socket_shutdown)? {
-        outcome = dial::connect(address, timeout, socket_shutdown).map_err(Into::into).and_then(
-            |stream| {
+    for resolved in dial::look_up_within(address, timeout, socket_shutdown)? {
+        outcome = dial::connect(resolved, timeout, socket_shutdown).map_err(Into::into).and_then(
+            |socket| {
+                let stream = security.connect(socket, address, timeout)?;
                 (&*stream).write_all(hello)?;
                 let mut frames = FrameReader::new(MAX_ROSTER_BYTES);
                 let body = handshake::read_frame(&*stream, &mut frames, timeout)?;
@@ -205,6 +222,7 @@ pub(crate) fn respond(shared: &Shared, mut stream: &dyn Transport) -> io::Result
 pub fn await_caller(
     listener: &TcpListener,
     own: NodeId,
+    security: &Security,
     timeout: Duration,
 ) -> io::Result<Option<String>> {
     let end = Instant::now() + timeout;
@@ -220,7 +238,9 @@ pub fn await_caller(
         stream.set_nonblocking(false)?;
         let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
         // A caller that says nothing must leave time for the others.
-        let body = handshake::read_frame(&stream, &mut frames, left.min(timeout / 4));
+        let patience = left.min(timeout / 4);
+        let stream = security.accept(Arc::new(stream), patience);
+        let body = stream.and_then(|stream| handshake::read_frame(&*stream, &mut frames, patience));
         if let Ok((protocol, Ok(hello))) = body.and_then(|body| handshake::read_hello(&body))
             && protocol.purpose == Purpose::Messages
             && hello.to == own.get()

@@ -55,7 +55,12 @@ fn an_unknown_caller_that_knows_more_gets_messages_and_nothing_else() {
     behind.node.wait_connected(id(2));
     let refused = ahead.node.network.requests().connect(id(1));
     assert!(matches!(refused, Err(RequestsError::Failed(why)) if why.contains("as a member")));
-    assert_eq!(inquire(&behind.node.address().to_string(), PATIENCE).unwrap().peers, []);
+    assert_eq!(
+        inquire(&behind.node.address().to_string(), &raft_net_tcp::Security::default(), PATIENCE)
+            .unwrap()
+            .peers,
+        []
+    );
     behind.node.network.set_peer(id(2), "").unwrap();
     ahead.node.network.requests().connect(id(1)).unwrap();
 }

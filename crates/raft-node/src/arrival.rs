@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use log::warn;
 use pacing::LogThrottle;
 use raft_core::NodeId;
-use raft_net_tcp::{Refusal, RefusalCode, RequestsError, Roster, Timing};
+use raft_net_tcp::{Refusal, RefusalCode, RequestsError, Roster, Security, Timing};
 
 use crate::rejoin::RejoinError;
 
@@ -59,6 +59,10 @@ pub struct Arrival {
     pub contacts: BTreeSet<String>,
     /// The node that reported `peers`, if any.
     pub source: Option<Roster>,
+    /// How the connections to the other nodes are protected.
+    pub security: Security,
+    /// The first failure of TLS, which was logged.
+    tls_failure: Option<String>,
     /// A peer that has responded last time for another cluster, and the id of that.
     foreign: Option<(NodeId, u64)>,
     timing: Timing,
@@ -72,9 +76,20 @@ impl Arrival {
         peers: BTreeMap<NodeId, String>,
         heartbeat_interval: Duration,
     ) -> Self {
-        let (adopts_at, contacts, source, foreign) = Default::default();
+        let (adopts_at, contacts, source, security, tls_failure, foreign) = Default::default();
         let timing = network_timing(heartbeat_interval);
-        Self { id, cluster_id, adopts_at, peers, contacts, source, foreign, timing }
+        Self {
+            id,
+            cluster_id,
+            adopts_at,
+            peers,
+            contacts,
+            source,
+            security,
+            tls_failure,
+            foreign,
+            timing,
+        }
     }
 
     /// Returns true if this node was a member of a running cluster and must therefore
@@ -94,7 +109,7 @@ impl Arrival {
         if is_alone && self.contacts.is_empty() {
             // The founder of a cluster that has grown is still alone in its settings.
             let listening = REDIALS_BEFORE_FOUNDING * self.timing.backoff_max;
-            match raft_net_tcp::await_caller(&listen()?, self.id, listening)? {
+            match raft_net_tcp::await_caller(&listen()?, self.id, &self.security, listening)? {
                 None => return Ok(false),
                 // An earlier release does not say more. With a known cluster id, it may as well be
                 // a new node that waits to be added.
@@ -104,7 +119,8 @@ impl Arrival {
         }
         if is_alone && self.adopts_at.is_some() {
             // They have reached this node under its id, which is as good as knowing its address.
-            let responses = inquire(self.contacts.clone(), self.timing.handshake_timeout);
+            let responses =
+                inquire(self.contacts.clone(), &self.security, self.timing.handshake_timeout);
             let roster = responses.into_iter().find_map(|(_, response)| response.ok());
             self.cluster_id = roster.map_or(self.cluster_id, |roster| roster.cluster_id);
         }
@@ -177,7 +193,7 @@ impl Arrival {
         let addresses = self.peers.values().chain(&self.contacts).chain(named).cloned().collect();
         let (mut rosters, mut earlier_releases) = (BTreeMap::new(), BTreeSet::new());
         self.foreign = None;
-        for (address, response) in inquire(addresses, timeout) {
+        for (address, response) in inquire(addresses, &self.security, timeout) {
             match response {
                 Ok(roster) if self.recognises(&roster) => {
                     self.cluster_id = roster.cluster_id;
@@ -191,6 +207,11 @@ impl Arrival {
                 }
                 Ok(roster) if self.source.is_none() && self.peers.contains_key(&roster.node_id) => {
                     self.foreign = Some((roster.node_id, roster.cluster_id));
+                }
+                // Otherwise the operator would only learn that the node does not respond.
+                Err(RequestsError::Tls(why)) if self.tls_failure.is_none() => {
+                    warn!("cannot connect to {address}: {why}");
+                    self.tls_failure = Some(why);
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -246,12 +267,13 @@ impl Arrival {
 /// Asks these addresses concurrently, so that hosts which are down cost one timeout together.
 fn inquire(
     addresses: BTreeSet<String>,
+    security: &Security,
     timeout: Duration,
 ) -> Vec<(String, Result<Roster, RequestsError>)> {
     thread::scope(|scope| {
         let ask = |address: String| {
             let inquire = move || {
-                let response = raft_net_tcp::inquire(&address, timeout);
+                let response = raft_net_tcp::inquire(&address, security, timeout);
                 (address, response)
             };
             thread::Builder::new().spawn_scoped(scope, inquire).ok()

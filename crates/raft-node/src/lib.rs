@@ -51,6 +51,9 @@ pub use node::Node;
 pub use peers::PeerSettings;
 pub use problem::{Problem, ProblemHandler};
 pub use raft_core::{Command, NodeId};
+pub use raft_net_tcp::Security;
+#[cfg(feature = "tls")]
+pub use raft_net_tcp::tls;
 pub use rejoin::{Rejoin, RejoinError};
 pub use replica::{Application, ClusterVersion, RequestError};
 pub use reports::Reports;

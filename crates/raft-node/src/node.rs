@@ -125,7 +125,8 @@ impl<S: StateMachine> Node<S> {
             problems: settings.problems.clone(),
         };
         let mut discovery = Discovery::default();
-        discovery.address = settings.own_address();
+        (discovery.address, discovery.security) =
+            (settings.own_address(), settings.security.clone());
         (discovery.hints, discovery.applied) = (settings.peers().into_iter().collect(), applied);
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, |_, _| {
             Ok(InMemory::new(saved, &settings, file, clock, events))
@@ -422,6 +423,7 @@ fn arrive(
     let (id, dir) = (settings.id, &settings.dir);
     let mut arrival =
         Arrival::new(id, settings.cluster_id(), settings.peers(), settings.heartbeat_interval);
+    arrival.security = settings.security.clone();
     let superseded = Superseded::find(dir)?;
     if let Some(superseded) = &superseded {
         let is_of_client = |command: &[u8]| {
@@ -445,7 +447,8 @@ fn arrive(
         arrival.await_members(Some(answer_timeout(settings)))?;
     }
     let begun = Rejoin::begin(dir, file.path(), true, !arrival.peers.is_empty())?;
-    Ok(begun.map(|rejoin| (rejoin.reached_at(settings.own_address()), arrival)))
+    let begun = begun.map(|rejoin| rejoin.reached_at(settings.own_address()));
+    Ok(begun.map(|rejoin| (rejoin.secured(settings.security.clone()), arrival)))
 }
 
 fn answer_timeout(settings: &Settings) -> Duration {

@@ -39,7 +39,7 @@ use log::{info, warn};
 use raft_core::{Body, Entries, HardState, Index, Message, NodeId, PersistId, Term, Write};
 use raft_net_tcp::{
     Config, Directory, DirectoryId, Discovery, Introduction, NetEvent, Network, PEERS_FILE,
-    Refusal, StartError,
+    Refusal, Security, StartError,
 };
 use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError};
 
@@ -64,6 +64,7 @@ pub struct Rejoin {
     disk: FileDisk,
     /// Where the other members reach this node; empty for the address at which it listens.
     address: String,
+    security: Security,
 }
 
 impl Rejoin {
@@ -98,7 +99,12 @@ impl Rejoin {
         durable_fs::sync_directory(dir)?;
         Superseded::unmark(dir)?;
         remove_failed_attempt(dir, &disk)?;
-        Ok(Some(Self { dir: dir.to_owned(), disk, address: String::new() }))
+        Ok(Some(Self {
+            dir: dir.to_owned(),
+            disk,
+            address: String::new(),
+            security: Security::default(),
+        }))
     }
 
     /// Returns true if an earlier rejoin was interrupted.
@@ -112,6 +118,12 @@ impl Rejoin {
     #[must_use]
     pub fn reached_at(self, address: impl Into<String>) -> Self {
         Self { address: address.into(), ..self }
+    }
+
+    /// Sets how the connections to the other members are protected.
+    #[must_use]
+    pub fn secured(self, security: Security) -> Self {
+        Self { security, ..self }
     }
 
     /// Returns the disk. It has no log yet, unless an earlier attempt was interrupted near the end.
@@ -138,14 +150,16 @@ impl Rejoin {
         answer_timeout: Duration,
         later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<(), RejoinError> {
-        let Self { dir, disk, address } = self;
+        let Self { dir, disk, address, security } = self;
         let own = options.node_id;
         // The log comes first, because its id identifies this directory to the other members.
         let (mut log, recovered) = Log::open(disk, options)?;
         let directory =
             Directory { id: DirectoryId::new(log.id()), path: dir.clone(), rejoins: true };
         let network = Config { directory: Some(directory), ..network };
-        let term = ask_all(network, address, feature_level, answer_timeout, later_peers)?;
+        let mut discovery = Discovery::default();
+        (discovery.address, discovery.security) = (address, security);
+        let term = ask_all(network, discovery, feature_level, answer_timeout, later_peers)?;
         begin_again(own, &mut log, recovered.hard_state, term)?;
         drop(log);
         fs::remove_file(dir.join(MARKER))?;
@@ -200,7 +214,7 @@ fn begin_again(
 /// registers this directory in place of the lost one.
 fn ask_all(
     config: Config,
-    own_address: String,
+    discovery: Discovery,
     feature_level: u32,
     answer_timeout: Duration,
     later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
@@ -213,8 +227,6 @@ fn ask_all(
     let listener = TcpListener::bind(address).map_err(in_use)?;
     let terms = config.peers.iter().map(|(id, _)| (*id, None)).collect();
     let introduction = Introduction::new(feature_level);
-    let mut discovery = Discovery::default();
-    discovery.address = own_address;
     let network =
         Network::start_discovering(listener, config, introduction, discovery, on_event, drop)?;
     let answers = Answers { own, terms }.gather(&network, &events, answer_timeout, later_peers);

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_core::{ClusterConfig, Config, NodeId};
+use raft_net_tcp::Security;
 
 use crate::arrival::network_timing;
 use crate::member::Member;
@@ -53,6 +54,8 @@ pub struct Settings {
     /// Reports problems to the operator, by default in the process's log. After a
     /// [fatal](crate::Problem::is_fatal) problem, the process exits.
     pub problems: ProblemHandler,
+    /// How connections between nodes are protected. Default: plaintext.
+    pub security: Security,
 }
 
 impl Settings {
@@ -80,6 +83,7 @@ impl Settings {
             log_retention: LogRetention::default(),
             save_after_bytes: 16 << 20,
             problems: ProblemHandler::default(),
+            security: Security::default(),
         }
     }
 

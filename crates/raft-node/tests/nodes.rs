@@ -1,5 +1,8 @@
 //! Nodes in this process: what they save, send each other, and say when they cannot.
 
+#[path = "../../wire-tls/tests/pki.rs"]
+mod pki;
+
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::TcpListener;
@@ -7,7 +10,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Time};
-use raft_node::{Member, Node, RequestError, Settings, StartError, StateMachine};
+use raft_net_tcp::tls::{KeyFiles, Options, PeerTls};
+use raft_node::{Member, Node, RequestError, Security, Settings, StartError, StateMachine};
 use tempfile::TempDir;
 
 /// How long a cluster may take on a busy machine.
@@ -47,13 +51,17 @@ struct Cluster {
 
 impl Cluster {
     fn start(size: u64) -> Self {
+        Self::start_with(size, |_| {})
+    }
+
+    fn start_with(size: u64, change: impl Fn(&mut Settings)) -> Self {
         let listeners: BTreeMap<u64, TcpListener> =
             (1..=size).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
         let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
         let members = listeners.iter().map(|(id, listener)| (*id, address(listener))).collect();
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Self { dir, members, listeners, nodes: BTreeMap::new() };
-        (1..=size).for_each(|id| cluster.start_node(id, |_| {}));
+        (1..=size).for_each(|id| cluster.start_node(id, &change));
         cluster
     }
 
@@ -440,4 +448,25 @@ fn emptied_nodes_rejoin_with_their_usual_settings() {
         cluster.start_node(id, |_| {});
     }
     wait_until("it knows all", || cluster.nodes[&1].status().unwrap().members.len() == 3);
+}
+
+#[test]
+fn nodes_with_tls_replicate_and_send_snapshots_to_an_emptied_one() {
+    let pki = pki::Pki::new();
+    pki.issue("node", &pki.authority("ca", None));
+    let mut files = Options::default();
+    files.identity = Some(KeyFiles::new(pki.path("node.crt"), pki.path("node.key")));
+    files.trusted_ca_file = Some(pki.path("ca.crt"));
+    let security = Security::tls(PeerTls::load(files).unwrap());
+    let mut cluster = Cluster::start_with(3, |settings| settings.security = security.clone());
+    let length = (0..5).map(|_| cluster.write(&"x".repeat(100_000))).max().unwrap();
+    let stranger = raft_net_tcp::inquire(&cluster.members[&1], &Security::default(), TIMEOUT);
+    assert!(matches!(stranger, Err(raft_net_tcp::RequestsError::Tls(_))), "{stranger:?}");
+    cluster.stop(2);
+    std::fs::remove_dir_all(cluster.dir.path().join("2")).unwrap();
+    cluster
+        .start_node(2, |settings| (settings.security, settings.rejoins) = (security.clone(), true));
+    wait_until("node 2 has everything", || {
+        cluster.nodes[&2].read_local(|text| text.0.len()).unwrap() == length
+    });
 }

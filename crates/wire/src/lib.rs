@@ -4,7 +4,7 @@
 //!   allocation. It is the only user of `bincode` in the project.
 //! - [`frame`] prefixes a body with a checksummed header, and reads frames from an untrusted
 //!   stream.
-//! - [`transport`] is the underlying connection: plain TCP.
+//! - [`transport`] is the underlying connection: plain TCP, or TLS from `wire-tls`.
 //!
 //! Every format built on it follows one rule: **metadata goes through the codec, keys and values
 //! follow it as raw bytes.** No serializer processes a large value byte by byte, and an announced

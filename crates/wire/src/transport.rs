@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 
 /// A connection to another process, which may transform the bytes, for example by encrypting them.
 ///
@@ -39,6 +39,20 @@ pub trait Transport: fmt::Debug + Send + Sync {
     /// See [`receive`](Self::receive). Also `WouldBlock` if nothing can be written, and
     /// `Unsupported` if the system has no such call.
     fn send_now(&self, bytes: &[u8]) -> io::Result<usize>;
+
+    /// Tells the other side that no more bytes follow, without blocking.
+    ///
+    /// # Errors
+    ///
+    /// If the socket fails.
+    fn end_sending(&self) -> io::Result<()> {
+        self.socket().shutdown(Shutdown::Write)
+    }
+
+    /// Returns true if the bytes on the socket are encrypted.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
 }
 
 impl Transport for TcpStream {

@@ -6,8 +6,9 @@ use super::Finding;
 
 /// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
 /// not restricted.
-const ARROWS: [(&str, &[&str]); 23] = [
+const ARROWS: [(&str, &[&str]); 24] = [
     ("wire", &[]),
+    ("wire-tls", &["wire"]),
     ("handoff", &[]),
     ("addresses", &[]),
     ("durable-fs", &[]),
@@ -16,7 +17,7 @@ const ARROWS: [(&str, &[&str]); 23] = [
     ("etcd-file", &[]),
     ("raft-core", &[]),
     ("raft-storage", &["raft-core", "wire", "handoff", "durable-fs"]),
-    ("raft-net-tcp", &["raft-core", "wire", "addresses", "durable-fs", "pacing"]),
+    ("raft-net-tcp", &["raft-core", "wire", "wire-tls", "addresses", "durable-fs", "pacing"]),
     (
         "raft-node",
         &["wire", "handoff", "durable-fs", "pacing", "raft-core", "raft-storage", "raft-net-tcp"],
@@ -24,12 +25,13 @@ const ARROWS: [(&str, &[&str]); 23] = [
     ("raft-node-sim", &["raft-core", "raft-storage", "raft-node"]),
     ("kv-proto", &["wire"]),
     ("kv-store", &["kv-proto", "durable-fs"]),
-    ("kv-client", &["kv-proto", "addresses", "pacing"]),
-    ("kv-gateway", &["kv-proto", "etcd-file"]),
+    ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
+    ("kv-gateway", &["kv-proto", "wire", "etcd-file"]),
     (
         "kv-server",
         &[
             "wire",
+            "wire-tls",
             "handoff",
             "addresses",
             "durable-fs",
@@ -47,7 +49,7 @@ const ARROWS: [(&str, &[&str]); 23] = [
         ],
     ),
     // `kv-store` verifies the snapshots that are saved.
-    ("kv-cli", &["kv-client", "kv-store", "etcd-file", "addresses", "durable-fs", "flags"]),
+    ("kv-cli", &["kv-client", "kv-store", "wire", "etcd-file", "addresses", "durable-fs", "flags"]),
     // No part of the product may depend on it: see its documentation.
     ("mutations", &[]),
     (

@@ -90,6 +90,12 @@ pub(crate) enum Action {
     },
     /// Diagnose cluster, clock and disk problems
     Doctor,
+    /// Check TLS certificates
+    Cert {
+        /// The action.
+        #[command(subcommand)]
+        action: CertAction,
+    },
     /// Show or change cluster-wide settings
     Config {
         /// The action.
@@ -146,6 +152,37 @@ pub(crate) enum Action {
     /// Exit the interactive prompt
     #[command(alias = "exit")]
     Quit,
+}
+
+/// The actions of `cert`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertAction {
+    /// Check whether servers and clients can use the certificate in FILE, without connecting
+    ///
+    /// With --key it must belong to that key, and with --cacert come from those authorities. The
+    /// exit code is 3 if it cannot be used.
+    Check(CertCheckArgs),
+}
+
+/// Arguments of `cert check`.
+#[derive(Debug, Args)]
+pub(crate) struct CertCheckArgs {
+    /// The certificate, followed by any intermediate ones
+    pub(crate) file: PathBuf,
+    /// The host name or IP address for which a server needs it
+    #[arg(long)]
+    pub(crate) host: Option<String>,
+    /// The use that it must be fit for [default: server with --host, otherwise any]
+    #[arg(long = "as", value_enum, value_name = "USE")]
+    pub(crate) usage: Option<CertUse>,
+}
+
+/// What a certificate is for.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum CertUse {
+    Server,
+    Client,
+    Peer,
 }
 
 /// Arguments of `get`.

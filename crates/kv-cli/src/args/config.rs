@@ -42,6 +42,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
 /// Checks what the options mean together. Each value has been checked already.
 pub(crate) fn check(args: &Args) -> Result<u8, Failure> {
     args.endpoints()?;
+    args.config()?;
     output::line(&mut io::stdout(), b"the configuration is valid").map_err(Failure::Output)?;
     Ok(0)
 }

@@ -50,11 +50,9 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_an_address_unless_it_asks_for_what_servers_do_not_speak() {
+    fn a_url_is_an_address() {
         assert_eq!(of_endpoints("http://a:1,http://b:2/"), of_endpoints("a:1,b:2"));
         assert_eq!(of_cluster("1=http://a:8080", 1000), of_cluster("a:8080", 1000));
-        let error = of_endpoints("https://a:1").expect_err("no encryption");
-        assert!(error.contains("https://a:1") && error.contains("use HOST:PORT"), "{error}");
     }
 
     #[test]

@@ -7,18 +7,22 @@ pub(crate) mod config;
 mod endpoints;
 pub(crate) mod hints;
 pub(crate) mod selection;
+pub(crate) mod tls;
 
 use std::env;
+use std::ffi::OsString;
 use std::process::Command;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::Parser;
 use flags::{ConfigurationFlags, whole};
+use kv_client::Config;
 use kv_client::kv_proto::FEATURE_LEVEL;
 
 use crate::args::commands::Action;
 use crate::args::selection::{COMMON, duration};
+use crate::args::tls::TlsArgs;
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -54,7 +58,8 @@ pub(crate) struct Args {
     #[arg(global = true, help_heading = COMMON)]
     cluster: Option<String>,
 
-    /// Comma-separated client addresses (HOST:PORT) [default: 127.0.0.1:9080]
+    /// Comma-separated client addresses (HOST:PORT), with https:// for TLS
+    /// [default: 127.0.0.1:9080]
     #[arg(long, value_name = "CLIENT_ADDRESSES", global = true, help_heading = COMMON)]
     endpoints: Option<String>,
 
@@ -77,6 +82,9 @@ pub(crate) struct Args {
     pub(crate) login: auth::LoginArgs,
 
     #[command(flatten)]
+    pub(crate) tls: TlsArgs,
+
+    #[command(flatten)]
     pub(crate) configuration: ConfigurationFlags,
 
     #[command(subcommand)]
@@ -86,44 +94,57 @@ pub(crate) struct Args {
 impl Args {
     /// Returns the client addresses that the flags specify.
     pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
+        // The scheme has its effect in `config`.
+        let list = self.address_list().replace("https://", "http://");
         let endpoints = match (&self.cluster, &self.endpoints) {
-            (Some(cluster), _) => endpoints::of_cluster(cluster, self.client_port_offset),
-            (None, Some(endpoints)) => endpoints::of_endpoints(endpoints),
+            (Some(_), _) => endpoints::of_cluster(&list, self.client_port_offset),
+            (None, Some(_)) => endpoints::of_endpoints(&list),
             (None, None) => Ok(vec![DEFAULT_ENDPOINT.into()]),
         };
         endpoints.map_err(Failure::Usage)
     }
 
+    fn address_list(&self) -> &str {
+        self.cluster.as_deref().or(self.endpoints.as_deref()).unwrap_or_default()
+    }
+
+    /// Returns the configuration of a client. Reads the files for TLS.
+    pub(crate) fn config(&self) -> Result<Config, Failure> {
+        let mut config = Config::default().with_timeout(self.timeout);
+        config.tls = self.tls.load(self.address_list()).map_err(Failure::Usage)?;
+        Ok(config)
+    }
+
     /// Returns the variables that point a `kv-cli` in a child process to the same cluster.
     pub(crate) fn environment(&self) -> Result<Environment, Failure> {
         let is_inherited = self.cluster.is_some() && self.cluster == env::var(CLUSTER).ok();
-        Ok(if is_inherited {
-            Environment::PortOffset(self.client_port_offset)
+        // The two ways to name a cluster conflict, so only one may be left. Scripts may read an
+        // inherited KV_CLUSTER themselves, so that stays.
+        let (cluster, removed) = if is_inherited {
+            (("KV_CLIENT_PORT_OFFSET", self.client_port_offset.to_string().into()), ENDPOINTS)
         } else {
-            Environment::Endpoints(self.endpoints()?.join(","))
-        })
+            let uses_tls = self.tls.is_used(self.address_list()).map_err(Failure::Usage)?;
+            let scheme = if uses_tls { "https://" } else { "" };
+            let list: Vec<_> = self.endpoints()?.iter().map(|it| format!("{scheme}{it}")).collect();
+            ((ENDPOINTS, list.join(",").into()), CLUSTER)
+        };
+        Ok(Environment { set: [vec![cluster], self.tls.variables()].concat(), removed })
     }
 }
 
 const CLUSTER: &str = "KV_CLUSTER";
+const ENDPOINTS: &str = "KV_ENDPOINTS";
 
 /// What a child process needs in its environment to reach the cluster.
 #[derive(Debug)]
-pub(crate) enum Environment {
-    /// It inherits the `KV_CLUSTER` that is in use, which scripts may read themselves.
-    PortOffset(u16),
-    Endpoints(String),
+pub(crate) struct Environment {
+    set: Vec<(&'static str, OsString)>,
+    removed: &'static str,
 }
 
 impl Environment {
     pub(crate) fn apply(&self, child: &mut Command) {
-        // The two ways to name a cluster conflict, so only one may be left.
-        match self {
-            Self::PortOffset(offset) => {
-                child.env("KV_CLIENT_PORT_OFFSET", offset.to_string()).env_remove("KV_ENDPOINTS")
-            }
-            Self::Endpoints(list) => child.env("KV_ENDPOINTS", list).env_remove(CLUSTER),
-        };
+        child.envs(self.set.iter().cloned()).env_remove(self.removed);
     }
 }
 

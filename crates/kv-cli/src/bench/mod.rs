@@ -59,8 +59,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let keys = Keys::new(args)?;
     files::raise_limit();
-    let timeout = client.options().timeout;
-    let plan = Plan::new(args, keys, &client.cluster_status()?, timeout)?;
+    let plan = Plan::new(args, keys, &client.cluster_status()?, client.config())?;
     if args.keep_keys {
         return measure(&plan, client, format, out, &mut false);
     }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use kv_client::kv_proto::{ExitCode, Limits};
-use kv_client::{ClusterStatus, Connection, ConnectionError, Deadline};
+use kv_client::{ClusterStatus, Config, Connection, ConnectionError, Deadline};
 
 use crate::args::bench::{BenchArgs, DEFAULT_TOTAL, Distribution, Workload};
 use crate::bench::keys::Keys;
@@ -35,6 +35,8 @@ pub(crate) struct Plan {
     pub(crate) keys: Keys,
     pub(crate) distribution: Distribution,
     pub(crate) timeout: Duration,
+    /// How connections are opened.
+    pub(crate) config: Config,
     /// The nodes that get requests.
     pub(crate) asked: Asked,
     pub(crate) cluster_id: u64,
@@ -63,7 +65,7 @@ impl Plan {
         args: &BenchArgs,
         keys: Keys,
         cluster: &ClusterStatus,
-        timeout: Duration,
+        config: Config,
     ) -> Result<Self, Failure> {
         let length = match (args.duration, args.total) {
             (Some(duration), _) => RunLength::For(duration),
@@ -82,7 +84,8 @@ impl Plan {
             rate: args.rate,
             keys,
             distribution: args.distribution,
-            timeout,
+            timeout: config.timeout,
+            config,
             asked: Asked::new(args),
             cluster_id: cluster.cluster_id,
             endpoints: nodes::known(cluster),
@@ -170,9 +173,9 @@ impl Plan {
     ) -> impl Iterator<Item = Result<Connection, Failure>> {
         let in_turn = (0..count).zip(addresses.iter().cycle());
         in_turn.map(|(number, address)| {
-            Connection::open(address, &Deadline::after(self.timeout)).map_err(|error| {
-                unavailable(format!("connection {number} to {address} failed: {error}"))
-            })
+            Connection::open_with(address, &self.config, &Deadline::after(self.timeout)).map_err(
+                |error| unavailable(format!("connection {number} to {address} failed: {error}")),
+            )
         })
     }
 

@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::Role;
-use kv_client::{Client, Connection, Deadline, Error, Options};
+use kv_client::{Client, Connection, Deadline, Error};
 use mio::Waker;
 
 use crate::bench::nodes::Asked;
@@ -74,7 +74,7 @@ impl<'a> Reconnector<'a> {
         let timeout = plan.timeout.min(NODE_TIMEOUT);
         Ok(Self {
             plan,
-            client: Client::new(&plan.endpoints, Options { timeout })?,
+            client: Client::with_config(&plan.endpoints, plan.config.with_timeout(timeout))?,
             lost,
             drivers,
             waiting: Vec::new(),
@@ -162,7 +162,7 @@ impl<'a> Reconnector<'a> {
 
     fn open(&self, address: &str) -> Result<Connection, String> {
         let deadline = Deadline::after(self.client.options().timeout);
-        match Connection::open(address, &deadline) {
+        match Connection::open_with(address, &self.plan.config, &deadline) {
             Ok(connection) if connection.welcome().cluster_id == self.plan.cluster_id => {
                 Ok(connection)
             }

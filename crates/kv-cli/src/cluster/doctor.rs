@@ -9,7 +9,7 @@ use std::io::Write;
 use std::time::{Duration, SystemTime};
 
 use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, Setting};
-use kv_client::{Client, ClusterStatus, Connection, Deadline, Options};
+use kv_client::{Client, ClusterStatus, Config, Connection, Deadline};
 use serde::Serialize;
 
 use crate::cluster::health::{Finding, Survey};
@@ -38,6 +38,15 @@ const LEADER_CHANGES_PER_DAY: f64 = 10.0;
 /// A limit is reported when this part of it is used.
 const NEARLY_REACHED: f64 = 0.9;
 
+/// A certificate that expires sooner must be renewed. Automatic renewal usually comes earlier.
+const RENEWAL_DAYS: f64 = 7.0;
+
+/// The ports of a node, each with the flags that protect it.
+const PORTS: [(&str, &str); 2] = [
+    ("client", "--cert-file, --key-file and --trusted-ca-file"),
+    ("raft", "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file"),
+];
+
 /// What a node tells besides its status.
 #[derive(Debug, Default)]
 struct Details {
@@ -60,12 +69,14 @@ pub(crate) fn run(
     let can_serve = status::can_serve(client, &cluster);
     let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
     let addresses = up.filter_map(|row| Some((row.member.id, row.member.client_address.as_ref()?)));
-    let details: Vec<_> = addresses.map(|(id, address)| ask(id, address, can_serve)).collect();
+    let config = client.config().with_timeout(NODE_TIMEOUT);
+    let details: Vec<_> =
+        addresses.map(|(id, address)| ask(id, address, &config, can_serve)).collect();
     let mut findings = examine(&cluster, can_serve, &details);
     // Only a missing quorum is worse.
     let at = usize::from(!can_serve);
     findings.splice(at..at, Survey::take(client, &cluster).findings(&cluster));
-    print(&cluster, &findings, format, out)?;
+    print(&cluster, &findings, &unprotected_ports(&details), format, out)?;
     match findings.len() {
         0 => Ok(()),
         _ if !can_serve => Err(Failure::NoQuorum),
@@ -75,18 +86,18 @@ pub(crate) fn run(
 }
 
 /// Asks one node. What it does not answer is not checked: its status says whether it is up.
-fn ask(id: u64, address: &str, can_serve: bool) -> Details {
+fn ask(id: u64, address: &str, config: &Config, can_serve: bool) -> Details {
     let deadline = Deadline::after(NODE_TIMEOUT);
-    let connection = Connection::open(address, &deadline).ok();
+    let connection = Connection::open_with(address, config, &deadline).ok();
     let limits = connection.map(|connection| connection.welcome().limits);
-    let metrics = metrics::fetch(address, &deadline).ok();
+    let metrics = metrics::fetch(address, config, &deadline).ok();
     let clock = metrics.as_ref().and_then(|metrics| metrics.clock_offset(SystemTime::now()));
-    let settings = can_serve.then(|| settings_of(id, address)).flatten();
+    let settings = can_serve.then(|| settings_of(id, address, config)).flatten();
     Details { id, limits, metrics, clock, settings }
 }
 
-fn settings_of(id: u64, address: &str) -> Option<ClusterSettings> {
-    let answer = Client::new([address], Options { timeout: NODE_TIMEOUT }).ok()?.settings().ok()?;
+fn settings_of(id: u64, address: &str, config: &Config) -> Option<ClusterSettings> {
+    let answer = Client::with_config([address], config.clone()).ok()?.settings().ok()?;
     let [_, in_force] = answer.reply;
     // The client may have gone on to another node.
     (answer.header.node_id == id).then_some(in_force)
@@ -95,19 +106,23 @@ fn settings_of(id: u64, address: &str) -> Option<ClusterSettings> {
 fn print(
     cluster: &ClusterStatus,
     findings: &[Finding],
+    warnings: &[Finding],
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     if format == Format::Json {
         let nodes = cluster.nodes.len();
-        return written(output::json(out, &Report { nodes, findings }));
+        return written(output::json(out, &Report { nodes, findings, warnings }));
     }
-    let mut rows = findings.iter().map(|finding| {
+    if findings.is_empty() {
+        written(writeln!(out, "all {} nodes are healthy", cluster.nodes.len()))?;
+    }
+    let mut rows = findings.iter().chain(warnings).map(|finding| {
         [&finding.place(), &finding.problem, &finding.remedy]
             .map(|text| escape::visible(text.as_bytes()))
     });
     written(match format {
-        _ if findings.is_empty() => writeln!(out, "all {} nodes are healthy", cluster.nodes.len()),
+        _ if findings.is_empty() && warnings.is_empty() => Ok(()),
         Format::Table => output::rows(out, format, ["place", "problem", "remedy"], rows),
         _ => rows.try_for_each(|[place, problem, remedy]| {
             writeln!(out, "{place}: {problem}\n  {remedy}")
@@ -119,6 +134,8 @@ fn print(
 struct Report<'a> {
     nodes: usize,
     findings: &'a [Finding],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    warnings: &'a [Finding],
 }
 
 /// Finds everything that is wrong, the worst first.
@@ -137,6 +154,7 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
         if let Some(metrics) = &details.metrics {
             examine_metrics(details, metrics, &mut findings);
             examine_limits(details, metrics, &mut findings);
+            examine_certificates(details.id, metrics, &mut findings);
         }
     }
     examine_settings(details, &mut findings);
@@ -262,6 +280,54 @@ fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Findi
     }
 }
 
+/// Finds ports that the network reaches without TLS. That may be intended, so it is no failure.
+fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
+    let ports = details.iter().flat_map(|node| PORTS.map(|port| (node, port)));
+    let warning = |(node, (port, flags)): (&Details, _)| {
+        let is_unprotected = of_port(node.metrics.as_ref()?, "kv_port_unprotected", port)? > 0.0;
+        is_unprotected.then(|| {
+            Finding::new(
+                Some(node.id),
+                format!("warning: the {port} port is open to the network without verified TLS"),
+                format!("unless the network is trusted, require TLS with {flags}"),
+            )
+        })
+    };
+    ports.filter_map(warning).collect()
+}
+
+fn of_port(metrics: &Metrics, name: &str, port: &str) -> Option<f64> {
+    metrics.number(&format!("{name}{{port=\"{port}\"}}"))
+}
+
+/// Looks for certificates that will soon, or at the next start, cut a node off.
+fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    for (port, _) in PORTS {
+        let expiry = of_port(metrics, "kv_tls_expiry_timestamp_seconds", port);
+        if let Some(days) =
+            expiry.and_then(|it| metrics.days_until(it)).filter(|it| *it < RENEWAL_DAYS)
+        {
+            let when = if days < 0.0 {
+                "has expired".into()
+            } else {
+                format!("expires in {days:.1} days")
+            };
+            findings.push(Finding::new(
+                Some(id),
+                format!("the certificate of the {port} port {when}"),
+                "replace its files; the node reloads them without a restart",
+            ));
+        }
+        if of_port(metrics, "kv_tls_files_invalid", port) > Some(0.0) {
+            findings.push(Finding::new(
+                Some(id),
+                format!("a TLS file of the {port} port is invalid, so the node could not restart"),
+                "fix the file that the node's log names; its old contents are still in use",
+            ));
+        }
+    }
+}
+
 /// Looks at the numbers of a node.
 fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
     let id = Some(details.id);
@@ -315,6 +381,21 @@ fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Find
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_open_port_is_a_warning_and_an_expiring_certificate_a_problem() {
+        let page = "HTTP/1.0 200 OK\r\ndate: Thu, 01 Jan 1970 00:00:00 GMT\r\n\r\n\
+                    kv_port_unprotected{port=\"client\"} 0\n\
+                    kv_port_unprotected{port=\"raft\"} 1\n\
+                    kv_tls_expiry_timestamp_seconds{port=\"client\"} 172800\n";
+        let nodes = [Details { metrics: Some(Metrics::parse(page)), ..Details::default() }];
+        let problems =
+            |found: Vec<Finding>| found.into_iter().map(|it| it.problem).collect::<Vec<_>>();
+        let open = "warning: the raft port is open to the network without verified TLS";
+        assert_eq!(problems(unprotected_ports(&nodes)), [open]);
+        let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, true, &nodes);
+        assert_eq!(problems(found), ["the certificate of the client port expires in 2.0 days"]);
+    }
 
     #[test]
     fn flags_that_differ_and_a_wrong_clock_are_found() {

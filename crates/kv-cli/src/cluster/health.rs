@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kv_client::kv_proto::admin::Health;
 use kv_client::kv_proto::{DiskState, NodeStatus, Role};
-use kv_client::{Client, ClusterStatus, Options};
+use kv_client::{Client, ClusterStatus, Config};
 use serde::Serialize;
 
 /// How long to wait for each response of a node.
@@ -58,8 +58,8 @@ struct Endpoint {
 }
 
 impl Endpoint {
-    fn ask(address: &str) -> Option<Self> {
-        let client = Client::new([address], Options { timeout: NODE_TIMEOUT }).ok()?;
+    fn ask(address: &str, config: &Config) -> Option<Self> {
+        let client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT)).ok()?;
         let (status, health) = (client.status(address).ok()?, client.health(address).ok()?.reply);
         let (cluster_id, status) = (status.header.cluster_id, status.reply.node);
         Some(Self { address: address.to_owned(), cluster_id, status, health })
@@ -93,9 +93,11 @@ impl Survey {
         let down = cluster.nodes.iter().filter(|row| row.status.is_err());
         let down: Vec<_> = down.filter_map(|row| row.member.client_address.as_ref()).collect();
         let addresses = client.endpoints().all().iter().filter(|it| !down.contains(it));
+        let config = &client.config();
         let ask = || {
             let endpoints = thread::scope(|scope| {
-                let askers = addresses.clone().map(|it| scope.spawn(move || Endpoint::ask(it)));
+                let askers =
+                    addresses.clone().map(|it| scope.spawn(move || Endpoint::ask(it, config)));
                 let askers: Vec<_> = askers.collect();
                 askers.into_iter().filter_map(|asker| asker.join().ok()?).collect()
             });

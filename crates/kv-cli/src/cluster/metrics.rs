@@ -2,9 +2,11 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kv_client::Deadline;
+use kv_client::{Config, Deadline};
+use wire::transport::Transport;
 
 /// Far more than a node has to say.
 const MAX_BYTES: u64 = 4 << 20;
@@ -27,11 +29,16 @@ pub(crate) struct Offset {
 }
 
 /// Fetches the metrics of the node at this client address.
-pub(crate) fn fetch(address: &str, deadline: &Deadline) -> io::Result<Metrics> {
+pub(crate) fn fetch(address: &str, config: &Config, deadline: &Deadline) -> io::Result<Metrics> {
     let left = || deadline.remaining().ok_or(io::ErrorKind::TimedOut);
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(left()?))?;
-    stream.set_write_timeout(Some(left()?))?;
+    let socket = Arc::new(TcpStream::connect(address)?);
+    let connection: Arc<dyn Transport> = match &config.tls {
+        Some(tls) => tls.connect(socket, address, left()?)?,
+        None => socket,
+    };
+    let mut stream = &*connection;
+    stream.socket().set_read_timeout(Some(left()?))?;
+    stream.socket().set_write_timeout(Some(left()?))?;
     // With this version of HTTP, the answer is not chunked and ends with the connection.
     write!(stream, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
     let mut answer = String::new();
@@ -40,7 +47,7 @@ pub(crate) fn fetch(address: &str, deadline: &Deadline) -> io::Result<Metrics> {
 }
 
 impl Metrics {
-    fn parse(answer: &str) -> Self {
+    pub(super) fn parse(answer: &str) -> Self {
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
         let date = head.lines().find_map(|line| {
             let (name, value) = line.split_once(": ")?;
@@ -78,6 +85,12 @@ impl Metrics {
             Ok(difference) => Offset { difference, is_ahead: true },
             Err(error) => Offset { difference: error.duration(), is_ahead: false },
         })
+    }
+
+    /// Returns the days until this time in seconds since 1970, by the node's clock.
+    pub(crate) fn days_until(&self, seconds: f64) -> Option<f64> {
+        let now = self.clock?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        Some((seconds - now.as_secs_f64()) / 86_400.0)
     }
 
     /// Returns for how many days the node has been running, by its own clock.

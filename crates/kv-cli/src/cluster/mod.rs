@@ -1,5 +1,6 @@
 //! Commands that inspect and administer the cluster.
 
+pub(crate) mod certificate;
 pub(crate) mod doctor;
 mod health;
 pub(crate) mod leader;

@@ -67,7 +67,7 @@ fn keep_alive(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let mut kv = Kv::with_options(client.endpoints().all(), *client.options())?;
+    let mut kv = Kv::with_config(client.endpoints().all(), client.config())?;
     let mut contact = Contact::new();
     let timeout = client.options().timeout;
     while !interrupt::is_pending() {

@@ -9,10 +9,11 @@ use kv_client::{BackupOptions, Client, Config, Kv};
 
 use crate::args::auth::LoginArgs;
 use crate::args::commands::{Action, CompactArgs, Overrides, SnapshotAction};
+use crate::args::tls::TlsArgs;
 use crate::args::{Args, Environment};
 use crate::auth::{self, roles, users};
 use crate::bench;
-use crate::cluster::{doctor, leader, members, refresh, settings, status, trace};
+use crate::cluster::{certificate, doctor, leader, members, refresh, settings, status, trace};
 use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
 use crate::input::Input;
@@ -26,6 +27,7 @@ pub(crate) struct Session {
     login: LoginArgs,
     format: Format,
     environment: Environment,
+    tls: TlsArgs,
     /// The last output has no newline at its end.
     is_in_line: bool,
 }
@@ -33,19 +35,16 @@ pub(crate) struct Session {
 impl Session {
     /// Opens no connection yet.
     pub(crate) fn new(args: &Args) -> Result<Self, Failure> {
-        let (endpoints, mut config) = (args.endpoints()?, Config::default());
-        config.timeout = args.timeout;
-        // These must neither prompt for a password nor fail for a login that has expired.
-        let is_anonymous = matches!(
+        // For `cert check`, the files are what it examines, so they may be unusable. The
+        // helpers of `lock` do not connect either.
+        let is_offline = matches!(
             args.action,
-            Some(
-                Action::Login { .. }
-                    | Action::Logout
-                    | Action::Supervise { .. }
-                    | Action::RunWithParent { .. }
-            )
+            Some(Action::Cert { .. } | Action::Supervise { .. } | Action::RunWithParent { .. })
         );
-        if !is_anonymous {
+        let mut config = if is_offline { Config::default() } else { args.config()? };
+        let endpoints = args.endpoints()?;
+        // These must neither prompt for a password nor fail for a login that has expired.
+        if !is_offline && !matches!(args.action, Some(Action::Login { .. } | Action::Logout)) {
             config.credentials = auth::credentials(&args.login, &endpoints)?;
         }
         let client = Client::with_config(endpoints, config)?;
@@ -54,6 +53,7 @@ impl Session {
             login: args.login.clone(),
             format: args.output,
             environment: args.environment()?,
+            tls: args.tls.clone(),
             is_in_line: false,
         })
     }
@@ -78,8 +78,7 @@ impl Session {
         let usual_client = match overrides.timeout {
             None => None,
             Some(timeout) => {
-                let mut config = self.client.config();
-                config.timeout = timeout;
+                let config = self.client.config().with_timeout(timeout);
                 let client = Client::with_config(self.client.endpoints().all(), config)?;
                 Some(mem::replace(&mut self.client, client))
             }
@@ -132,6 +131,7 @@ impl Session {
                 Err(supervisor::run_with_parent(parent, &command))
             }
             Action::Doctor => doctor::run(client, format, &mut out),
+            Action::Cert { action } => certificate::run(&action, &self.tls, format, &mut out),
             Action::Status { watch: false } => status::run(&mut self.client, self.format, &mut out),
             Action::Status { watch: true } => refresh::every_second(&mut out, |out| {
                 status::run(&mut self.client, self.format, out)

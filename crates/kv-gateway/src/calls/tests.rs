@@ -96,7 +96,10 @@ impl Node for Follower {
         let (version, cluster_id) = (PROTOCOL_VERSION, HEADER.cluster_id);
         let (limits, server) = (Limits::default(), String::new());
         let welcome = Welcome { version, cluster_id, node_id, limits, server };
-        answer.send(MemberConnection { stream: TcpStream::connect(address).unwrap(), welcome });
+        answer.send(MemberConnection {
+            stream: Arc::new(TcpStream::connect(address).unwrap()),
+            welcome,
+        });
     }
 
     fn submit(&self, responses: Vec<RpcResponse>) {

@@ -22,6 +22,7 @@ use super::status::{
 };
 use crate::node::Node;
 use crate::report::Report;
+use crate::settings::Settings;
 
 /// The pause between two looks at a change under way.
 const CHANGE_PAUSE: Duration = Duration::from_millis(20);
@@ -43,7 +44,7 @@ impl<N: Node> Etcd<N> {
 
     /// Announces a member. It takes its place when it starts with `--join`.
     pub(super) async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse> {
-        let raft_address = address(&request.peer_urls)?;
+        let raft_address = address(&request.peer_urls, self.shared.settings.peers_use_tls)?;
         let role = if request.is_learner { NewMember::Learner } else { NewMember::Voter };
         let mut id = self.free_id(&raft_address).await?;
         loop {
@@ -103,7 +104,7 @@ impl<N: Node> Etcd<N> {
         &self,
         MemberUpdateRequest { id, peer_urls }: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse> {
-        let address = address(&peer_urls)?;
+        let address = address(&peer_urls, self.shared.settings.peers_use_tls)?;
         let members = self.confirmed_members().await?;
         find(&members, id)?;
         if is_taken(&address, members.iter().filter(|member| member.id != id)) {
@@ -117,7 +118,7 @@ impl<N: Node> Etcd<N> {
         }
         let (header, mut members) = self.members().await?;
         for member in members.iter_mut().filter(|member| member.id == id) {
-            member.peer_urls = vec![url(&address)];
+            member.peer_urls = vec![url(&address, self.shared.settings.peers_use_tls)];
         }
         Ok(MemberUpdateResponse { header: Some(header), members })
     }
@@ -177,6 +178,7 @@ impl<N: Node> Etcd<N> {
     async fn members(&self) -> Result<(ResponseHeader, Vec<messages::Member>)> {
         let (header, StatusReply { members, .. }) = self.calls.status().await?;
         let records = self.node.report().await?.members;
+        let Settings { clients_use_tls, peers_use_tls, .. } = self.shared.settings;
         let members = members.into_iter().map(|member| {
             let record = records.0.get(&member.id);
             let is_announced = record.is_some_and(MemberRecord::is_announced);
@@ -184,8 +186,12 @@ impl<N: Node> Etcd<N> {
                 id: member.id,
                 // Clients take a member without a name for one that has not started.
                 name: if is_announced { String::new() } else { format!("node{}", member.id) },
-                peer_urls: vec![url(&member.raft_address)],
-                client_urls: member.client_address.as_deref().map(url).into_iter().collect(),
+                peer_urls: vec![url(&member.raft_address, peers_use_tls)],
+                client_urls: member
+                    .client_address
+                    .iter()
+                    .map(|it| url(it, clients_use_tls))
+                    .collect(),
                 is_learner: record
                     .is_some_and(|it| it.wanted == Wanted::Member(NewMember::Learner)),
             }
@@ -199,7 +205,8 @@ fn find(members: &[messages::Member], id: u64) -> Result<&messages::Member> {
 }
 
 fn is_taken<'m>(address: &str, mut members: impl Iterator<Item = &'m messages::Member>) -> bool {
-    members.any(|member| member.peer_urls.contains(&url(address)))
+    let urls = [false, true].map(|uses_tls| url(address, uses_tls));
+    members.any(|member| member.peer_urls.iter().any(|url| urls.contains(url)))
 }
 
 fn is_connected(report: &Report, id: u64) -> bool {
@@ -211,14 +218,15 @@ fn follows_as_learner(report: &Report, id: u64) -> bool {
         || report.peers.iter().any(|peer| peer.id == id && peer.is_learner)
 }
 
-fn url(address: &str) -> String {
-    format!("http://{address}")
+fn url(address: &str, uses_tls: bool) -> String {
+    format!("{}://{address}", if uses_tls { "https" } else { "http" })
 }
 
 /// Returns the address in the only URL of a member.
-fn address(urls: &[String]) -> Result<String> {
+fn address(urls: &[String], uses_tls: bool) -> Result<String> {
     let [url] = urls else { return Err(BAD_URLS) };
-    let address = url.strip_prefix("http://").unwrap_or(url).trim_end_matches('/');
+    let secure = url.strip_prefix("https://").filter(|_| uses_tls);
+    let address = secure.or(url.strip_prefix("http://")).unwrap_or(url).trim_end_matches('/');
     let (host, port) = address.rsplit_once(':').ok_or(BAD_URLS)?;
     let is_fine = !host.is_empty() && !address.contains('/') && port.parse::<u16>().is_ok();
     if is_fine { Ok(address.to_owned()) } else { Err(BAD_URLS) }
@@ -230,8 +238,10 @@ mod tests {
 
     #[test]
     fn members_have_one_url_with_a_port() {
-        let address =
-            |urls: &[&str]| address(&urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>());
+        let address = |urls: &[&str]| {
+            address(&urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>(), false)
+        };
+        assert_eq!(super::address(&["https://a:1".into()], true), Ok("a:1".to_owned()));
         assert_eq!(address(&["http://10.0.0.4:8080"]), Ok("10.0.0.4:8080".to_owned()));
         assert_eq!(address(&["http://[::1]:8080/"]), Ok("[::1]:8080".to_owned()));
         for wrong in [&[][..], &["http://a:1", "http://b:1"], &["https://a:1"], &["http://a"]] {

@@ -33,13 +33,13 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes};
 use hyper::{Method, Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
 
 use self::frame::{Code, StreamId, Violation};
 use self::session::{STOPPING, Session};
 use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
+use crate::socket::Socket;
 
 pub(crate) use self::memory::Memory;
 pub(crate) use self::session::{Exceeded, Limits};
@@ -65,7 +65,7 @@ pub(crate) trait Service: Send + Sync + 'static {
 /// Serves a connection of which `input` was read already. After `stop`, it accepts only the
 /// requests that are in flight, and ends with the last answer.
 pub(crate) async fn serve(
-    socket: TcpStream,
+    socket: impl Into<Socket>,
     input: Vec<u8>,
     service: Arc<impl Service>,
     memory: Memory,
@@ -73,8 +73,14 @@ pub(crate) async fn serve(
     stop: impl Future,
 ) -> io::Result<()> {
     let session = Shared(Arc::new(Mutex::new(Session::new(memory, service.limits()))));
-    let mut connection =
-        Connection { socket, input, session, service, head_timeout, head_timer: None };
+    let mut connection = Connection {
+        socket: socket.into(),
+        input,
+        session,
+        service,
+        head_timeout,
+        head_timer: None,
+    };
     let served = async {
         connection.receive()?;
         tokio::select! {
@@ -109,7 +115,7 @@ impl Shared {
 }
 
 struct Connection<S> {
-    socket: TcpStream,
+    socket: Socket,
     /// The beginning of the next frame.
     input: Vec<u8>,
     session: Shared,

@@ -1,28 +1,30 @@
 //! The connection of one client: turns bytes into requests, and replies into bytes.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr};
-use std::os::fd::AsFd;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_gateway::HttpVersion;
-use kv_proto::auth::AuthReply;
+use kv_proto::auth::{AuthCall, AuthReply};
 use kv_proto::{
     AdminReply, Caller, ClientHello, Header, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, Part,
-    RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
+    Principal, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
 };
 use kv_store::Auth;
 use log::{debug, trace};
 use mio::Registry;
-use mio::net::TcpStream;
+use mio::unix::SourceFd;
 use wire::frame::{FrameError, FrameReader};
+use wire::transport::Transport;
 
 use super::Reply;
 use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
+use super::handshakes::Opened;
 use super::watch_answers::{self, WatchAnswers};
 use crate::admission::{Admitted, Forwarded, Operation, admit, reply_bytes};
 use crate::cluster::known_timeline::KnownTimeline;
@@ -48,7 +50,9 @@ const ENVELOPE_BYTES: usize = 4 << 10;
 pub(super) struct Connection {
     id: usize,
     pub(super) caller: Caller,
-    stream: TcpStream,
+    /// With `--client-cert-auth`, the Common Name of the client's verified certificate.
+    pub(super) certificate_name: Option<Arc<str>>,
+    stream: Arc<dyn Transport>,
     peer: SocketAddr,
     reader: FrameReader,
     unsent: Vec<u8>,
@@ -117,8 +121,7 @@ impl Connection {
     pub(super) fn new(
         id: usize,
         caller: Caller,
-        stream: TcpStream,
-        peer: SocketAddr,
+        Opened { stream, peer, certificate_name }: Opened,
         max_owed_bytes: usize,
         counters: Arc<ClientCounters>,
         timeline: KnownTimeline,
@@ -126,6 +129,7 @@ impl Connection {
         Self {
             id,
             caller,
+            certificate_name,
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
@@ -179,7 +183,7 @@ impl Connection {
             if self.is_paused {
                 return Reading::Done;
             }
-            match self.reader.fill(&mut self.stream) {
+            match self.reader.fill(&mut &*self.stream) {
                 Ok(0) => return self.closed("it closed the connection"),
                 Ok(count) => self.count(&self.counters.received_bytes, count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Reading::Done,
@@ -195,11 +199,10 @@ impl Connection {
     pub(super) fn hand_over(
         mut self,
         registry: &Registry,
-    ) -> io::Result<(std::net::TcpStream, Vec<u8>)> {
-        registry.deregister(&mut self.stream)?;
-        let stream = self.stream.as_fd().try_clone_to_owned()?;
+    ) -> io::Result<(Arc<dyn Transport>, Vec<u8>)> {
+        registry.deregister(&mut SourceFd(&self.stream.socket().as_raw_fd()))?;
         self.stage = Stage::HandedOver;
-        Ok((stream.into(), self.reader.unread().to_vec()))
+        Ok((Arc::clone(&self.stream), self.reader.unread().to_vec()))
     }
 
     /// Tells the client that the server is stopping and has not accepted the requests without an
@@ -220,13 +223,13 @@ impl Connection {
         }
         if !self.has_unsent() && self.stage != Stage::Finished {
             self.stage = Stage::Finished;
-            if let Err(error) = self.stream.shutdown(Shutdown::Write) {
+            if let Err(error) = self.stream.end_sending() {
                 return self.closed(&error.to_string());
             }
         }
         let mut ignored = [0; 16 << 10];
         for _ in 0..MAX_READS_IN_A_ROW {
-            match self.stream.read(&mut ignored) {
+            match self.stream.receive(&mut ignored) {
                 Ok(0) => return self.closed("it closed the connection"),
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Reading::Done,
@@ -278,6 +281,15 @@ impl Connection {
                 Err(error) => return self.fail(error),
             };
             let id = request.id;
+            if let Some(name) = &self.certificate_name {
+                // A login replaces the certificate, also if it fails. Until then the name is looked
+                // up each time, because its user may be added or deleted while the client stays.
+                let is_login = matches!(&request.call, Rpc::Auth(call) if matches!(**call, AuthCall::Login(_)));
+                let user = auth.user(name).filter(|_| !is_login);
+                self.caller =
+                    self.caller.identified_as(user.map_or(Principal::Anonymous, |it| it.0));
+                self.certificate_name.take_if(|_| is_login);
+            }
             let operation = Operation::Rpc(self.id as u64, request);
             match admit(self.caller, operation, &welcome.limits, auth) {
                 Ok(Admitted::Request(request)) => {
@@ -478,7 +490,7 @@ impl Connection {
             if !self.has_unsent() {
                 break;
             }
-            match self.stream.write(&self.unsent[self.sent..]) {
+            match self.stream.send(&self.unsent[self.sent..]) {
                 Ok(0) => return false,
                 Ok(count) => {
                     self.sent += count;
@@ -511,7 +523,7 @@ impl Drop for Connection {
         }
         // The end of the stream is sent before the socket is closed, so that a refused client can
         // read the reason.
-        if let Err(error) = self.stream.shutdown(Shutdown::Write)
+        if let Err(error) = self.stream.end_sending()
             && error.kind() != io::ErrorKind::NotConnected
         {
             debug!("client {} was not closed cleanly: {error}", self.peer);

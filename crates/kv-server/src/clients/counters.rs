@@ -27,6 +27,7 @@ pub(crate) struct ClientCounters {
     slow_warnings: Mutex<LogThrottle>,
     pub(crate) connections: AtomicU64,
     pub(crate) refused_connections: AtomicU64,
+    pub(crate) rejected_handshakes: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
     /// Successful requests, in the order of [`OPERATIONS`].
@@ -71,6 +72,7 @@ impl ClientCounters {
             slow_warnings: Mutex::new(LogThrottle::new(SLOW_PAUSE)),
             connections: AtomicU64::new(0),
             refused_connections: AtomicU64::new(0),
+            rejected_handshakes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
             requests: Default::default(),

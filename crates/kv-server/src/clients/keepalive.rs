@@ -5,9 +5,9 @@
 //! client that is only slow, idle or stopped stays connected, because its operating system answers.
 
 use std::io;
+use std::net::TcpStream;
 use std::time::Duration;
 
-use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
 /// The idle time before the first probe.

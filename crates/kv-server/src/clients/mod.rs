@@ -1,7 +1,7 @@
 //! The sockets of the clients: one thread serves all connections, without blocking.
 //!
 //! A connection that begins like HTTP goes to `kv-gateway`, and counts as a client until it ends.
-//! TLS, when there is any, will be recognised at the same place (`first_bytes`).
+//! With TLS, a connection first goes to the thread of `handshakes`, and its decrypted bytes count.
 //!
 //! Other nodes send requests too. Their connections come from the Raft port (`nodes`), and each
 //! connection knows its caller.
@@ -29,6 +29,7 @@ mod bounds;
 mod connection;
 mod counters;
 mod first_bytes;
+mod handshakes;
 mod keepalive;
 mod nodes;
 mod renewals;
@@ -38,7 +39,8 @@ mod watch_answers;
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Display;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -48,11 +50,13 @@ use handoff::{SendError, Sender};
 use kv_gateway::{AfterDrain, Connections, HttpVersion};
 use kv_proto::{Caller, LimitKind, Principal, RpcError, ServerHello, Setting, Welcome};
 use log::{debug, error};
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpListener;
+use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use pacing::LogThrottle;
 use raft_core::NodeId;
 use socket2::SockRef;
+use wire::transport::Transport;
 
 pub use bounds::{Bounds, FREE_HELD_BYTES};
 pub(crate) use connection::HELLO_TIMEOUT;
@@ -61,10 +65,12 @@ pub use replies::Reply;
 pub(crate) use replies::{Replies, ReservedBytes};
 
 use crate::admission::Forwarded;
+use crate::config::ClientPortTls;
 use crate::replica::{Event, RequestId};
 use crate::watches::{ClientId, Watches};
 use bounds::Held;
 use connection::{Connection, Incoming, Reading};
+use handshakes::{Handshakes, Opened};
 use nodes::{Entrance, NodeConnections};
 use renewals::Renewals;
 use replies::ReplyQueue;
@@ -113,6 +119,8 @@ pub struct Elsewhere {
     pub http: Connections,
     /// Takes the calls about watches.
     pub watches: Watches,
+    /// With this, new clients go to a thread for their handshakes.
+    pub tls: Option<ClientPortTls>,
 }
 
 /// The progress of a stop.
@@ -173,9 +181,13 @@ impl Clients {
         let (replies, queue) = replies::queue(waker, elsewhere.http.clone(), Arc::clone(&counters));
         let closing = Arc::new(Closing::default());
         let (nodes, entrance) = NodeConnections::new();
+        let start = |tls| {
+            Handshakes::start(tls, bounds.max_connections, Arc::clone(&counters), replies.clone())
+        };
         let server = Server {
             poll,
             listeners,
+            handshakes: elsewhere.tls.clone().map(start).transpose()?,
             elsewhere,
             replies: replies.clone(),
             welcome,
@@ -220,7 +232,7 @@ impl Clients {
     pub fn serve_nodes<F: Fn(NodeId) -> bool + Send + Sync + 'static>(
         &self,
         is_member: F,
-    ) -> impl Fn(Option<NodeId>, std::net::TcpStream) + Send + Sync + use<F> {
+    ) -> impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + use<F> {
         self.entrance.clone().open(is_member, self.replies())
     }
 
@@ -271,6 +283,7 @@ fn register(listener: std::net::TcpListener, poll: &Poll) -> io::Result<TcpListe
 struct Server {
     poll: Poll,
     listeners: Vec<TcpListener>,
+    handshakes: Option<Handshakes>,
     elsewhere: Elsewhere,
     /// For the answers to watches.
     replies: Replies,
@@ -326,6 +339,9 @@ impl Server {
             self.handle_events(&events);
             self.take_replies();
             self.accept_nodes();
+            while let Some(opened) = self.handshakes.as_ref().and_then(Handshakes::next_opened) {
+                self.accept(Caller::Client(opened.peer, Principal::Anonymous), opened);
+            }
             self.read_all();
             self.forward_requests();
             self.send_requests(event_loop.as_ref());
@@ -353,8 +369,10 @@ impl Server {
             self.listeners.clear();
             self.drain_by = Some(now + FIRST_BYTES_TIMEOUT);
         }
-        let is_due =
-            |by: &mut Instant| *by <= now || !self.connections.values().any(Connection::is_new);
+        let is_greeting = self.pending_handshakes() > 0;
+        let is_due = |by: &mut Instant| {
+            *by <= now || !is_greeting && !self.connections.values().any(Connection::is_new)
+        };
         if self.drain_by.take_if(is_due).is_some() {
             let mut after = self.closing.after_drain.lock().unwrap_or_else(PoisonError::into_inner);
             after.take().into_iter().for_each(|after| self.elsewhere.http.drain(after));
@@ -487,9 +505,7 @@ impl Server {
         let mut drained = 0;
         while let Some(listener) = self.listeners.get(drained) {
             match listener.accept() {
-                Ok((stream, peer)) => {
-                    self.accept(Caller::Client(peer, Principal::Anonymous), stream, peer);
-                }
+                Ok((stream, peer)) => self.accept_client(stream.into(), peer),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained += 1,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -501,35 +517,61 @@ impl Server {
         }
     }
 
+    fn accept_client(&mut self, socket: TcpStream, peer: SocketAddr) {
+        let Some(handshakes) = &self.handshakes else {
+            let opened = Opened { stream: Arc::new(socket), peer, certificate_name: None };
+            return self.accept(Caller::Client(peer, Principal::Anonymous), opened);
+        };
+        let count = self.native_clients() + self.elsewhere.http.open() + handshakes.count();
+        if count >= self.bounds.max_connections {
+            // It could be told why only after a handshake.
+            return self.count_refusal(peer, count);
+        }
+        if socket.set_nodelay(true).is_ok() {
+            handshakes.begin(socket, peer);
+        }
+    }
+
+    fn pending_handshakes(&self) -> usize {
+        self.handshakes.as_ref().map_or(0, Handshakes::count)
+    }
+
+    fn count_refusal(&mut self, peer: SocketAddr, count: usize) {
+        self.counters.refused_connections.fetch_add(1, Ordering::Relaxed);
+        self.warn(&format_args!("client {peer} was refused: {count} are already connected"));
+    }
+
     fn accept_nodes(&mut self) {
         while let Some((caller, stream)) = self.nodes.next_arrival() {
-            match stream.set_nonblocking(true).and_then(|()| stream.peer_addr()) {
-                Ok(peer) => self.accept(caller, TcpStream::from_std(stream), peer),
+            let socket = stream.socket();
+            match socket.set_nonblocking(true).and_then(|()| socket.peer_addr()) {
+                Ok(peer) => self.accept(caller, Opened { stream, peer, certificate_name: None }),
                 Err(error) => debug!("{caller:?} disconnected before it was accepted: {error}"),
             }
         }
     }
 
-    fn accept(&mut self, caller: Caller, mut stream: TcpStream, peer: SocketAddr) {
+    fn accept(&mut self, caller: Caller, opened: Opened) {
         let id = self.next_id;
         self.next_id += 1;
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        let set_up = stream
+        let (socket, peer) = (opened.stream.socket(), opened.peer);
+        let (source, interest) =
+            (&mut SourceFd(&socket.as_raw_fd()), Interest::READABLE | Interest::WRITABLE);
+        let set_up = socket
             .set_nodelay(true)
-            .and_then(|()| keepalive::enable(&stream))
-            .and_then(|()| bounds::limit_unsent(&stream))
-            .and_then(|()| self.poll.registry().register(&mut stream, Token(id), interest));
+            .and_then(|()| keepalive::enable(socket))
+            .and_then(|()| bounds::limit_unsent(socket))
+            .and_then(|()| self.poll.registry().register(source, Token(id), interest));
         if let Err(error) = set_up {
             return debug!("client {peer} disconnected before it was accepted: {error}");
         }
         let (counters, timeline) = (Arc::clone(&self.counters), self.replies.timeline.clone());
         let max_owed_bytes = self.bounds.max_owed_bytes;
         let mut connection =
-            Connection::new(id, caller, stream, peer, max_owed_bytes, counters, timeline);
+            Connection::new(id, caller, opened, max_owed_bytes, counters, timeline);
         let count = self.native_clients() + self.elsewhere.http.open();
         if matches!(caller, Caller::Client(..)) && count >= self.bounds.max_connections {
-            self.counters.refused_connections.fetch_add(1, Ordering::Relaxed);
-            self.warn(&format_args!("client {peer} was refused: {count} are already connected"));
+            self.count_refusal(peer, count);
             connection.say_hello(&ServerHello::Refused(RpcError::Busy.into()));
             connection.send();
             return;
@@ -584,8 +626,11 @@ impl Server {
     /// Gives a connection to the thread that serves HTTP.
     fn hand_over(&mut self, id: usize, version: HttpVersion) {
         let Some(connection) = self.remove(id) else { return };
+        let name = connection.certificate_name.clone();
         match connection.hand_over(self.poll.registry()) {
-            Ok((stream, first_bytes)) => self.elsewhere.http.accept(stream, version, first_bytes),
+            Ok((stream, first_bytes)) => {
+                self.elsewhere.http.accept_transport(stream, name, version, first_bytes);
+            }
             Err(error) => debug!("closing an HTTP connection: {error}"),
         }
     }

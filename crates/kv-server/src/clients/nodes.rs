@@ -4,13 +4,13 @@
 //! own, at which its oldest connection is closed: the newest one is the one that it uses.
 
 use std::fmt;
-use std::net::TcpStream;
 use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use kv_proto::Caller;
 use log::debug;
 use raft_core::NodeId;
+use wire::transport::Transport;
 
 use super::Replies;
 
@@ -25,7 +25,7 @@ type IsMember = Arc<OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>>;
 
 /// The part of the thread that serves clients.
 pub(super) struct NodeConnections {
-    arrivals: Receiver<(Caller, TcpStream)>,
+    arrivals: Receiver<(Caller, Arc<dyn Transport>)>,
     is_member: IsMember,
     /// The ids of the open connections, oldest first.
     open: Vec<(usize, Caller)>,
@@ -34,7 +34,7 @@ pub(super) struct NodeConnections {
 /// Passes connections to the thread.
 #[derive(Clone)]
 pub(super) struct Entrance {
-    arrivals: Sender<(Caller, TcpStream)>,
+    arrivals: Sender<(Caller, Arc<dyn Transport>)>,
     is_member: IsMember,
 }
 
@@ -46,7 +46,7 @@ impl NodeConnections {
     }
 
     /// Returns the next connection that waits for the thread.
-    pub(super) fn next_arrival(&self) -> Option<(Caller, TcpStream)> {
+    pub(super) fn next_arrival(&self) -> Option<(Caller, Arc<dyn Transport>)> {
         self.arrivals.try_recv().ok()
     }
 
@@ -79,7 +79,7 @@ impl Entrance {
         self,
         is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static,
         replies: Replies,
-    ) -> impl Fn(Option<NodeId>, TcpStream) + Send + Sync + 'static {
+    ) -> impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + 'static {
         let Self { arrivals, is_member: slot } = self;
         // A node has one network, so a second function would be the same.
         let _ = slot.set(Box::new(is_member));

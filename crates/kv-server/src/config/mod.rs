@@ -2,7 +2,7 @@
 //!
 //! Reading order: `command_line` has the subcommands, and `options` the flags of a node. `settings`
 //! turns the flags into [`Settings`], whose values do not contradict each other. `members` parses
-//! `--cluster`, `origins` `--allow-origin`, and `timing` has the presets.
+//! `--cluster`, `origins` `--allow-origin`, `timing` has the presets, and `tls` the certificates.
 
 mod command_line;
 mod members;
@@ -11,6 +11,7 @@ mod options;
 mod origins;
 mod settings;
 mod timing;
+mod tls;
 
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, RestoreOptions};
@@ -21,3 +22,4 @@ pub use origins::Origins;
 pub use settings::Settings;
 pub(crate) use settings::{JOINED_FILE, MemberSettings, STATE_FILE, SettingsError};
 pub use timing::{Timing, TimingMode};
+pub use tls::ClientPortTls;

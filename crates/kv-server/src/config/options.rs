@@ -13,6 +13,7 @@ use super::members::Members;
 use super::node_id::NodeIdFlag;
 use super::origins::Origins;
 use super::timing::{Span, TimingMode};
+use super::tls::TlsOptions;
 use crate::output::logging::LogFormat;
 
 /// The flags of a node that serves.
@@ -38,6 +39,11 @@ pub struct NodeOptions {
     /// with port mapping) [default: the first --client-bind]
     #[arg(long, value_name = "HOST:PORT")]
     pub client_advertise: Option<Address>,
+
+    /// Also serve /metrics, /health, /livez and /readyz on this address, without TLS and without
+    /// the API, for probes that have no certificate
+    #[arg(long, value_name = "HOST:PORT")]
+    pub metrics_bind: Option<Address>,
 
     /// Allow web pages from these origins, such as `https://admin.example`, to use the JSON API
     /// (CORS). Other origins are rejected
@@ -69,6 +75,10 @@ pub struct NodeOptions {
     #[arg(long, value_name = "ID", requires = "join", conflicts_with = "learner")]
     #[arg(value_parser = whole(1..=u64::MAX))]
     pub replace: Option<u64>,
+
+    /// The certificates.
+    #[command(flatten)]
+    pub tls: TlsOptions,
 
     /// How long old revisions can be read.
     #[command(flatten)]

@@ -15,6 +15,7 @@ use raft_node::replica::LogRetention;
 use super::members::Members;
 use super::options::{Arrived, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
+use super::tls::TlsSettings;
 
 /// The settings of a node. Their values do not contradict each other.
 #[derive(Clone, Debug)]
@@ -35,6 +36,10 @@ pub struct Settings {
     pub more_client_binds: Vec<SocketAddr>,
     /// The address that clients are given for this node.
     pub client_address: Address,
+    /// The address at which to serve only metrics and health checks.
+    pub metrics_bind: Option<SocketAddr>,
+    /// The TLS of both ports.
+    pub(crate) tls: TlsSettings,
     /// Other origins whose web pages may use this node.
     pub allowed_origins: Vec<String>,
     /// The data directory.
@@ -151,6 +156,11 @@ impl TryFrom<NodeOptions> for Settings {
             client_bind: resolve("--client-bind", &client_bind)?,
             more_client_binds: more_client_binds(&options.client_bind, &bind)?,
             client_address,
+            metrics_bind: options
+                .metrics_bind
+                .map(|it| resolve("--metrics-bind", &it))
+                .transpose()?,
+            tls: options.tls.load().map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             members,
             contacts: options.join,

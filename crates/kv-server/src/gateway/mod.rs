@@ -4,7 +4,6 @@
 
 mod report;
 
-use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
@@ -139,8 +138,10 @@ impl Node for GatewayEntrance {
         let calls = self.calls.clone();
         let connect = move || -> Result<MemberConnection, kv_client::ConnectionError> {
             let connection = calls.connect(id, client_address.as_deref(), MEMBER_HELLO_TIMEOUT)?;
-            let stream = connection.as_fd().try_clone_to_owned()?.into();
-            Ok(MemberConnection { stream, welcome: connection.welcome().clone() })
+            Ok(MemberConnection {
+                stream: connection.stream(),
+                welcome: connection.welcome().clone(),
+            })
         };
         // Connecting blocks, and the gateway opens one connection at a time.
         let thread = std::thread::Builder::new().name("connect".into());

@@ -17,6 +17,7 @@ use raft_node::{Histogram, Meters};
 
 use crate::clients::{Bounds, ClientCounters};
 use crate::replica::Inspection;
+use crate::startup::Ports;
 use crate::watches::Watches;
 
 /// The parts of a node that have metrics which any thread can read.
@@ -29,6 +30,7 @@ pub(crate) struct Reporter {
     pub(crate) bounds: Bounds,
     pub(crate) http: Connections,
     pub(crate) watches: Watches,
+    pub(crate) ports: Ports,
 }
 
 impl Reporter {
@@ -51,6 +53,7 @@ impl Reporter {
             },
             clients: self.clients(),
             watches: self.watches.report(),
+            ports: self.ports.report(),
             ..Report::default()
         }
     }
@@ -78,6 +81,7 @@ impl Reporter {
             http_connections: self.http.open() as u64,
             max_connections: self.bounds.max_connections as u64,
             refused_connections: count(&self.clients.refused_connections),
+            rejected_handshakes: count(&self.clients.rejected_handshakes),
             received_bytes: count(&self.clients.received_bytes),
             sent_bytes: count(&self.clients.sent_bytes),
             requests: self.clients.requests().map(request).collect(),

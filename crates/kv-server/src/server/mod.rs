@@ -13,6 +13,7 @@ use kv_proto::{Caller, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError
 use log::warn;
 use raft_core::NodeId;
 use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
+use wire_tls::Step;
 
 pub use self::signals::SignalThread;
 use crate::admission::inspect;
@@ -21,7 +22,7 @@ use crate::clients::{Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Reply};
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::peers::Peers;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
-use crate::config::{Settings, Timing};
+use crate::config::{ClientPortTls, Settings, Timing};
 use crate::gateway::{GatewayEntrance, Reporter, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
@@ -29,8 +30,8 @@ use crate::output::console;
 use crate::replica::{Event, Notice, Replica, RequestId};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
-    Recovery, StartError, descriptors, directory, discovery, listen_to_peers, network_config,
-    recover, rejoin, restart_if_superseded, store_options,
+    Ports, Recovery, StartError, descriptors, directory, discovery, listen_to_peers,
+    network_config, recover, rejoin, restart_if_superseded, store_options,
 };
 use crate::state::apply::{KvBackend, ServerParts};
 use crate::state::completeness::Completeness;
@@ -90,8 +91,10 @@ impl Server {
         let raft_listener = listen_to_peers(settings.raft_bind)?;
         let client_binds = [&settings.client_bind].into_iter().chain(&settings.more_client_binds);
         let listeners = client_binds.copied().map(listen).collect::<Result<_, _>>()?;
+        let metrics_listener = settings.metrics_bind.map(listen_to_probes).transpose()?;
         let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
             recover(settings)?;
+        let (tls, protection) = secure_ports(settings)?;
         let data = describe(&settings.data_dir, &replica);
         let timing = LoopTiming {
             idle_wait: settings.timing.event_loop_delay,
@@ -99,18 +102,14 @@ impl Server {
         };
         let (senders, inbox) = raft_node::queues(timing);
         let (limits, tokens) = (Limits::default(), Tokens::default());
-        let welcome = Welcome {
-            version: PROTOCOL_VERSION,
-            cluster_id,
-            node_id: settings.node_id,
-            limits,
-            server: env!("CARGO_PKG_VERSION").to_owned(),
-        };
         let identity = Header { cluster_id, node_id: settings.node_id, ..Header::default() };
         let network = network_config(settings, cluster_id, Some(directory(settings, &log)));
         let events = senders.inside.clone();
         let to_loop = events.clone();
         let (http, http_arrivals) = kv_gateway::connections();
+        if let Some(listener) = metrics_listener {
+            http.serve_metrics(listener);
+        }
         let in_force = SettingsInForce::new(&settings.flags);
         let bounds = bounds(&in_force, &settings.timing);
         let completeness = Completeness::at_start(&settings.data_dir, &store, &mut replica);
@@ -118,8 +117,8 @@ impl Server {
         let watches = watch_thread.watches();
         let clients = Clients::start(
             listeners,
-            Elsewhere { http: http.clone(), watches: watches.clone() },
-            welcome,
+            Elsewhere { http: http.clone(), watches: watches.clone(), tls },
+            welcome(identity, limits),
             settings.timing.client_delay,
             bounds.clone(),
             senders.clients.clone(),
@@ -181,6 +180,7 @@ impl Server {
             bounds,
             http,
             watches: watches.clone(),
+            ports: protection,
         };
         let (timeout, events) = (request_timeout(&settings.timing), engine.events().clone());
         let auth = clients.replies().auth;
@@ -188,7 +188,6 @@ impl Server {
             GatewayEntrance { timeout, limits, events, calls: calls.clone(), auth, tokens, parts };
         let gateway =
             Gateway::start(http_arrivals, entrance, gateway_settings(settings, cluster_id))?;
-        let advertised_address = settings.client_address.to_string();
         let events = engine.events().clone();
         let maintenance = start_maintenance(settings, calls, news, events, watches.clone())?;
         let recorder = start_recorder(settings, engine.events().clone())?;
@@ -199,7 +198,7 @@ impl Server {
             watches,
             maintenance,
             _revision_time: recorder,
-            advertised_address,
+            advertised_address: endpoint(settings),
             data,
         })
     }
@@ -258,10 +257,33 @@ impl Server {
     }
 }
 
+fn welcome(Header { cluster_id, node_id, .. }: Header, limits: Limits) -> Welcome {
+    let server = env!("CARGO_PKG_VERSION").to_owned();
+    Welcome { version: PROTOCOL_VERSION, cluster_id, node_id, limits, server }
+}
+
+/// Returns the address for clients as they must write it.
+fn endpoint(settings: &Settings) -> String {
+    let scheme = if settings.tls.serves_clients() { "https://" } else { "" };
+    format!("{scheme}{}", settings.client_address)
+}
+
+/// Returns the TLS of the client port, and warns of whatever leaves a port unprotected.
+fn secure_ports(settings: &Settings) -> Result<(Option<ClientPortTls>, Ports), StartError> {
+    let tls = settings.tls.client_port(&settings.data_dir, settings.client_address.host());
+    let tls = tls.map_err(StartError::SelfSigned)?;
+    let ports = Ports::examine(settings, tls.as_ref());
+    ports.warnings.iter().for_each(|warning| warn!("{warning}"));
+    Ok((tls, ports))
+}
+
 fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Settings {
     kv_gateway::Settings {
         names: vec![settings.client_address.host().to_owned()],
         allowed_origins: settings.allowed_origins.clone(),
+        // At the first step, other members may have no certificate yet.
+        clients_use_tls: settings.tls.serves_clients() && settings.tls.step != Step::Accept,
+        peers_use_tls: settings.tls.security().dials_tls(),
         cluster_id,
         node_id: settings.node_id,
         scratch_dir: settings.data_dir.clone(),
@@ -322,6 +344,10 @@ fn describe(dir: &Path, replica: &Replica) -> String {
 
 fn listen(address: SocketAddr) -> Result<TcpListener, StartError> {
     TcpListener::bind(address).map_err(|source| StartError::ClientPort { address, source })
+}
+
+fn listen_to_probes(address: SocketAddr) -> Result<TcpListener, StartError> {
+    TcpListener::bind(address).map_err(|source| StartError::MetricsPort { address, source })
 }
 
 /// Returns the handler that explains a problem to the operator, with the way out, and ends the

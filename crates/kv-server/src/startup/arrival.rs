@@ -98,7 +98,7 @@ pub(super) fn returning(
     let Some(source) = &arrival.source else { return Ok(options) };
     let contact = source.address.parse::<Address>().map_err(|error| error.to_string())?;
     let view = loop {
-        match View::of(&contact, options.client_port_offset) {
+        match View::of(&contact, options.client_port_offset, &arrival.security) {
             Ok(view) => break view,
             Err(why) => debug!("{contact} did not return the member list: {why}"),
         }

@@ -4,7 +4,7 @@
 //! runs an earlier release, or if the operator has given a client address.
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::Duration;
 
 use addresses::Address;
@@ -13,7 +13,8 @@ use kv_proto::{
     AdminCall, AdminReply, ClusterCommand, Member, MemberCommand, MemberRecord, Rpc, RpcReply,
     StatusReply, Wanted,
 };
-use raft_net_tcp::{RequestsError, Roster};
+use raft_net_tcp::{RequestsError, Roster, Security};
+use wire::transport::Transport;
 
 use crate::cluster::own_address::is_anywhere;
 
@@ -40,8 +41,12 @@ pub(super) struct View {
 impl View {
     /// Returns the view of the leader of `contact`, or that of `contact` if it reaches no leader.
     /// `offset` is the distance of a client port from its Raft port.
-    pub(super) fn of(contact: &Address, offset: u16) -> Result<Self, ConnectionError> {
-        let (view, roster) = Self::of_contact(contact, offset)?;
+    pub(super) fn of(
+        contact: &Address,
+        offset: u16,
+        security: &Security,
+    ) -> Result<Self, ConnectionError> {
+        let (view, roster) = Self::of_contact(contact, offset, security)?;
         let leader = view.members.iter().find(|it| Some(it.id) == view.leader);
         let Some(leader) = leader.filter(|leader| leader.id != view.node.id) else {
             return Ok(view);
@@ -50,13 +55,17 @@ impl View {
         let mut peers = roster.iter().flat_map(|roster| &roster.peers);
         let reached = peers.find(|it| it.id.get() == leader.id).and_then(|it| it.addresses.first());
         let address = reached.unwrap_or(&leader.raft_address);
-        let of_leader =
-            match raft_net_tcp::connect_to_join(address, view.cluster_id, CONNECT_TIMEOUT) {
-                Err(RequestsError::Unsupported) => {
-                    Self::at_client_port(leader.client_address.as_deref().unwrap_or_default())
-                }
-                connected => Self::at_raft_port(connected, address),
-            };
+        let of_leader = match raft_net_tcp::connect_to_join(
+            address,
+            view.cluster_id,
+            security,
+            CONNECT_TIMEOUT,
+        ) {
+            Err(RequestsError::Unsupported) if !security.dials_tls() => {
+                Self::at_client_port(leader.client_address.as_deref().unwrap_or_default())
+            }
+            connected => Self::at_raft_port(connected, address),
+        };
         let is_leader = |it: &Self| (it.cluster_id, it.node.id) == (view.cluster_id, leader.id);
         Ok(of_leader.ok().filter(is_leader).unwrap_or(view))
     }
@@ -64,13 +73,22 @@ impl View {
     fn of_contact(
         contact: &Address,
         offset: u16,
+        security: &Security,
     ) -> Result<(Self, Option<Roster>), ConnectionError> {
         let address = contact.to_string();
-        let view = match raft_net_tcp::inquire(&address, CONNECT_TIMEOUT) {
+        let view = match raft_net_tcp::inquire(&address, security, CONNECT_TIMEOUT) {
             Ok(roster) => {
-                let connected =
-                    raft_net_tcp::connect_to_join(&address, roster.cluster_id, CONNECT_TIMEOUT);
+                let connected = raft_net_tcp::connect_to_join(
+                    &address,
+                    roster.cluster_id,
+                    security,
+                    CONNECT_TIMEOUT,
+                );
                 return Ok((Self::at_raft_port(connected, &address)?, Some(roster)));
+            }
+            // A client port would be asked in plaintext, so anyone could respond.
+            Err(why) if security.dials_tls() || matches!(why, RequestsError::Tls(_)) => {
+                return Err(ConnectionError::Unreachable(why.to_string()));
             }
             Err(RequestsError::Unsupported) => {
                 let beside = contact.with_offset(offset).map(|it| it.to_string());
@@ -82,7 +100,7 @@ impl View {
     }
 
     fn at_raft_port(
-        connected: Result<TcpStream, RequestsError>,
+        connected: Result<Arc<dyn Transport>, RequestsError>,
         address: &str,
     ) -> Result<Self, ConnectionError> {
         let stream = connected.map_err(|why| ConnectionError::Unreachable(why.to_string()))?;

@@ -79,7 +79,7 @@ pub(super) fn join(options: &NodeOptions) -> Result<NodeOptions, ArrivalError> {
 }
 
 fn attempt(options: &NodeOptions, contact: &Address) -> Result<NodeOptions, Failure> {
-    let view = View::of(contact, options.client_port_offset);
+    let view = View::of(contact, options.client_port_offset, &options.tls.load()?.security());
     let view = view.map_err(|why| Failure::Temporary(why.to_string()))?;
     let own = own_address(options, contact)?;
     let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
@@ -177,8 +177,10 @@ fn add(
     };
     fs::remove_file(settings.data_dir.join(JOINED_FILE))?;
     // Nodes that join at the same moment ask for the same id.
-    let is_taken =
-        || View::of(contact, options.client_port_offset).map_or(true, |it| it.is_used(id));
+    let is_taken = || {
+        View::of(contact, options.client_port_offset, &settings.tls.security())
+            .map_or(true, |it| it.is_used(id))
+    };
     if error.is_temporary() || !was_used && is_taken() {
         return Err(Failure::Temporary(error.to_string()));
     }
@@ -188,11 +190,13 @@ fn add(
 /// A member that is recorded and cannot start would have to be removed by hand.
 fn check_ports(settings: &Settings) -> Result<(), String> {
     let all = [settings.raft_bind, settings.client_bind];
-    all.iter().chain(&settings.more_client_binds).try_for_each(|address| {
-        TcpListener::bind(address)
-            .map(drop)
-            .map_err(|error| format!("cannot listen on {address}: {error}; choose another --bind"))
-    })
+    all.iter().chain(&settings.more_client_binds).chain(&settings.metrics_bind).try_for_each(
+        |address| {
+            TcpListener::bind(address).map(drop).map_err(|error| {
+                format!("cannot listen on {address}: {error}; choose another --bind")
+            })
+        },
+    )
 }
 
 /// Returns the address at which the other nodes reach this one.

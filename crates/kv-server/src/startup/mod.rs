@@ -4,7 +4,7 @@
 //! `contact` asks. `join` makes a node a new member, and `rejoin` creates the data directory of a
 //! member that has lost it. `recovery` opens the log and the store, and creates the replica.
 //! `peers` has the network settings, and `start_error` the reasons why a node does not start.
-//! `descriptors` limits the number of clients.
+//! `descriptors` limits the number of clients, and `ports` says how well they are protected.
 
 mod arrival;
 mod contact;
@@ -12,6 +12,7 @@ pub(crate) mod descriptors;
 mod etcd_directory;
 mod join;
 mod peers;
+mod ports;
 mod recovery;
 pub(crate) mod rejoin;
 mod start_error;
@@ -19,6 +20,7 @@ mod start_error;
 pub use arrival::arrive;
 pub(crate) use arrival::restart_if_superseded;
 pub(crate) use peers::{directory, discovery, listen_to_peers, network_config};
+pub(crate) use ports::Ports;
 pub use recovery::boot;
 pub(crate) use recovery::{Recovery, recover, store_options};
 pub(crate) use start_error::StartError;

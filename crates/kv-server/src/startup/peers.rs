@@ -48,6 +48,7 @@ pub(crate) fn discovery(settings: &Settings, store: &Store) -> Discovery {
     let others = listed.filter(|(id, _)| *id != settings.node_id);
     let mut discovery = Discovery::default();
     discovery.address = settings.own_address().to_string();
+    discovery.security = settings.tls.security();
     discovery.hints = others.map(|(id, address)| (NodeId::new(id), address.to_string())).collect();
     discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
     discovery.applied = position(store.position());

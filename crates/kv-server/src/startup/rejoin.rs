@@ -26,7 +26,10 @@ pub(super) fn answer_timeout(settings: &Settings) -> Duration {
 pub(super) fn arrival(settings: &Settings) -> Arrival {
     let network = network_config(settings, settings.members.cluster_id(), None);
     let peers = network.peers.into_iter().collect();
-    Arrival::new(network.node_id, network.cluster_id, peers, settings.timing.heartbeat_interval)
+    let heartbeat_interval = settings.timing.heartbeat_interval;
+    let mut arrival = Arrival::new(network.node_id, network.cluster_id, peers, heartbeat_interval);
+    arrival.security = settings.tls.security();
+    arrival
 }
 
 /// Creates the data directory of a member that lost it, if it rejoins or was interrupted doing so.
@@ -45,9 +48,9 @@ pub(crate) fn prepare(settings: &Settings) -> Result<(), StartError> {
     let timeout = answer_timeout(settings);
     // The flags name the members of long ago. One that has joined since may have the highest term,
     // and one that was removed never answers. Earlier releases name them at their client ports.
-    let mut known_index = 0;
+    let (mut known_index, security) = (0, settings.tls.security());
     let later_peers = |address: &str| {
-        if settings.arrived.knows_members {
+        if settings.arrived.knows_members || security.dials_tls() {
             return None;
         }
         let membership =
@@ -55,7 +58,7 @@ pub(crate) fn prepare(settings: &Settings) -> Result<(), StartError> {
         known_index = membership.index;
         Some(peers::addresses(settings.node_id, &settings.members, &membership))
     };
-    let rejoin = rejoin.reached_at(settings.own_address().to_string());
+    let rejoin = rejoin.reached_at(settings.own_address().to_string()).secured(security.clone());
     rejoin.finish(&options, network, FEATURE_LEVEL, timeout, later_peers).map_err(explain)
 }
 

@@ -25,6 +25,15 @@ pub enum StartError {
         /// The error of the system.
         source: io::Error,
     },
+    /// The port of `--metrics-bind` cannot be opened.
+    MetricsPort {
+        /// Its address.
+        address: SocketAddr,
+        /// The error of the system.
+        source: io::Error,
+    },
+    /// The certificate of `--auto-tls` cannot be used, for this reason.
+    SelfSigned(String),
     /// The data directory cannot be used.
     Open(OpenError),
     /// The log is damaged.
@@ -142,6 +151,11 @@ impl fmt::Display for StartError {
                 f,
                 "cannot listen for clients on {address}: {source}; choose another --client-bind"
             ),
+            Self::MetricsPort { address, source } => write!(
+                f,
+                "cannot listen for probes on {address}: {source}; choose another --metrics-bind"
+            ),
+            Self::SelfSigned(why) => f.write_str(why),
             Self::Open(OpenError::DamagedMeta { file, rule }) => write!(
                 f,
                 "{file} is damaged ({rule}), so the owner of this log is unknown. {REPLACE}"

@@ -47,7 +47,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
     };
     let (event_loop, events) = Parker::new().unbounded();
     let (http, _) = kv_gateway::connections();
-    let elsewhere = Elsewhere { http, watches: Watches::none() };
+    let elsewhere = Elsewhere { http, watches: Watches::none(), tls: None };
     let clients = Clients::start(
         vec![listener],
         elsewhere,

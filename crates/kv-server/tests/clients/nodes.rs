@@ -11,6 +11,7 @@ use kv_proto::{
 };
 use kv_server::testing::{self, Bounds};
 use raft_core::NodeId;
+use wire::transport::Transport;
 
 use crate::{TIMEOUT, next_requests, start};
 
@@ -21,11 +22,14 @@ fn deadline() -> Deadline {
 }
 
 /// Passes a new connection to `accept`, and returns its other end.
-fn connect(accept: &impl Fn(Option<NodeId>, TcpStream), caller: Option<NodeId>) -> Connection {
+fn connect(
+    accept: &impl Fn(Option<NodeId>, Arc<dyn Transport>),
+    caller: Option<NodeId>,
+) -> Connection {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    accept(caller, listener.accept().unwrap().0);
-    Connection::over(stream, &deadline()).unwrap()
+    accept(caller, Arc::new(listener.accept().unwrap().0));
+    Connection::over(Arc::new(stream), &deadline()).unwrap()
 }
 
 fn send(connection: &mut Connection, call: Rpc<'_>) {

@@ -36,6 +36,8 @@ mod members;
 mod names;
 mod node;
 mod operator;
+#[path = "../../../wire-tls/tests/pki.rs"]
+mod pki;
 mod recipes;
 mod recover;
 mod refusals;
@@ -52,6 +54,7 @@ mod stopping;
 mod stranger;
 #[path = "../../../kv-gateway/tests/text_format.rs"]
 mod text_format;
+mod tls;
 mod traces;
 mod transfer;
 mod unread_log;

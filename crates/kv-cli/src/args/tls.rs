@@ -1,0 +1,71 @@
+//! The flags for TLS, which are etcdctl's.
+
+use std::ffi::OsString;
+use std::path::{self, PathBuf};
+
+use kv_client::tls::{ClientTls, KeyFiles, Options};
+
+use crate::args::selection::COMMON;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct TlsArgs {
+    /// Use TLS, and trust these authorities [default for https:// endpoints: those of the system]
+    #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
+    pub(crate) cacert: Option<PathBuf>,
+
+    /// Use TLS, and present this client certificate
+    #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
+    cert: Option<PathBuf>,
+
+    /// The private key of --cert [default: in the same file]
+    // With `key` as its main name it would be read from KV_KEY, which `watch` sets for its command.
+    #[arg(long, visible_alias = "key", value_name = "FILE", global = true, help_heading = COMMON)]
+    pub(crate) cert_key: Option<PathBuf>,
+
+    /// Use TLS, but accept any server certificate
+    #[arg(long, global = true, help_heading = COMMON)]
+    insecure_skip_tls_verify: bool,
+}
+
+impl TlsArgs {
+    /// Returns whether to use TLS with the addresses in `list`.
+    pub(crate) fn is_used(&self, list: &str) -> Result<bool, String> {
+        let is_given =
+            self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
+        let is_used = is_given || list.contains("https://");
+        if is_used && list.contains("http://") {
+            return Err(format!(
+                "{list} has an http:// address, but TLS is requested: write https://, or remove \
+                 the TLS options"
+            ));
+        }
+        Ok(is_used)
+    }
+
+    pub(crate) fn load(&self, list: &str) -> Result<Option<ClientTls>, String> {
+        if self.cert_key.is_some() && self.cert.is_none() {
+            return Err("--key needs the certificate that belongs to it: add --cert".into());
+        }
+        if !self.is_used(list)? {
+            return Ok(None);
+        }
+        let mut options = Options::default();
+        let key_files = |cert| KeyFiles::new(cert, self.cert_key.as_ref().unwrap_or(cert));
+        options.identity = self.cert.as_ref().map(key_files);
+        options.trusted_ca_file.clone_from(&self.cacert);
+        options.insecure_skip_verify = self.insecure_skip_tls_verify;
+        ClientTls::load(options).map(Some).map_err(|why| why.to_string())
+    }
+
+    /// Returns these options as variables for a child process, which may change its directory.
+    pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
+        let files =
+            [("KV_CACERT", &self.cacert), ("KV_CERT", &self.cert), ("KV_CERT_KEY", &self.cert_key)];
+        let files = files
+            .into_iter()
+            .filter_map(|(name, file)| Some((name, path::absolute(file.as_ref()?).ok()?.into())));
+        let skips =
+            self.insecure_skip_tls_verify.then(|| ("KV_INSECURE_SKIP_TLS_VERIFY", "true".into()));
+        files.chain(skips).collect()
+    }
+}

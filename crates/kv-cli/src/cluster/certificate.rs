@@ -1,0 +1,63 @@
+//! `cert check`: says whether servers and clients can use a certificate, without a connection.
+
+use std::io::{self, Write};
+
+use kv_client::tls::{self, Inspection};
+use serde_json::json;
+
+use crate::args::commands::{CertAction, CertCheckArgs, CertUse};
+use crate::args::tls::TlsArgs;
+use crate::failure::Failure;
+use crate::output::{self, Format, written};
+
+/// Runs `cert`. Fails if the certificate is unfit for the requested use, or for every use.
+pub(crate) fn run(
+    action: &CertAction,
+    files: &TlsArgs,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let CertAction::Check(CertCheckArgs { file, host, usage }) = action;
+    let (key, authorities) = (files.cert_key.as_deref(), files.cacert.as_deref());
+    let found = tls::inspect(file, key, authorities, host.as_deref());
+    let found = found.map_err(|why| Failure::Usage(why.to_string()))?;
+    written(print(&found, format, out))?;
+    let (is_server, is_client) = (found.server_problem.is_none(), found.client_problem.is_none());
+    let (is_fit, what) = match usage.or(host.is_some().then_some(CertUse::Server)) {
+        Some(CertUse::Server) => (is_server, "a server"),
+        Some(CertUse::Client) => (is_client, "a client"),
+        Some(CertUse::Peer) => (is_server && is_client, "a node, which is both server and client"),
+        None => (is_server || is_client, "a server or a client"),
+    };
+    let unfit = || Failure::Unhealthy(format!("{} cannot be used by {what}", file.display()));
+    if is_fit { Ok(()) } else { Err(unfit()) }
+}
+
+fn print(found: &Inspection, format: Format, out: &mut impl Write) -> io::Result<()> {
+    let Inspection { common_name, issuer, hosts, not_after, is_authority, .. } = found;
+    if format == Format::Json {
+        let report = json!({
+            "common_name": common_name,
+            "issuer": issuer,
+            "hosts": hosts,
+            "not_after": not_after,
+            "is_authority": is_authority,
+            "server_problem": found.server_problem,
+            "client_problem": found.client_problem,
+        });
+        return output::json(out, &report);
+    }
+    let hosts = Some(hosts.join(", ")).filter(|hosts| !hosts.is_empty());
+    for (name, value, otherwise) in [
+        ("common name", common_name, "none"),
+        ("issuer", issuer, "no common name"),
+        ("hosts", &hosts, "none"),
+        ("valid until", &Some(not_after.clone()), ""),
+        ("as a server", &found.server_problem, "ok"),
+        ("as a client", &found.client_problem, "ok"),
+    ] {
+        let value = crate::escape::visible(value.as_deref().unwrap_or(otherwise).as_bytes());
+        writeln!(out, "{:13}{value}", format!("{name}:"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,327 @@
+//! [`Handshakes`]: a thread for the TLS handshakes of clients, so that their cryptography never
+//! delays a request.
+//!
+//! Anyone who reaches the port can begin a handshake, so each cost has a limit:
+//!
+//! - Time: a connection is closed `HELLO_TIMEOUT` after it arrived.
+//! - Number: one more than the limit closes the oldest, which is the least likely to complete. The
+//!   thread takes only a few new connections at a time, so a burst of healthy clients waits in the
+//!   queue instead of reaching that limit. It takes the newest first, so that a client does not
+//!   wait behind an earlier flood.
+//! - Memory: a connection that has sent nothing has no session, and `wire-tls` limits what one may
+//!   send.
+
+use std::collections::btree_map::OccupiedEntry;
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io::{self, ErrorKind, Read};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
+use kv_proto::{RpcError, ServerHello};
+use log::{debug, error};
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token, Waker};
+use pacing::LogThrottle;
+use wire::transport::Transport;
+use wire_tls::Handshake;
+
+use super::first_bytes::{Protocol, protocol};
+use super::{ClientCounters, HELLO_TIMEOUT, Replies, WARNING_PAUSE};
+use crate::config::ClientPortTls;
+
+/// The maximum number of handshakes in progress.
+const MAX_HANDSHAKES: usize = 1024;
+
+/// The number of new connections that the thread takes before it turns to the others again.
+const TAKEN_TOGETHER: usize = 8;
+
+/// The maximum number of bytes that are read from a rejected client before it is disconnected.
+const MAX_IGNORED_BYTES: u64 = 64 << 10;
+
+/// The maximum number of different rejections that are logged per `WARNING_PAUSE`.
+const WARNING_KINDS: u64 = 32;
+
+const WAKER: Token = Token(0);
+
+const REQUIRES_TLS: &str =
+    "this port requires TLS: connect with https://, and specify the authority with --cacert";
+
+/// A client that is ready for its protocol.
+#[derive(Debug)]
+pub(super) struct Opened {
+    pub(super) stream: Arc<dyn Transport>,
+    pub(super) peer: SocketAddr,
+    /// With `--client-cert-auth`, the Common Name of its verified certificate.
+    pub(super) certificate_name: Option<Arc<str>>,
+}
+
+/// Counts a connection from its arrival here until it is taken back or closed.
+type Counted = Arc<()>;
+
+/// The handle of the thread that serves clients. Dropping it ends the handshakes.
+pub(super) struct Handshakes {
+    // The queues need no bound: the number of connections is limited.
+    arrivals: Option<Sender<Pending>>,
+    opened: Receiver<(Opened, Counted)>,
+    waker: Waker,
+    counted: Counted,
+}
+
+impl Handshakes {
+    pub(super) fn start(
+        tls: ClientPortTls,
+        max_connections: usize,
+        counters: Arc<ClientCounters>,
+        replies: Replies,
+    ) -> io::Result<Self> {
+        let poll = Poll::new()?;
+        let waker = Waker::new(poll.registry(), WAKER)?;
+        let ((arrivals, arrived), (done, opened)) = (unbounded(), unbounded());
+        let thread = HandshakeThread {
+            tls,
+            poll,
+            queue: VecDeque::new(),
+            pending: BTreeMap::new(),
+            // Stalled handshakes must leave room for clients, also with few file descriptors.
+            limit: MAX_HANDSHAKES.min(max_connections / 4).max(TAKEN_TOGETHER),
+            last_id: WAKER.0,
+            done,
+            replies,
+            counters,
+            warnings: LogThrottle::new(WARNING_PAUSE),
+        };
+        std::thread::Builder::new().name("handshakes".into()).spawn(move || {
+            if let Err(why) = thread.run(&arrived) {
+                error!("cannot accept new clients: {why}; restart this node");
+            }
+        })?;
+        Ok(Self { arrivals: Some(arrivals), opened, waker, counted: Counted::default() })
+    }
+
+    /// Begins the handshake on a non-blocking socket.
+    pub(super) fn begin(&self, socket: TcpStream, peer: SocketAddr) {
+        let (socket, deadline) = (Arc::new(socket), Instant::now() + HELLO_TIMEOUT);
+        let counted = Arc::clone(&self.counted);
+        let pending = Pending { socket, peer, deadline, stage: Stage::Silent, counted };
+        // An error means that the thread has failed, and has said why.
+        let _ = self.arrivals.as_ref().map(|it| it.send(pending));
+        let _ = self.waker.wake();
+    }
+
+    pub(super) fn next_opened(&self) -> Option<Opened> {
+        self.opened.try_recv().ok().map(|(opened, _)| opened)
+    }
+
+    /// Returns the number of connections that are here.
+    pub(super) fn count(&self) -> usize {
+        Arc::strong_count(&self.counted) - 1
+    }
+}
+
+impl Drop for Handshakes {
+    fn drop(&mut self) {
+        self.arrivals = None;
+        let _ = self.waker.wake();
+    }
+}
+
+struct HandshakeThread {
+    tls: ClientPortTls,
+    poll: Poll,
+    /// Connections that the thread has not looked at, with their ids, oldest first.
+    queue: VecDeque<(usize, Pending)>,
+    /// By id, so the oldest comes first.
+    pending: BTreeMap<usize, Pending>,
+    limit: usize,
+    last_id: usize,
+    done: Sender<(Opened, Counted)>,
+    /// Wakes the thread that serves clients.
+    replies: Replies,
+    counters: Arc<ClientCounters>,
+    warnings: LogThrottle<u64>,
+}
+
+struct Pending {
+    socket: Arc<TcpStream>,
+    peer: SocketAddr,
+    deadline: Instant,
+    stage: Stage,
+    counted: Counted,
+}
+
+enum Stage {
+    /// The first bytes have not arrived.
+    Silent,
+    Tls(Box<Handshake>),
+    /// The client was told why it is rejected, and may send this many more bytes. Closing a socket
+    /// with unread input would reset the connection, and the client could lose the reason.
+    Rejected(u64),
+}
+
+impl HandshakeThread {
+    fn run(mut self, arrivals: &Receiver<Pending>) -> io::Result<()> {
+        let mut events = Events::with_capacity(MAX_HANDSHAKES);
+        loop {
+            let now = Instant::now();
+            while let Some((_, late)) = self.pop_late(now) {
+                self.give_up(&late, &format!("its handshake took longer than {HELLO_TIMEOUT:?}"));
+            }
+            let oldest = self.pending.first_key_value().map(|(_, it)| it.deadline - now);
+            let timeout = if self.queue.is_empty() { oldest } else { Some(Duration::ZERO) };
+            match self.poll.poll(&mut events, timeout) {
+                Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
+                _ => events.iter().for_each(|event| self.advance(event.token().0)),
+            }
+            loop {
+                match arrivals.try_recv() {
+                    Ok(pending) => {
+                        self.last_id += 1;
+                        self.queue.push_back((self.last_id, pending));
+                    }
+                    Err(TryRecvError::Empty) => break,
+                    Err(TryRecvError::Disconnected) => return Ok(()),
+                }
+            }
+            for _ in 0..TAKEN_TOGETHER {
+                let Some((id, pending)) = self.queue.pop_back() else { break };
+                self.add(id, pending);
+            }
+        }
+    }
+
+    fn pop_late(&mut self, now: Instant) -> Option<(usize, Pending)> {
+        let late = self.pending.first_entry().filter(|it| it.get().deadline <= now);
+        let late = late.map(OccupiedEntry::remove_entry);
+        late.or_else(|| self.queue.pop_front_if(|(_, it)| it.deadline <= now))
+    }
+
+    fn add(&mut self, id: usize, pending: Pending) {
+        if self.pending.len() >= self.limit
+            && let Some((_, oldest)) = self.pending.pop_first()
+        {
+            let why = format!("it has the oldest of {} unfinished handshakes", self.limit);
+            self.give_up(&oldest, &why);
+        }
+        let source = &mut SourceFd(&pending.socket.as_raw_fd());
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        if let Err(error) = self.poll.registry().register(source, Token(id), interest) {
+            return debug!("client {} disconnected before its handshake: {error}", pending.peer);
+        }
+        self.pending.insert(id, pending);
+    }
+
+    fn advance(&mut self, id: usize) {
+        let Some(mut pending) = self.pending.remove(&id) else { return };
+        let mut outcome = pending.advance(&self.tls);
+        if let Err(why) = &outcome
+            && why.kind() == ErrorKind::InvalidData
+        {
+            self.report(pending.peer, &why.to_string());
+            pending.stage = Stage::Rejected(MAX_IGNORED_BYTES);
+            outcome =
+                pending.socket.shutdown(Shutdown::Write).and_then(|()| pending.advance(&self.tls));
+        }
+        let peer = pending.peer;
+        match outcome {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                self.pending.insert(id, pending);
+            }
+            // Load balancers check a port by connecting to it, so this is no warning.
+            other => {
+                if let Err(error) = other.and_then(|()| self.hand_back(pending)) {
+                    debug!("client {peer} disconnected during its handshake: {error}");
+                }
+            }
+        }
+    }
+
+    fn hand_back(&self, pending: Pending) -> io::Result<()> {
+        let Pending { socket, peer, stage, counted, .. } = pending;
+        self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()))?;
+        let (stream, name): (Arc<dyn Transport>, _) = match stage {
+            Stage::Tls(handshake) => {
+                let stream = handshake.into_stream()?;
+                let name = stream.peer_common_name().filter(|_| self.tls.names_users);
+                (stream, name)
+            }
+            Stage::Silent if self.tls.accepts_plaintext => (socket, None),
+            Stage::Silent | Stage::Rejected(_) => return Ok(()),
+        };
+        let opened = Opened { stream, peer, certificate_name: name.map(Arc::from) };
+        // An error means that the node is shutting down.
+        let _ = self.done.send((opened, counted));
+        self.replies.wake();
+        Ok(())
+    }
+
+    fn give_up(&mut self, pending: &Pending, why: &str) {
+        if !matches!(pending.stage, Stage::Rejected(_)) {
+            self.report(pending.peer, why);
+        }
+    }
+
+    /// Each cause is throttled by itself, so that one noisy client does not hide the others.
+    fn report(&mut self, peer: SocketAddr, why: &str) {
+        self.counters.rejected_handshakes.fetch_add(1, Ordering::Relaxed);
+        let kind = BuildHasherDefault::<DefaultHasher>::default().hash_one(why) % WARNING_KINDS;
+        let is_due = self.warnings.is_due(kind, Instant::now());
+        let level = if is_due { log::Level::Warn } else { log::Level::Debug };
+        log::log!(level, "no TLS connection with client {peer}: {why}");
+    }
+}
+
+impl Pending {
+    /// Returns `Ok` when nothing is left to do here, and `InvalidData` to reject the client.
+    fn advance(&mut self, tls: &ClientPortTls) -> io::Result<()> {
+        match &mut self.stage {
+            Stage::Silent => {
+                let mut first = [0; 32];
+                let count = self.socket.peek(&mut first)?;
+                if count == 0 {
+                    return Err(ErrorKind::UnexpectedEof.into());
+                }
+                if wire_tls::begins_handshake(&first[..count]) {
+                    self.stage = Stage::Tls(Box::new(tls.server.accept(Arc::clone(&self.socket))?));
+                    return self.advance(tls);
+                }
+                let protocol = protocol(&first[..count]).ok_or(ErrorKind::WouldBlock)?;
+                if tls.accepts_plaintext {
+                    return Ok(());
+                }
+                self.socket.send_now(&plaintext_rejection(protocol))?;
+                let why = "it does not use TLS: let it connect with https://";
+                Err(io::Error::new(ErrorKind::InvalidData, why))
+            }
+            Stage::Tls(handshake) => handshake.advance(),
+            Stage::Rejected(allowed) => {
+                let mut input = (&*self.socket).take(*allowed);
+                let ignored = io::copy(&mut input, &mut io::sink());
+                *allowed = input.limit();
+                ignored.map(drop)
+            }
+        }
+    }
+}
+
+/// Tells a client in its own protocol that it must use TLS.
+fn plaintext_rejection(protocol: Protocol) -> Vec<u8> {
+    match protocol {
+        Protocol::Native => {
+            let mut frame = Vec::new();
+            // It fails only if it is too long.
+            let _ = ServerHello::Refused(RpcError::invalid(REQUIRES_TLS).into()).write(&mut frame);
+            frame
+        }
+        // Also for HTTP/2: gRPC takes a GOAWAY for a shutdown, and does not show its reason.
+        Protocol::Http(_) => {
+            let head = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain";
+            format!("{head}\r\ncontent-length: {}\r\n\r\n{REQUIRES_TLS}\n", REQUIRES_TLS.len() + 1)
+                .into()
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! [`Ports`]: how well the two ports are protected, for the log at every start and for the metrics.
+
+use std::net::SocketAddr;
+
+use addresses::Address;
+use kv_gateway::PortReport;
+use wire_tls::{ServerTls, Step};
+
+use crate::cluster::own_address::is_anywhere;
+use crate::config::{ClientPortTls, Settings};
+
+/// The protection of the client port and the Raft port.
+#[derive(Debug)]
+pub(crate) struct Ports {
+    all: [Port; 2],
+    /// What the operator should know, a sentence each.
+    pub(crate) warnings: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Port {
+    name: &'static str,
+    tls: Option<ServerTls>,
+    is_unprotected: bool,
+}
+
+impl Ports {
+    pub(crate) fn examine(settings: &Settings, clients: Option<&ClientPortTls>) -> Self {
+        let (tls, mut warnings) = (&settings.tls, Vec::new());
+        let peers = tls.peers.as_ref().map(wire_tls::PeerTls::server);
+        let mut check =
+            |name, binds: &[SocketAddr], weakness: Option<&str>, tls: Option<&ServerTls>| {
+                let exposed = binds.iter().find(|it| !it.ip().to_canonical().is_loopback());
+                let found = exposed.zip(weakness);
+                warnings.extend(
+                    found.map(|(at, why)| format!("the {name} port {at} is unprotected: {why}")),
+                );
+                Port { name, tls: tls.cloned(), is_unprotected: found.is_some() }
+            };
+        let client_binds = [&[settings.client_bind][..], &settings.more_client_binds].concat();
+        let all = [
+            check("client", &client_binds, client_weakness(clients), clients.map(|it| &it.server)),
+            check("raft", &[settings.raft_bind], peer_weakness(peers, tls.step), peers),
+        ];
+        // A node that listens everywhere does not know yet under which name it is reached.
+        let problem_at =
+            |tls: &ServerTls, at: &Address| tls.problem_at(at.host()).filter(|_| !is_anywhere(at));
+        let problem = clients.and_then(|it| problem_at(&it.server, &settings.client_address));
+        warnings.extend(problem.map(|why| format!("clients may reject this node: {why}")));
+        let peers = peers.filter(|it| it.requires_certificates());
+        let problem = peers.and_then(|tls| problem_at(tls, &settings.own_address()));
+        warnings.extend(problem.map(|why| format!("other nodes may reject this node: {why}")));
+        if let Some((clients, peers)) = clients.zip(peers)
+            && tls.admits_any_peer_name
+            && clients.server.shares_authority_with(peers)
+        {
+            warnings.push(
+                "clients and nodes share an authority, so any client certificate can act as a \
+                 node: use separate authorities, or add --peer-cert-allowed-cn"
+                    .into(),
+            );
+        }
+        Self { all, warnings }
+    }
+
+    pub(crate) fn report(&self) -> Vec<PortReport> {
+        let report = |port: &Port| PortReport {
+            name: port.name,
+            is_unprotected: port.is_unprotected,
+            expires_at_unix_seconds: port.tls.as_ref().and_then(ServerTls::expires_at_unix_seconds),
+            has_invalid_files: port.tls.as_ref().map(ServerTls::has_invalid_files),
+        };
+        self.all.iter().map(report).collect()
+    }
+}
+
+const STILL_MOVING: &str = "it still accepts plaintext; finish the move with --tls require";
+
+fn client_weakness(tls: Option<&ClientPortTls>) -> Option<&'static str> {
+    match tls {
+        None => Some(
+            "anyone on the network can read and change its traffic; add --cert-file and \
+             --key-file, and --trusted-ca-file to admit only clients with a certificate",
+        ),
+        Some(tls) if tls.accepts_plaintext => Some(STILL_MOVING),
+        Some(tls) if tls.is_self_signed => Some(
+            "no authority vouches for the certificate of --auto-tls, so clients cannot tell this \
+             node from an impostor; use --cert-file and --key-file",
+        ),
+        Some(_) => None,
+    }
+}
+
+fn peer_weakness(tls: Option<&ServerTls>, step: Step) -> Option<&'static str> {
+    match tls {
+        Some(_) if step != Step::Require => Some(STILL_MOVING),
+        Some(tls) if tls.requires_certificates() => None,
+        _ => Some(
+            "anyone who reaches it can act as a node, and read and change all data; add \
+             --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::config::Options;
+
+    fn unprotected(flags: &str) -> Vec<&'static str> {
+        let options = Options::parse_from(format!("kv-server {flags}").split_whitespace());
+        let ports = Ports::examine(&Settings::try_from(options.node).unwrap(), None);
+        let found: Vec<_> = ports.report().into_iter().filter(|it| it.is_unprotected).collect();
+        assert_eq!(found.len(), ports.warnings.len(), "{:?}", ports.warnings);
+        found.iter().map(|it| it.name).collect()
+    }
+
+    #[test]
+    fn a_port_beyond_loopback_is_unprotected_without_verified_tls() {
+        assert!(unprotected("--bind [::1]:8080").is_empty());
+        assert_eq!(unprotected("--bind 0.0.0.0:8080"), ["client", "raft"]);
+        assert_eq!(unprotected("--client-bind 127.0.0.1:1,192.0.2.1:1"), ["client"]);
+        let self_signed = "--bind 192.0.2.1:8080 --client-bind 127.0.0.1:1 --peer-auto-tls";
+        assert_eq!(unprotected(self_signed), ["raft"]);
+    }
+}

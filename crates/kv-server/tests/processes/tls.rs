@@ -1,0 +1,353 @@
+//! TLS on both ports, with every protocol.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use kv_client::tls::{ClientTls, KeyFiles, Options};
+use kv_client::{Client, Config, Connection, Credentials, Deadline, Kv};
+use kv_proto::auth::{AuthCall, AuthCommand, ROOT};
+use kv_proto::{Range, Role, Rpc};
+use wire::transport::Transport;
+
+use crate::cli::kv_cli;
+use crate::http::get;
+use crate::node::{Cluster, TIMEOUT, free_ports, refused, run, server, single, wait_for};
+use crate::pki::{Authority, Pki};
+
+/// The files of a cluster whose clients and nodes have different authorities.
+struct Files {
+    pki: Pki,
+    ca: Authority,
+}
+
+impl Files {
+    fn new() -> Self {
+        let pki = Pki::new();
+        let ca = pki.authority("ca", None);
+        for name in ["server", "alice", "bob"] {
+            pki.issue(name, &ca);
+        }
+        pki.issue("peer", &pki.authority("peer-ca", None));
+        pki.revoke("crl", &ca, &[]);
+        Self { pki, ca }
+    }
+
+    fn flag(&self, flag: &str, file: &str) -> String {
+        format!("--{flag}={}", self.pki.path(file).display())
+    }
+
+    fn flags(&self) -> Vec<String> {
+        let files = [
+            ("cert-file", "server.crt"),
+            ("key-file", "server.key"),
+            ("trusted-ca-file", "ca.crt"),
+            ("client-crl-file", "crl"),
+            ("peer-cert-file", "peer.crt"),
+            ("peer-key-file", "peer.key"),
+            ("peer-trusted-ca-file", "peer-ca.crt"),
+        ];
+        let flags = files.map(|(flag, file)| self.flag(flag, file));
+        flags.into_iter().chain(["--client-cert-auth=true".into()]).collect()
+    }
+
+    fn start(&self, size: usize, more: &[&str]) -> Cluster {
+        let flags = self.flags();
+        let flags: Vec<_> = flags.iter().map(String::as_str).chain(more.iter().copied()).collect();
+        Cluster::start_with(size, &flags)
+    }
+
+    fn config(&self, name: &str) -> Config {
+        let [cert, key] = ["crt", "key"].map(|end| self.pki.path(&format!("{name}.{end}")));
+        let mut options = Options::default();
+        options.identity = Some(KeyFiles::new(cert, key));
+        options.trusted_ca_file = Some(self.pki.path("ca.crt"));
+        let mut config = Config::default().with_timeout(TIMEOUT);
+        config.tls = Some(ClientTls::load(options).unwrap());
+        config
+    }
+}
+
+fn open(address: &str, config: &Config) -> Arc<dyn Transport> {
+    let socket = Arc::new(TcpStream::connect(address).unwrap());
+    config.tls.as_ref().unwrap().connect(socket, address, TIMEOUT).unwrap()
+}
+
+/// Returns the whole response to a JSON request, or to a GET if the body is empty.
+fn https(address: &str, config: &Config, path: &str, body: &str) -> String {
+    let (stream, mut response) = (open(address, config), String::new());
+    let method = if body.is_empty() { "GET" } else { "POST" };
+    let head = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
+    (&*stream).write_all((head + body).as_bytes()).unwrap();
+    (&*stream).read_to_string(&mut response).unwrap();
+    response
+}
+
+fn wait_for_log(cluster: &Cluster, id: usize, text: &str) {
+    wait_for(text, || cluster.said(id).contains(text).then_some(()));
+}
+
+#[test]
+fn a_cluster_replicates_forwards_joins_and_rejoins_over_tls() {
+    let files = Files::new();
+    let small_log = ["--log-keep-entries=5", "--log-keep-size=64KiB", "--log-segment-size=64KiB"];
+    let (mut cluster, config) = (files.start(3, &small_log), files.config("alice"));
+    let kv = Kv::with_config([format!("https://{}", cluster.client_address(1))], config.clone())
+        .unwrap();
+    // Each is far larger than a record of TLS, and than the buffer of a socket.
+    let value: Vec<u8> =
+        (0..250_000_u32).flat_map(|it| it.wrapping_mul(0x9e37_79b9).to_le_bytes()).collect();
+    for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        kv.put(key, &value).unwrap();
+    }
+    assert!(*kv.get("h").unwrap().unwrap().value == *value);
+    // At least two of them are followers, which forward the write.
+    for address in (1..=3).map(|id| cluster.client_address(id)) {
+        let response = https(&address, &config, "/v3/kv/put", r#"{"key":"eA=="}"#);
+        assert!(response.contains("200 OK"), "{response}");
+        let pair = https(&address, &config, "/v3/kv/range", r#"{"key":"YQ=="}"#);
+        assert!(pair.len() > value.len() && pair.trim_end().ends_with('}'));
+    }
+    let members = https(&cluster.client_address(1), &config, "/v3/cluster/member/list", "{}");
+    assert!(members.contains("https://") && !members.contains("http://"), "{members}");
+
+    let has_all = |address: &str| {
+        let count = r#"{"key":"AA==","range_end":"AA==","count_only":true,"serializable":true}"#;
+        https(address, &config, "/v3/kv/range", count).contains(r#""count":"9""#).then_some(())
+    };
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.data(3)).unwrap();
+    cluster.restart(3);
+    wait_for("the data on the emptied node", || has_all(&cluster.client_address(3)));
+
+    let mut newcomer = Cluster::unstarted(1);
+    let mut command = server();
+    command.args(files.flags()).args(["--join", &cluster.raft_address(1), "--learner"]);
+    command.args([
+        "--bind",
+        &newcomer.raft_address(1),
+        "--client-bind",
+        &newcomer.client_address(1),
+    ]);
+    command.arg("--data-dir").arg(newcomer.data(1)).stderr(std::process::Stdio::null());
+    newcomer.restart_as(1, command);
+    wait_for("the data on the new node", || has_all(&newcomer.client_address(1)));
+}
+
+#[test]
+fn the_common_name_is_the_user_unless_a_login_replaces_it() {
+    let files = Files::new();
+    files.pki.issue(ROOT, &files.ca);
+    let mut cluster = files.start(1, &[]);
+    let (address, deadline) = (cluster.client_address(1), Deadline::after(TIMEOUT));
+    let open = |name| Connection::open_with(&address, &files.config(name), &deadline).unwrap();
+    let may_read = |it: &mut Connection| it.call(Rpc::Range(Range::key("k")), &deadline).is_ok();
+    let is_served = |name| {
+        https(&address, &files.config(name), "/v3/kv/put", r#"{"key":"eA=="}"#).contains("200 OK")
+    };
+    // It is opened before its user exists.
+    let mut of_root = open(ROOT);
+    let mut root = Client::with_config([&address], files.config(ROOT)).unwrap();
+    wait_for("the feature level", || root.add_user("alice", None).ok());
+    root.add_user(ROOT, None).unwrap();
+    root.change_auth(AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }).unwrap();
+    root.change_auth(AuthCommand::Enable).unwrap();
+    assert!(may_read(&mut of_root) && is_served(ROOT));
+    for name in ["alice", "bob"] {
+        assert!(!may_read(&mut open(name)) && !is_served(name), "{name}");
+    }
+    let login = Rpc::Auth(Box::new(AuthCall::Login(Credentials::password("alice", "wrong"))));
+    assert!(of_root.call(login, &deadline).is_err() && !may_read(&mut of_root));
+
+    cluster.kill(1);
+    let mut command = server();
+    let unnamed = cluster.command(1);
+    command.args(unnamed.get_args().filter(|it| *it != "--client-cert-auth=true"));
+    command.stderr(std::process::Stdio::null());
+    cluster.restart_as(1, command);
+    assert!(!is_served(ROOT), "without the flag, a certificate names no user");
+}
+
+#[test]
+fn http_2_is_recognised_in_the_decrypted_bytes() {
+    let files = Files::new();
+    let cluster = files.start(1, &[]);
+    let stream = open(&cluster.client_address(1), &files.config("alice"));
+    // The client's preface, and so many pings that the first read cannot take all of them.
+    let ping = [&[0, 0, 8, 6, 0, 0, 0, 0, 0][..], b"12345678"].concat();
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let last = [&ping[..9], b"the last"].concat();
+    (&*stream).write_all(&[&preface[..], &ping.repeat(800), &last].concat()).unwrap();
+    let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
+    while !received.ends_with(b"the last") {
+        let count = stream.receive(&mut buffer).unwrap();
+        assert_ne!(count, 0, "{}", received.escape_ascii());
+        received.extend(&buffer[..count]);
+    }
+}
+
+#[test]
+fn rejected_clients_learn_why_and_a_revoked_one_is_disconnected() {
+    let files = Files::new();
+    let probes = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let cluster = files.start(1, &["--metrics-bind", &probes]);
+    let (address, deadline) = (cluster.client_address(1), Deadline::after(TIMEOUT));
+    let failure = |address, config: &Config| {
+        Connection::open_with(address, config, &deadline).unwrap_err().to_string()
+    };
+    assert!(failure(&address, &Config::default()).contains("requires TLS"));
+    assert!(matches!(get(&address, "/health"), (400, why) if why.contains("requires TLS")));
+    assert!(failure(&address, &files.config("peer")).contains("does not trust the issuer"));
+    wait_for_log(&cluster, 1, r#"the certificate "CN=peer" is issued by "CN=peer-ca""#);
+    assert!(failure(&probes, &files.config("alice")).contains("does not use TLS"));
+
+    let mut of_bob = Connection::open_with(&address, &files.config("bob"), &deadline).unwrap();
+    of_bob.call(Rpc::Status, &deadline).unwrap();
+    files.pki.revoke("crl", &files.ca, &["bob"]);
+    wait_for("the revocation", || of_bob.call(Rpc::Status, &deadline).err());
+    assert!(failure(&address, &files.config("bob")).contains("as revoked"));
+
+    let (_, metrics) = get(&probes, "/metrics");
+    assert!(metrics.contains("kv_client_handshakes_rejected_total 4\n"), "{metrics}");
+    assert!(metrics.contains("kv_tls_expiry_timestamp_seconds{port=\"raft\"}"), "{metrics}");
+    assert_eq!([get(&probes, "/livez").0, get(&probes, "/v3/kv/range").0], [200, 404]);
+}
+
+#[test]
+fn stalled_handshakes_displace_each_other_and_no_client() {
+    let files = Files::new();
+    let mut cluster = Cluster::unstarted(1).with_flags(&["--verbose"]);
+    // This leaves 64 connections for clients, of which 16 may be in their handshake.
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -n 320 && exec \"$@\"", "sh"]);
+    let mut command = cluster.command_under(1, limited);
+    command.args(files.flags());
+    cluster.restart_as(1, command);
+    let (address, config) = (cluster.client_address(1), files.config("alice"));
+    let deadline = Deadline::after(TIMEOUT);
+    let mut connected = Connection::open_with(&address, &config, &deadline).unwrap();
+    let stall = |_| {
+        let mut socket = TcpStream::connect(&address).unwrap();
+        let _ = socket.write_all(&[22, 3, 1, 2, 0]);
+        socket
+    };
+    let _stalled: Vec<_> = (0..200).map(stall).collect();
+    wait_for_log(&cluster, 1, "it has the oldest of 16 unfinished handshakes");
+    connected.call(Rpc::Status, &deadline).unwrap();
+    Kv::with_config([&address], config).unwrap().put("key", "value").unwrap();
+}
+
+#[test]
+fn nodes_without_a_valid_certificate_are_kept_out_and_told_why() {
+    let files = Files::new();
+    let mut cluster = Cluster::unstarted(3).with_flags(&["--verbose"]);
+    let peer = |name: &str| {
+        let [cert, key] = ["crt", "key"].map(|end| format!("{name}.{end}"));
+        [
+            ("peer-cert-file", &*cert),
+            ("peer-key-file", &*key),
+            ("peer-trusted-ca-file", "peer-ca.crt"),
+        ]
+        .map(|(flag, file)| files.flag(flag, file))
+    };
+    cluster.restart_with(1, &peer("peer").each_ref().map(String::as_str));
+    cluster.restart_with(2, &peer("alice").each_ref().map(String::as_str));
+    wait_for_log(&cluster, 1, r#"the certificate "CN=alice" is issued by "CN=ca""#);
+    wait_for_log(&cluster, 2, r#"the other side rejected the certificate "CN=alice""#);
+    cluster.restart(3);
+    wait_for_log(&cluster, 3, "it requires TLS: give this node a peer certificate");
+    for address in (1..=3).map(|id| cluster.client_address(id)) {
+        assert_ne!(cluster.client().status(&address).unwrap().reply.node.role, Role::Leader);
+    }
+}
+
+#[test]
+fn a_running_cluster_moves_to_tls_without_a_failed_write() {
+    let (files, mut cluster) = (Files::new(), Cluster::start_with(3, &["--verbose"]));
+    let (flags, plain) = (files.flags(), cluster.kv());
+    let addresses: Vec<_> = (1..=3).map(|id| cluster.client_address(id)).collect();
+    let encrypted = Kv::with_config(&addresses, files.config("alice")).unwrap();
+    for (step, kv) in [("accept", &plain), ("dial", &plain), ("require", &encrypted)] {
+        let is_done = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let restarts = scope.spawn(|| {
+                let flags: Vec<_> =
+                    flags.iter().map(String::as_str).chain(["--tls", step]).collect();
+                for id in 1..=3 {
+                    cluster.stop(id);
+                    cluster.restart_with(id, &flags);
+                }
+                is_done.store(true, Ordering::Relaxed);
+            });
+            while !is_done.load(Ordering::Relaxed) && !restarts.is_finished() {
+                kv.put("key", step).unwrap();
+            }
+        });
+        kv.put("key", step).unwrap();
+    }
+    assert!(Connection::open(&addresses[0], &Deadline::after(TIMEOUT)).is_err());
+}
+
+#[test]
+fn self_signed_certificates_need_no_files_and_the_one_for_clients_is_kept() {
+    let mut cluster = Cluster::start_with(2, &["--auto-tls", "--peer-auto-tls"]);
+    let mut options = Options::default();
+    let both =
+        (1..=2).map(|id| fs::read_to_string(cluster.data(id).join("fixtures/client/cert.pem")));
+    let trusted = cluster.folder().join("both.pem");
+    fs::write(&trusted, both.collect::<Result<String, _>>().unwrap()).unwrap();
+    options.trusted_ca_file = Some(trusted);
+    let mut config = Config::default().with_timeout(TIMEOUT);
+    config.tls = Some(ClientTls::load(options).unwrap());
+    cluster.kill(1);
+    cluster.restart(1);
+    Kv::with_config([cluster.client_address(1)], config).unwrap().put("key", "value").unwrap();
+}
+
+#[test]
+fn flags_that_would_protect_less_than_they_suggest_are_rejected() {
+    let files = Files::new();
+    let [cert, key, ca, _, peer_cert, peer_key, ..] = &files.flags()[..] else { panic!() };
+    for (flags, remedy) in [
+        (&[cert, key, "--client-cert-auth"][..], "needs --trusted-ca-file"),
+        (&[ca], "add --cert-file"),
+        (&[peer_cert, peer_key], "needs --peer-trusted-ca-file"),
+        (&["--peer-auto-tls", "--peer-client-cert-auth"], "needs certificates"),
+        (&["--tls=require"], "needs certificates"),
+        (&[cert, &files.flag("key-file", "bob.key")], "is not the key of"),
+    ] {
+        let (code, said) = refused(single(&files.pki.path("data")).0.args(flags));
+        assert!(code == Some(2) && said.contains(remedy), "{flags:?}: {said}");
+    }
+}
+
+#[test]
+fn kv_cli_uses_tls_for_every_connection_and_passes_it_to_its_children() {
+    let Some(program) = kv_cli() else { return };
+    let files = Files::new();
+    let cluster = files.start(1, &[]);
+    let tls = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
+    let cli = |arguments: &[&str]| {
+        let mut command =
+            crate::cli::command(&program, &[format!("https://{}", cluster.client_address(1))]);
+        // `watch` sets this variable for its command, so it must not name a key file.
+        run(command
+            .env("KV_KEY", "/a/key")
+            .args(tls.map(|(flag, file)| files.flag(flag, file)))
+            .args(arguments))
+    };
+    let child = program.to_str().unwrap();
+    assert_eq!(cli(&["lock", "name", "--", child, "put", "key", "value"]).0, Some(0));
+    assert_eq!(cli(&["get", "key"]).1, "value\n");
+    assert_eq!(cli(&["bench", "--total", "200", "--connections", "2"]).0, Some(0));
+    files.pki.write("crl", "damaged");
+    wait_for("the finding", || {
+        cli(&["doctor"]).1.contains("TLS file of the client port").then_some(())
+    });
+    let check = |file| cli(&["cert", "check", files.pki.path(file).to_str().unwrap()]);
+    assert_eq!([check("alice.crt").0, check("bob.crt").0, check("crl").0], [0, 3, 2].map(Some));
+}

@@ -1,0 +1,113 @@
+//! [`Security`]: turns the socket of every connection on the Raft port into its transport.
+
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use wire::transport::Transport;
+#[cfg(feature = "tls")]
+use wire_tls::{PeerTls, Step};
+
+use crate::handshake::HandshakeError;
+
+/// The longest time for a TLS handshake.
+pub(crate) const MAX_TLS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How connections between nodes are protected. The default is plaintext; the `tls` feature adds
+/// the alternative.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Security {
+    #[cfg(feature = "tls")]
+    tls: Option<(PeerTls, Step)>,
+}
+
+#[cfg(not(feature = "tls"))]
+#[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "as with the feature")]
+impl Security {
+    pub(crate) fn connect(
+        &self,
+        socket: Arc<TcpStream>,
+        _address: &str,
+        _timeout: Duration,
+    ) -> Result<Arc<dyn Transport>, HandshakeError> {
+        Ok(socket)
+    }
+
+    pub(crate) fn accept(
+        &self,
+        socket: Arc<TcpStream>,
+        _timeout: Duration,
+    ) -> Result<Arc<dyn Transport>, HandshakeError> {
+        Ok(socket)
+    }
+}
+
+#[cfg(feature = "tls")]
+impl Security {
+    /// Uses only TLS. Whoever has a certificate that `tls` accepts may act as any node, so its
+    /// authority should sign no other certificates, or names should be required.
+    pub fn tls(tls: PeerTls) -> Self {
+        Self::moving_to_tls(tls, Step::Require)
+    }
+
+    /// Uses TLS as far as `step` says, so that a running cluster can adopt it node by node.
+    pub fn moving_to_tls(tls: PeerTls, step: Step) -> Self {
+        Self { tls: Some((tls, step)) }
+    }
+
+    /// Returns true if this node connects to others with TLS.
+    pub fn dials_tls(&self) -> bool {
+        self.tls.as_ref().is_some_and(|(_, step)| *step != Step::Accept)
+    }
+
+    /// Secures a connection that this node has opened to `address` (`host:port`).
+    pub(crate) fn connect(
+        &self,
+        socket: Arc<TcpStream>,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Arc<dyn Transport>, HandshakeError> {
+        match &self.tls {
+            Some((tls, _)) if self.dials_tls() => {
+                Ok(tls.client().connect(socket, address, timeout)?)
+            }
+            _ => Ok(socket),
+        }
+    }
+
+    /// Secures a connection that this node has accepted.
+    pub(crate) fn accept(
+        &self,
+        socket: Arc<TcpStream>,
+        timeout: Duration,
+    ) -> Result<Arc<dyn Transport>, HandshakeError> {
+        let Some((tls, step)) = &self.tls else { return Ok(socket) };
+        let began = std::time::Instant::now();
+        let left = || timeout.saturating_sub(began.elapsed());
+        socket.set_nodelay(true)?;
+        let mut first = [0; 2];
+        loop {
+            if left().is_zero() {
+                return Err(HandshakeError::TooSlow(timeout));
+            }
+            socket.set_read_timeout(Some(left().max(Duration::from_millis(1))))?;
+            match socket.peek(&mut first) {
+                Ok(0) => return Err(HandshakeError::Closed),
+                // While there is a byte to peek at, the system does not wait for the second one.
+                Ok(1) => std::thread::sleep(Duration::from_millis(10)),
+                Ok(_) => break,
+                Err(error) if crate::handshake::is_interruption(&error) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if wire_tls::begins_handshake(&first) {
+            return Ok(tls.server().accept(socket)?.complete(left())?);
+        }
+        if *step != Step::Require {
+            return Ok(socket);
+        }
+        crate::handshake::refuse_plaintext(&*socket, left());
+        Err(HandshakeError::Tls("it does not use TLS: give it a peer certificate".into()))
+    }
+}

@@ -1,0 +1,243 @@
+//! [`Certificate`]: the fields of an X.509 certificate (RFC 5280, 4.1) that webpki does not expose.
+//!
+//! They name users and explain rejections. Signatures and chains are verified by webpki alone.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use crate::der::{
+    BIT_STRING, BMP_STRING, BOOLEAN, Der, INTEGER, OCTET_STRING, OID, SEQUENCE, Signed, UTC_TIME,
+};
+
+const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+const ORGANIZATION: &[u8] = &[0x55, 4, 10];
+const SUBJECT_ALT_NAME: &[u8] = &[0x55, 29, 17];
+const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
+const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 29, 37];
+const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
+const SHA1_WITH_RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5];
+const SHA1_WITH_ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1];
+
+/// The side of a connection that presents a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Server,
+    Client,
+}
+
+impl Purpose {
+    fn oid(self) -> [u8; 8] {
+        [0x2b, 6, 1, 5, 5, 7, 3, if self == Self::Server { 1 } else { 2 }]
+    }
+
+    /// Returns the name that OpenSSL has for it.
+    pub(crate) fn usage(self) -> &'static str {
+        if self == Self::Server { "serverAuth" } else { "clientAuth" }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Certificate<'a> {
+    pub(crate) is_version_1: bool,
+    pub(crate) serial: &'a [u8],
+    pub(crate) issuer: Name<'a>,
+    pub(crate) subject: Name<'a>,
+    pub(crate) not_before: Time,
+    pub(crate) not_after: Time,
+    /// The `SubjectPublicKeyInfo`, with its tag and length.
+    pub(crate) public_key: &'a [u8],
+    signature_algorithm: &'a [u8],
+    extensions: Der<'a>,
+}
+
+impl<'a> Certificate<'a> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let signed = Signed::parse(bytes)?;
+        let mut fields = Der(signed.message).sequence()?;
+        let is_version_1 = fields.read(0xa0).is_none();
+        let serial = fields.read(INTEGER)?;
+        fields.sequence()?;
+        let issuer = Name(fields.read(SEQUENCE)?);
+        let mut validity = fields.sequence()?;
+        let extensions = |mut rest: Der<'a>| Der(rest.find(|(tag, _)| *tag == 0xa3)?.1).sequence();
+        Some(Self {
+            is_version_1,
+            serial,
+            issuer,
+            not_before: Time::parse(validity.next()?)?,
+            not_after: Time::parse(validity.next()?)?,
+            subject: Name(fields.read(SEQUENCE)?),
+            public_key: fields.encoded_sequence()?,
+            signature_algorithm: Der(signed.algorithm).read(OID)?,
+            extensions: extensions(fields).unwrap_or(Der(&[])),
+        })
+    }
+
+    /// Returns the elements of an extension whose value is a sequence.
+    fn extension(&self, oid: &[u8]) -> Option<Der<'a>> {
+        let mut extensions = self.extensions.clone();
+        extensions.find_map(|(_, extension)| {
+            let mut parts = Der(extension);
+            parts.read(OID).filter(|found| *found == oid)?;
+            parts.read(BOOLEAN);
+            Der(parts.read(OCTET_STRING)?).sequence()
+        })
+    }
+
+    pub(crate) fn is_authority(&self) -> bool {
+        self.extension(BASIC_CONSTRAINTS).and_then(|mut it| it.read(BOOLEAN)) == Some(&[0xff])
+    }
+
+    pub(crate) fn is_self_issued(&self) -> bool {
+        self.issuer == self.subject
+    }
+
+    /// A certificate without extended key usages serves every purpose.
+    pub(crate) fn allows(&self, purpose: Purpose) -> bool {
+        let usages = self.extension(EXTENDED_KEY_USAGE);
+        usages.is_none_or(|mut usages| usages.any(|(_, oid)| oid == purpose.oid()))
+    }
+
+    /// Returns the host names and IP addresses among the subject alternative names.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        let host = |(tag, name): (u8, &[u8])| match (tag, name.len()) {
+            (0x82, _) => Some(name.escape_ascii().to_string()),
+            (0x87, 4) => Some(IpAddr::from(<[u8; 4]>::try_from(name).ok()?).to_string()),
+            (0x87, 16) => Some(IpAddr::from(<[u8; 16]>::try_from(name).ok()?).to_string()),
+            _ => None,
+        };
+        self.extension(SUBJECT_ALT_NAME).into_iter().flatten().filter_map(host).collect()
+    }
+
+    pub(crate) fn is_signed_with_sha1(&self) -> bool {
+        [SHA1_WITH_RSA, SHA1_WITH_ECDSA].contains(&self.signature_algorithm)
+    }
+
+    /// Returns the size of the key if it is an RSA key, rounded up to whole bytes.
+    pub(crate) fn rsa_bits(&self) -> Option<usize> {
+        let mut key = Der(self.public_key).sequence()?;
+        key.sequence()?.read(OID).filter(|oid| *oid == RSA)?;
+        let modulus = Der(key.read(BIT_STRING)?.get(1..)?).sequence()?.read(INTEGER)?;
+        Some(8 * modulus.strip_prefix(&[0]).unwrap_or(modulus).len())
+    }
+}
+
+/// The contents of a distinguished name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Name<'a>(pub(crate) &'a [u8]);
+
+impl Name<'_> {
+    /// Of several Common Names the last one counts, as in etcd.
+    pub(crate) fn common_name(self) -> Option<String> {
+        self.last(COMMON_NAME)
+    }
+
+    fn last(self, oid: &[u8]) -> Option<String> {
+        let attributes = Der(self.0).flat_map(|(_, set)| Der(set));
+        let values = attributes.filter_map(|(_, attribute)| {
+            let mut parts = Der(attribute);
+            parts.read(OID).filter(|found| *found == oid).and_then(|_| parts.next())
+        });
+        // Nothing is replaced in invalid text, because two names must never become one user.
+        let text = match values.last()? {
+            (BMP_STRING, bytes) => {
+                let (units, []) = bytes.as_chunks() else { return None };
+                let units = units.iter().map(|unit| u16::from_be_bytes(*unit));
+                char::decode_utf16(units).collect::<Result<_, _>>().ok()?
+            }
+            (_, bytes) => String::from_utf8(bytes.to_vec()).ok()?,
+        };
+        Some(text).filter(|text| !text.is_empty())
+    }
+}
+
+/// Strangers choose their names, so it is short and has no control characters.
+impl fmt::Display for Name<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let named = self.common_name().map(|name| ("CN", name));
+        match named.or_else(|| Some(("O", self.last(ORGANIZATION)?))) {
+            Some((kind, name)) => write!(f, "{:?}", format!("{kind}={name:.100}")),
+            None => f.write_str("(no name)"),
+        }
+    }
+}
+
+/// Year, month, day, hour, minute and second in UTC.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Time([u64; 6]);
+
+impl Time {
+    fn parse((tag, text): (u8, &[u8])) -> Option<Self> {
+        let digits = text.strip_suffix(b"Z").filter(|it| it.iter().all(u8::is_ascii_digit))?;
+        let (pairs, []) = digits.as_chunks() else { return None };
+        let mut numbers = pairs.iter().map(|[a, b]| u64::from(10 * (a - b'0') + (b - b'0')));
+        let mut next = || numbers.next();
+        let year = match (tag, next()?) {
+            (UTC_TIME, year @ 50..) => 1900 + year,
+            (UTC_TIME, year) => 2000 + year,
+            (_, century) => 100 * century + next()?,
+        };
+        Some(Self([year, next()?, next()?, next()?, next()?, next()?]))
+    }
+
+    /// Returns the seconds since 1970, or 0 for an earlier time.
+    pub(crate) fn unix_seconds(self) -> u64 {
+        let [year, month, day, hour, minute, second] = self.0;
+        // In a year that begins with March, the leap day is the last one.
+        let (year, month) =
+            if month < 3 { (year.saturating_sub(1), month + 9) } else { (year, month - 3) };
+        let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day;
+        let seconds = ((days * 24 + hour) * 60 + minute) * 60 + second;
+        seconds.saturating_sub(DAYS_AT_1970 * 86_400)
+    }
+}
+
+/// The day number of 1970-01-01 in [`Time::unix_seconds`].
+const DAYS_AT_1970: u64 = 719_469;
+
+impl fmt::Display for Time {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [year, month, day, hour, minute, second] = self.0;
+        write!(f, "{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_time_are_read() {
+        let seconds = |tag, text: &str| Time::parse((tag, text.as_bytes())).map(Time::unix_seconds);
+        assert_eq!(seconds(UTC_TIME, "700101000001Z"), Some(1));
+        assert_eq!(seconds(UTC_TIME, "240229120000Z"), Some(1_709_208_000));
+        assert_eq!(seconds(0x18, "21000301000000Z"), Some(4_107_542_400));
+        assert_eq!(seconds(0x18, "00000000000000Z"), Some(0));
+        assert_eq!(seconds(UTC_TIME, "2402291200Z"), None);
+    }
+
+    #[test]
+    fn the_last_common_name_counts_and_is_escaped_in_messages() {
+        let attribute =
+            |text: &[u8; 3]| [b"\x31\x0c\x30\x0a\x06\x03\x55\x04\x03\x0c\x03", &text[..]].concat();
+        let both = [attribute(b"bob"), attribute(b"a\nb")].concat();
+        assert_eq!(Name(&both).common_name().as_deref(), Some("a\nb"));
+        assert_eq!(Name(&both).to_string(), r#""CN=a\nb""#);
+        assert_eq!(Name(&attribute(b"a\xffb")).common_name(), None);
+    }
+
+    #[test]
+    fn no_damage_to_a_certificate_causes_a_panic() {
+        let made = rcgen::generate_simple_self_signed(["a.test".into(), "::1".into()]).unwrap();
+        let intact = made.cert.der().to_vec();
+        assert_eq!(Certificate::parse(&intact).unwrap().hosts(), ["a.test", "::1"]);
+        for (at, byte) in (0..intact.len()).flat_map(|at| [0, 1, 0x7f, 0x84].map(|it| (at, it))) {
+            let mut damaged = intact.clone();
+            damaged[at] = byte;
+            if let Some(it) = Certificate::parse(&damaged) {
+                let _ = (it.hosts(), it.rsa_bits(), it.subject.to_string(), it.is_authority());
+                let _ = (it.not_after.unix_seconds(), it.allows(Purpose::Client));
+            }
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! The three roles in TLS. Each has its own type, so that options which are safe for one of them
+//! cannot be passed for another.
+
+use std::io;
+use std::net::TcpStream;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::UnixTime;
+
+use crate::certificate::{Certificate, Purpose};
+use crate::context::Context;
+use crate::{Error, Handshake, Options, Stream, explain, trust};
+
+/// Opens connections to servers. Two values are equal if one is a clone of the other.
+#[derive(Debug)]
+pub struct ClientTls(
+    // The context has only constants and locks, so a configuration with it stays unwind safe.
+    AssertUnwindSafe<Arc<Context>>,
+);
+
+impl ClientTls {
+    /// Reads the files. Without a trusted CA file, the authorities of the system are used.
+    ///
+    /// # Errors
+    ///
+    /// If a file cannot be used, or the options contradict each other.
+    pub fn load(mut options: Options) -> Result<Self, Error> {
+        if options.insecure_skip_verify {
+            options.trusted_ca_file = None;
+        } else if options.trusted_ca_file.is_none() {
+            options.trusted_ca_file = Some(trust::system_file()?);
+        }
+        Context::load(options).map(Self::new)
+    }
+
+    fn new(context: Arc<Context>) -> Self {
+        Self(AssertUnwindSafe(context))
+    }
+
+    /// Performs the handshake on a blocking socket. The server's certificate must be valid for the
+    /// host in `address` (`HOST:PORT`).
+    ///
+    /// With TLS 1.3, a server that rejects this client's certificate says so only after the
+    /// handshake: the first read fails.
+    ///
+    /// # Errors
+    ///
+    /// See [`Handshake::complete`].
+    pub fn connect(
+        &self,
+        socket: Arc<TcpStream>,
+        address: &str,
+        timeout: Duration,
+    ) -> io::Result<Arc<Stream>> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        Handshake::of_client(&self.0, socket, trust::server_name(host)?)?.complete(timeout)
+    }
+}
+
+impl Clone for ClientTls {
+    fn clone(&self) -> Self {
+        Self::new(Arc::clone(&self.0))
+    }
+}
+
+impl PartialEq for ClientTls {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for ClientTls {}
+
+/// Accepts connections. With a trusted CA file, every client needs a certificate.
+#[derive(Clone, Debug)]
+pub struct ServerTls(Arc<Context>);
+
+impl ServerTls {
+    /// Reads the files.
+    ///
+    /// # Errors
+    ///
+    /// If there is no identity, a file cannot be used, or the options contradict each other.
+    pub fn load(options: Options) -> Result<Self, Error> {
+        if options.identity.is_none() {
+            return Err(Error("a server needs a certificate and its key: specify both".into()));
+        }
+        let has_names =
+            !options.allowed_common_names.is_empty() || !options.allowed_hostnames.is_empty();
+        if has_names && options.trusted_ca_file.is_none() {
+            return Err(Error("allowed names need a trusted CA file: specify one".into()));
+        }
+        Context::load(options).map(Self)
+    }
+
+    /// Begins the handshake on a socket, which may be blocking or not.
+    ///
+    /// # Errors
+    ///
+    /// If the system has no random numbers.
+    pub fn accept(&self, socket: Arc<TcpStream>) -> io::Result<Handshake> {
+        Handshake::of_server(&self.0, socket)
+    }
+
+    /// Returns true if every client needs a certificate.
+    pub fn requires_certificates(&self) -> bool {
+        self.0.options.trusted_ca_file.is_some()
+    }
+
+    /// Returns when the first of this side's certificates expires, in seconds since 1970.
+    pub fn expires_at_unix_seconds(&self) -> Option<u64> {
+        let current = self.0.current();
+        let chains = current.identity.iter().chain(&current.client_identity);
+        let certificates = chains.flat_map(|it| &it.cert).filter_map(|it| Certificate::parse(it));
+        certificates.map(|it| it.not_after.unix_seconds()).min()
+    }
+
+    /// Returns true if a file has changed, and its new contents are invalid.
+    pub fn has_invalid_files(&self) -> bool {
+        self.0.current().is_stale
+    }
+
+    /// Returns why a client that connects to `host` would reject this server's certificate,
+    /// although it trusts the issuer.
+    pub fn problem_at(&self, host: &str) -> Option<String> {
+        let identity = self.0.current().identity?;
+        let leaf = identity.cert.first()?;
+        let is_covered = trust::server_name(host).is_ok_and(|it| trust::is_valid_for(leaf, &it));
+        explain::unfit(leaf, Purpose::Server, UnixTime::now())
+            .or_else(|| (!is_covered).then(|| explain::wrong_host(leaf, host)))
+    }
+
+    /// Returns true if the two servers trust a common authority.
+    pub fn shares_authority_with(&self, other: &Self) -> bool {
+        let (Some(own), Some(other)) = (self.0.current().trust, other.0.current().trust) else {
+            return false;
+        };
+        own.authorities.anchors.iter().any(|anchor| other.authorities.anchors.contains(anchor))
+    }
+}
+
+/// Opens and accepts connections between nodes, each with a certificate from a trusted authority.
+/// Only the connecting side verifies a host name.
+#[derive(Clone, Debug)]
+pub struct PeerTls {
+    server: ServerTls,
+    client: ClientTls,
+}
+
+impl PeerTls {
+    /// Reads the files.
+    ///
+    /// # Errors
+    ///
+    /// If there is no identity or no trusted CA file, a file cannot be used, or the options
+    /// contradict each other.
+    pub fn load(options: Options) -> Result<Self, Error> {
+        if options.trusted_ca_file.is_none() || options.insecure_skip_verify {
+            let why = "peers always verify each other: specify a trusted CA file";
+            return Err(Error(why.into()));
+        }
+        ServerTls::load(options).map(|server| Self::new(server.0))
+    }
+
+    /// Encrypts with a new self-signed certificate, and accepts any peer. This protects against
+    /// eavesdropping only. Of the options, the versions and the cipher suites count.
+    ///
+    /// # Errors
+    ///
+    /// If the options contradict each other.
+    #[cfg(feature = "self-signed")]
+    pub fn unauthenticated(options: Options) -> Result<Self, Error> {
+        let options = Options { trusted_ca_file: None, ..options };
+        let provider = options.provider()?;
+        let identity = Some(Arc::new(crate::identity::ephemeral(&provider)?));
+        let current = crate::context::Current { identity, ..Default::default() };
+        Context::new(options, provider, current).map(Self::new)
+    }
+
+    fn new(context: Arc<Context>) -> Self {
+        Self { client: ClientTls::new(Arc::clone(&context)), server: ServerTls(context) }
+    }
+
+    /// Returns the side that accepts connections.
+    pub fn server(&self) -> &ServerTls {
+        &self.server
+    }
+
+    /// Returns the side that opens connections.
+    pub fn client(&self) -> &ClientTls {
+        &self.client
+    }
+}

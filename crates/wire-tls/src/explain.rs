@@ -1,0 +1,179 @@
+//! The sentences for rejected certificates and failed handshakes: subject, cause and remedy.
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{AlertDescription, PeerIncompatible};
+
+use crate::certificate::{Certificate, Purpose};
+use crate::trust::Authorities;
+
+/// The maximum number of hosts that a message lists.
+const MAX_LISTED_HOSTS: usize = 8;
+
+pub(crate) fn subject(leaf: &[u8]) -> String {
+    Certificate::parse(leaf).map_or_else(|| "(malformed)".into(), |it| it.subject.to_string())
+}
+
+fn about(leaf: &[u8], what: &str) -> String {
+    format!("the certificate {} {what}", subject(leaf))
+}
+
+/// Returns why no node or client accepts this certificate, whatever they trust.
+pub(crate) fn unusable(leaf: &[u8]) -> Option<String> {
+    let Some(certificate) = Certificate::parse(leaf) else {
+        return Some("the certificate is malformed: issue it again".into());
+    };
+    let what = if certificate.is_version_1 {
+        "has X.509 version 1: issue it again with an extension such as subjectAltName \
+         ('openssl x509 -req -extfile FILE')"
+            .into()
+    } else if let Some(bits @ ..2048) = certificate.rsa_bits() {
+        format!("has an RSA key of {bits} bits: issue it again for a key of at least 2048 bits")
+    } else if certificate.is_signed_with_sha1() && !certificate.is_self_issued() {
+        "is signed with SHA-1: issue it again with SHA-256".into()
+    } else {
+        match webpki::EndEntityCert::try_from(&CertificateDer::from(leaf)).err()? {
+            webpki::Error::UnsupportedCriticalExtension => {
+                "has an unsupported critical extension, such as a certificate policy: issue it \
+                 again without marking that as critical"
+                    .into()
+            }
+            other => format!("is malformed ({other}): issue it again"),
+        }
+    };
+    Some(about(leaf, &what))
+}
+
+/// Returns why this certificate cannot be used for this purpose now, whatever its issuer is.
+pub(crate) fn unfit(leaf: &[u8], purpose: Purpose, now: UnixTime) -> Option<String> {
+    let certificate = Certificate::parse(leaf)?;
+    let Certificate { not_before, not_after, .. } = certificate;
+    let what = if now.as_secs() > not_after.unix_seconds() {
+        format!("expired at {not_after}: renew it")
+    } else if now.as_secs() < not_before.unix_seconds() {
+        format!("is not valid before {not_before}: check the clocks, or wait until then")
+    } else if certificate.is_authority() && !certificate.is_self_issued() {
+        "is that of an authority (CA:TRUE): issue one with basicConstraints=CA:FALSE".into()
+    } else if !certificate.allows(purpose) {
+        let usage = purpose.usage();
+        format!("lacks the extended key usage {usage}: issue it again with that usage")
+    } else {
+        return None;
+    };
+    Some(about(leaf, &what))
+}
+
+/// Explains why the verification of a chain has failed.
+pub(crate) fn untrusted(
+    leaf: &[u8],
+    error: &webpki::Error,
+    (purpose, now): (Purpose, UnixTime),
+    authorities: &Authorities,
+) -> String {
+    use webpki::Error as E;
+    if let Some(why) = unusable(leaf).or_else(|| unfit(leaf, purpose, now)) {
+        return why;
+    }
+    let issuer = Certificate::parse(leaf).map(|it| it.issuer.to_string()).unwrap_or_default();
+    let file = authorities.path.display();
+    // The leaf itself is in order, so the other causes concern its issuers.
+    let what = match error {
+        E::CertRevoked => "is revoked: issue a new one".into(),
+        E::UnknownIssuer | E::CaUsedAsEndEntity => format!(
+            "is issued by {issuer}, which is not in {file}: use a certificate from a trusted \
+             authority, append its intermediate certificates, or trust that authority"
+        ),
+        E::InvalidSignatureForPublicKey => format!(
+            "is issued by another {issuer} than the one in {file}: issue it again, or trust the \
+             authority that has signed it"
+        ),
+        E::CertExpired { .. } | E::CertNotValidYet { .. } => {
+            "has an intermediate certificate that is expired or not yet valid: renew that".into()
+        }
+        E::EndEntityUsedAsCa => {
+            format!("is issued by {issuer}, which is not an authority: have an authority sign it")
+        }
+        other => format!("has a chain that cannot be verified ({other}): issue it again"),
+    };
+    about(leaf, &what)
+}
+
+pub(crate) fn wrong_host(leaf: &[u8], wanted: &str) -> String {
+    let mut hosts = Certificate::parse(leaf).map(|it| it.hosts()).unwrap_or_default();
+    hosts.truncate(MAX_LISTED_HOSTS);
+    let what = if hosts.is_empty() {
+        format!(
+            "has no subject alternative names, and its Common Name does not count as a host: \
+             issue it again with a subjectAltName for {wanted}"
+        )
+    } else {
+        format!(
+            "is valid for {:.500}, but not for {wanted}: use one of those, or issue it again with \
+             a subjectAltName for {wanted}",
+            hosts.join(", ")
+        )
+    };
+    about(leaf, &what)
+}
+
+pub(crate) fn wrong_common_name(leaf: &[u8], allowed: &[String]) -> String {
+    let what = format!("has none of the allowed Common Names ({})", allowed.join(", "));
+    about(leaf, &format!("{what}: issue it with one of them, or allow its name"))
+}
+
+pub(crate) fn wrong_signature(leaf: &[u8]) -> String {
+    let what = "was presented without proof of its key: use the key that it was issued for";
+    unusable(leaf).unwrap_or_else(|| about(leaf, what))
+}
+
+pub(crate) const NOT_TLS: &str = "the other side does not use TLS: enable it on both or on neither";
+
+/// Explains an error of rustls. `own` is the certificate that this side presents.
+pub(crate) fn failure(error: &rustls::Error, own: Option<&[u8]>) -> String {
+    use rustls::Error as E;
+    match error {
+        E::NoCertificatesPresented => "it presented no certificate: give it one that a trusted \
+                                       authority has issued"
+            .into(),
+        E::AlertReceived(alert) => rejected(*alert, own),
+        E::PeerIncompatible(
+            PeerIncompatible::SupportedVersionsExtensionRequired
+            | PeerIncompatible::Tls12NotOffered
+            | PeerIncompatible::Tls12NotOfferedOrEnabled
+            | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig
+            | PeerIncompatible::ServerDoesNotSupportTls12Or13,
+        ) => NO_VERSION.into(),
+        E::PeerIncompatible(why) => format!("{NO_ALGORITHM} ({why:?})"),
+        other => format!("TLS failed: {other}"),
+    }
+}
+
+const NO_VERSION: &str = "the two sides have no TLS version in common: allow the same on both";
+
+const NO_ALGORITHM: &str = "the two sides have no cipher suite or algorithm in common: allow a \
+                            suite that fits the type of the server's key";
+
+/// Explains an alert of the other side. Its own log has the details.
+fn rejected(alert: AlertDescription, own: Option<&[u8]>) -> String {
+    use AlertDescription as A;
+    let what = match (alert, own) {
+        (A::ProtocolVersion, _) => return NO_VERSION.into(),
+        (A::HandshakeFailure | A::InsufficientSecurity, _) => return NO_ALGORITHM.into(),
+        (A::CertificateRequired | A::BadCertificate, None) => {
+            return "the server requires a client certificate: specify one, and its key".into();
+        }
+        (A::UnknownCA | A::DecryptError, _) => {
+            "because it does not trust the issuer: add the authority to its trusted CA file"
+        }
+        (A::CertificateExpired, _) => "as expired or not yet valid: renew it, or check the clocks",
+        (A::CertificateRevoked, _) => "as revoked: issue a new one",
+        (A::AccessDenied, _) => "because its name is not allowed: use one with an allowed name",
+        (A::UnsupportedCertificate, _) => {
+            "as unfit for this use: issue it with the extended key usages serverAuth and clientAuth"
+        }
+        (A::BadCertificate | A::CertificateUnknown, _) => {
+            "as invalid: check that the other side trusts its issuer, and that it names the host"
+        }
+        _ => return format!("the other side ended TLS with the alert {alert:?}: see its log"),
+    };
+    format!("the other side rejected the certificate {} {what}", subject(own.unwrap_or_default()))
+}

@@ -1,0 +1,158 @@
+//! Reads PEM files as people save them, and notices when they change.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::Error;
+use crate::certificate::Certificate;
+
+/// The maximum size of a file. A revocation list of this size has a million entries.
+const MAX_BYTES: u64 = 64 << 20;
+
+/// The contents of a file at one moment.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Contents {
+    pub(crate) path: PathBuf,
+    bytes: Result<Arc<[u8]>, String>,
+}
+
+impl Contents {
+    pub(crate) fn read(path: &Path) -> Self {
+        let mut bytes = Vec::new();
+        let read = File::open(path).and_then(|it| it.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+        let bytes = match read {
+            Ok(size) if size as u64 > MAX_BYTES => Err("it is larger than 64 MiB".into()),
+            Ok(_) => Ok(bytes.into()),
+            Err(error) => Err(error.to_string()),
+        };
+        Self { path: path.to_owned(), bytes }
+    }
+
+    /// Reads the file again. A pipe, such as a shell's `<(command)`, can be read only once.
+    pub(crate) fn read_again(&self) -> Self {
+        let is_pipe = fs::metadata(&self.path).is_ok_and(|it| !it.is_file());
+        if is_pipe { self.clone() } else { Self::read(&self.path) }
+    }
+
+    pub(crate) fn error(&self, what: &str) -> Error {
+        Error(format!("{} {what}", self.path.display()))
+    }
+
+    pub(crate) fn bytes(&self) -> Result<&[u8], Error> {
+        self.bytes.as_deref().map_err(|why| {
+            self.error(&format!("cannot be read ({why}): check its path and its permissions"))
+        })
+    }
+
+    /// Returns the text without what editors, YAML and `cat` add: byte order marks, UTF-16,
+    /// indentation, and two sections on one line.
+    pub(crate) fn text(&self) -> Result<String, Error> {
+        let text = match self.bytes()? {
+            [0xff, 0xfe, rest @ ..] => {
+                let units = rest.as_chunks().0.iter().map(|unit| u16::from_le_bytes(*unit));
+                String::from_utf16_lossy(&units.collect::<Vec<_>>())
+            }
+            bytes => String::from_utf8_lossy(bytes).into_owned(),
+        };
+        let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
+        Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n"))
+    }
+
+    /// Returns all sections of one kind.
+    pub(crate) fn sections<T: PemObject>(&self) -> Result<Vec<T>, Error> {
+        // The error of the parser is left out, because it may quote a part of a key.
+        let sections = T::pem_slice_iter(self.text()?.as_bytes()).collect::<Result<_, _>>();
+        sections.map_err(|_| self.error("has an incomplete or damaged PEM section: copy it again"))
+    }
+
+    /// Returns the certificates: at least one, and all of them can be parsed.
+    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
+        let (mut found, bytes) = (self.sections::<CertificateDer<'_>>()?, self.bytes()?);
+        if found.is_empty() && Certificate::parse(bytes).is_some() {
+            found.push(bytes.to_vec().into());
+        }
+        if found.is_empty() {
+            return Err(self.error(
+                "contains no certificate: use a file with a line -----BEGIN CERTIFICATE-----",
+            ));
+        }
+        if found.iter().any(|it| Certificate::parse(it).is_none()) {
+            return Err(self.error("contains a damaged certificate: copy it again"));
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, Error> {
+        let text = self.text()?;
+        if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
+            return Err(self.error(
+                "contains an encrypted key: decrypt it with 'openssl pkey -in OLD -out NEW'",
+            ));
+        }
+        self.sections()?.into_iter().next().ok_or_else(|| {
+            self.error(
+                "contains no private key: use a file with a line -----BEGIN PRIVATE KEY-----",
+            )
+        })
+    }
+}
+
+/// A value that is made from files, and made again when they change.
+pub(crate) struct Loaded<T> {
+    pub(crate) value: Arc<T>,
+    /// The files as they were last seen, valid or not.
+    files: Vec<Contents>,
+    /// Why they are not in use, and whether that was logged.
+    problem: Option<(Error, bool)>,
+}
+
+impl<T> Loaded<T> {
+    pub(crate) fn new(
+        paths: &[&Path],
+        parse: impl FnOnce(&[Contents]) -> Result<T, Error>,
+    ) -> Result<Self, Error> {
+        let mut files: Vec<Contents> = Vec::new();
+        for path in paths {
+            // A certificate and its key may come from one pipe.
+            let known = files.iter().find(|it| it.path == *path).cloned();
+            files.push(known.unwrap_or_else(|| Contents::read(path)));
+        }
+        Ok(Self { value: Arc::new(parse(&files)?), files, problem: None })
+    }
+
+    /// Replaces the value if the files have changed and are valid; returns true if it did. With
+    /// `retry`, files that were invalid are parsed again, because what they depend on has changed.
+    pub(crate) fn reload(
+        &mut self,
+        retry: bool,
+        parse: impl FnOnce(&[Contents]) -> Result<T, Error>,
+    ) -> bool {
+        let files: Vec<_> = self.files.iter().map(Contents::read_again).collect();
+        if files == self.files && !(retry && self.problem.is_some()) {
+            // Only now, because a certificate and its key are not replaced in the same instant.
+            if let Some((why, is_logged @ false)) = &mut self.problem {
+                log::warn!("keeping the TLS files that were loaded before: {why}");
+                *is_logged = true;
+            }
+            return false;
+        }
+        self.files = files;
+        match parse(&self.files) {
+            Ok(value) => {
+                self.files.iter().for_each(|it| log::info!("reloaded {}", it.path.display()));
+                (self.value, self.problem) = (Arc::new(value), None);
+            }
+            Err(why) => self.problem = Some((why, false)),
+        }
+        self.problem.is_none()
+    }
+
+    pub(crate) fn is_stale(&self) -> bool {
+        matches!(self.problem, Some((_, true)))
+    }
+}

@@ -1,0 +1,90 @@
+//! [`inspect`]: says whether a certificate would be accepted, without a connection.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+
+use crate::certificate::{Certificate, Purpose};
+use crate::files::Contents;
+use crate::trust::{self, Authorities, Trust};
+use crate::{Error, Options, explain, identity};
+
+/// What a certificate file is good for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Inspection {
+    /// The subject's Common Name.
+    pub common_name: Option<String>,
+    /// The issuer's Common Name.
+    pub issuer: Option<String>,
+    /// The host names and IP addresses for which it is valid.
+    pub hosts: Vec<String>,
+    /// The end of its validity, as in RFC 3339.
+    pub not_after: String,
+    /// Whether it may sign other certificates.
+    pub is_authority: bool,
+    /// Why a server cannot use it.
+    pub server_problem: Option<String>,
+    /// Why a client cannot use it.
+    pub client_problem: Option<String>,
+}
+
+/// Inspects the certificate in `cert_file`. It is also checked against each of the other
+/// arguments that is given: its key, the authorities of the other side, and a server's host.
+///
+/// # Errors
+///
+/// If the certificate or the authorities cannot be read.
+pub fn inspect(
+    cert_file: &Path,
+    key_file: Option<&Path>,
+    trusted_ca_file: Option<&Path>,
+    host: Option<&str>,
+) -> Result<Inspection, Error> {
+    let (file, provider) = (Contents::read(cert_file), Options::default().provider()?);
+    let pair = key_file.map(|key| identity::parse(&file, &Contents::read(key), &provider));
+    let (chain, unpaired) = match pair.transpose() {
+        Ok(Some(pair)) => (pair.cert, None),
+        other => (file.certificates()?, other.err().map(|why| why.0)),
+    };
+    let authorities = trusted_ca_file.map(|path| Authorities::parse(&Contents::read(path)));
+    let trust = authorities.transpose()?.map(|it| Trust {
+        authorities: Arc::new(it),
+        revocations: Arc::default(),
+        provider,
+    });
+    let (leaf, now) = (&chain[0], UnixTime::now());
+    let problem = |purpose| {
+        let untrusted = |trust: &Trust| {
+            let error = trust.verify(leaf, &chain[1..], purpose, now).err()?;
+            Some(explain::untrusted(leaf, &error, (purpose, now), &trust.authorities))
+        };
+        (explain::unusable(leaf).or_else(|| unpaired.clone()))
+            .or_else(|| explain::unfit(leaf, purpose, now))
+            .or_else(|| trust.as_ref().and_then(untrusted))
+    };
+    let certificate = Certificate::parse(leaf).ok_or_else(|| file.error("is damaged"))?;
+    let hosts = certificate.hosts();
+    Ok(Inspection {
+        common_name: certificate.subject.common_name(),
+        issuer: certificate.issuer.common_name(),
+        not_after: certificate.not_after.to_string(),
+        is_authority: certificate.is_authority(),
+        server_problem: problem(Purpose::Server).or(host_problem(leaf, &hosts, host)?),
+        client_problem: problem(Purpose::Client),
+        hosts,
+    })
+}
+
+fn host_problem(
+    leaf: &CertificateDer<'_>,
+    hosts: &[String],
+    wanted: Option<&str>,
+) -> Result<Option<String>, Error> {
+    let is_covered = match wanted {
+        Some(host) => trust::is_valid_for(leaf, &trust::server_name(host)?),
+        None => !hosts.is_empty(),
+    };
+    Ok((!is_covered).then(|| explain::wrong_host(leaf, wanted.unwrap_or("the server's host"))))
+}

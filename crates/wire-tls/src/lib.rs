@@ -1,0 +1,67 @@
+//! TLS from files, as a [`Transport`](wire::transport::Transport).
+//!
+//! [`ClientTls`] connects, [`ServerTls`] accepts, and [`PeerTls`] does both with a certificate on
+//! each side. All three are loaded from [`Options`], and are cheap to clone.
+//!
+//! ```no_run
+//! use wire_tls::{KeyFiles, Options, PeerTls};
+//!
+//! let mut options = Options::default();
+//! options.identity = Some(KeyFiles::new("node.crt", "node.key"));
+//! options.trusted_ca_file = Some("ca.crt".into());
+//! let tls = PeerTls::load(options)?;
+//! # Ok::<(), wire_tls::Error>(())
+//! ```
+//!
+//! # Guarantees
+//!
+//! 1. A thread reads the files every second. Each key pair, the authorities and the revocation
+//!    lists are replaced separately, and only by contents that are valid.
+//! 2. A connection is closed when its certificate becomes revoked or untrusted. Expiry is checked
+//!    only in the handshake.
+//! 3. Sessions are never resumed, because that would skip the verification.
+//! 4. Every [`Error`] names the certificate or file, the cause and the remedy. None quotes a key.
+//!
+//! # Reading order
+//!
+//! - `options` and `endpoints` are the interface, and `context` is the state behind it.
+//! - `files` reads PEM, `certificate` and `der` read X.509, and `identity` is a key pair.
+//! - `trust` decides whether a chain is accepted, with `revocation`; `verifier` connects it to
+//!   rustls, and `explain` has the sentences. `inspect` checks a file without a connection.
+//! - `handshake` opens a connection, and `stream` carries its bytes.
+//!
+//! # What it does not do
+//!
+//! It has no OCSP, fetches no revocation lists, ignores their expiry, and reads no encrypted keys.
+
+mod certificate;
+mod context;
+mod der;
+mod endpoints;
+mod error;
+mod explain;
+mod files;
+mod handshake;
+mod identity;
+mod inspect;
+mod options;
+mod revocation;
+mod stream;
+mod trust;
+mod verifier;
+
+pub use endpoints::{ClientTls, PeerTls, ServerTls};
+pub use error::Error;
+pub use handshake::{Handshake, begins_handshake};
+#[cfg(feature = "self-signed")]
+pub use identity::self_signed;
+pub use inspect::{Inspection, inspect};
+pub use options::{KeyFiles, Options, Step, Version};
+pub use stream::Stream;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks `mutex`. No code panics while it holds one of these locks, so their contents are valid.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,232 @@
+//! [`Stream`]: an open TLS connection that behaves like a socket.
+//!
+//! Callers rely on three properties of a socket:
+//!
+//! 1. **Reading and writing are independent.** Each direction has its own lock and buffer. The
+//!    session is locked only to encrypt or decrypt, never while the socket blocks.
+//! 2. **What was written needs no flush.** Encrypted bytes cannot be taken back, so a full socket
+//!    leaves some of them here. The stream then reports all of their plaintext as written but the
+//!    last byte. The caller passes that byte again, as after any short write, and it is reported
+//!    once the socket has taken everything. So nothing is encrypted twice, and no caller waits for
+//!    the response to a request that is still here.
+//! 3. **`WouldBlock` means that nothing is left to read.** Decrypted bytes are returned before the
+//!    socket is read. They raise no event, so a caller may wait only after `WouldBlock`.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::io::{self, BufRead, ErrorKind, Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use rustls::Connection;
+use rustls::pki_types::UnixTime;
+use rustls::sign::CertifiedKey;
+use wire::transport::Transport;
+
+use crate::certificate::{Certificate, Purpose};
+use crate::trust::Trust;
+use crate::{Error, explain, lock};
+
+/// The maximum number of bytes that are read from the socket, or encrypted, in one call.
+const CHUNK_BYTES: usize = 32 << 10;
+
+/// An empty buffer keeps at most this much memory, because most connections are idle.
+const KEPT_BYTES: usize = 4 << 10;
+
+/// An open TLS connection. Use it as a [`Transport`].
+///
+/// After a write that took fewer bytes than it was given, or failed with `WouldBlock` or
+/// `Interrupted`, the next write must continue with the same bytes.
+pub struct Stream {
+    socket: Arc<TcpStream>,
+    session: Mutex<Connection>,
+    input: Mutex<Input>,
+    output: Mutex<Output>,
+    identity: Option<Arc<CertifiedKey>>,
+    /// When the certificate of the other side was verified, if it was.
+    verified_at: Option<UnixTime>,
+    /// Set when that certificate is no longer trusted.
+    distrust: OnceLock<Error>,
+}
+
+#[derive(Default)]
+struct Input {
+    plaintext: VecDeque<u8>,
+    /// What follows the plaintext, once TLS has ended or failed.
+    end: Option<Result<(), Error>>,
+}
+
+#[derive(Default)]
+struct Output {
+    ciphertext: Vec<u8>,
+    /// The number of bytes at the front of `ciphertext` that the socket has taken.
+    sent: usize,
+}
+
+impl Stream {
+    pub(crate) fn new(
+        socket: Arc<TcpStream>,
+        session: Connection,
+        identity: Option<Arc<CertifiedKey>>,
+        verified_at: Option<UnixTime>,
+    ) -> Self {
+        let (input, output, distrust) = Default::default();
+        let session = Mutex::new(session);
+        let stream = Self { socket, session, input, output, identity, verified_at, distrust };
+        // The first request may have arrived together with the end of the handshake.
+        stream.decrypt(&[], &mut lock(&stream.input));
+        stream
+    }
+
+    /// Returns the Common Name in the other side's certificate, if that was verified and has one.
+    pub fn peer_common_name(&self) -> Option<String> {
+        self.verified_at?;
+        let session = lock(&self.session);
+        Certificate::parse(session.peer_certificates()?.first()?)?.subject.common_name()
+    }
+
+    /// Closes the connection if `trust` would have rejected its handshake.
+    pub(crate) fn close_unless_trusted(&self, trust: &Trust) {
+        let session = lock(&self.session);
+        let is_client = matches!(*session, Connection::Client(_));
+        let chain = session.peer_certificates().unwrap_or_default().to_vec();
+        drop(session);
+        let purpose = if is_client { Purpose::Server } else { Purpose::Client };
+        let (Some((leaf, rest)), Some(then)) = (chain.split_first(), self.verified_at) else {
+            return;
+        };
+        let Err(error) = trust.verify(leaf, rest, purpose, then) else { return };
+        let why = explain::untrusted(leaf, &error, (purpose, then), &trust.authorities);
+        if let Ok(peer) = self.socket.peer_addr() {
+            log::warn!("closing the connection with {peer}: {why}");
+        }
+        self.distrust.get_or_init(|| Error(why));
+        // This wakes whoever waits for the socket. It fails only if the connection has ended.
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+
+    fn decrypt(&self, mut ciphertext: &[u8], input: &mut Input) {
+        let mut session = lock(&self.session);
+        loop {
+            let state = session.process_new_packets();
+            let mut reader = session.reader();
+            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
+                input.plaintext.extend(chunk);
+                let count = chunk.len();
+                reader.consume(count);
+            }
+            input.end = match state {
+                Ok(state) if state.peer_has_closed() => Some(Ok(())),
+                Ok(_) if ciphertext.is_empty() => return,
+                Ok(_) => match session.read_tls(&mut ciphertext) {
+                    Ok(_) => continue,
+                    Err(error) => Some(Err(Error(format!("TLS failed: {error}")))),
+                },
+                Err(error) => {
+                    let own = self.identity.as_ref().and_then(|it| it.cert.first());
+                    Some(Err(Error(explain::failure(&error, own.map(AsRef::as_ref)))))
+                }
+            };
+            return;
+        }
+    }
+
+    /// Writes to the socket once, with `write`. See the module for the result.
+    fn send_with(
+        &self,
+        output: &mut Output,
+        bytes: &[u8],
+        write: fn(&TcpStream, &[u8]) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        if bytes.is_empty() {
+            return Ok(0);
+        }
+        let mut taken = 1;
+        if output.ciphertext.is_empty() {
+            let mut session = lock(&self.session);
+            taken = session.writer().write(&bytes[..bytes.len().min(CHUNK_BYTES)])?;
+            while session.wants_write() {
+                session.write_tls(&mut output.ciphertext)?;
+            }
+        }
+        let written = write(&self.socket, &output.ciphertext[output.sent..]);
+        output.sent += written.as_ref().copied().unwrap_or(0);
+        if output.sent == output.ciphertext.len() {
+            output.sent = 0;
+            output.ciphertext.clear();
+            output.ciphertext.shrink_to(KEPT_BYTES);
+            return Ok(taken);
+        }
+        // An error of the socket comes again with the next call.
+        if taken > 1 { Ok(taken - 1) } else { written.and(Err(ErrorKind::Interrupted.into())) }
+    }
+}
+
+impl Transport for Stream {
+    fn socket(&self) -> &TcpStream {
+        &self.socket
+    }
+
+    fn is_encrypted(&self) -> bool {
+        true
+    }
+
+    fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut input = lock(&self.input);
+        loop {
+            // Requests that were sent before the revocation, but not read yet, are dropped too.
+            if let Some(why) = self.distrust.get() {
+                return Err(why.clone().into());
+            }
+            if !input.plaintext.is_empty() {
+                let count = input.plaintext.read(buffer)?;
+                if input.plaintext.is_empty() {
+                    input.plaintext.clear();
+                    input.plaintext.shrink_to(KEPT_BYTES);
+                }
+                return Ok(count);
+            }
+            if let Some(end) = input.end.clone() {
+                return end.map(|()| 0).map_err(Into::into);
+            }
+            #[expect(clippy::large_stack_arrays, reason = "an idle connection keeps no buffer")]
+            let mut ciphertext = [0; CHUNK_BYTES];
+            match (&*self.socket).read(&mut ciphertext)? {
+                // Many clients close without saying so in TLS. Every protocol above has lengths, so
+                // it notices a truncated message.
+                0 => input.end = Some(Ok(())),
+                count => self.decrypt(&ciphertext[..count], &mut input),
+            }
+        }
+    }
+
+    fn send(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.send_with(&mut lock(&self.output), bytes, TcpStream::send)
+    }
+
+    fn send_now(&self, bytes: &[u8]) -> io::Result<usize> {
+        // Another thread may be blocked in a write.
+        let mut output = self.output.try_lock().map_err(|_| ErrorKind::WouldBlock)?;
+        self.send_with(&mut output, bytes, TcpStream::send_now)
+    }
+
+    fn end_sending(&self) -> io::Result<()> {
+        // After a part of a record, the other side could not read the alert.
+        if let Ok(output) = self.output.try_lock()
+            && output.ciphertext.is_empty()
+        {
+            let (mut session, mut alert) = (lock(&self.session), Vec::new());
+            session.send_close_notify();
+            session.write_tls(&mut alert)?;
+            // A client that has stopped reading does not miss it.
+            let _ = self.socket.send_now(&alert);
+        }
+        self.socket.shutdown(Shutdown::Write)
+    }
+}
+
+impl fmt::Debug for Stream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Stream").field("socket", &self.socket).finish_non_exhaustive()
+    }
+}

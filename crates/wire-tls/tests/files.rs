@@ -1,0 +1,138 @@
+//! Files as people save them, and what happens when they change.
+
+use wire::transport::Transport;
+use wire_tls::{ServerTls, inspect};
+
+use crate::pki::Pki;
+use crate::{assert_says, client, connect, options, server, wait_for};
+
+#[test]
+fn pem_is_read_as_people_save_it() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    pki.issue("alice", &ca);
+    pki.issue("server", &pki.authority("middle", Some(&ca)));
+    let [leaf, middle, key] = ["server.crt", "middle.crt", "server.key"].map(|it| pki.read(it));
+    let (all, alice) = (format!("{leaf}{middle}{key}"), client(&pki, "alice"));
+    let utf_16 = format!("\u{feff}{all}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (what, contents) in [
+        ("CRLF", all.replace('\n', "\r\n").into_bytes()),
+        ("byte order marks", format!("\u{feff}{leaf}\u{feff}{middle}{key}").into()),
+        ("UTF-16", utf_16),
+        ("indentation", format!("  {}", all.replace('\n', " \n  ")).into()),
+        ("no final newlines", [leaf.trim(), middle.trim(), key.trim()].concat().into()),
+        (
+            "text and another order",
+            format!("Bag Attributes\n{key}{middle}subject=x\n{leaf}").into(),
+        ),
+    ] {
+        pki.write("saved.crt", &contents);
+        pki.write("saved.key", &contents);
+        assert_eq!(connect(&alice, &server(&pki, "saved")).err(), None, "{what}");
+    }
+}
+
+#[test]
+fn a_wrong_file_is_named_with_the_remedy_and_without_its_contents() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    pki.issue("server", &ca);
+    let [leaf, key, other_key] = ["server.crt", "server.key", "ca.key"].map(|it| pki.read(it));
+    let secret = key.lines().nth(1).unwrap();
+    for (certificate, key, said) in [
+        (&key, &key, "wrong.crt contains no certificate"),
+        (&leaf, &leaf, "wrong.key contains no private key"),
+        (&leaf, &other_key, "wrong.key is not the key of the certificate \"CN=server\""),
+        (&leaf, &key.replace("PRIVATE", "ENCRYPTED PRIVATE"), "openssl pkey"),
+        (&leaf, &key[..100].to_owned(), "wrong.key has an incomplete"),
+        (&leaf, &key.replacen('\n', " ", 1), "wrong.key has an incomplete"),
+    ] {
+        pki.write("wrong.crt", certificate);
+        pki.write("wrong.key", key);
+        let why = ServerTls::load(options(&pki, Some("wrong"))).unwrap_err().to_string();
+        assert!(why.contains(said) && !why.contains(secret), "{why}");
+    }
+    let why = ServerTls::load(options(&pki, Some("missing"))).unwrap_err().to_string();
+    assert_says(&why, &["missing.crt cannot be read"]);
+}
+
+#[test]
+fn the_last_valid_pair_serves_until_both_files_are_replaced() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    for name in ["server", "next", "alice"] {
+        pki.issue(name, &ca);
+    }
+    let (alice, server) = (client(&pki, "alice"), server(&pki, "server"));
+    let presented = || connect(&alice, &server).unwrap()[0].peer_common_name().unwrap();
+    pki.write("server.crt", pki.read("next.crt"));
+    wait_for("the mismatch", || server.has_invalid_files());
+    assert_eq!(presented(), "server");
+    pki.write("server.key", pki.read("next.key"));
+    wait_for("the new pair", || presented() == "next");
+    assert!(!server.has_invalid_files());
+}
+
+#[test]
+fn a_revocation_closes_open_connections_and_no_invalid_list_lifts_it() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    for name in ["server", "alice", "bob"] {
+        pki.issue(name, &ca);
+    }
+    pki.revoke("crl", &ca, &[]);
+    let mut files = options(&pki, Some("server"));
+    files.crl_file = Some(pki.path("crl"));
+    let server = ServerTls::load(files).unwrap();
+    let (alice, bob) = (client(&pki, "alice"), client(&pki, "bob"));
+    let (of_alice, of_bob) = (connect(&alice, &server).unwrap(), connect(&bob, &server).unwrap());
+    of_bob[0].send(b"unread").unwrap();
+    pki.revoke("crl", &ca, &["bob"]);
+    assert!(matches!(of_bob[0].receive(&mut [0]), Ok(0)), "the connection is closed");
+    assert_says(&of_bob[1].receive(&mut [0]).unwrap_err().to_string(), &["revoked"]);
+
+    let impostor = Pki::new().authority("ca", None);
+    pki.revoke("crl", &impostor, &["alice"]);
+    wait_for("the forged list", || server.has_invalid_files());
+    assert!(connect(&alice, &server).is_ok() && connect(&bob, &server).is_err());
+    of_alice[0].send(b"!").unwrap();
+    assert_eq!(of_alice[1].receive(&mut [0]).unwrap(), 1);
+}
+
+#[test]
+fn an_authority_can_be_replaced_by_one_with_the_same_name() {
+    let (pki, next) = (Pki::new(), Pki::new());
+    let ca = pki.authority("ca", None);
+    pki.issue("server", &ca);
+    pki.issue("alice", &ca);
+    // The serial number of the new certificate is on the list of the old authority.
+    pki.issue("bob", &next.authority("ca", None));
+    pki.revoke("crl", &ca, &["bob"]);
+    pki.write("trusted.crt", pki.read("ca.crt"));
+    let mut files = options(&pki, Some("server"));
+    (files.trusted_ca_file, files.crl_file) =
+        (Some(pki.path("trusted.crt")), Some(pki.path("crl")));
+    let (server, bob) = (ServerTls::load(files).unwrap(), client(&pki, "bob"));
+    let [of_alice, _accepted] = connect(&client(&pki, "alice"), &server).unwrap();
+    pki.write("trusted.crt", pki.read("ca.crt") + &next.read("ca.crt"));
+    wait_for("the new authority", || connect(&bob, &server).is_ok());
+    pki.write("trusted.crt", next.read("ca.crt"));
+    assert!(matches!(of_alice.receive(&mut [0]), Ok(0)), "the connection is closed");
+}
+
+#[test]
+fn an_inspection_predicts_the_handshake() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    pki.authority("other", None);
+    pki.issue("node", &ca);
+    let problems = |key, trusted, host| {
+        let (key, trusted) = (pki.path(key), pki.path(trusted));
+        let found = inspect(&pki.path("node.crt"), Some(&key), Some(&trusted), Some(host)).unwrap();
+        [found.server_problem.is_some(), found.client_problem.is_some()]
+    };
+    assert_eq!(problems("node.key", "ca.crt", "127.0.0.1"), [false, false]);
+    assert_eq!(problems("node.key", "ca.crt", "kv.test"), [true, false]);
+    assert_eq!(problems("node.key", "other.crt", "127.0.0.1"), [true, true]);
+    assert_eq!(problems("ca.key", "ca.crt", "127.0.0.1"), [true, true]);
+}

@@ -1,0 +1,63 @@
+//! An open connection behaves like a socket.
+
+use std::io::{ErrorKind, Read, Write};
+use std::sync::Arc;
+use std::thread;
+
+use wire::transport::Transport;
+use wire_tls::Stream;
+
+use crate::pki::Pki;
+use crate::{client, connect, server};
+
+fn ends() -> [Arc<Stream>; 2] {
+    let pki = Pki::new();
+    pki.authority("ca", None);
+    connect(&client(&pki, "ca"), &server(&pki, "ca")).unwrap()
+}
+
+/// More than the buffers of two sockets hold.
+fn much() -> Vec<u8> {
+    (0..=250).collect::<Vec<u8>>().repeat(64 << 10)
+}
+
+#[test]
+fn what_is_reported_as_sent_arrives_once_and_without_a_flush() {
+    let ([sender, receiver], bytes) = (ends(), much());
+    let (mut sent, mut arrived, mut stalls) = (0, Vec::new(), 0);
+    for message in bytes.chunks(20_000) {
+        let (start, end) = (sent, sent + message.len());
+        while sent < end {
+            match sender.send_now(&message[sent - start..]) {
+                Ok(count) => sent += count,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => {
+                    assert_eq!(error.kind(), ErrorKind::WouldBlock);
+                    // All earlier messages are complete, so they arrive without the sender.
+                    let missing = start.saturating_sub(arrived.len()) as u64;
+                    (&*receiver as &dyn Transport).take(missing).read_to_end(&mut arrived).unwrap();
+                    stalls += 1;
+                }
+            }
+        }
+    }
+    sender.socket().shutdown(std::net::Shutdown::Write).unwrap();
+    (&*receiver as &dyn Transport).read_to_end(&mut arrived).unwrap();
+    assert!(stalls > 0 && arrived == bytes, "{stalls} stalls, {} bytes", arrived.len());
+}
+
+#[test]
+fn a_blocked_writer_and_a_blocked_reader_do_not_hold_each_other_up() {
+    let ([client, server], bytes) = (ends(), much());
+    let (mut writer, mut reader): (&dyn Transport, &dyn Transport) = (&*client, &*client);
+    let (mut input, mut output): (&dyn Transport, &dyn Transport) = (&*server, &*server);
+    let mut echo = Vec::new();
+    thread::scope(|scope| {
+        scope.spawn(|| writer.write_all(&bytes).and_then(|()| writer.end_sending()).unwrap());
+        scope.spawn(|| {
+            std::io::copy(&mut input, &mut output).and_then(|_| output.end_sending()).unwrap();
+        });
+        reader.read_to_end(&mut echo).unwrap();
+    });
+    assert!(echo == bytes);
+}
