@@ -284,7 +284,10 @@ impl Connection {
             if let Some(name) = &self.certificate_name {
                 // A login replaces the certificate, also if it fails. Until then the name is looked
                 // up each time, because its user may be added or deleted while the client stays.
-                let is_login = matches!(&request.call, Rpc::Auth(call) if matches!(**call, AuthCall::Login(_)));
+                let is_login = match &request.call {
+                    Rpc::Auth(call) => matches!(**call, AuthCall::Login(_)),
+                    _ => false,
+                };
                 let user = auth.user(name).filter(|_| !is_login);
                 self.caller =
                     self.caller.identified_as(user.map_or(Principal::Anonymous, |it| it.0));
