@@ -171,7 +171,7 @@ pub struct HistoryOptions {
     pub keep_revisions: Option<u64>,
 
     /// How long to keep past revisions readable; 0 means no time limit
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = flags::duration)]
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = flags::duration)]
     pub keep_time: Duration,
 }
 

@@ -381,11 +381,11 @@ mod tests {
     }
 
     #[test]
-    fn revisions_are_kept_for_five_minutes_by_default() {
+    fn revisions_are_kept_for_a_day_by_default() {
         let keep_time =
             |node: &Settings| Duration::from_millis(node.flags.limit(kv_proto::Setting::KeepTime));
         let kept = |flags| settings(flags).map(|node| (node.keep_revisions, keep_time(&node)));
-        assert_eq!(kept(""), Ok((None, Duration::from_mins(5))));
+        assert_eq!(kept(""), Ok((None, Duration::from_hours(24))));
         let set = kept("--keep-revisions 7 --keep-time 90s");
         assert_eq!(set, Ok((Some(7), Duration::from_secs(90))));
         assert_eq!(kept("--keep-time 7d"), Ok((None, Duration::from_hours(7 * 24))));

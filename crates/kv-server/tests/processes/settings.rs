@@ -87,3 +87,20 @@ fn a_setting_is_in_force_on_every_node_and_flags_overrule_it_only_when_they_chan
     cluster.restart(2);
     wait_for_value(&cluster, setting, 7);
 }
+
+#[test]
+fn an_upgrade_does_not_overwrite_the_stored_keep_time_with_its_new_default() {
+    let mut cluster = Cluster::start(1);
+    let (setting, hour_millis) = (Setting::KeepTime, 3_600_000);
+    assert_eq!(in_force(&cluster, 1, setting), Some(24 * hour_millis));
+    let change = || [(setting, Some(hour_millis))].into_iter().collect();
+    wait_for("the change", || cluster.client().change_settings(change()).ok());
+    cluster.stop(1);
+    // What the earlier release records without the flag.
+    let (file, earlier) = (cluster.data(1).join("flags"), "keep-time 300000\n");
+    std::fs::write(&file, earlier).unwrap();
+    cluster.restart(1);
+    // A changed flag is recorded only after the cluster has adopted it.
+    wait_for("the record", || (std::fs::read_to_string(&file).ok()? != earlier).then_some(()));
+    assert_eq!(wait_for("the value", || in_force(&cluster, 1, setting)), hour_millis);
+}

@@ -3,7 +3,11 @@
 //!
 //! Such a flag is a wish of the operator, so the node proposes its value to the cluster. A flag
 //! that is what it was must not overrule what was set since. To tell them apart, the file `flags`
-//! in the data directory has the values of the last start, one per line: `keep-time 300000`.
+//! in the data directory has the values of the last start, one per line: `snapshot-rate 1024`.
+//!
+//! A new default is no wish of the operator. That of `keep-time` has changed, so its value is
+//! recorded with a unit: a line without one is from an earlier release, and such a release ignores
+//! a line with one. Neither an upgrade nor a rollback then overwrites the cluster's setting.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,6 +21,13 @@ use log::warn;
 
 /// Stands for a flag without a value.
 const UNSET: &str = "-";
+
+/// Follows the value of `keep-time`.
+const MILLIS: &str = "ms";
+
+/// The default of `--keep-time` in the releases that recorded it without a unit, and today's.
+const EARLIER_KEEP_TIME_MILLIS: u64 = 5 * 60 * 1000;
+const KEEP_TIME_MILLIS: u64 = 24 * 60 * 60 * 1000;
 
 /// Changed flags, until the cluster has taken them over.
 #[derive(Clone, Debug)]
@@ -36,14 +47,15 @@ impl ChangedFlags {
         let with_flags = Setting::ALL.iter().filter(|it| it.default_value().is_none());
         let values: Vec<_> = with_flags.map(|it| (*it, flags.get(*it))).collect();
         let text = values.iter().fold(String::new(), |mut text, (setting, value)| {
-            let value = value.map_or_else(|| UNSET.to_owned(), |value| value.to_string());
+            let unit = if *setting == Setting::KeepTime { MILLIS } else { "" };
+            let value = value.map_or_else(|| UNSET.to_owned(), |value| format!("{value}{unit}"));
             // Writing to memory does not fail.
             let _ = writeln!(text, "{setting} {value}");
             text
         });
         let file = data_dir.join("flags");
         let last = match fs::read_to_string(&file) {
-            Ok(last) => read(&last),
+            Ok(last) => read(&last, flags),
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
                     warn!("cannot read {}: {error}", file.display());
@@ -96,11 +108,18 @@ impl ChangedFlags {
 
 /// Reads the values. A line that is none counts as missing, and so does a setting that the release
 /// of the last start did not know.
-fn read(text: &str) -> BTreeMap<Setting, Option<u64>> {
+fn read(text: &str, flags: &ClusterSettings) -> BTreeMap<Setting, Option<u64>> {
     let value = |line: &str| {
         let (name, value) = line.split_once(' ')?;
-        let value = if value == UNSET { None } else { Some(value.parse().ok()?) };
-        Some((name.parse().ok()?, value))
+        let setting = name.parse().ok()?;
+        let is_new_default = setting == Setting::KeepTime
+            && value.parse() == Ok(EARLIER_KEEP_TIME_MILLIS)
+            && flags.get(setting) == Some(KEEP_TIME_MILLIS);
+        match value {
+            _ if is_new_default => None,
+            UNSET => Some((setting, None)),
+            _ => Some((setting, Some(value.trim_end_matches(MILLIS).parse().ok()?))),
+        }
     };
     text.lines().filter_map(value).collect()
 }
@@ -112,6 +131,20 @@ mod tests {
     fn find(dir: &Path, keep_time: u64) -> Option<ChangedFlags> {
         let flags = [(Setting::KeepTime, keep_time), (Setting::SnapshotRate, 7)];
         ChangedFlags::find(dir, &flags.into_iter().collect())
+    }
+
+    #[test]
+    fn only_the_new_default_is_no_change_after_an_upgrade() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let is_changed = |recorded: &str, keep_time| {
+            fs::write(dir.path().join("flags"), format!("keep-time {recorded}\n")).expect("a file");
+            find(dir.path(), keep_time).is_some()
+        };
+        assert!(!is_changed("300000", KEEP_TIME_MILLIS));
+        assert!(!is_changed("300000", 300_000), "the flag was given, and still is");
+        assert!(is_changed("300000", 60_000), "the flag was added");
+        assert!(is_changed("60000", KEEP_TIME_MILLIS), "the flag was removed");
+        assert!(is_changed("300000ms", KEEP_TIME_MILLIS), "it was removed after the upgrade");
     }
 
     #[test]
