@@ -8,7 +8,7 @@
 //!
 //! * `page`: one page, as bytes. `tree`: builds a tree from sorted elements.
 //! * `writer` and `reader`: the whole file. `record`: the content of the buckets.
-//! * `checksum`: the SHA-256 behind a snapshot.
+//! * `checksum`: the SHA-256 behind a snapshot. `stream`: writes a file without seeking.
 //!
 //! A file from elsewhere may be damaged on purpose. The reader checks every length and place before
 //! it uses them, and ends with an error.
@@ -17,6 +17,7 @@ mod checksum;
 mod page;
 mod reader;
 mod record;
+mod stream;
 mod tree;
 mod writer;
 
@@ -24,4 +25,5 @@ pub use checksum::{CHECKSUM_BYTES, checksum};
 pub use page::is_database;
 pub use reader::{ReadError, Reader};
 pub use record::{Lease, Put, Version};
+pub use stream::{Content, Layout};
 pub use writer::{STORAGE_VERSION, Totals, Writer};

@@ -8,7 +8,8 @@ use crate::tree::{Pages, Tree};
 
 /// The pages before the data: two copies of the metadata, and the list of free pages, of which
 /// there are none.
-const FIRST_PAGES: u64 = 3;
+const FIRST_PAGES: usize = 3;
+pub(crate) const FIRST_PAGES_BYTES: usize = FIRST_PAGES * PAGE_BYTES;
 const FREE_PAGES_AT: u64 = 2;
 
 /// The schema version that the file declares. etcd 3.6 introduced the field and rejects versions

@@ -2,9 +2,11 @@
 
 mod bbolt;
 
-use std::io::Cursor;
+use std::io::{self, Cursor};
 
-use etcd_file::{Lease, Put, ReadError, Reader, Totals, Version, Writer, checksum};
+use etcd_file::{
+    Content, Layout, Lease, Put, ReadError, Reader, Totals, Version, Writer, checksum,
+};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
@@ -230,4 +232,34 @@ fn read_any(file: &[u8]) -> Result<(Vec<Summary>, Vec<Lease>, u64), ReadError> {
         Ok::<_, ReadError>(())
     })?;
     Ok((versions, reader.leases()?, reader.compacted()?))
+}
+
+struct Listed(Vec<Owned>);
+
+impl Content for Listed {
+    fn totals(&self) -> Totals {
+        Totals { compacted: 1, applied_index: 7, term: 2 }
+    }
+
+    fn versions(&self, add: &mut dyn FnMut(&Version<'_>) -> io::Result<()>) -> io::Result<()> {
+        self.0.iter().try_for_each(|owned| add(&owned.version()))
+    }
+
+    fn leases(&self) -> Vec<Lease> {
+        vec![Lease { id: 1, ttl_seconds: 60 }]
+    }
+}
+
+#[test]
+fn a_streamed_file_is_the_same_as_one_that_is_written_with_seeks() {
+    for (count, value_bytes) in [(0, 0), (3, 10), (500, 100), (20, 10_000)] {
+        let (content, mut file) = (Listed(versions(count, value_bytes)), Vec::new());
+        let layout = Layout::of(&content).unwrap();
+        let length_bytes = layout.length_bytes();
+        let sum = layout.write(&content, &mut file).unwrap();
+        assert!(file == write(&content.0, 1), "{count} versions");
+        assert_eq!((length_bytes, sum), (file.len() as u64, checksum(&*file).unwrap()));
+    }
+    let layout = Layout::of(&Listed(Vec::new())).unwrap();
+    assert!(layout.write(&Listed(versions(500, 100)), io::sink()).is_err(), "another content");
 }
