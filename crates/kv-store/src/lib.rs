@@ -73,6 +73,7 @@ pub use apply::LeaseCounts;
 pub use auth::{Auth, Need, SharedAuth};
 pub use error::StoreError;
 pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Previous, PreviousPairs};
+pub use mvcc::pins::{Pin, Pins};
 pub use mvcc::retention::Retention;
 pub use read::pending::PendingRange;
 pub use store::{AHEAD, Applied, Options, Stats, Store};

@@ -23,6 +23,7 @@ use crate::mvcc::index::Index;
 use crate::mvcc::keys::KeyHint;
 use crate::mvcc::leased_keys::LeasedKeys;
 use crate::mvcc::links::Links;
+use crate::mvcc::pins::Pins;
 use crate::mvcc::retention::{HISTORY_LEVEL, Retention};
 use crate::read::left_over::LeftOver;
 use crate::snapshot::{Snapshot, Snapshots};
@@ -52,6 +53,7 @@ pub struct Store {
     /// How to find the older versions of the keys.
     pub(crate) links: Links,
     pub(crate) left_over: LeftOver,
+    pins: Pins,
     retention: Retention,
     retention_by_log: Retention,
     pub(crate) revision: Revision,
@@ -139,8 +141,8 @@ pub struct Stats {
     pub superseded_versions: u64,
     /// The approximate size of those, in memory and in the state file, in bytes.
     pub superseded_bytes: u64,
-    /// Those of them whose revision is compacted. They cannot be read any more, and each further
-    /// entry removes a few of them.
+    /// Those of them whose revision is compacted and not pinned. They cannot be read any more, and
+    /// each further entry removes a few of them.
     pub overdue_versions: u64,
 }
 
@@ -159,6 +161,7 @@ impl Store {
             ahead: vec::IntoIter::default(),
             links: Links::new(Revision::FRESH, 0),
             left_over: LeftOver::default(),
+            pins: Pins::default(),
             retention,
             retention_by_log: Retention::BY_LOG,
             revision: Revision::FRESH,
@@ -577,6 +580,16 @@ impl Store {
         self.links.compacted()
     }
 
+    /// The pins that keep compacted revisions for [`find_pinned`](Self::find_pinned).
+    pub fn pins(&self) -> &Pins {
+        &self.pins
+    }
+
+    /// Takes over the pins of the store that this one replaces, because other threads have them.
+    pub fn adopt_pins(&mut self, pins: Pins) {
+        self.pins = pins;
+    }
+
     /// Returns the revision to compact to, if there is more history than
     /// [`Options::retention_by_log`] allows, or if it takes more than 64 MiB of memory.
     ///
@@ -646,8 +659,8 @@ impl Store {
 
     /// Removes a limited number of versions that cannot be read any more.
     fn forget(&mut self, steps: u64) {
-        // Every entry does a bounded part of the work, so that none takes long, and all replicas do
-        // it at the same position.
+        // Every entry does a bounded part of the work, so that none takes long.
+        self.links.pin(self.pins.oldest(self.links.compacted()), self.retention_by_log);
         let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
         let retention = if is_by_log { Retention::ALL } else { self.retention };
         for _ in 0..steps {

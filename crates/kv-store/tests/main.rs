@@ -16,6 +16,7 @@ mod model;
 mod no_room;
 mod pages;
 mod pending_ranges;
+mod pins;
 mod rejections;
 mod restart;
 mod retention;

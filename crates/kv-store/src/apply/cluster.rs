@@ -30,7 +30,7 @@ impl Store {
                 self.revision = self.revision.max(revision);
                 // The revisions in between may exist in the original cluster, with other content.
                 // Here they are compacted, so that no client can read at them.
-                self.links.compact(self.revision);
+                self.links.jump_to(self.revision);
             }
             ClusterCommand::NameTimeline { id, is_founding }
                 if before.timeline == Timeline::Original =>

@@ -31,7 +31,7 @@ impl Store {
         self.revision = import.revision;
         // The last import may have ended within the same revision.
         self.left_over = LeftOver::default();
-        self.links.compact(self.revision);
+        self.links.jump_to(self.revision);
         if import.is_last && self.timed.clock().is_awaited {
             // Their owners have yet to find this cluster.
             self.change_table(TableChange::ClusterBegan);

@@ -15,14 +15,13 @@
 //! that a search takes logarithmic time: see [`skips_far`].
 //!
 //! Every applied entry may remove a few links from the front, and with each the version that it
-//! superseded. So compaction advances in small steps, which are the same on every replica, and
-//! never holds up an entry for long.
+//! superseded. So compaction advances in small steps, and never holds up an entry for long.
 //!
 //! Invariants:
 //! 1. Every record after the compacted revision has a link, also the first one of a key. The
 //!    records with a link have consecutive numbers.
-//! 2. A link is removed only when its revision is compacted. Then no read can need the version
-//!    before it.
+//! 2. A link is removed only when its revision is compacted, and not [pinned](super::pins). Then
+//!    no read can need the version before it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,6 +40,11 @@ const OVERHEAD_BYTES: u64 = 48;
 
 /// The most memory that history may take, approximately.
 const MAX_MEMORY_BYTES: u64 = 64 << 20;
+
+/// How far pins may let history exceed its limit in the file, and in memory. Beyond that, the long
+/// read fails rather than the node.
+const MAX_PINNED_BYTES: u64 = 4 << 30;
+const MAX_PINNED_MEMORY_BYTES: u64 = 3 * MAX_MEMORY_BYTES;
 
 /// What a record takes in memory: its link here, and its lineage in the value log.
 const RECORD_BYTES: u64 = size_of::<PackedLink>() as u64 + 8;
@@ -63,6 +67,10 @@ const STEPS_PER_COMPACTION: u64 = 4096;
 #[derive(Debug)]
 pub(crate) struct Links {
     compacted: Revision,
+    /// The oldest revision of which no version is removed. At most `compacted`.
+    intact: Revision,
+    /// The oldest revision that must stay intact for a long read.
+    pinned: Option<Revision>,
     /// All but the last are full.
     chunks: VecDeque<Chunk>,
     /// The number of the first record of the chunks.
@@ -190,6 +198,8 @@ impl Links {
     pub(crate) fn new(compacted: Revision, next: u64) -> Self {
         Self {
             compacted,
+            intact: compacted,
+            pinned: None,
             chunks: VecDeque::new(),
             first: next,
             removed: 0,
@@ -204,6 +214,24 @@ impl Links {
     /// The compacted revision: the oldest one that can be read.
     pub(crate) fn compacted(&self) -> Revision {
         self.compacted
+    }
+
+    /// The oldest revision that a pinned read can use.
+    pub(crate) fn intact(&self) -> Revision {
+        self.intact
+    }
+
+    /// Keeps the versions from the revision `pinned` on, unless they far exceed `retention`.
+    pub(crate) fn pin(&mut self, pinned: Option<Revision>, retention: Retention) {
+        self.pinned = pinned.filter(|_| {
+            self.size_bytes() <= retention.history_bytes.saturating_add(MAX_PINNED_BYTES)
+                && self.memory_bytes() <= MAX_MEMORY_BYTES + MAX_PINNED_MEMORY_BYTES
+        });
+    }
+
+    /// The revision below which links can be removed.
+    fn removable(&self) -> Revision {
+        self.pinned.map_or(self.compacted, |pinned| pinned.min(self.compacted))
     }
 
     /// The number of the next record.
@@ -338,6 +366,13 @@ impl Links {
         self.compacted = self.compacted.max(oldest);
     }
 
+    /// As [`compact`](Self::compact), after a jump over revisions that this store never had. Not
+    /// even a pinned read can use earlier ones.
+    pub(crate) fn jump_to(&mut self, oldest: Revision) {
+        self.compact(oldest);
+        self.intact = self.compacted;
+    }
+
     /// Returns the revision to compact to, so that there is not much more history than `retention`
     /// allows, and that its memory is limited. `None` if there is no more than that.
     pub(crate) fn excess(&self, retention: Retention, current: Revision) -> Option<Revision> {
@@ -367,7 +402,7 @@ impl Links {
         {
             self.compact(oldest.next());
         }
-        while self.get(self.front())?.revision < self.compacted {
+        while self.get(self.front())?.revision < self.removable() {
             if let Some(superseded) = self.remove_front() {
                 return Some(superseded);
             }
@@ -391,7 +426,9 @@ impl Links {
     /// Removes the first link, and returns the version that it superseded.
     fn remove_front(&mut self) -> Option<Superseded> {
         let seq = self.front();
-        let old = self.get(seq)?.superseded();
+        let link = self.get(seq)?;
+        let old = link.superseded();
+        self.intact = self.intact.max(link.revision);
         self.far.remove(&seq);
         let chunk = self.chunks.front_mut()?;
         self.removed += 1;
@@ -410,9 +447,9 @@ impl Links {
         Some(Superseded { seq: old, size_bytes, deletion })
     }
 
-    /// The number of versions that cannot be read any more, but are not removed yet.
+    /// The number of versions that can be removed, but are not yet.
     pub(crate) fn overdue(&self) -> u64 {
-        let is_overdue = |link: &Link| link.revision < self.compacted;
+        let is_overdue = |link: &Link| link.revision < self.removable();
         let mut overdue = 0;
         let mut first = self.front();
         for (at, chunk) in self.chunks.iter().enumerate() {

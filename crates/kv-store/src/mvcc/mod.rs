@@ -8,7 +8,7 @@
 //! The modules build on each other in this order, never the other way round:
 //!
 //! * `version`: a key's id, and one version of a key. `key`: the bytes of a key, quick to compare.
-//! * `retention`: how much history is kept.
+//! * `retention`: how much history is kept. `pins`: what long reads keep beyond that.
 //! * `links`: how to get from the record of a version to that of the one before it.
 //! * `history`: the versions of one key.
 //! * `keys`: the ordered map from keys to their ids; `keys::hints` searches for many keys at once.
@@ -25,5 +25,6 @@ pub(crate) mod leased_keys;
 pub(crate) mod links;
 pub(crate) mod live_key;
 mod order;
+pub(crate) mod pins;
 pub(crate) mod retention;
 pub(crate) mod version;

@@ -71,14 +71,35 @@ impl Store {
         range: &Range,
         filters: &Filters,
     ) -> Result<PendingRange, RpcError> {
-        self.pending(range, filters).map_err(Failure::of_read)
+        self.pending(range, filters, self.compacted_revision()).map_err(Failure::of_read)
     }
 
-    fn pending(&self, range: &Range, filters: &Filters) -> Result<PendingRange, Failure> {
+    /// As [`find_filtered`](Self::find_filtered), for a later step of a read that holds a
+    /// [`Pin`](crate::Pin): its revision may be compacted, as long as its versions are still there.
+    ///
+    /// # Errors
+    ///
+    /// As [`range`](Self::range).
+    pub fn find_pinned(&self, range: &Range, filters: &Filters) -> Result<PendingRange, RpcError> {
+        match range.options.revision {
+            Some(asked) if asked >= self.links.intact() => {
+                self.pending(range, filters, asked).map_err(Failure::of_read)
+            }
+            _ => self.find_filtered(range, filters),
+        }
+    }
+
+    /// Reads a range, unless its revision is below `oldest`.
+    fn pending(
+        &self,
+        range: &Range,
+        filters: &Filters,
+        oldest: Revision,
+    ) -> Result<PendingRange, Failure> {
         range.validate(&self.limits)?;
         let span = range.span()?;
         let options = &range.options;
-        let revision = self.readable(options.revision)?;
+        let revision = self.check_readable(options.revision.unwrap_or(self.revision), oldest)?;
         let limits = PageLimits::of(options, &self.limits);
         if revision < self.revision {
             return self.pending_at(revision, range, filters, limits, |_| Ok(()));
@@ -133,12 +154,7 @@ impl Store {
         Ok(pending)
     }
 
-    /// Returns the revision to read at.
-    fn readable(&self, asked: Option<Revision>) -> Result<Revision, RpcError> {
-        self.check_readable(asked.unwrap_or(self.revision), self.compacted_revision())
-    }
-
-    /// As [`readable`](Self::readable), with the same result on all replicas.
+    /// Returns `asked` if it can be read, with the same result on all replicas.
     pub(crate) fn readable_everywhere(&self, asked: Revision) -> Result<Revision, RpcError> {
         self.check_readable(asked, self.compacted_everywhere())
     }

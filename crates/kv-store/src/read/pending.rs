@@ -109,6 +109,11 @@ impl PendingRange {
         self.reply.kvs.len()
     }
 
+    /// The key at which the next page begins, if there is one and the pairs are selected already.
+    pub fn next_key(&self) -> Option<&[u8]> {
+        self.reply.next_key.as_deref()
+    }
+
     /// The memory of the keys and values once none is missing, in bytes.
     pub fn size_bytes(&self) -> usize {
         self.size_bytes

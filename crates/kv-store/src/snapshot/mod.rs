@@ -9,7 +9,7 @@
 //! ```
 //!
 //! `piece` is the format, `source` makes the pieces, `checker` checks them, and `restore` builds a
-//! state file from them.
+//! state file from them. `current` has the keys of a snapshot without their history.
 //!
 //! # Invariants
 //!
@@ -21,6 +21,7 @@
 //!    memory, and as much again after decompression.
 
 mod checker;
+mod current;
 mod piece;
 mod restore;
 mod source;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use kv_proto::FEATURE_LEVEL;
 
 pub use checker::{Summary, Verifier, verify};
+pub use current::Current;
 pub use piece::{MAX_PIECE_BYTES, is_snapshot, read_piece};
 pub use restore::{Restore, Restored, remove_partial};
 pub use source::{Snapshot, Snapshots};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kv_proto::Revision;
 use redb::{ReadOnlyTable, ReadableTableMetadata};
 
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
@@ -88,6 +89,10 @@ struct Start {
     before: Content,
 }
 
+impl Start {
+    const FIRST: Self = Self { rest: Rest::Records { seq: 0, block: 0 }, before: Content::NONE };
+}
+
 /// What is left to be sent.
 #[derive(Clone, Copy, Debug)]
 enum Rest {
@@ -114,13 +119,31 @@ impl Snapshot {
             Ok(is_empty) => journal.filter(|_| is_empty == Some(false)),
             Err(error) => return Err(file.fault(error)),
         };
-        let start = Start { rest: Rest::Records { seq: 0, block: 0 }, before: Content::NONE };
-        Ok(Self { file, view, state, table, journal, listed, starts: vec![start], next: 0 })
+        Ok(Self { file, view, state, table, journal, listed, starts: vec![Start::FIRST], next: 0 })
     }
 
     /// The position of the log that it was taken at.
     pub fn position(&self) -> Position {
         self.state.checkpoint.position
+    }
+
+    pub(super) fn revision(&self) -> Revision {
+        self.state.checkpoint.revision
+    }
+
+    pub(super) fn damaged(&self, what: &str) -> StoreError {
+        self.file.damaged(what)
+    }
+
+    /// Makes all pieces after the header, without encoding them. Stops after an error.
+    pub(super) fn plain_pieces(&self) -> impl Iterator<Item = Result<Piece, StoreError>> {
+        let mut next = Some(Start::FIRST);
+        std::iter::from_fn(move || {
+            Some(self.piece_at(next.take()?).map(|(piece, after)| {
+                next = after;
+                piece
+            }))
+        })
     }
 
     /// The members of the cluster at that position.

@@ -1,0 +1,106 @@
+//! [`Current`]: the keys and leases of a snapshot without their history, for other file formats.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+
+use kv_proto::{KeyValue, LeaseId, Revision};
+
+use super::piece::{Piece, take_record};
+use super::source::Snapshot;
+use crate::codec::Cursor;
+use crate::error::StoreError;
+use crate::tables::journal::LoadedJournal;
+use crate::value_log::{Position, Record, StoredPut};
+
+/// The pairs and leases that exist at the revision of a [`Snapshot`]. The pairs stay in the state
+/// file, and take eight bytes of memory each.
+#[derive(Debug)]
+pub struct Current {
+    snapshot: Snapshot,
+    /// The numbers of the records of the pairs, in order.
+    live: Vec<u64>,
+    leases: Vec<(LeaseId, u64)>,
+}
+
+impl Current {
+    /// Reads the snapshot once, to tell its pairs from their history. Returns `None` as soon as
+    /// `is_wanted` returns false.
+    ///
+    /// # Errors
+    ///
+    /// If the state file cannot be read, or is damaged.
+    pub fn find(
+        snapshot: Snapshot,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<Option<Self>, StoreError> {
+        // A hash of 128 bits with a random seed stands for each key, because keys can be long.
+        let hashers = [RandomState::new(), RandomState::new()];
+        let (mut latest, mut journal) = (HashMap::new(), LoadedJournal::default());
+        for piece in snapshot.plain_pieces() {
+            if !is_wanted() {
+                return Ok(None);
+            }
+            match piece? {
+                Piece::Chunk(chunk) => {
+                    for (seq, bytes) in rows(&chunk) {
+                        let record = decode(&snapshot, seq, bytes)?;
+                        let key = hashers.each_ref().map(|hasher| hasher.hash_one(record.key));
+                        match record.put {
+                            Some(_) => latest.insert(key, seq),
+                            None => latest.remove(&key),
+                        };
+                    }
+                }
+                Piece::Journal(chunk) => {
+                    let taken = rows(&chunk).try_for_each(|(at, row)| journal.take(at, row));
+                    taken.ok_or_else(|| snapshot.damaged("its journal cannot be read"))?;
+                }
+                Piece::Header(_) | Piece::End(_) => {}
+            }
+        }
+        let mut live: Vec<u64> = latest.into_values().collect();
+        live.sort_unstable();
+        let leases = journal.tables.leases.by_slot(0).map(|(_, id, lease)| (id, lease.ttl));
+        let mut leases: Vec<_> = leases.collect();
+        leases.sort_unstable();
+        Ok(Some(Self { snapshot, live, leases }))
+    }
+
+    /// The position of the log that the snapshot was taken at.
+    pub fn position(&self) -> Position {
+        self.snapshot.position()
+    }
+
+    /// The revision at that position.
+    pub fn revision(&self) -> Revision {
+        self.snapshot.revision()
+    }
+
+    /// The leases in the order of their ids, each with its granted TTL in milliseconds.
+    pub fn leases(&self) -> &[(LeaseId, u64)] {
+        &self.leases
+    }
+
+    /// Reads the pairs in the order of their revisions, in small batches, which may be empty.
+    pub fn pairs(&self) -> impl Iterator<Item = Result<Vec<KeyValue>, StoreError>> {
+        let mut live = self.live.iter().peekable();
+        self.snapshot.plain_pieces().map(move |piece| {
+            let Piece::Chunk(chunk) = piece? else { return Ok(Vec::new()) };
+            let mut pairs = Vec::new();
+            for (seq, bytes) in rows(&chunk).filter(|(seq, _)| live.next_if_eq(&seq).is_some()) {
+                let record = decode(&self.snapshot, seq, bytes)?;
+                pairs.extend(StoredPut::of(&record).map(|it| it.into_key_value(record.key.into())));
+            }
+            Ok(pairs)
+        })
+    }
+}
+
+fn rows(chunk: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    let mut cursor = Cursor(chunk);
+    std::iter::from_fn(move || take_record(&mut cursor))
+}
+
+fn decode<'a>(snapshot: &Snapshot, seq: u64, bytes: &'a [u8]) -> Result<Record<'a>, StoreError> {
+    Record::decode(bytes).ok_or_else(|| snapshot.damaged(&format!("record {seq} cannot be read")))
+}
