@@ -1,6 +1,8 @@
 //! `export`, `import FILE` and `undo` preserve leases and large values.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -106,4 +108,26 @@ fn ignored_fields_cause_a_warning() {
     let import =
         fed(&server, &["import", "-"], r#"{"key":"YQ==","value":"MQ==","version":1,"lease":7}"#);
     assert!(import.code == 0 && import.err.contains("ignored (version, lease)"), "{import:?}");
+}
+
+#[test]
+fn an_export_outlasts_a_compaction() {
+    let (server, value) = (Local::start(), "v".repeat(1 << 20));
+    let kv = kv_client::Kv::new([&server.address]).unwrap();
+    // They do not fit into one page.
+    for key in ["a", "b", "c", "d"] {
+        kv.put(key, &value).unwrap();
+    }
+    let mut export = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
+    export.args(["--endpoints", &server.address, "--timeout", "20s", "export"]);
+    let mut export = export.stdout(Stdio::piped()).spawn().unwrap();
+    // It blocks at the second line, until that is read.
+    let mut lines = BufReader::new(export.stdout.take().unwrap()).lines();
+    lines.next().unwrap().unwrap();
+    kv.delete("d").unwrap();
+    kv.put("e", "later").unwrap();
+    kv.compact(kv_proto::Compact::Keep(0)).unwrap();
+    let last: Value = serde_json::from_str(&lines.last().unwrap().unwrap()).unwrap();
+    assert!(export.wait().unwrap().success());
+    assert!(last == json!({"key": "d", "value": value}));
 }

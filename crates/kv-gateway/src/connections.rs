@@ -13,6 +13,7 @@ use crate::dispatch::Responses;
 use crate::drain::AfterDrain;
 use crate::etcd::RaisedAlarms;
 use crate::relay::{Relay, Relayed};
+use crate::response_memory::ResponseMemory;
 
 /// The version of HTTP that a client speaks, as the first bytes of its connection say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,7 @@ pub struct Connections {
     open: Arc<AtomicUsize>,
     relay: Relay,
     alarms: RaisedAlarms,
+    memory: ResponseMemory,
 }
 
 /// Work for the thread of the gateway.
@@ -85,6 +87,7 @@ pub fn connections() -> (Connections, Arrivals) {
         open: Arc::default(),
         relay,
         alarms: RaisedAlarms::default(),
+        memory: ResponseMemory::default(),
     };
     (connections.clone(), Arrivals { events, answers: answered, relayed, connections })
 }
@@ -121,7 +124,7 @@ impl Connections {
     /// when the answers have arrived.
     pub fn answer(&self, responses: Vec<RpcResponse>, held: impl Send + 'static) {
         // An error means that the gateway has stopped, and all connections are closed.
-        let _ = self.answers.send(Responses { responses, _held: Box::new(held) });
+        let _ = self.answers.send(Responses { responses, held: Box::new(held) });
     }
 
     /// Moves the clients to other nodes, and completes their requests. The node must serve until
@@ -139,6 +142,11 @@ impl Connections {
     /// Returns a handle to the alarms that clients raise.
     pub fn alarms(&self) -> RaisedAlarms {
         self.alarms.clone()
+    }
+
+    /// Returns the memory of unread responses, which all protocols share.
+    pub fn response_memory(&self) -> &ResponseMemory {
+        &self.memory
     }
 
     /// Returns the way to the leader for requests of the native protocol.

@@ -20,7 +20,7 @@ const MAX_REQUESTS: usize = 16 << 10;
 pub(crate) struct Responses {
     pub(crate) responses: Vec<RpcResponse>,
     /// The node's memory reservation, which is released when the batch has been delivered.
-    pub(crate) _held: Box<dyn Send>,
+    pub(crate) held: Box<dyn Send>,
 }
 
 impl fmt::Debug for Responses {
@@ -83,7 +83,7 @@ impl<N: Node> Dispatcher<N> {
 
     /// Dispatches responses to waiting callers.
     pub(crate) async fn deliver(&self, mut batches: UnboundedReceiver<Responses>) {
-        while let Some(Responses { responses, .. }) = batches.recv().await {
+        while let Some(Responses { responses, held }) = batches.recv().await {
             let mut state = self.state();
             for response in responses {
                 if let Some(waiting) = response.id().and_then(|id| state.waiting.remove(&id)) {
@@ -92,6 +92,8 @@ impl<N: Node> Dispatcher<N> {
                     let _ = waiting.send(response.into_result());
                 }
             }
+            // This task runs after those that were just woken, which count large responses anew.
+            tokio::spawn(async move { drop(held) });
         }
     }
 

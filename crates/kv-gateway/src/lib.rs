@@ -40,6 +40,7 @@ mod origin;
 mod process;
 mod relay;
 mod report;
+mod response_memory;
 mod routes;
 mod settings;
 mod socket;
@@ -49,11 +50,13 @@ pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gateway::Gateway;
 pub use node::{Action, Answer, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node};
+pub use node::{IsWanted, OpenSnapshot, Pin};
 pub use relay::Relay;
 pub use report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
     RequestReport, StoreReport, WatchReport,
 };
+pub use response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 pub use settings::Settings;
 pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender};
 

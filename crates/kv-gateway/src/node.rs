@@ -1,6 +1,7 @@
 //! [`Node`]: what the gateway asks of the node behind it.
 
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use crate::report::Report;
+use crate::response_memory::ResponseMemory;
 use crate::watches::WatchCall;
 
 /// The most questions that the node has to answer at a time. Further requests wait.
@@ -65,6 +67,22 @@ pub trait Node: Send + Sync + 'static {
         drop((id, client_address, answer));
     }
 
+    /// Responds with the state of this node, once it could serve a linearizable read.
+    fn snapshot(&self, caller: Caller, answer: Answer<OpenSnapshot>) {
+        drop((caller, answer));
+    }
+
+    /// Keeps the revisions that are readable now, and all later ones, for
+    /// [pinned](kv_proto::Query::is_pinned) reads on this node.
+    fn pin(&self) -> Pin {
+        Arc::new(())
+    }
+
+    /// Returns the memory that large reads on this node wait for.
+    fn response_memory(&self) -> ResponseMemory {
+        ResponseMemory::default()
+    }
+
     /// Returns how the cluster was founded, or `None` while the state of this node does not show
     /// it. Cheap enough for every request.
     fn founding(&self) -> Option<Founding> {
@@ -76,6 +94,15 @@ pub trait Node: Send + Sync + 'static {
         ClusterSettings::default().limit(setting)
     }
 }
+
+/// Keeps revisions until its last clone is dropped.
+pub type Pin = Arc<dyn Send + Sync>;
+
+/// Returns the content of a snapshot. It waits for the disk, and so does the content.
+pub type OpenSnapshot = Box<dyn FnOnce(IsWanted) -> io::Result<Box<dyn etcd_file::Content>> + Send>;
+
+/// Returns false once the client has left.
+pub type IsWanted = Box<dyn Fn() -> bool>;
 
 /// What a client can do in the gateway without a request to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,6 +221,10 @@ impl<N: Node> Questions<N> {
 
     pub(crate) async fn confirm_read(&self) -> Result<(), NoAnswer> {
         self.ask(|answer| self.node.confirm_read(self.caller, answer)).await
+    }
+
+    pub(crate) async fn snapshot(&self) -> Result<OpenSnapshot, NoAnswer> {
+        self.ask(|answer| self.node.snapshot(self.caller, answer)).await
     }
 
     async fn ask<T>(&self, question: impl FnOnce(Answer<T>)) -> Result<T, NoAnswer> {

@@ -1,6 +1,5 @@
 //! [`Settings`]: the configuration of the gateway.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// What the gateway must know of its node.
@@ -18,8 +17,6 @@ pub struct Settings {
     pub cluster_id: u64,
     /// The id of the node.
     pub node_id: u64,
-    /// A folder for temporary files, which are as large as the store.
-    pub scratch_dir: PathBuf,
     /// How long the node may take to answer a question.
     pub answer_timeout: Duration,
     /// How long a client may take to send the head of a request. A connection that is idle

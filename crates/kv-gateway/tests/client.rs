@@ -75,7 +75,6 @@ pub(crate) fn serve_with(
         allowed_origins: vec!["https://admin.example".to_owned()],
         cluster_id: 7,
         node_id: 1,
-        scratch_dir: std::env::temp_dir(),
         answer_timeout: TIMEOUT,
         head_timeout,
     };

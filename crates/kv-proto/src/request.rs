@@ -185,7 +185,7 @@ impl Rpc<'_> {
             Self::Outcome(write_id) => (ExtendedKind::Outcome(*write_id), [&[], &[]]),
             Self::Time => (ExtendedKind::Time, [&[], &[]]),
             Self::Query(query) => {
-                let Query { range: Range { key, range_end, options }, filters } = &**query;
+                let Query { range: Range { key, range_end, options }, filters, .. } = &**query;
                 let (key_bytes, options, filters) = (length(key), *options, *filters);
                 (ExtendedKind::Query { key_bytes, options, filters }, [key, range_end])
             }
@@ -254,7 +254,7 @@ fn decode_extended(kind: ExtendedKind, raw: &[u8]) -> Result<Rpc<'_>, RpcError> 
     Ok(match (kind, raw) {
         (ExtendedKind::Query { key_bytes, options, filters }, raw) => {
             let (key, range_end) = split_key(raw, key_bytes)?;
-            Rpc::Query(Box::new(Query { range: Range { key, range_end, options }, filters }))
+            Rpc::Query(Box::new(Query::from(Range { key, range_end, options }).filtered(filters)))
         }
         (ExtendedKind::Watch { key_bytes, options }, raw) => {
             let (key, range_end) = split_key(raw, key_bytes)?;

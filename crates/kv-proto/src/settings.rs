@@ -40,8 +40,8 @@ pub enum Setting {
     MaxStreams = 9,
     /// The maximum bytes of incomplete requests on all native connections of a node.
     MaxRequestMemory = 10,
-    /// The maximum bytes of unread responses to a node's native clients. The gateway applies it to
-    /// its responses, and separately to events that wait for the rest of their revision.
+    /// The memory of a node's large responses, on all protocols. Beyond it, large reads wait. The
+    /// gateway applies it separately to its streams, and to events that wait for their revision.
     MaxAnswerMemory = 11,
     /// How long a token is valid after it was issued, or last used on the same node.
     AuthTokenTtl = 12,

@@ -121,11 +121,14 @@ pub struct Query {
     pub range: Range,
     /// The filters.
     pub filters: Filters,
+    /// For use within a node, and never sent: the reader has pinned the revision on this node, so
+    /// it may be compacted by now.
+    pub is_pinned: bool,
 }
 
 impl From<Range> for Query {
     fn from(range: Range) -> Self {
-        Self { range, filters: Filters::default() }
+        Self { range, filters: Filters::default(), is_pinned: false }
     }
 }
 
@@ -395,7 +398,7 @@ impl<'a> Transaction<'a> {
                         prev: delete.prev,
                     });
                 }
-                Operation::Range(Query { range, filters }) => {
+                Operation::Range(Query { range, filters, .. }) => {
                     raw.extend([&*range.key, &*range.range_end]);
                     steps.push(Step::Range {
                         key_bytes: length(&range.key),
@@ -730,7 +733,7 @@ impl<'a> StepReader<'a> {
             Some(Step::Range { key_bytes, range_end_bytes, options, filters }) => {
                 let key = self.take(key_bytes)?.to_vec();
                 let range_end = self.take(range_end_bytes)?.to_vec();
-                Operation::Range(Query { range: Range { key, range_end, options }, filters })
+                Operation::Range(Query::from(Range { key, range_end, options }).filtered(filters))
             }
             Some(Step::Transaction { compare, then, otherwise }) => {
                 Operation::Transaction(self.transaction([compare, then, otherwise], depth + 1)?)

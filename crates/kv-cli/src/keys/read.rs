@@ -126,16 +126,19 @@ fn sorted(
     all.options.sort_by = SortBy::default();
     all.options.direction = Direction::default();
     all.options.limit = None;
-    all.options.revision.get_or_insert(header.revision);
     // Without the values they could not be sorted by value.
     all.options.keys_only &= sort_by != SortBy::Value;
-    let mut pairs = Vec::new();
+    // The list starts over at its own revision: the one above may be compacted by now.
+    let (mut pairs, mut first) = (Vec::new(), None);
     for page in client.pages(all) {
         if interrupt::is_pending() {
             return Err(Failure::Interrupted);
         }
-        pairs.extend(page?.reply.kvs);
+        let page = page?;
+        first.get_or_insert((page.header.revision, page.reply.count));
+        pairs.extend(page.reply.kvs);
     }
+    let (revision, count) = first.unwrap_or((header.revision, reply.count));
     // Equal pairs stay in the order of their keys.
     pairs.sort_by(|a, b| {
         let order = match sort_by {
@@ -148,5 +151,5 @@ fn sorted(
         if is_descending { order.reverse() } else { order }
     });
     pairs.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-    Ok((header.revision, reply.count, pairs))
+    Ok((revision, count, pairs))
 }

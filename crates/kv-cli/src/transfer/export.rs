@@ -76,17 +76,17 @@ impl Record {
 
 /// Runs `export`.
 pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result<(), Failure> {
-    let revision = args.revision.map_or_else(|| kv.revision(), |it| Ok(Revision::new(it)))?;
-    let prefix = args.prefix.as_bytes();
-    let mut range = Range::prefix(prefix);
-    range.options.revision = Some(revision);
-    let mut count = range.clone();
-    count.options.count_only = true;
-    let total = kv.range(&count)?.reply.count;
+    let mut range = Range::prefix(args.prefix.as_bytes());
+    range.options.revision = args.revision.map(Revision::new);
     if let Some(after) = &args.after {
         // The smallest key after this one.
         range.key = [after.as_bytes(), b"\0"].concat();
     }
+    // The first page chooses the revision, and its node keeps that for the following pages.
+    let first = kv.range(&range)?;
+    let revision = *range.options.revision.get_or_insert(first.header.revision);
+    let total = first.reply.count;
+    let rest = first.reply.next_key.map(|key| kv.pairs(Range { key: key.to_vec(), ..range }));
     let is_shown = io::stderr().is_terminal() && !io::stdout().is_terminal();
     let mut progress = Progress::new(is_shown);
     let (mut done, mut bytes) = (0, 0);
@@ -98,7 +98,7 @@ pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result
         format!("to resume, add: --revision {revision}{after}")
     };
     let mut ttls = HashMap::new();
-    for pair in kv.pairs(range) {
+    for pair in first.reply.kvs.into_iter().map(Ok).chain(rest.into_iter().flatten()) {
         let read = pair.and_then(|pair| Ok((Record::new(&pair, &mut ttls, kv)?, pair)));
         let (record, pair) = match read {
             Ok(_) if interrupt::is_pending() => {

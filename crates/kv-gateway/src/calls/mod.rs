@@ -47,6 +47,9 @@ const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Beyond this number of users, those without a pending write get new client numbers.
 const MAX_IDLE_USERS: usize = 4096;
 
+/// How long a read may wait for memory for its response. Clients of etcd do not retry "busy".
+const MAX_READ_WAIT: Duration = Duration::from_mins(10);
+
 /// Executes operations on behalf of one caller.
 pub(crate) struct Calls<N: Node> {
     pub(crate) caller: Caller,
@@ -157,6 +160,9 @@ impl<N: Node> Calls<N> {
     pub(crate) async fn write(&self, write: &Write<'_>) -> RpcResult {
         let mut bytes = Vec::with_capacity(USUAL_WRITE_BYTES);
         write.encode(&mut bytes)?;
+        if matches!(write, Write::Transaction(transaction) if transaction.is_read_only()) {
+            return Box::pin(self.execute_read(&Rpc::Write(&bytes))).await;
+        }
         let now = Instant::now();
         let deadline = now + self.shared.timeout;
         let mut needs_time = self.state().write_ids.needs_time(now - self.shared.started_at);
@@ -190,11 +196,25 @@ impl<N: Node> Calls<N> {
 
     /// Reads keys.
     pub(crate) async fn read(&self, query: Query) -> Result<(Header, RangeReply), RpcError> {
-        let is_plain = query.filters == Filters::default();
+        let is_plain = query.filters == Filters::default() && !query.is_pinned;
         let call = if is_plain { Rpc::Range(query.range) } else { Rpc::Query(Box::new(query)) };
-        match self.execute(&call, Instant::now() + self.shared.timeout).await.transpose()? {
-            Some((header, RpcReply::Range(reply))) => Ok((header, reply)),
+        match self.execute_read(&call).await? {
+            (header, RpcReply::Range(reply)) => Ok((header, reply)),
             _ => Err(unexpected()),
+        }
+    }
+
+    /// Executes a read, which queues again if it did not get its turn within the timeout.
+    async fn execute_read(&self, call: &Rpc<'_>) -> RpcResult {
+        let mut now = Instant::now();
+        let give_up_at = now + MAX_READ_WAIT;
+        loop {
+            match self.execute(call, now + self.shared.timeout).await {
+                Some(Err(RpcError::Busy)) if now < give_up_at => {}
+                result => return result.unwrap_or_else(|| Err(unexpected())),
+            }
+            sleep(POLL_INTERVAL).await;
+            now = Instant::now();
         }
     }
 

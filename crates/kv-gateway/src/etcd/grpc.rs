@@ -105,12 +105,17 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + length);
-    out.put_u8(0);
     // Answers are limited to much less than 4 GiB.
-    out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+    out.put_slice(&prefix(u32::try_from(length).unwrap_or(u32::MAX)));
     // The buffer grows, so that it is never too small.
     let _ = message.encode(&mut out);
     out.freeze()
+}
+
+/// Returns the prefix of an uncompressed message with this length.
+pub(crate) fn prefix(length: u32) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = length.to_be_bytes();
+    [0, a, b, c, d]
 }
 
 /// Decodes a message without its prefix.

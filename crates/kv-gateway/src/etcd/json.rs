@@ -17,6 +17,7 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 
+use super::delivery::Unary;
 use super::from_json::{LENGTH, parse};
 use super::grpc::{self, PREFIX_BYTES};
 use super::schema::{Kind, Method, SCHEMA};
@@ -119,6 +120,10 @@ impl<N: Node> Etcd<N> {
                     tokio::time::timeout(timeout, call).await.unwrap_or(Err(DEADLINE_EXCEEDED))?
                 }
                 None => call.await?,
+            };
+            let answer = match answer {
+                Unary::Small(answer) => answer,
+                Unary::Large(large) => return Ok(self.deliver(large, Format::Json(method))),
             };
             let answer = object(&method.response.0, answer.get(PREFIX_BYTES..).unwrap_or_default());
             Ok(Body::Whole(answer.into()))

@@ -10,6 +10,9 @@ use prost::Message;
 
 use super::Etcd;
 use super::convert::{asked_revision, key_value, key_values, lease, signed};
+use super::delivery::{Large, Sender, Unary};
+use super::grpc;
+use super::lists::{self, List};
 use super::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget,
@@ -19,41 +22,59 @@ use super::status::{Code, EMPTY_KEY, INVALID_SORT, LEASE_GIVEN, Result, Status, 
 use super::stream::Answers;
 use crate::calls::unexpected;
 use crate::node::Node;
+use crate::response_memory::SMALL_RESPONSE_BYTES;
 
 const NO_SORTED_STREAM: Status =
     Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders");
 const NO_FILTERED_STREAM: Status =
     Status::new(Code::Unimplemented, "RangeStream does not support revision filters");
 
-/// How often a read in pages starts again because a compaction has overtaken it.
-const MAX_ATTEMPTS: usize = 3;
-
 /// The most bytes of keys and values in one message of a stream. Many clients accept only 4 MiB.
 const CHUNK_BYTES: u32 = 1 << 20;
-
-/// The number of pairs in the first message of a stream, so that its client can begin at once.
-const FIRST_CHUNK_PAIRS: usize = 10;
 
 /// Compacts nothing more, and removes a part of what earlier compactions have left.
 const KEEP_ALL: Compact = Compact::Keep(u64::MAX);
 
 impl<N: Node> Etcd<N> {
+    /// Reads a few keys for another service.
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
+        let (header, reply) = ranges::read(&self.calls, query(&request)?).await?;
+        Ok(RangeResponse { header: Some(self.header(&header)), ..range_response(reply) })
+    }
+
+    /// Reads a range of any length for a client.
+    pub(super) async fn serve_range(&self, request: RangeRequest) -> Result<Unary> {
+        let (header, reply, pages) = self.begin_range(&request).await?;
+        let (header, memory) = (self.header(&header), &self.shared.memory);
+        if let Some(mut pages) = pages
+            && (pages.has_more(&reply) || lists::size_bytes(&reply.kvs) > SMALL_RESPONSE_BYTES)
+        {
+            pages.pin(&self.calls);
+            let list = List::new(header, pages, reply, memory);
+            return Ok(Unary::Large(Large::List(Box::new(list))));
+        }
+        let response = RangeResponse { header: Some(header), ..range_response(reply) };
+        Ok(Unary::new(grpc::encode(&response), memory))
+    }
+
+    /// Returns the first page of a range, and what has read it. If the range needs several pages
+    /// and is not in the order of its keys, returns all of it instead.
+    async fn begin_range(
+        &self,
+        request: &RangeRequest,
+    ) -> Result<(Header, RangeReply, Option<Pages>)> {
         if request.serializable {
             self.calls.catch_up().await;
         }
-        let mut attempts = 1;
-        let (header, reply) = loop {
-            match ranges::read(&self.calls, query(&request)?).await {
-                Err(RpcError::Compacted { .. })
-                    if request.revision <= 0 && attempts < MAX_ATTEMPTS =>
-                {
-                    attempts += 1;
-                }
-                read => break read?,
-            }
-        };
-        Ok(RangeResponse { header: Some(self.header(&header)), ..range_response(reply) })
+        let mut pages = Pages::new(query(request)?);
+        let (header, reply) = pages.read(&self.calls).await?;
+        if !pages.needs_sorting(&reply) {
+            return Ok((header, reply, Some(pages)));
+        }
+        drop((pages, reply));
+        let _turn = self.shared.assembly.acquire().await;
+        let (header, reply) = Box::pin(ranges::read_sorted(&self.calls, query(request)?)).await?;
+        Ok((header, reply, None))
     }
 
     /// Reads a range, and answers with each page as it comes.
@@ -78,40 +99,34 @@ impl<N: Node> Etcd<N> {
         }
         query.range.options.max_bytes = Some(CHUNK_BYTES);
         let mut pages = Pages::new(query);
-        let (header, mut page) = pages.next(&self.calls).await?;
-        let count = page.count;
-        let chunk = |pairs| {
-            let response = RangeResponse { kvs: key_values(pairs), ..RangeResponse::default() };
-            RangeStreamResponse { range_response: Some(response) }
-        };
-        if page.kvs.len() > FIRST_CHUNK_PAIRS {
-            answers.send(&chunk(page.kvs.drain(..FIRST_CHUNK_PAIRS).collect())).await?;
-        }
-        while pages.continues {
-            answers.send(&chunk(page.kvs)).await?;
-            (_, page) = pages.next(&self.calls).await?;
-        }
-        // Only the last answer has a header.
-        let header = Some(self.header(&header));
-        let last = RangeResponse { header, ..range_response(RangeReply { count, ..page }) };
-        answers.send(&RangeStreamResponse { range_response: Some(last) }).await
+        let ((header, first), memory) = (pages.read(&self.calls).await?, &self.shared.memory);
+        let list = List::new(self.header(&header), pages, first, memory);
+        list.send_stream(&self.calls, Sender { answers, memory }).await
     }
 
     /// Streams a range with a sort target. Its first pair is known only when all were read.
     async fn sorted_stream(&self, request: RangeRequest, answers: &Answers) -> Result<()> {
-        let mut last = self.range(request).await?;
-        let mut chunk_bytes = 0;
+        let (header, reply, _) = self.begin_range(&request).await?;
+        let header = Some(self.header(&header));
+        let mut last = RangeResponse { header, ..range_response(reply) };
+        let (mut messages, mut chunk_bytes) = (Vec::new(), 0);
+        let mut add = |response| {
+            let response = RangeStreamResponse { range_response: Some(response) };
+            messages.extend_from_slice(&grpc::encode(&response));
+        };
         for pair in std::mem::take(&mut last.kvs) {
             chunk_bytes += pair.encoded_len();
             if chunk_bytes > CHUNK_BYTES as usize && !last.kvs.is_empty() {
                 let kvs = std::mem::take(&mut last.kvs);
-                let chunk = RangeResponse { kvs, ..RangeResponse::default() };
-                answers.send(&RangeStreamResponse { range_response: Some(chunk) }).await?;
+                add(RangeResponse { kvs, ..RangeResponse::default() });
                 chunk_bytes = pair.encoded_len();
             }
             last.kvs.push(pair);
         }
-        answers.send(&RangeStreamResponse { range_response: Some(last) }).await
+        add(last);
+        let memory = &self.shared.memory;
+        let charge = memory.charge(messages.len());
+        Sender { answers, memory }.message(messages.into(), charge).await
     }
 
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse> {

@@ -247,7 +247,7 @@ impl<N: Node> Etcd<N> {
     }
 
     /// Returns the ids of all leases, in ascending order.
-    pub(super) async fn all_leases(&self) -> std::result::Result<(Header, Vec<LeaseId>), RpcError> {
+    async fn all_leases(&self) -> std::result::Result<(Header, Vec<LeaseId>), RpcError> {
         let mut all = Vec::new();
         loop {
             let after = all.last().copied();

@@ -5,9 +5,8 @@
 //! clients know neither limit. But a write makes at most one revision, so each pair of its answer
 //! can be read at that revision or at the one before it.
 //!
-//! What this does not do: it does not hold back a compaction, and cannot tell the branches of
-//! nested transactions whose first answer was lost. The client then learns that the outcome is
-//! unknown.
+//! What this does not do: it cannot tell the branches of nested transactions whose first answer
+//! was lost. The client then learns that the outcome is unknown.
 
 use kv_proto::span::Span;
 use kv_proto::{
@@ -15,6 +14,7 @@ use kv_proto::{
     Query, Range, RangeReply, Revision, RpcError, RpcReply, Transaction, TransactionReply, Write,
     WriteOutcome,
 };
+use tokio::sync::Semaphore;
 
 use super::Etcd;
 use super::ranges::{read, sort_and_cut};
@@ -25,19 +25,53 @@ use kv_proto::RpcResult;
 impl<N: Node> Etcd<N> {
     /// Carries out a put, a delete or a transaction, and returns all pairs that it asks for.
     pub(super) async fn write(&self, write: &Write<'_>) -> RpcResult {
+        // Before the write, because a compaction may follow it immediately.
+        let pin = returns_ranges(write).then(|| self.calls.node().pin());
         match self.calls.write(write).await {
             done @ (Ok((_, RpcReply::Outcome(_)))
             | Err(
                 RpcError::LimitExceeded { .. }
                 | RpcError::TooLarge { part: Part::PreviousPairs, .. },
-            )) => Box::pin(complete(&self.calls, write, done)).await,
+            )) => {
+                let is_long = pin.is_some() || done.is_err();
+                let turn = is_long.then_some(&self.shared.assembly);
+                Box::pin(complete(&self.calls, write, done, turn)).await
+            }
             done => done,
         }
     }
 }
 
-/// Completes an answer without pairs, or a refusal that the pairs may have caused.
-async fn complete<N: Node>(calls: &Calls<N>, write: &Write<'_>, done: RpcResult) -> RpcResult {
+/// Returns whether the response to a write may have more pairs than it has operations.
+fn returns_ranges(write: &Write<'_>) -> bool {
+    fn of_delete(delete: &Delete<'_>) -> bool {
+        delete.prev && !delete.range_end.is_empty()
+    }
+    fn of_transaction(transaction: &Transaction<'_>) -> bool {
+        transaction.then.iter().chain(&transaction.otherwise).any(|operation| match operation {
+            Operation::Delete(delete) => of_delete(delete),
+            Operation::Range(query) => !query.range.range_end.is_empty(),
+            Operation::Transaction(nested) => of_transaction(nested),
+            _ => false,
+        })
+    }
+    match write {
+        Write::Command(Command::Delete(delete)) => of_delete(delete),
+        Write::Transaction(transaction) => of_transaction(transaction),
+        _ => false,
+    }
+}
+
+/// Completes an answer without pairs, or a refusal that the pairs may have caused. Reads the pairs
+/// only with a permit of `turn`, if that is given.
+async fn complete<N: Node>(
+    calls: &Calls<N>,
+    write: &Write<'_>,
+    done: RpcResult,
+    turn: Option<&Semaphore>,
+) -> RpcResult {
+    // Many single keys can be too long together as well.
+    let _pin = calls.node().pin();
     let asked = match write {
         Write::Transaction(transaction) => transaction.clone(),
         Write::Command(Command::Put(put)) => Transaction::new([], [(*put).into()]),
@@ -61,6 +95,10 @@ async fn complete<N: Node>(calls: &Calls<N>, write: &Write<'_>, done: RpcResult)
             (TransactionReply::new(succeeded, Vec::new()), puts || deleted > 0)
         }
         _ => return Err(unexpected()),
+    };
+    let _permit = match turn {
+        Some(turn) => turn.acquire().await.ok(),
+        None => None,
     };
     let before = revision_before(&header, is_change);
     let mut history = Replay { calls, before, after: header.revision, written: Vec::new() };
@@ -199,6 +237,7 @@ impl<'a, N: Node> Replay<'a, N> {
 
     async fn read_at(&self, revision: Revision, mut query: Query) -> Result<RangeReply, RpcError> {
         query.range.options.revision = Some(revision);
+        query.is_pinned = true;
         // This node may not have the revision yet.
         query.range.options.consistency = kv_proto::Consistency::Linearizable;
         Ok(read(self.calls, query).await?.1)

@@ -8,7 +8,7 @@
 //!
 //! `grpc` and `json` are the two forms of a request. Both end in `Etcd::call`, or, for a method
 //! with many messages, in `Etcd::stream`. `from_json` converts requests, and `nested` decodes deep
-//! transactions.
+//! transactions. `delivery` and `lists` send large responses in pieces.
 //!
 //! `status` has the errors. Clients compare their texts, and the headers and revisions of answers
 //! decide what a client does next, so that both are exactly those of etcd.
@@ -19,12 +19,14 @@ mod auth;
 mod backlog;
 mod cluster;
 mod convert;
+mod delivery;
 mod founding;
 mod from_json;
 mod grpc;
 mod json;
 mod kv;
 mod lease;
+mod lists;
 mod long_answers;
 mod maintenance;
 pub mod messages;
@@ -48,7 +50,9 @@ use hyper::Response;
 use hyper::body::Bytes;
 use kv_proto::{Caller, Header};
 use prost::Message;
+use tokio::sync::Semaphore;
 
+use self::delivery::Unary;
 use self::lease::Renewals;
 use self::messages::ResponseHeader;
 use self::schema::SCHEMA;
@@ -59,6 +63,7 @@ use crate::calls::Calls;
 use crate::drain::Drain;
 use crate::http2::Memory;
 use crate::node::{Action, Node, Questions};
+use crate::response_memory::ResponseMemory;
 use crate::settings::Settings;
 
 pub use self::alarms::RaisedAlarms;
@@ -104,11 +109,17 @@ struct Shared {
     renewals: Renewals,
     /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
     first_compaction: AtomicI64,
+    memory: ResponseMemory,
+    /// One permit, for the response that is being assembled as a whole. Its size has no limit, and
+    /// it counts against `memory` only when it is complete, or it could wait for itself.
+    assembly: Semaphore,
+    snapshots: Semaphore,
 }
 
 impl<N: Node> Etcd<N> {
     /// Creates the service with the node itself as its caller.
     pub(crate) fn new(node: Arc<N>, settings: Settings, raised: RaisedAlarms) -> Self {
+        let memory = node.response_memory();
         Self {
             calls: Calls::new(Arc::clone(&node), settings.answer_timeout),
             node: Questions::new(node, settings.answer_timeout),
@@ -123,6 +134,9 @@ impl<N: Node> Etcd<N> {
                 term: AtomicU64::new(0),
                 renewals: Renewals::default(),
                 first_compaction: AtomicI64::new(-1),
+                memory,
+                assembly: Semaphore::new(1),
+                snapshots: Semaphore::new(snapshot::MAX_SNAPSHOTS),
             }),
         }
     }
@@ -164,22 +178,26 @@ impl<N: Node> Etcd<N> {
             return grpc::respond(body);
         }
         let answer = pin!(async { self.call(path, call.messages.only().await?).await });
-        grpc::answer(match limits.timeout {
+        let answer = match limits.timeout {
             Some(timeout) => {
                 tokio::time::timeout(timeout, answer).await.unwrap_or(Err(DEADLINE_EXCEEDED))
             }
             None => answer.await,
-        })
+        };
+        match answer {
+            Ok(Unary::Small(message)) => grpc::answer(Ok(message)),
+            Ok(Unary::Large(large)) => grpc::respond(self.deliver(large, Format::Grpc)),
+            Err(status) => grpc::answer(Err(status)),
+        }
     }
 
-    /// Answers a method that has one request and one answer. Both are encoded; the answer has the
-    /// prefix of gRPC.
-    async fn call(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Bytes> {
+    /// Answers a method that has one request, which is encoded, and one answer.
+    async fn call(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Unary> {
         if self.needs_founding(path) {
             Box::pin(self.await_founding()).await?;
         }
-        match path {
-            "/etcdserverpb.KV/Range" => with(request, |it| self.range(it)).await,
+        let message = match path {
+            "/etcdserverpb.KV/Range" => return self.serve_range(grpc::decode(request)?).await,
             "/etcdserverpb.KV/Put" => with(request, |it| self.put(it)).await,
             // Kept apart, so that reads and puts do not carry the memory of the others.
             "/etcdserverpb.KV/Txn" => {
@@ -189,7 +207,8 @@ impl<N: Node> Etcd<N> {
                 response.await
             }
             _ => Box::pin(self.call_rare(path, request)).await,
-        }
+        };
+        Ok(Unary::new(message?, &self.shared.memory))
     }
 
     async fn call_rare(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Bytes> {

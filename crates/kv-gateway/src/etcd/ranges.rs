@@ -3,22 +3,24 @@
 use std::cmp::Ordering;
 
 use kv_proto::{
-    Bytes, Direction, Header, KeyValue, Query, RangeOptions, RangeReply, RpcError, SortBy,
+    Bytes, Consistency, Direction, Header, KeyValue, Outcome, Query, RangeOptions, RangeReply,
+    RpcError, SortBy,
 };
 
 use crate::calls::Calls;
-use crate::node::Node;
+use crate::node::{Node, Pin};
 
 /// Reads a whole range, in as many pages as it needs.
 pub(super) async fn read<N: Node>(
     calls: &Calls<N>,
     query: Query,
 ) -> Result<(Header, RangeReply), RpcError> {
-    let mut pages = Pages::new(query);
-    let (header, mut all) = pages.next(calls).await?;
-    if pages.is_unordered {
-        return Box::pin(read_and_sort(calls, pages.query)).await;
+    let mut pages = Pages::new(query.clone());
+    let (header, mut all) = pages.read(calls).await?;
+    if pages.needs_sorting(&all) {
+        return read_sorted(calls, query).await;
     }
+    pages.advance(&all);
     while pages.continues {
         let (_, page) = pages.next(calls).await?;
         all.kvs.extend(page.kvs);
@@ -29,7 +31,7 @@ pub(super) async fn read<N: Node>(
 
 /// Reads a range in the order of its keys, and sorts it here: an answer of the node with another
 /// order cannot be continued.
-async fn read_and_sort<N: Node>(
+pub(super) async fn read_sorted<N: Node>(
     calls: &Calls<N>,
     mut query: Query,
 ) -> Result<(Header, RangeReply), RpcError> {
@@ -37,8 +39,18 @@ async fn read_and_sort<N: Node>(
     let options = &mut query.range.options;
     (options.sort_by, options.direction, options.limit) = (SortBy::Key, Direction::Ascending, None);
     options.keys_only &= asked.sort_by != SortBy::Value;
-    let (header, reply) = read(calls, query).await?;
-    Ok((header, sort_and_cut(reply, &asked)))
+    let mut pages = Pages::new(query);
+    let (header, mut all) = pages.next(calls).await?;
+    // One pair beyond the limit shows that there are more.
+    let limit = asked.limit.map(|limit| limit.saturating_add(1));
+    let best = RangeOptions { limit, keys_only: false, ..asked };
+    while pages.continues {
+        if limit.is_some_and(|limit| all.kvs.len() / 2 > limit as usize) {
+            all = sort_and_cut(all, &best);
+        }
+        all.kvs.extend(pages.next(calls).await?.1.kvs);
+    }
+    Ok((header, sort_and_cut(all, &asked)))
 }
 
 /// Sorts all pairs of a range, and leaves out what `options` do not ask for.
@@ -58,47 +70,104 @@ pub(super) fn sort_and_cut(mut reply: RangeReply, options: &RangeOptions) -> Ran
     reply
 }
 
-/// The pages of a range, all from one revision.
+/// The pages of a range, all from one revision, which no compaction takes away.
+#[derive(Clone)]
 pub(super) struct Pages {
     /// The query for the next page.
     query: Query,
     /// There is another page.
     pub(super) continues: bool,
-    /// The answer is not whole, and its order does not allow to continue.
-    is_unordered: bool,
+    pin: Option<Pin>,
+    /// A page was read, which has fixed the revision.
+    has_begun: bool,
 }
 
 impl Pages {
     pub(super) fn new(query: Query) -> Self {
-        Self { query, continues: true, is_unordered: false }
+        Self { query, continues: true, pin: None, has_begun: false }
     }
 
+    /// Reads the next page, and moves on.
     pub(super) async fn next<N: Node>(
         &mut self,
         calls: &Calls<N>,
     ) -> Result<(Header, RangeReply), RpcError> {
-        let (header, page) = calls.read(self.query.clone()).await?;
-        let options = &mut self.query.range.options;
-        let taken = u32::try_from(page.kvs.len()).unwrap_or(u32::MAX);
-        let left = options.limit.map(|limit| limit.saturating_sub(taken));
-        self.continues = page.more && left != Some(0);
-        if !self.continues {
-            return Ok((header, page));
-        }
-        match (&page.next_key, page.kvs.last(), options.direction, options.sort_by) {
-            (Some(next), ..) => self.query.range.key = next.to_vec(),
-            // Backwards, the last key is the end of what is left.
-            (None, Some(last), Direction::Descending, SortBy::Key) => {
-                self.query.range.range_end = last.key.to_vec();
-            }
-            _ => {
-                (self.continues, self.is_unordered) = (false, true);
-                return Ok((header, page));
-            }
-        }
-        options.limit = left;
-        options.revision = options.revision.or(Some(header.revision));
+        let (header, page) = self.read(calls).await?;
+        self.advance(&page);
         Ok((header, page))
+    }
+
+    /// Reads the next page. Until [`advance`](Self::advance), that is the same one every time.
+    pub(super) async fn read<N: Node>(
+        &mut self,
+        calls: &Calls<N>,
+    ) -> Result<(Header, RangeReply), RpcError> {
+        if self.has_begun {
+            return Box::pin(self.read_pinned(calls)).await;
+        }
+        // Before the read: a compaction could come between its response and the pin. Most reads
+        // are of one key, and need none.
+        if !self.query.range.range_end.is_empty() {
+            self.pin(calls);
+        }
+        let (header, page) = calls.read(self.query.clone()).await?;
+        self.query.range.options.revision.get_or_insert(header.revision);
+        (self.has_begun, self.query.is_pinned) = (true, true);
+        Ok((header, page))
+    }
+
+    async fn read_pinned<N: Node>(
+        &self,
+        calls: &Calls<N>,
+    ) -> Result<(Header, RangeReply), RpcError> {
+        let read = |consistency| {
+            let mut query = self.query.clone();
+            query.range.options.consistency = consistency;
+            calls.read(query)
+        };
+        // A revision never changes, so the leader need not confirm it.
+        let mut page = read(Consistency::Stale).await;
+        if let Err(RpcError::FutureRevision { .. }) = page {
+            // The first page came from the leader, because this node lags.
+            page = read(Consistency::Linearizable).await;
+        }
+        page.map_err(|error| match error {
+            // The pin is lost. The request was valid, and clients retry after this error.
+            RpcError::Compacted { .. } => {
+                RpcError::Timeout { waited_millis: 0, outcome: Outcome::NotApplied }
+            }
+            error => error,
+        })
+    }
+
+    /// Pins the revision, unless it is already.
+    pub(super) fn pin<N: Node>(&mut self, calls: &Calls<N>) {
+        self.pin.get_or_insert_with(|| calls.node().pin());
+    }
+
+    /// Returns whether the node's limits, and not the client's, have ended the page just read.
+    pub(super) fn has_more(&self, page: &RangeReply) -> bool {
+        let limit = self.query.range.options.limit;
+        page.more && limit.is_none_or(|limit| page.kvs.len() < limit as usize)
+    }
+
+    /// Returns whether the page just read is incomplete, in an order that cannot be continued.
+    pub(super) fn needs_sorting(&self, page: &RangeReply) -> bool {
+        self.has_more(page) && self.query.range.options.sort_by != SortBy::Key
+    }
+
+    /// Moves on behind the page just read.
+    pub(super) fn advance(&mut self, page: &RangeReply) {
+        self.continues = self.has_more(page) && !self.needs_sorting(page);
+        let range = &mut self.query.range;
+        let taken = u32::try_from(page.kvs.len()).unwrap_or(u32::MAX);
+        range.options.limit = range.options.limit.map(|limit| limit.saturating_sub(taken));
+        match (&page.next_key, page.kvs.last()) {
+            (Some(next), _) => range.key = next.to_vec(),
+            // Backwards, the last key is the end of what is left.
+            (None, Some(last)) => range.range_end = last.key.to_vec(),
+            (None, None) => self.continues = false,
+        }
     }
 }
 

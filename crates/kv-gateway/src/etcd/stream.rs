@@ -94,15 +94,20 @@ impl Answers {
         self.send_encoded(Bytes::from_owner(encoded)).await
     }
 
-    async fn send_encoded(&self, message: Bytes) -> Result<()> {
+    /// Sends bytes that are in the client's format.
+    pub(super) async fn send_encoded(&self, message: Bytes) -> Result<()> {
         let sent = self.frames.send(Frame::data(message).into()).await;
         sent.map_err(|_| Status::new(Code::Cancelled, "context canceled"))
     }
 
-    /// Sends a message from a thread that may wait.
-    pub(super) fn blocking_send(&self, message: &impl Message) -> Result<()> {
-        let sent = self.frames.blocking_send(Frame::data(self.encode(message)).into());
-        sent.map_err(|_| Status::new(Code::Cancelled, "context canceled"))
+    /// Waits until the connection has taken everything that was sent.
+    pub(super) async fn drained(&self) -> Result<()> {
+        let drained = self.frames.reserve_many(MAX_WAITING).await;
+        drained.map(drop).map_err(|_| Status::new(Code::Cancelled, "context canceled"))
+    }
+
+    pub(super) fn format(&self) -> Format {
+        self.format
     }
 
     fn encode(&self, message: &impl Message) -> Bytes {

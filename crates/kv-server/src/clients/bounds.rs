@@ -51,11 +51,6 @@ impl Held {
         Self { total_bytes: 0, limit, settings: settings.clone() }
     }
 
-    /// As [`change`](Self::change), for a connection that counts for `counted` bytes so far.
-    pub(super) fn update(&mut self, counted: &mut usize, after: usize) -> bool {
-        self.change(std::mem::replace(counted, after), after)
-    }
-
     /// Notes that the memory of a connection has changed. Returns false if it has grown beyond the
     /// common limit: then the connection must be closed.
     pub(super) fn change(&mut self, before: usize, after: usize) -> bool {

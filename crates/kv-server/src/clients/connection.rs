@@ -25,6 +25,7 @@ use super::Reply;
 use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
 use super::handshakes::Opened;
+use super::unread::Share;
 use super::watch_answers::{self, WatchAnswers};
 use crate::admission::{Admitted, Forwarded, Operation, admit, reply_bytes};
 use crate::cluster::known_timeline::KnownTimeline;
@@ -65,12 +66,12 @@ pub(super) struct Connection {
     /// `None` until the connection has a watch.
     watch_answers: Option<Box<WatchAnswers>>,
     /// The number of bytes that were sent on the connection.
-    all_sent: u64,
+    pub(super) all_sent: u64,
     /// The largest possible size of the replies to the requests in flight.
     promised_bytes: usize,
     max_owed_bytes: usize,
     /// The part of `unfetched_bytes` that is included in the sum over all connections.
-    pub(super) counted_bytes: usize,
+    pub(super) unread: Share,
     in_flight: u32,
     max_in_flight: u32,
     /// The negotiated version of the protocol.
@@ -141,7 +142,7 @@ impl Connection {
             all_sent: 0,
             promised_bytes: 0,
             max_owed_bytes,
-            counted_bytes: 0,
+            unread: Share::default(),
             in_flight: 0,
             max_in_flight: 0,
             version: OLDEST_PROTOCOL_VERSION,

@@ -15,9 +15,8 @@
 //!   connection until there is space, so the client's sends block.
 //! - Incomplete requests on all connections ([`Setting::MaxRequestMemory`]): the connection that
 //!   exceeds the limit gets the answer "busy" and is closed.
-//! - Answers that clients do not fetch, on all connections ([`Setting::MaxAnswerMemory`]): the
-//!   connection that exceeds the limit is closed.
-//! - Answers on their way to this thread ([`Replies::is_full`]): reads get the answer "busy".
+//! - Responses that clients do not read, on all connections ([`Setting::MaxAnswerMemory`]): large
+//!   reads wait (`crate::state`), and connections that have stopped reading are closed (`unread`).
 //! - The queue to the event loop: this thread blocks, and with it all clients.
 //! - Events of watches that a client does not fetch: `crate::watches` reads them again later.
 //! - Time until a connection sends its hello (`HELLO_TIMEOUT`): the connection is closed.
@@ -34,6 +33,7 @@ mod keepalive;
 mod nodes;
 mod renewals;
 mod replies;
+mod unread;
 mod watch_answers;
 
 use std::collections::{HashMap, VecDeque};
@@ -74,6 +74,7 @@ use handshakes::{Handshakes, Opened};
 use nodes::{Entrance, NodeConnections};
 use renewals::Renewals;
 use replies::ReplyQueue;
+use unread::Unread;
 
 /// How long a stopping server takes to send the remaining replies.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -200,7 +201,7 @@ impl Clients {
             delayed: VecDeque::new(),
             reply_delay,
             held: Held::up_to(Setting::MaxRequestMemory, &bounds.settings),
-            unfetched: Held::up_to(Setting::MaxAnswerMemory, &bounds.settings),
+            unread: Unread::new(replies.memory(), &bounds.settings),
             bounds,
             warnings: LogThrottle::new(WARNING_PAUSE),
             incoming: Incoming::default(),
@@ -305,7 +306,7 @@ struct Server {
     /// The memory of incomplete requests.
     held: Held,
     /// The memory of answers that are not fetched.
-    unfetched: Held,
+    unread: Unread,
     warnings: LogThrottle,
     incoming: Incoming,
     renewals: Renewals,
@@ -347,6 +348,9 @@ impl Server {
             self.send_requests(event_loop.as_ref());
             self.send_watch_calls();
             self.send_all();
+            if self.unread.is_check_due() {
+                self.close_the_stalled();
+            }
             if self.closing.drains.load(Ordering::Acquire) {
                 self.advance_drain();
             }
@@ -464,6 +468,7 @@ impl Server {
             self.delayed.front().map(|(at, _)| until(*at)),
             self.accept_at.map(until),
             self.drain_by.map(until),
+            self.unread.check_at.map(until),
         ];
         timeouts.into_iter().flatten().min()
     }
@@ -602,12 +607,12 @@ impl Server {
     }
 
     fn remove(&mut self, id: usize) -> Option<Connection> {
-        let connection = self.connections.remove(&id)?;
+        let mut connection = self.connections.remove(&id)?;
         if !connection.is_client() {
             self.nodes.remove(id);
         }
         self.held.change(connection.held_bytes(), 0);
-        self.unfetched.change(connection.counted_bytes, 0);
+        self.unread.update(&mut connection.unread, 0);
         if connection.has_watches() {
             self.elsewhere.watches.close(ClientId::Connection(id as u64));
         }
@@ -638,7 +643,7 @@ impl Server {
     /// Moves replies from the queue to the buffers of their connections.
     fn take_replies(&mut self) {
         let now = Instant::now();
-        while let Some(batch) = self.queue.next_batch() {
+        while let Some((batch, _in_transit)) = self.queue.next_batch() {
             if self.reply_delay.is_zero() {
                 for reply in batch {
                     self.deliver(reply, now);
@@ -673,16 +678,27 @@ impl Server {
         self.counters.answered(&reply, now);
         connection.reply(reply);
         let now = connection.unfetched_bytes();
-        if self.unfetched.update(&mut connection.counted_bytes, now) {
+        if self.unread.update(&mut connection.unread, now) {
             return self.unsent.push(id);
         }
         self.close_for_answers(id);
     }
 
+    /// Closes the connections that do not read, if others wait for their memory.
+    #[cold]
+    fn close_the_stalled(&mut self) {
+        let stalled = self.connections.iter_mut().filter_map(|(id, connection)| {
+            self.unread.is_stalled(&mut connection.unread, connection.all_sent).then_some(*id)
+        });
+        for id in stalled.collect::<Vec<_>>() {
+            self.close_for_answers(id);
+        }
+    }
+
     /// Closes a connection whose answers exceed the common limit. The client does not read, so only
     /// the log can tell the reason.
     fn close_for_answers(&mut self, id: usize) {
-        let why = self.unfetched.exceeded(LimitKind::ResponseMemory);
+        let why = self.unread.exceeded();
         self.warn(&format_args!("disconnecting a client: {why}"));
         self.close(id);
     }
@@ -738,7 +754,7 @@ impl Server {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
             let is_open = connection.send();
             let now = connection.unfetched_bytes();
-            let has_room = self.unfetched.update(&mut connection.counted_bytes, now);
+            let has_room = self.unread.update(&mut connection.unread, now);
             if !is_open {
                 self.close(id);
             } else if !has_room {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use kv_gateway::Connections;
+use kv_gateway::{Connections, ResponseMemory};
 use kv_proto::{Header, RpcError, RpcReply, RpcResponse};
 use kv_store::SharedAuth;
 use log::warn;
@@ -38,11 +38,8 @@ impl Reply {
     }
 }
 
-/// The size of answers under way beyond which no further reads are carried out.
-const MAX_UNDER_WAY_BYTES: usize = 256 << 20;
-
 /// A sender for answers. Its queue is unbounded, because the number of requests is bounded. The
-/// threads that carry out reads limit the memory: they check [`Replies::is_full`].
+/// thread that executes reads limits the memory: it checks [`Replies::transit_bytes`].
 #[derive(Clone, Debug)]
 pub struct Replies {
     sender: Sender<Vec<Reply>>,
@@ -74,7 +71,7 @@ pub(crate) struct ReservedBytes {
 
 impl Drop for ReservedBytes {
     fn drop(&mut self) {
-        self.under_way_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.under_way_bytes.fetch_sub(self.bytes, Ordering::Release);
     }
 }
 
@@ -149,10 +146,14 @@ impl Replies {
         }
     }
 
-    /// Returns true if the answers under way have reached their limit, because the thread that
-    /// serves clients does not keep up. No more reads should be carried out then.
-    pub fn is_full(&self) -> bool {
-        self.under_way_bytes.load(Ordering::Relaxed) >= MAX_UNDER_WAY_BYTES
+    /// Returns the size of the responses that the thread of their protocol does not have yet.
+    pub fn transit_bytes(&self) -> usize {
+        self.under_way_bytes.load(Ordering::Acquire)
+    }
+
+    /// Returns the memory that large responses count against after their transit.
+    pub(crate) fn memory(&self) -> &ResponseMemory {
+        self.http.response_memory()
     }
 
     /// Reserves memory for answers that are being completed.
@@ -171,14 +172,15 @@ impl Replies {
 }
 
 impl ReplyQueue {
-    pub(super) fn next_batch(&self) -> Option<Vec<Reply>> {
+    /// Returns the next responses. They count as in transit until the reservation is dropped.
+    pub(super) fn next_batch(&self) -> Option<(Vec<Reply>, ReservedBytes)> {
         // The flag is cleared before the queue is read, so that later answers wake the thread
         // again. This must be a swap, not a store: it is ordered with the swap in `wake`, so either
         // this call finds the new answer, or its sender finds the flag cleared.
         self.is_woken.swap(false, Ordering::AcqRel);
         let batch = self.receiver.try_recv().ok()?;
-        self.under_way_bytes.fetch_sub(all_bytes(&batch), Ordering::Relaxed);
-        Some(batch)
+        let (bytes, under_way_bytes) = (all_bytes(&batch), Arc::clone(&self.under_way_bytes));
+        Some((batch, ReservedBytes { bytes, under_way_bytes }))
     }
 
     /// Returns the next answer to a watch. Must be called after [`next_batch`](Self::next_batch),
@@ -211,15 +213,14 @@ mod tests {
         let piece = BackupPiece { bytes, is_last: false, done: 0, total: 0 };
         let result = Ok((Header::default(), RpcReply::Backup(piece)));
         let reply = Reply { request_id: RequestId::default(), result };
-        replies.send(vec![reply.clone(); MAX_UNDER_WAY_BYTES / (1 << 20) - 1]);
-        assert!(!replies.is_full());
-        let reserved = replies.reserve(reply_bytes(&reply.result));
-        assert!(replies.is_full());
+        let reply_bytes = reply_bytes(&reply.result);
+        replies.send(vec![reply; 2]);
+        let reserved = replies.reserve(reply_bytes);
+        assert_eq!(replies.transit_bytes(), 3 * reply_bytes);
         drop(reserved);
-        assert!(!replies.is_full());
-        replies.send(vec![reply]);
-        assert!(replies.is_full());
-        assert!(queue.next_batch().is_some());
-        assert!(!replies.is_full());
+        let received = queue.next_batch();
+        assert_eq!(replies.transit_bytes(), 2 * reply_bytes);
+        drop(received);
+        assert_eq!(replies.transit_bytes(), 0);
     }
 }

@@ -3,15 +3,18 @@
 //! The gateway has no other access to the node, and every operation here passes [`admit`].
 
 mod report;
+mod snapshot;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Action, Answer, Credential, Founding, MemberConnection, Node, Report, WatchAnswer, WatchCall,
+    Action, Answer, Credential, Founding, MemberConnection, Node, OpenSnapshot, Pin, Report,
+    ResponseMemory, WatchAnswer, WatchCall,
 };
 use kv_proto::{Caller, Limits, Part, Principal, Rpc, RpcError, RpcRequest, Setting};
-use kv_store::{Need, SharedAuth};
+use kv_store::{Need, Pins, SharedAuth};
 use log::debug;
 
 pub(crate) use self::report::Reporter;
@@ -40,6 +43,7 @@ pub(crate) struct GatewayEntrance {
     pub(crate) auth: SharedAuth,
     pub(crate) tokens: Tokens,
     pub(crate) parts: Reporter,
+    pub(crate) pins: Pins,
 }
 
 /// Returns how long a node with this timing may take to respond. A read may wait for an election.
@@ -152,6 +156,23 @@ impl Node for GatewayEntrance {
         if let Err(why) = spawned {
             debug!("cannot start a thread to connect to node {id}: {why}");
         }
+    }
+
+    fn snapshot(&self, caller: Caller, answer: Answer<OpenSnapshot>) {
+        let timeout = self.timeout;
+        inspect(caller, &self.events, true, timeout, move |node| {
+            if let Some(snapshots) = node.store.snapshots() {
+                answer.send(snapshot::opener(snapshots, timeout));
+            }
+        });
+    }
+
+    fn pin(&self) -> Pin {
+        Arc::new(self.pins.pin())
+    }
+
+    fn response_memory(&self) -> ResponseMemory {
+        self.parts.http.response_memory().clone()
     }
 
     fn founding(&self) -> Option<Founding> {

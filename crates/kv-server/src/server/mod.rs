@@ -138,7 +138,7 @@ impl Server {
             settings: in_force.clone(),
             peers: peers.clone(),
         };
-        let discovery = discovery(settings, &store);
+        let (discovery, pins) = (discovery(settings, &store), store.pins().clone());
         let parts = Parts {
             replica,
             clock,
@@ -183,13 +183,13 @@ impl Server {
             ports: protection,
         };
         let (timeout, events) = (request_timeout(&settings.timing), engine.events().clone());
-        let auth = clients.replies().auth;
+        let (auth, own_calls) = (clients.replies().auth, calls.clone());
         let entrance =
-            GatewayEntrance { timeout, limits, events, calls: calls.clone(), auth, tokens, parts };
+            GatewayEntrance { timeout, limits, events, calls, auth, tokens, parts, pins };
         let gateway =
             Gateway::start(http_arrivals, entrance, gateway_settings(settings, cluster_id))?;
         let events = engine.events().clone();
-        let maintenance = start_maintenance(settings, calls, news, events, watches.clone())?;
+        let maintenance = start_maintenance(settings, own_calls, news, events, watches.clone())?;
         let recorder = start_recorder(settings, engine.events().clone())?;
         Ok(Self {
             engine,
@@ -286,7 +286,6 @@ fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Setting
         peers_use_tls: settings.tls.security().dials_tls(),
         cluster_id,
         node_id: settings.node_id,
-        scratch_dir: settings.data_dir.clone(),
         answer_timeout: request_timeout(&settings.timing),
         head_timeout: HELLO_TIMEOUT,
     }

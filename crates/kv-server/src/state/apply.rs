@@ -20,21 +20,20 @@ use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
 use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem, SyncTimes};
 
-use crate::admission::reply_bytes;
 use crate::auth::{Job, Passwords, Task, Tokens, random_key};
 use crate::clients::{Replies, Reply};
 use crate::cluster::peers::Peers;
 use crate::cluster::settings::SettingsInForce;
 use crate::replica::{
-    Deadline, Event, Inspection, KvApplication, Notice, PendingQuery, Query, RequestId, read_error,
+    Deadline, Event, Inspection, KvApplication, Notice, PendingQuery, Query, RequestId,
 };
 use crate::snapshots::{OutboundSnapshots, Pieces, Received, StateFile, offer, read_members};
 use crate::state::auth_calls::{AuthCalls, Step};
 use crate::state::backups::{Backups, Work};
 use crate::state::change_log::ChangeLog;
 use crate::state::completeness::Completeness;
-use crate::state::readers::{QueuedRead, READS_TOGETHER, Readers};
-use crate::state::state_machine::{Read, StateMachine, version};
+use crate::state::reads::{self, Keys, ReadRequest, Reads};
+use crate::state::state_machine::{StateMachine, version};
 use crate::state::watched_file::WatchedFile;
 use crate::watches::WatchThread;
 
@@ -53,14 +52,9 @@ pub struct KvBackend {
     state_machine: StateMachine,
     file: StateFile,
     watched: WatchedFile,
-    clock: Clock,
     replies: Replies,
     batch: Vec<Reply>,
-    /// The size of the answers to reads in `batch`.
-    batch_bytes: usize,
-    /// Reads whose result is fixed, and whose values must still be read from disk.
-    unread: Vec<QueuedRead>,
-    readers: Readers,
+    reads: Reads,
     backups: Backups,
     passwords: Passwords,
     tokens: Tokens,
@@ -124,17 +118,14 @@ impl KvBackend {
             peers: Peers::new(identity.node_id, file.started_with.clone(), events.clone()),
             watched: WatchedFile::new(file.path.clone()),
             file,
-            readers: Readers::start(replies.clone(), clock)?,
+            reads: Reads::start(replies.clone(), clock)?,
             backups: Backups::start(replies.clone(), clock, data_dir)?,
             passwords: Passwords::start(replies.clone(), clock)?,
             tokens: Tokens::default(),
             known_auth: Arc::default(),
             state_machine: StateMachine::new(store, identity),
-            clock,
             replies,
             batch: Vec::new(),
-            batch_bytes: 0,
-            unread: Vec::new(),
             watches: None,
             outbound,
             events,
@@ -255,6 +246,7 @@ impl KvBackend {
         let value = |setting| values.get(setting).unwrap_or_default();
         self.state_machine.store_mut().keep_bytes(value(Setting::KeepSize));
         settings.follow(&values);
+        self.replies.memory().set_limit(value(Setting::MaxAnswerMemory));
         self.watches.iter().for_each(|watches| watches.follow(values.clone()));
         let bytes = value(Setting::LogKeepSize);
         let retention = LogRetention { entries: value(Setting::LogKeepEntries), bytes };
@@ -358,33 +350,17 @@ impl KvBackend {
         }
     }
 
-    fn send_unread(&mut self) {
-        if !self.unread.is_empty() {
-            self.readers.submit(std::mem::take(&mut self.unread));
+    fn check_state(&mut self) -> Result<(), Problem> {
+        self.state_machine.store().check().map_err(|error| failed(&error))?;
+        self.report_due_commands();
+        if self.watched.is_missing() {
+            return Err(Problem::FileMissing(self.watched.path().display().to_string()));
         }
-    }
-
-    fn add_read(&mut self, read: Read, deadline: Deadline) -> Result<(), StoreError> {
-        let reply = match read {
-            Read::Refused(reply) => reply,
-            Read::Pending(read) if read.is_complete() => read.answer(Ok(()))?,
-            Read::Pending(read) => {
-                self.unread.push(QueuedRead { read, deadline });
-                if self.unread.len() >= READS_TOGETHER {
-                    self.send_unread();
-                }
-                return Ok(());
-            }
-        };
-        self.batch_bytes += reply_bytes(&reply.result);
-        self.batch.push(reply);
         Ok(())
     }
 
-    /// Returns an error if the read has timed out, or if too many answers wait to be sent.
-    fn may_read(&self, deadline: Deadline) -> Result<(), RpcError> {
-        deadline.check(self.clock.now()).map_err(|why| read_error(&why))?;
-        if self.replies.is_full() { Err(RpcError::Busy) } else { Ok(()) }
+    fn read(&mut self, request: ReadRequest) -> Result<(), Problem> {
+        self.reads.add(request, &self.state_machine, &mut self.batch).map_err(|it| failed(&it))
     }
 
     fn back_up(&self, request_id: RequestId, backup: BackupRequest, term: u64, deadline: Deadline) {
@@ -419,18 +395,19 @@ impl Backend for KvBackend {
         }
         match query {
             Query::Range(query) => {
-                let may = self.may_read(deadline);
-                let read = self.state_machine.read(request_id, &query, term, may);
-                return self.add_read(read, deadline).map_err(|error| failed(&error));
+                return self.read(ReadRequest {
+                    request_id,
+                    keys: Keys::Range(query),
+                    term,
+                    deadline,
+                });
             }
             Query::Lease(query, leader_time) => {
                 self.batch.push(self.state_machine.lease(request_id, &query, leader_time, term));
             }
             Query::Transaction(bytes) => {
-                let may = self.may_read(deadline);
-                let reply = self.state_machine.read_transaction(request_id, &bytes, term, may);
-                self.batch_bytes += reply_bytes(&reply.result);
-                self.batch.push(reply);
+                let keys = Keys::Transaction(bytes);
+                return self.read(ReadRequest { request_id, keys, term, deadline });
             }
             Query::Time => self.batch.push(self.state_machine.time(request_id, term)),
             Query::Status(Some(mut status)) => {
@@ -483,39 +460,33 @@ impl Backend for KvBackend {
     }
 
     fn must_flush(&self) -> bool {
-        self.batch.len() >= REPLIES_PER_BATCH || self.batch_bytes >= BYTES_PER_BATCH
+        self.batch.len() >= REPLIES_PER_BATCH || self.reads.batch_bytes() >= BYTES_PER_BATCH
     }
 
     fn flush(&mut self) -> Result<(), Problem> {
         // A failure of the store behind a read was only answered to the client so far: it must also
         // end the process.
-        self.check()?;
+        self.check_state()?;
         self.report_members();
         if self.completeness.is_replayed(self.applied()) {
             self.finish_state();
         }
         self.report_term();
         self.report_clock();
-        self.batch_bytes = 0;
-        self.replies.send(std::mem::take(&mut self.batch));
-        self.send_unread();
+        self.reads.send(std::mem::take(&mut self.batch));
         if let Some(watches) = &self.watches {
             watches.applied(self.state_machine.store().position().term);
         }
-        Ok(())
+        self.reads.resume(&self.state_machine).map_err(|error| failed(&error))
     }
 
     fn next_check_in(&self) -> Duration {
-        self.watched.next_check_in()
+        if self.reads.are_waiting() { reads::POLL_INTERVAL } else { self.watched.next_check_in() }
     }
 
     fn check(&mut self) -> Result<(), Problem> {
-        self.state_machine.store().check().map_err(|error| failed(&error))?;
-        self.report_due_commands();
-        if self.watched.is_missing() {
-            return Err(Problem::FileMissing(self.watched.path().display().to_string()));
-        }
-        Ok(())
+        self.check_state()?;
+        self.reads.resume(&self.state_machine).map_err(|error| failed(&error))
     }
 
     fn applied(&self) -> Index {
@@ -527,7 +498,8 @@ impl Backend for KvBackend {
     }
 
     fn is_storing(&self) -> bool {
-        self.stored() < self.applied()
+        // The pause while storing is too long for reads that wait, and replaces `next_check_in`.
+        self.stored() < self.applied() && !self.reads.are_waiting()
     }
 
     fn version(&self) -> ClusterVersion {
@@ -555,8 +527,8 @@ impl Backend for KvBackend {
     }
 
     fn stop(self) {
-        let Self { state_machine, readers, backups, watches, .. } = self;
-        readers.stop();
+        let Self { state_machine, reads, backups, watches, .. } = self;
+        reads.stop();
         // They keep the state file open.
         drop(watches);
         // The store is dropped first, because that ends the wait of a backup for space in its file.

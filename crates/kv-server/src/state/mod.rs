@@ -1,6 +1,7 @@
 //! The store of a node, and the threads that apply entries to it and read from it.
 //!
 //! `apply` runs on the apply thread and owns the `state_machine`, which the simulator drives too.
+//! `reads` executes reads as memory permits, `continuations` pins the revisions of long lists,
 //! `readers` read values from disk, and `backups` streams the state to clients.
 
 pub(crate) mod apply;
@@ -8,6 +9,8 @@ mod auth_calls;
 mod backups;
 mod change_log;
 pub(crate) mod completeness;
+mod continuations;
 mod readers;
+mod reads;
 pub(crate) mod state_machine;
 mod watched_file;

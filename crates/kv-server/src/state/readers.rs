@@ -7,8 +7,8 @@
 //! Invariants:
 //! 1. The apply thread never waits for these threads: their queues are unbounded.
 //! 2. Every read is answered exactly once, also when the server stops.
-//! 3. An answer counts as [under way](Replies::is_full) as soon as its result is fixed, with the
-//!    size of its missing values. This limits the queues.
+//! 3. An answer counts as [in transit](Replies::transit_bytes) as soon as its result is fixed, with
+//!    the size of its missing values. This limits the queues.
 
 use std::io;
 use std::sync::Arc;

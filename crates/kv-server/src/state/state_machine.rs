@@ -12,7 +12,7 @@ use kv_store::{AHEAD, Need, PendingRange, Position, Store, StoreError};
 use raft_core::{Entries, Entry, Index, Payload};
 use raft_node::ClusterVersion;
 
-use crate::admission::range_reply_bytes;
+use crate::admission::{range_reply_bytes, reply_bytes};
 use crate::clients::Reply;
 use crate::maintenance::DigestHistory;
 use crate::replica::{self, Denied, RequestId};
@@ -52,7 +52,9 @@ impl StateMachine {
         &mut self,
         replace: impl FnOnce(&mut Store) -> Result<T, E>,
     ) -> Result<T, E> {
+        let pins = self.store.pins().clone();
         let replaced = replace(&mut self.store)?;
+        self.store.adopt_pins(pins);
         self.digest_history = DigestHistory::default();
         Ok(replaced)
     }
@@ -179,9 +181,10 @@ impl StateMachine {
         may: Result<(), RpcError>,
     ) -> Read {
         let header = self.header(term);
-        match may.and_then(|()| self.store.find_filtered(&query.range, &query.filters)) {
+        let find = if query.is_pinned { Store::find_pinned } else { Store::find_filtered };
+        match may.and_then(|()| find(&self.store, &query.range, &query.filters)) {
             Ok(pending) => Read::Pending(PendingRead { request_id, header, pending }),
-            Err(error) => Read::Refused(Reply { request_id, result: Err(error) }),
+            Err(error) => Read::Done(Reply { request_id, result: Err(error) }),
         }
     }
 
@@ -252,10 +255,20 @@ impl StateMachine {
 /// The outcome of starting a read.
 #[derive(Debug)]
 pub enum Read {
-    /// The read fails with this answer.
-    Refused(Reply),
+    /// The read has this response, which may be an error.
+    Done(Reply),
     /// The result is fixed, but values may have to be read from disk.
     Pending(PendingRead),
+}
+
+impl Read {
+    /// Returns the memory that the response takes, or will take.
+    pub(crate) fn size_bytes(&self) -> usize {
+        match self {
+            Self::Done(reply) => reply_bytes(&reply.result),
+            Self::Pending(read) => read.size_bytes(),
+        }
+    }
 }
 
 /// A read whose result is fixed, and whose values may still be on disk. Entries that are applied
@@ -276,6 +289,16 @@ impl PendingRead {
     /// Returns the number of values that must be read from disk.
     pub(crate) fn missing(&self) -> usize {
         self.pending.missing()
+    }
+
+    /// Returns the number of pairs.
+    pub(crate) fn pairs(&self) -> usize {
+        self.pending.pairs()
+    }
+
+    /// Returns the key at which the next page begins.
+    pub(crate) fn next_key(&self) -> Option<&[u8]> {
+        self.pending.next_key()
     }
 
     /// Returns the size of the answer in memory.

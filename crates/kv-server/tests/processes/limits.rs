@@ -143,9 +143,25 @@ fn a_client_that_fetches_no_answers_is_closed_and_the_log_names_the_limit() {
         RpcRequest::new(id, 30_000, call).write(&mut frames).unwrap();
     }
     glutton.say(&frames);
-    wait_for("a warning", || cluster.said(1).contains("max-answer-memory").then_some(()));
+    let is_warning = |line: &str| line.contains("disconnecting") && line.contains("answer-memory");
+    wait_for("a warning", || cluster.said(1).lines().any(is_warning).then_some(()));
     glutton.assert_hung_up("it is beyond the limit");
     cluster.client().get(b"key").unwrap();
+}
+
+#[test]
+fn a_client_that_reads_gets_more_large_responses_than_fit_into_the_limit() {
+    let cluster = Cluster::start(1);
+    set(&cluster, Setting::MaxAnswerMemory, 4 << 20);
+    cluster.client().put(b"key", &vec![7; 1 << 20]).unwrap();
+    let (mut client, mut frames) = (Stranger::greeted(&cluster.client_address(1)), Vec::new());
+    for id in 0..48 {
+        RpcRequest::new(id, 300_000, Rpc::Range(Range::key("key"))).write(&mut frames).unwrap();
+    }
+    client.say(&frames);
+    for _ in 0..48 {
+        next_answer(&mut client).into_result().unwrap();
+    }
 }
 
 #[test]

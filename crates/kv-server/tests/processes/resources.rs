@@ -67,7 +67,7 @@ fn answers_that_are_not_read_use_little_memory() {
 }
 
 /// Returns the peak memory of a process.
-fn peak_memory_bytes(pid: u32) -> u64 {
+pub(crate) fn peak_memory_bytes(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10

@@ -389,7 +389,7 @@ impl World {
         match query {
             Query::Range(range) => {
                 match process.machine.read(request_id, &range, term, may_read(deadline, now)) {
-                    Read::Refused(reply) => answers.push(reply),
+                    Read::Done(reply) => answers.push(reply),
                     Read::Pending(found) if found.is_complete() => {
                         answers.push(found.answer(Ok(()))?);
                     }

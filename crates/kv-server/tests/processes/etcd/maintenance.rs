@@ -99,6 +99,9 @@ fn a_snapshot_is_a_database_of_etcd() {
     let leased = PutRequest { lease: 7, ..put("a", "2") };
     let _: PutResponse = served.client.call(PUT, &leased).unwrap();
     served.put("b", "3");
+    served.put("deleted", "4");
+    served.cluster.client().delete(b"deleted").unwrap();
+    served.put("c", "5");
     let mut stream = served.client.open("/etcdserverpb.Maintenance/Snapshot", &[]).unwrap();
     stream.send(&SnapshotRequest::default());
     stream.finish();
@@ -114,7 +117,7 @@ fn a_snapshot_is_a_database_of_etcd() {
     assert_eq!(last.blob, sum.to_vec());
 
     let mut reader = etcd_file::Reader::open(Cursor::new(file)).unwrap();
-    assert_eq!(reader.compacted().unwrap(), 4);
+    assert_eq!(reader.compacted().unwrap(), 7);
     let mut found = Vec::new();
     reader
         .versions(|version| {
@@ -126,7 +129,11 @@ fn a_snapshot_is_a_database_of_etcd() {
         .unwrap();
     assert_eq!(
         found,
-        [(3, b"a".to_vec(), b"2".to_vec(), 3, 1, 7), (4, b"b".to_vec(), b"3".to_vec(), 2, 2, 0),]
+        [
+            (3, b"a".to_vec(), b"2".to_vec(), 3, 1, 7),
+            (4, b"b".to_vec(), b"3".to_vec(), 2, 2, 0),
+            (7, b"c".to_vec(), b"5".to_vec(), 7, 1, 0)
+        ]
     );
     assert_eq!(reader.leases().unwrap(), [etcd_file::Lease { id: 7, ttl_seconds: 100 }]);
 }

@@ -6,6 +6,7 @@ mod failover;
 mod json;
 mod kv;
 mod leases;
+mod long_reads;
 mod maintenance;
 mod members;
 mod queues;

@@ -1,0 +1,136 @@
+//! Sends large responses in slices, at the pace of their clients.
+//!
+//! The connection gets one small copy at a time. So the response itself stays here, where it counts
+//! against the [`ResponseMemory`] and can be dropped if its client stops reading.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use tokio::time::timeout;
+
+use super::Etcd;
+use super::grpc::PREFIX_BYTES;
+use super::json;
+use super::lists::List;
+use super::status::{Code, Result, Status};
+use super::stream::{Answers, Format};
+use crate::body::Body;
+use crate::node::Node;
+use crate::response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
+
+/// The size of a slice. A stream whose client does not read keeps up to two.
+const SLICE_BYTES: usize = 32 << 10;
+
+/// How long a client may leave a slice unread while other reads wait for the memory of its
+/// response, if that response cannot be read again.
+const CONTENDED_STALL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The same if nothing waits. A list holds a pin, so it must end some time.
+const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+
+const STALLED: Status = Status::new(
+    Code::ResourceExhausted,
+    "etcdserver: the response was dropped because the client did not read it (max-answer-memory)",
+);
+
+/// The response to a call with one request.
+pub(super) enum Unary {
+    /// A message with the prefix of gRPC, which the connection can take as it is.
+    Small(Bytes),
+    Large(Large),
+}
+
+/// A response that must be [delivered](Etcd::deliver).
+pub(super) enum Large {
+    Message(Bytes, Charge),
+    List(Box<List>),
+}
+
+impl Unary {
+    /// Wraps an encoded message.
+    pub(super) fn new(message: Bytes, memory: &ResponseMemory) -> Self {
+        if message.len() <= SMALL_RESPONSE_BYTES {
+            return Self::Small(message);
+        }
+        let charge = memory.charge(message.len());
+        Self::Large(Large::Message(message, charge))
+    }
+}
+
+impl<N: Node> Etcd<N> {
+    /// Starts to send a response, and returns the body that it arrives in.
+    pub(super) fn deliver(self: &Arc<Self>, response: Large, format: Format) -> Body {
+        let (etcd, (answers, body)) = (Arc::clone(self), Answers::new(format));
+        tokio::spawn(async move {
+            let sender = Sender { answers: &answers, memory: &etcd.shared.memory };
+            let sent = async {
+                match response {
+                    Large::Message(message, charge) => sender.message(message, charge).await,
+                    Large::List(list) => list.send_whole(&etcd.calls, sender).await,
+                }
+            };
+            let result = tokio::select! {
+                result = sent => result,
+                () = answers.closed() => return,
+            };
+            answers.end(result).await;
+        });
+        body
+    }
+}
+
+/// The way to one client.
+#[derive(Clone, Copy)]
+pub(super) struct Sender<'a> {
+    pub(super) answers: &'a Answers,
+    pub(super) memory: &'a ResponseMemory,
+}
+
+impl Sender<'_> {
+    /// Sends encoded messages, which `charge` counts.
+    pub(super) async fn message(self, mut message: Bytes, mut charge: Charge) -> Result<()> {
+        if let Format::Json(method) = self.answers.format() {
+            message = json::object(&method.response.0, &message[PREFIX_BYTES..]).into();
+            charge.set(message.len());
+        }
+        let mut sent_bytes = 0;
+        while sent_bytes < message.len() {
+            if !self.wait_for_client(CONTENDED_STALL_TIMEOUT).await? {
+                return Err(STALLED);
+            }
+            sent_bytes += self.slice(&message[sent_bytes..]).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the connection has taken all slices. Returns false if that takes longer than
+    /// `patience` while other reads wait for memory.
+    pub(super) async fn wait_for_client(self, patience: Duration) -> Result<bool> {
+        let contended = async {
+            loop {
+                tokio::time::sleep(patience).await;
+                if self.memory.is_contended() {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            drained = self.drained() => drained.map(|()| true),
+            () = contended => Ok(false),
+        }
+    }
+
+    /// Waits until the connection has taken all slices, whatever other reads do.
+    pub(super) async fn drained(self) -> Result<()> {
+        timeout(STALL_TIMEOUT, self.answers.drained()).await.unwrap_or(Err(STALLED))
+    }
+
+    /// Sends the first slice of `bytes`, and returns its length.
+    pub(super) async fn slice(self, bytes: &[u8]) -> Result<usize> {
+        let slice = &bytes[..bytes.len().min(SLICE_BYTES)];
+        self.answers.send_encoded(Bytes::copy_from_slice(slice)).await?;
+        Ok(slice.len())
+    }
+}

@@ -1,0 +1,307 @@
+//! [`List`]: sends a range of any length with the memory of one page.
+//!
+//! The revision is pinned, so a page can be dropped and read again, with the same result. That is
+//! used twice:
+//!
+//! * A message of gRPC begins with its length, so all pages are measured first. They are kept for
+//!   sending while memory is plentiful, and read a second time otherwise.
+//! * While other reads wait for memory, a list with a slow client gives up its pages. It continues
+//!   at the same byte when the client does.
+//!
+//! A list that waits for a page holds memory only within the plentiful half, so lists cannot
+//! deadlock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use kv_proto::{KeyValue, RangeReply};
+use prost::Message;
+use tokio::time::Instant;
+
+use super::convert::{key_value, signed};
+use super::delivery::Sender;
+use super::messages::{self, RangeResponse, RangeStreamResponse, ResponseHeader};
+use super::ranges::Pages;
+use super::status::{Code, Result, Status};
+use super::stream::Format;
+use super::{grpc, json};
+use crate::calls::Calls;
+use crate::node::Node;
+use crate::response_memory::{Charge, ResponseMemory};
+
+/// Pairs are encoded together until they have this size.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// The memory of a pair besides its key and value: an estimate.
+const PAIR_BYTES: usize = 256;
+
+/// The number of pairs in the first message of a stream, so that its client can begin immediately.
+const FIRST_MESSAGE_PAIRS: usize = 10;
+
+/// How long a client may leave a slice unread before its pages go to waiting reads.
+const STALL_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a client that reads, but slowly, may keep a page from waiting reads.
+const TURN: Duration = Duration::from_secs(2);
+
+const TOO_LONG: Status = Status::new(
+    Code::ResourceExhausted,
+    "etcdserver: the response exceeds the 2 GiB of a gRPC message: set a limit, or use RangeStream",
+);
+
+const RANGE_RESPONSE: &str = "etcdserverpb.RangeResponse";
+
+/// A range whose first page was read.
+pub(super) struct List {
+    header: ResponseHeader,
+    count: i64,
+    /// Reads the first page that is not sent completely.
+    unsent: Pages,
+    /// That page and those after it, as far as they are in memory.
+    kept: VecDeque<Page>,
+}
+
+struct Page {
+    pairs: Vec<messages::KeyValue>,
+    /// The client's limit, or the end of the page, has left out pairs.
+    more: bool,
+    /// Reads the next page.
+    rest: Pages,
+    charge: Charge,
+}
+
+/// How the pairs are encoded.
+#[derive(Clone, Copy)]
+enum Form {
+    /// One message of gRPC, with this length.
+    Message(u32),
+    /// One JSON object.
+    Object,
+    /// The messages of `RangeStream`.
+    Stream,
+}
+
+/// How much of the first unsent page was sent.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// Whether there were pages before it.
+    is_later_page: bool,
+    /// The pairs of complete pieces.
+    pairs: usize,
+    /// The bytes of the next piece.
+    bytes: usize,
+}
+
+/// Returns the approximate memory of pairs.
+pub(super) fn size_bytes(pairs: &[KeyValue]) -> usize {
+    pairs.iter().map(|pair| PAIR_BYTES + pair.key.len() + pair.value.len()).sum()
+}
+
+impl List {
+    /// Begins with the page that `pages` has [read](Pages::read) first.
+    pub(super) fn new(
+        header: ResponseHeader,
+        pages: Pages,
+        first: RangeReply,
+        memory: &ResponseMemory,
+    ) -> Self {
+        let count = signed(first.count);
+        Self {
+            header,
+            count,
+            kept: [Page::new(pages.clone(), first, memory)].into(),
+            unsent: pages,
+        }
+    }
+
+    /// Sends the response to `Range`.
+    pub(super) async fn send_whole<N: Node>(
+        mut self,
+        calls: &Calls<N>,
+        sender: Sender<'_>,
+    ) -> Result<()> {
+        let form = match sender.answers.format() {
+            Format::Grpc => Form::Message(self.measure(calls, sender.memory).await?),
+            Format::Json(_) => Form::Object,
+        };
+        self.send(form, calls, sender).await
+    }
+
+    /// Sends the responses to `RangeStream`.
+    pub(super) async fn send_stream<N: Node>(
+        self,
+        calls: &Calls<N>,
+        sender: Sender<'_>,
+    ) -> Result<()> {
+        self.send(Form::Stream, calls, sender).await
+    }
+
+    /// Returns the length of the response as one message.
+    async fn measure<N: Node>(&mut self, calls: &Calls<N>, memory: &ResponseMemory) -> Result<u32> {
+        let (mut length, mut keeps) = (0, true);
+        let mut page = self.next_page(calls, memory).await?;
+        loop {
+            let pairs = RangeResponse { kvs: page.pairs, ..RangeResponse::default() };
+            length += pairs.encoded_len();
+            page.pairs = pairs.kvs;
+            let (rest, more) = (page.rest.clone(), page.more);
+            // Only the first pages are of use. The last one makes this list wait for no other.
+            keeps &= memory.is_plentiful() || !rest.continues;
+            if keeps {
+                self.kept.push_back(page);
+            } else {
+                drop(page);
+            }
+            if !rest.continues {
+                length += self.head().encoded_len() + self.tail(more).encoded_len();
+                return i32::try_from(length).map(i32::cast_unsigned).map_err(|_| TOO_LONG);
+            }
+            if memory.is_contended() && !self.kept.is_empty() {
+                // A long list must not keep half of the memory for all of its turns.
+                self.kept.clear();
+                keeps = false;
+            }
+            page = Page::read(rest, calls, memory).await?;
+        }
+    }
+
+    async fn send<N: Node>(mut self, form: Form, calls: &Calls<N>, to: Sender<'_>) -> Result<()> {
+        let mut progress = Progress::default();
+        while self.unsent.continues {
+            let mut page = self.next_page(calls, to.memory).await?;
+            if self.send_page(&mut page, form, &mut progress, to).await? {
+                self.unsent = page.rest;
+                progress = Progress { is_later_page: true, ..Progress::default() };
+                if to.memory.is_contended() {
+                    self.kept.clear();
+                }
+            } else {
+                drop(page);
+                self.kept.clear();
+                to.drained().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn next_page<N: Node>(
+        &mut self,
+        calls: &Calls<N>,
+        memory: &ResponseMemory,
+    ) -> Result<Page> {
+        match self.kept.pop_front() {
+            Some(page) => Ok(page),
+            None => Page::read(self.unsent.clone(), calls, memory).await,
+        }
+    }
+
+    /// Sends the rest of a page. Returns false if other reads need its memory first.
+    async fn send_page(
+        &self,
+        page: &mut Page,
+        form: Form,
+        progress: &mut Progress,
+        to: Sender<'_>,
+    ) -> Result<bool> {
+        let (turn_ends_at, pairs_bytes) = (Instant::now() + TURN, page.charge.bytes());
+        loop {
+            let (piece, end) = self.piece(page, form, *progress);
+            page.charge.set(pairs_bytes + piece.len());
+            while progress.bytes < piece.len() {
+                if !to.wait_for_client(STALL_TIMEOUT).await? {
+                    return Ok(false);
+                }
+                progress.bytes += to.slice(&piece[progress.bytes..]).await?;
+                let is_done = progress.bytes == piece.len() && end == page.pairs.len();
+                if !is_done && to.memory.is_contended() && Instant::now() >= turn_ends_at {
+                    return Ok(false);
+                }
+            }
+            (progress.pairs, progress.bytes) = (end, 0);
+            if end == page.pairs.len() {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Encodes the next piece of a page. Returns it, and the index of the first pair after it.
+    fn piece(&self, page: &Page, form: Form, progress: Progress) -> (Bytes, usize) {
+        let unsent = &page.pairs[progress.pairs..];
+        let is_first = !progress.is_later_page && progress.pairs == 0;
+        let count = match form {
+            Form::Stream if is_first => unsent.len().min(FIRST_MESSAGE_PAIRS),
+            Form::Stream => unsent.len(),
+            Form::Message(_) | Form::Object => {
+                let mut bytes = 0;
+                let fills = |pair: &messages::KeyValue| {
+                    bytes += PAIR_BYTES + pair.key.len() + pair.value.len();
+                    bytes >= PIECE_BYTES
+                };
+                unsent.iter().position(fills).map_or(unsent.len(), |last| last + 1)
+            }
+        };
+        let is_last = !page.rest.continues && count == unsent.len();
+        let tail = if is_last { self.tail(page.more) } else { RangeResponse::default() };
+        let mut part = RangeResponse { kvs: unsent[..count].to_vec(), ..tail };
+        let piece = match form {
+            // Concatenated messages are one message with the fields of all.
+            Form::Message(length) if is_first => {
+                let head = self.head().encode_to_vec();
+                [&grpc::prefix(length)[..], &head, &part.encode_to_vec()].concat().into()
+            }
+            Form::Message(_) => part.encode_to_vec().into(),
+            Form::Object => {
+                part.header = is_first.then(|| self.header.clone());
+                object_part(&part, is_first, is_last)
+            }
+            Form::Stream => {
+                // Only the last message has a header.
+                part.header = is_last.then(|| self.header.clone());
+                grpc::encode(&RangeStreamResponse { range_response: Some(part) })
+            }
+        };
+        (piece, progress.pairs + count)
+    }
+
+    /// The fields before the pairs.
+    fn head(&self) -> RangeResponse {
+        RangeResponse { header: Some(self.header.clone()), ..RangeResponse::default() }
+    }
+
+    /// The fields after the pairs.
+    fn tail(&self, more: bool) -> RangeResponse {
+        RangeResponse { more, count: self.count, ..RangeResponse::default() }
+    }
+}
+
+impl Page {
+    fn new(mut pages: Pages, reply: RangeReply, memory: &ResponseMemory) -> Self {
+        let charge = memory.charge(size_bytes(&reply.kvs));
+        pages.advance(&reply);
+        let pairs = reply.kvs.into_iter().map(key_value).collect();
+        Self { pairs, more: reply.more, rest: pages, charge }
+    }
+
+    async fn read<N: Node>(
+        mut pages: Pages,
+        calls: &Calls<N>,
+        memory: &ResponseMemory,
+    ) -> Result<Self> {
+        let (_, reply) = pages.read(calls).await?;
+        Ok(Self::new(pages, reply, memory))
+    }
+}
+
+/// Encodes a part of a JSON object, which has at least one pair. The array of pairs stays open
+/// towards the other parts.
+fn object_part(part: &RangeResponse, is_first: bool, is_last: bool) -> Bytes {
+    let mut text = json::object(RANGE_RESPONSE, &part.encode_to_vec());
+    if !is_last {
+        text.truncate(text.len() - "]}".len());
+    }
+    if !is_first {
+        text.replace_range(..r#"{"kvs":["#.len(), ",");
+    }
+    text.into()
+}

@@ -1,0 +1,88 @@
+//! [`Unread`]: the native connections' part of the memory of unread responses.
+//!
+//! Only connections with more than [`FREE_HELD_BYTES`] count. Large reads wait while the memory is
+//! used up, so these connections must keep reading, or be closed.
+
+use std::time::{Duration, Instant};
+
+use kv_gateway::{Charge, ResponseMemory};
+use kv_proto::{LimitKind, RpcError, Setting};
+
+use super::bounds::FREE_HELD_BYTES;
+use crate::cluster::settings::SettingsInForce;
+
+/// The time in which a connection that counts must read [`FREE_HELD_BYTES`], if reads are waiting.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// More than the largest response, by which reads may exceed the limit.
+const OVERSHOOT_BYTES: u64 = 8 << 20;
+
+/// The sum over all connections.
+#[derive(Debug)]
+pub(super) struct Unread {
+    memory: ResponseMemory,
+    charge: Charge,
+    settings: SettingsInForce,
+    /// When the connections that count are checked next. `None` while there are none.
+    pub(super) check_at: Option<Instant>,
+}
+
+/// The part of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Share {
+    bytes: usize,
+    /// The bytes that the connection had sent at the last check, if it has counted since.
+    sent_at_check: Option<u64>,
+}
+
+impl Unread {
+    pub(super) fn new(memory: &ResponseMemory, settings: &SettingsInForce) -> Self {
+        let (charge, settings) = (memory.charge(0), settings.clone());
+        Self { memory: memory.clone(), charge, settings, check_at: None }
+    }
+
+    /// Notes how much a connection has not read. Returns false if it must be closed immediately.
+    pub(super) fn update(&mut self, share: &mut Share, unread_bytes: usize) -> bool {
+        let after = if unread_bytes > FREE_HELD_BYTES { unread_bytes } else { 0 };
+        let before = std::mem::replace(&mut share.bytes, after);
+        if after == before {
+            return true;
+        }
+        self.charge.set(self.charge.bytes() - before + after);
+        if after == 0 {
+            share.sent_at_check = None;
+            return true;
+        }
+        self.check_at.get_or_insert_with(|| Instant::now() + CHECK_INTERVAL);
+        // Large reads alone stay far below this. But writes that return pairs, and piles of small
+        // responses, have not waited for memory.
+        let max_bytes = self.limit_bytes().saturating_mul(2).saturating_add(OVERSHOOT_BYTES);
+        after < before || self.charge.bytes() as u64 <= max_bytes
+    }
+
+    /// Returns whether all connections must be passed to [`is_stalled`](Self::is_stalled) now.
+    pub(super) fn is_check_due(&mut self) -> bool {
+        let is_due = self.check_at.is_some_and(|at| at <= Instant::now());
+        if is_due {
+            self.check_at = (self.charge.bytes() > 0).then(|| Instant::now() + CHECK_INTERVAL);
+        }
+        is_due
+    }
+
+    /// Returns whether a connection that has sent this much in total keeps other reads waiting.
+    pub(super) fn is_stalled(&self, share: &mut Share, sent_bytes: u64) -> bool {
+        let before = (share.bytes > 0).then(|| share.sent_at_check.replace(sent_bytes)).flatten();
+        before.is_some_and(|before| sent_bytes - before < FREE_HELD_BYTES as u64)
+            && self.memory.is_contended()
+    }
+
+    /// Describes why a connection is closed.
+    #[cold]
+    pub(super) fn exceeded(&self) -> RpcError {
+        LimitKind::ResponseMemory.reached(self.limit_bytes())
+    }
+
+    fn limit_bytes(&self) -> u64 {
+        self.settings.get(Setting::MaxAnswerMemory)
+    }
+}

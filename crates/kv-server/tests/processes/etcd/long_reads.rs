@@ -1,0 +1,196 @@
+//! Long reads on every protocol: compactions do not break them, and their memory has a limit.
+
+use std::io::{BufRead, BufReader, Cursor, Read, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use kv_gateway::etcd::messages::{
+    HashKVRequest, HashKVResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp,
+    RequestOpRequest, ResponseOpResponse, SnapshotRequest, SnapshotResponse, SortOrder, SortTarget,
+    TxnRequest, TxnResponse,
+};
+use kv_proto::{Compact, Delete, Range, RpcError, Setting};
+
+use super::{RANGE, Served, connect, range, serve};
+use crate::node::{Cluster, TIMEOUT};
+use crate::resources::peak_memory_bytes;
+
+/// Together, the values fill several pages of the node, and more than the buffers of a socket.
+const KEYS: usize = 120;
+const VALUE_BYTES: usize = 100_000;
+
+type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+
+fn pairs() -> Pairs {
+    let pair = |at| (format!("key/{at:03}").into_bytes(), vec![at; VALUE_BYTES]);
+    (0..u8::try_from(KEYS).unwrap()).map(pair).collect()
+}
+
+/// Starts a node with the [`pairs`], and with the lowest limit for responses.
+fn filled() -> Served {
+    let served = serve(1);
+    served.set(Setting::MaxAnswerMemory, 4 << 20);
+    let mut client = served.cluster.client();
+    for (key, value) in pairs() {
+        client.put(&key, &value).unwrap();
+    }
+    served
+}
+
+fn all() -> RangeRequest {
+    range("key/", "key0")
+}
+
+fn pairs_of(response: &RangeResponse) -> Pairs {
+    response.kvs.iter().map(|pair| (pair.key.to_vec(), pair.value.to_vec())).collect()
+}
+
+/// Requests all pairs as JSON, and reads no more than the head of the response.
+fn begin_json(cluster: &Cluster) -> BufReader<TcpStream> {
+    let address = cluster.client_address(1);
+    let mut stream = TcpStream::connect(&address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    // With HTTP/1.0, the body has no chunks.
+    let body = r#"{"key":"a2V5Lw==","range_end":"a2V5MA=="}"#;
+    let head = format!("POST /v3/kv/range HTTP/1.0\r\nHost: {address}");
+    write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while !head.ends_with("\r\n\r\n") {
+        assert!(stream.read_line(&mut head).unwrap() > 0, "{head}");
+    }
+    assert!(head.contains(" 200 "), "{head}");
+    stream
+}
+
+fn finish_json(mut stream: impl Read) -> Pairs {
+    let mut body = Vec::new();
+    stream.read_to_end(&mut body).unwrap();
+    let response: serde_json::Value = serde_json::from_slice(&body).unwrap();
+    assert_eq!(response["count"], KEYS.to_string());
+    let bytes = |text: &serde_json::Value| BASE64_STANDARD.decode(text.as_str().unwrap()).unwrap();
+    let pairs = response["kvs"].as_array().unwrap().iter();
+    pairs.map(|pair| (bytes(&pair["key"]), bytes(&pair["value"]))).collect()
+}
+
+#[test]
+fn reads_that_have_begun_outlast_the_removal_of_their_keys() {
+    let Served { cluster, mut client } = filled();
+    let json = begin_json(&cluster);
+
+    let mut stream = client.open("/etcdserverpb.KV/RangeStream", &[]).unwrap();
+    stream.send(&all());
+    let mut streamed = vec![stream.receive::<RangeStreamResponse>().unwrap().unwrap()];
+
+    let mut backup = connect(&cluster, 1);
+    let mut snapshot = backup.open("/etcdserverpb.Maintenance/Snapshot", &[]).unwrap();
+    snapshot.send(&SnapshotRequest::default());
+    let mut saved = vec![snapshot.receive::<SnapshotResponse>().unwrap().unwrap()];
+
+    let mut native = cluster.client();
+    let mut pages = native.list(b"key/");
+    let mut listed = vec![pages.next().unwrap()];
+
+    let mut other = cluster.client();
+    let mut old = Range::prefix(b"key/");
+    old.options.revision = Some(other.get(b"key").unwrap().header.revision);
+    other.delete_with(Delete { key: b"key/", range_end: b"key0", prev: false }).unwrap();
+    other.put(b"key/119", b"new").unwrap();
+    other.compact(Compact::Keep(0)).unwrap();
+    let error = other.range(&old).unwrap_err();
+    assert!(matches!(error.rpc_error(), Some(RpcError::Compacted { .. })), "{error}");
+
+    assert!(finish_json(json) == pairs(), "JSON");
+
+    streamed.extend(std::iter::from_fn(|| stream.receive().unwrap()));
+    let streamed = streamed.iter().flat_map(|it| pairs_of(it.range_response.as_ref().unwrap()));
+    assert!(streamed.eq(pairs()), "RangeStream");
+
+    listed.extend(pages);
+    let listed = listed.into_iter().flat_map(|page| page.unwrap().reply.kvs);
+    assert!(listed.map(|pair| (pair.key.to_vec(), pair.value.to_vec())).eq(pairs()), "native");
+
+    saved.extend(std::iter::from_fn(|| snapshot.receive().unwrap()));
+    let file = saved.iter().map(|piece| &*piece.blob).collect::<Vec<_>>().concat();
+    assert_eq!(saved[0].remaining_bytes, (file.len() - saved[0].blob.len()) as u64);
+    let (mut reader, mut found) = (etcd_file::Reader::open(Cursor::new(file)).unwrap(), Vec::new());
+    let read = reader.versions(|version| {
+        found.push((version.key.to_vec(), version.put.unwrap().value.to_vec()));
+        Ok::<_, etcd_file::ReadError>(())
+    });
+    assert!(read.is_ok() && found == pairs(), "Snapshot");
+}
+
+#[test]
+fn reads_without_a_revision_succeed_between_constant_compactions() {
+    let Served { cluster, mut client } = filled();
+    let is_done = AtomicBool::new(false);
+    let mut other = cluster.client();
+    let descending = RangeRequest { sort_order: SortOrder::Descend as i32, limit: 100, ..all() };
+    let newest =
+        RangeRequest { sort_target: SortTarget::Mod as i32, limit: 50, ..descending.clone() };
+    let read = RequestOp { request: Some(RequestOpRequest::RequestRange(all())) };
+    let txn = TxnRequest { success: vec![read], ..TxnRequest::default() };
+    let (lists, txn, hash) = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                other.put(b"other", b"").unwrap();
+                other.compact(Compact::Keep(0)).unwrap();
+            }
+        });
+        let results = (
+            [all(), descending, newest].map(|it| client.call::<RangeResponse>(RANGE, &it)),
+            client.call::<TxnResponse>("/etcdserverpb.KV/Txn", &txn),
+            client.call("/etcdserverpb.Maintenance/HashKV", &HashKVRequest::default()),
+        );
+        is_done.store(true, Ordering::Relaxed);
+        results
+    });
+    let _: HashKVResponse = hash.unwrap();
+    let [whole, descending, newest] = lists.map(Result::unwrap);
+    assert!(pairs_of(&whole) == pairs() && !whole.more && whole.header.is_some());
+    for (response, limit) in [(descending, 100), (newest, 50)] {
+        assert!(pairs_of(&response).into_iter().eq(pairs().into_iter().rev().take(limit)));
+        assert_eq!((response.count, response.more), (whole.count, true));
+    }
+    let Some(ResponseOpResponse::ResponseRange(read)) = txn.unwrap().responses.remove(0).response
+    else {
+        panic!("another response");
+    };
+    assert!(pairs_of(&read) == pairs());
+}
+
+#[test]
+fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
+    const CLIENTS: usize = 8;
+    let mut served = filled();
+    served.put("small", "value");
+    // The caches of the node fill with the first list.
+    served.range(&all());
+    let cluster = &served.cluster;
+    let before_bytes = peak_memory_bytes(cluster.pid(1));
+    // None of these reads its response for now.
+    let mut stalled: Vec<_> = (0..CLIENTS).map(|_| begin_json(cluster)).collect();
+    thread::scope(|scope| {
+        for _ in 0..CLIENTS {
+            scope.spawn(|| {
+                let response = connect(cluster, 1).call(RANGE, &all()).unwrap();
+                assert!(pairs_of(&response) == pairs());
+            });
+            scope.spawn(|| {
+                let mut client = cluster.client();
+                let pages = client.list(b"key/");
+                assert_eq!(pages.map(|page| page.unwrap().reply.kvs.len()).sum::<usize>(), KEYS);
+            });
+        }
+        for _ in 0..20 {
+            served.client.call::<RangeResponse>(RANGE, &range("small", "")).unwrap();
+        }
+    });
+    assert!(finish_json(stalled.remove(0)) == pairs(), "it continues where it has stopped");
+    // Whole responses would take 300 MB. The allocator keeps some memory for each thread.
+    let grown_bytes = peak_memory_bytes(cluster.pid(1)) - before_bytes;
+    assert!(grown_bytes < 80 << 20, "{} MiB more", grown_bytes >> 20);
+}
