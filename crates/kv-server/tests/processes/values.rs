@@ -140,7 +140,8 @@ fn a_node_that_finds_a_damaged_value_stops_with_the_reason() {
     assert!(unread.is_some(), "every value was read from a file that is damaged all over");
     assert_eq!(cluster.wait_for_end(1).code(), Some(1));
     let said = cluster.said(1);
-    assert!(said.contains("this node is stopping immediately: the state file"), "{said}");
+    // A reader thread or the apply thread may report it first, each in its own words.
+    assert!(said.contains("immediately: the state file"), "{said}");
     assert!(said.contains("damaged"), "{said}");
     cluster.spawn(1);
     assert_eq!(cluster.wait_for_end(1).code(), Some(1), "it starts on a file like that");
