@@ -113,7 +113,10 @@ fn no_native_request_gets_past_a_missing_right_or_costs_a_log_entry() {
         auth(AuthCall::Role(ROOT.into())),
         auth(AuthCall::Hash("burn".into())),
     ]);
-    let mut ann = Connection::open_with(&address, &config("ann"), &deadline).unwrap();
+    // A login fails until the leader has committed the key for tokens, and a connection does not
+    // retry.
+    let log_in = || Connection::open_with(&address, &config("ann"), &deadline).ok();
+    let mut ann = wait_for("the login", log_in);
     let mut anonymous = Connection::open(&address, &deadline).unwrap();
     let before = root.status(&address).unwrap().reply.node.last_index;
     for call in calls {
