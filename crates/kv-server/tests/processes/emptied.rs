@@ -76,7 +76,7 @@ fn an_emptied_node_returns_repeatedly() {
         assert_there(&cluster, 0..WRITES);
         // The node votes again: there is a majority with it and without another node.
         wait_for("its vote", || {
-            (cluster.said(2).matches("votes again").count() > round).then_some(())
+            (cluster.said(2).matches("can vote again").count() > round).then_some(())
         });
         cluster.kill(3);
         assert_there(&cluster, 0..WRITES);
@@ -132,7 +132,7 @@ fn an_emptied_node_that_starts_together_with_the_others_rejoins() {
     for id in 1..=3 {
         cluster.spawn(id);
     }
-    wait_for("its vote", || cluster.said(2).contains("votes again").then_some(()));
+    wait_for("its vote", || cluster.said(2).contains("can vote again").then_some(()));
     assert_there(&cluster, 0..WRITES);
     assert!((1..=3).all(|id| cluster.is_running(id)));
 }

@@ -20,7 +20,7 @@ fn a_wiped_node_is_rebuilt_while_writes_go_on_and_votes_again() {
             cluster.leader();
             cluster.restart_with(wiped, &["--rejoin"]);
             wait_for("a snapshot", || (installs(cluster, wiped) > before).then_some(()));
-            wait_for("its vote", || cluster.said(wiped).contains("votes again").then_some(()));
+            wait_for("its vote", || cluster.said(wiped).contains("can vote again").then_some(()));
         });
         wait_until_equal(&cluster, 3);
         // A majority exists only with this node.
