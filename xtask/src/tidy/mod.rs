@@ -78,7 +78,9 @@ pub fn run() -> Result<(), Failure> {
             findings.extend(test_files::check(root, path, kind.is_crate_root));
             findings.extend(old_names::check(path, &text));
             findings.extend(pure::check(path, &text));
-            imports.add(path, &text);
+            if !kind.is_test {
+                imports.add(path, &text);
+            }
         } else {
             findings.extend(links::check(root, path, &text));
         }
