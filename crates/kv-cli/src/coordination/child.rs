@@ -1,6 +1,6 @@
 //! Runs a command for as long as a lock is held.
 //!
-//! The command is started by a [supervisor](super::supervisor), a second process that enforces the
+//! The command is started by a [supervisor], a second process that enforces the
 //! lock's deadline even if this one is suspended or killed. This side extends the deadline after
 //! each renewal, forwards signals, and asks the command to terminate when the lease is about to
 //! expire.
