@@ -161,7 +161,7 @@ fn sizes_are_limited_as_the_handshake_says(servers: &mut Servers) {
 fn the_leader_compacts_old_revisions_on_every_node(servers: &mut Servers) {
     let (kv, mut client) = (servers.cluster.kv(), servers.cluster.client());
     let [_, in_force] = client.settings().unwrap().reply;
-    assert_eq!(in_force.get(Setting::KeepTime), Some(300_000));
+    assert_eq!(in_force.get(Setting::KeepTime), Some(24 * 3_600_000));
     let compacted = servers.put("key", "last");
     let briefly = [(Setting::KeepTime, Some(100))];
     wait_for("the setting", || client.change_settings(briefly.into_iter().collect()).ok());
