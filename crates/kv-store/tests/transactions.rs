@@ -409,10 +409,10 @@ fn rule_17_the_limits_of_a_transaction_are_named() {
     let many = vec![kv_proto::Delete::key(b"a").into(); 129];
     assert!(refusal(&mut fed, Transaction::new([], many)).contains("limit of 128"));
     let mut deep = Transaction::new([], [put("a", "1")]);
-    for _ in 0..8 {
+    for _ in 0..129 {
         deep = Transaction::new([], [deep.into()]);
     }
-    assert!(refusal(&mut fed, deep).contains("limit of 8"));
+    assert!(refusal(&mut fed, deep).contains("limit of 129"));
     for key in ["a", "b", "c"] {
         fed.put(key, "thirty bytes of a value, or so");
     }
