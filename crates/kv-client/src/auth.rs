@@ -1,7 +1,7 @@
 //! Users, roles and logins. To act as a user, set [`Config::credentials`](crate::Config).
 
-use kv_proto::auth::{AuthCall, AuthCommand, AuthReply, Credentials, Permission, Secret};
-use kv_proto::{AdminReply, ClusterCommand, Rpc, RpcReply};
+use kv_proto::auth::{AuthCall, AuthCommand, AuthError, AuthReply, Permission, Secret};
+use kv_proto::{AdminReply, ClusterCommand, Rpc, RpcError, RpcReply};
 
 use crate::answer::Answer;
 use crate::client::Client;
@@ -35,12 +35,12 @@ impl Client {
 
     /// Returns a token that can replace this client's password, also in etcd's API. Any user may.
     pub fn token(&mut self) -> Result<Secret, Error> {
-        let credentials =
-            self.config().credentials.unwrap_or(Credentials::Token(Secret::default()));
-        self.ask(AuthCall::Login(credentials), |reply| match auth(reply)? {
+        let login = self.config().login().ok_or(RpcError::Auth(AuthError::NoCredentials))?;
+        let answer = self.call(&login, |reply| match auth(reply)? {
             AuthReply::LoggedIn { token, .. } => Some(token),
             _ => None,
-        })
+        });
+        answer.map(|answer| answer.reply)
     }
 
     /// Adds a user. Without a password, it can log in only with a client certificate.
@@ -95,7 +95,7 @@ impl Client {
     }
 }
 
-fn auth(reply: RpcReply) -> Option<AuthReply> {
+pub(crate) fn auth(reply: RpcReply) -> Option<AuthReply> {
     let RpcReply::Admin(reply) = reply else { return None };
     if let AdminReply::Auth(reply) = *reply { Some(reply) } else { None }
 }

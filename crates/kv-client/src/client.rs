@@ -394,6 +394,7 @@ impl Client {
                     }
                     self.learn(&status);
                 }
+                RpcResponse::Done { reply, .. } => self.connector.config.note_renewal(&reply),
                 // A late response to a request that this client has abandoned.
                 _ => {}
             }
@@ -432,6 +433,9 @@ impl Client {
         {
             if self.members_asked.elapsed() >= MEMBERS_INTERVAL {
                 self.ask_for_members(&mut connection, deadline)?;
+                if let Some(renewal) = self.connector.config.renewal() {
+                    connection.queue(renewal, deadline)?;
+                }
             }
             return Ok(connection);
         }

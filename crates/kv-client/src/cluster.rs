@@ -5,6 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use kv_proto::admin::Health;
+use kv_proto::audit::{AuditFilter, AuditPage, AuditQuery};
+use kv_proto::auth::{AuthCall, AuthReply};
 use kv_proto::{
     AdminCall, AdminReply, Difference, DigestsReply, ExitCode, Header, Member, NodeStatus, Rpc,
     RpcReply, StatusReply, Welcome,
@@ -12,12 +14,13 @@ use kv_proto::{
 use log::warn;
 
 use crate::answer::{Answer, WRONG_REPLY};
+use crate::auth::auth;
 use crate::client::Client;
 use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::error::{Error, with_hint};
 use crate::pin::{Mismatch, Pin};
-use crate::version::HEALTH_SINCE_VERSION;
+use crate::version::{HEALTH_SINCE_VERSION, USERS_SINCE_VERSION};
 
 /// A node that does not answer within this time counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -81,6 +84,39 @@ impl Client {
                 (header, AdminReply::Health(health)) => Ok(Answer { header, reply: Some(health) }),
                 _ => Err(wrong_reply()),
             }
+        })
+    }
+
+    /// Searches the audit log of the node at `address` for the newest `limit` records. Reading may
+    /// take long, so the client's timeout applies to each part of the log.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`status`](Self::status). [`AuditFilter`] names the required permissions.
+    pub fn audit(
+        &self,
+        address: &str,
+        filter: &AuditFilter,
+        limit: u32,
+    ) -> Result<AuditPage, Error> {
+        self.at_node(address, Duration::MAX, |node, _| {
+            let mut all = AuditPage::default();
+            let mut is_done = node.welcome().version < USERS_SINCE_VERSION;
+            let mut query = AuditQuery::new(filter.clone(), limit);
+            while !is_done {
+                let call = Rpc::Auth(Box::new(AuthCall::Audit(query.clone())));
+                let answer = node.call(call, &Deadline::after(self.options().timeout))?;
+                let Some(AuthReply::Audit(page)) = auth(answer.reply) else {
+                    return Err(wrong_reply());
+                };
+                let count = page.lines.len().try_into().unwrap_or(u32::MAX);
+                (query.limit, query.after) = (query.limit.saturating_sub(count), page.next);
+                is_done = query.limit == 0 || page.next.is_none();
+                all.lines.extend(page.lines);
+                all.oldest_index = page.oldest_index.or(all.oldest_index);
+                (all.recorded_index, all.next) = (page.recorded_index, page.next);
+            }
+            Ok(all)
         })
     }
 

@@ -1,9 +1,10 @@
 //! The configuration of a client, and the options of a single call.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kv_proto::Rpc;
-use kv_proto::auth::{AuthCall, Credentials};
+use kv_proto::auth::{AuthCall, AuthReply, Credentials, Secret};
+use kv_proto::{AdminReply, Rpc, RpcReply};
 
 /// Client configuration. Start with the default and set the fields that you need.
 ///
@@ -41,7 +42,21 @@ pub struct Config {
     /// ```
     #[cfg(feature = "tls")]
     pub tls: Option<wire_tls::ClientTls>,
+    pub(crate) renewed: Renewed,
 }
+
+/// A token, and its latest successor. The clones of a configuration share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Renewed(Arc<Mutex<Option<(Secret, Secret)>>>);
+
+/// It is a cache, and not part of the configuration.
+impl PartialEq for Renewed {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Renewed {}
 
 impl Config {
     /// Returns the same configuration with another [`timeout`](Self::timeout).
@@ -62,7 +77,35 @@ impl Config {
 
     /// Returns the request that logs a connection in.
     pub(crate) fn login(&self) -> Option<Rpc<'static>> {
-        Some(Rpc::Auth(Box::new(AuthCall::Login(self.credentials.clone()?))))
+        let credentials = self.renewed_token().map(Credentials::Token);
+        Some(Rpc::Auth(Box::new(AuthCall::Login(
+            credentials.or_else(|| self.credentials.clone())?,
+        ))))
+    }
+
+    /// Returns the request that renews a token. It would expire on all nodes but the one in use.
+    pub(crate) fn renewal(&self) -> Option<Rpc<'static>> {
+        matches!(self.credentials, Some(Credentials::Token(_))).then(|| self.login())?
+    }
+
+    /// Keeps the successor of the token, if this reply has one.
+    pub(crate) fn note_renewal(&self, reply: &RpcReply) {
+        if let (Some(Credentials::Token(first)), RpcReply::Admin(reply)) =
+            (&self.credentials, reply)
+            && let AdminReply::Auth(AuthReply::LoggedIn { token, .. }) = &**reply
+            && token != first
+        {
+            let mut renewed = self.renewed.0.lock().unwrap_or_else(PoisonError::into_inner);
+            *renewed = Some((first.clone(), token.clone()));
+        }
+    }
+
+    /// Returns the token that has replaced the one in [`credentials`](Self::credentials), if any. A
+    /// client renews its token while it uses it.
+    pub fn renewed_token(&self) -> Option<Secret> {
+        let Some(Credentials::Token(token)) = &self.credentials else { return None };
+        let renewed = self.renewed.0.lock().unwrap_or_else(PoisonError::into_inner);
+        renewed.as_ref().filter(|(first, _)| first == token).map(|(_, latest)| latest.clone())
     }
 }
 
@@ -94,6 +137,7 @@ impl From<Options> for Config {
             credentials: None,
             #[cfg(feature = "tls")]
             tls: None,
+            renewed: Renewed::default(),
         }
     }
 }

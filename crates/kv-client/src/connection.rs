@@ -122,7 +122,7 @@ impl Connection {
             {
                 Ok(())
             }
-            result => result.map(drop),
+            result => result.map(|answer| config.note_renewal(&answer.reply)),
         }
     }
 

@@ -13,7 +13,7 @@ pub(crate) const HEALTH_SINCE_VERSION: u16 = 6;
 const EXPIRIES_SINCE_VERSION: u16 = 6;
 
 /// The first protocol version with users and roles.
-const USERS_SINCE_VERSION: u16 = 6;
+pub(crate) const USERS_SINCE_VERSION: u16 = 6;
 
 /// Fails with the missing feature if a server of this protocol version does not know the call.
 pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcError> {

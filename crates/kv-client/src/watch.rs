@@ -19,6 +19,7 @@ use log::debug;
 use pacing::Backoff;
 
 use crate::client::ATTEMPT_PARTS;
+use crate::config::Config;
 use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
@@ -206,7 +207,7 @@ impl Watcher {
                 Err(error) => return self.lose(&error, deadline),
             },
         };
-        if let Err(error) = open.ask_for_members_if_due(self.timeout) {
+        if let Err(error) = open.ask_for_members_if_due(&self.connector.config, self.timeout) {
             return self.lose(&error, deadline);
         }
         let left = deadline.remaining().unwrap_or_default();
@@ -230,8 +231,12 @@ impl Watcher {
             Err(error) => return self.lose(&error, deadline),
         };
         self.refusals = 0;
-        if let RpcResponse::Done { reply: RpcReply::Status(status), .. } = &response {
-            self.endpoints.learn_members(status);
+        match &response {
+            RpcResponse::Done { reply: RpcReply::Status(status), .. } => {
+                self.endpoints.learn_members(status);
+            }
+            RpcResponse::Done { reply, .. } => self.connector.config.note_renewal(reply),
+            _ => {}
         }
         match response {
             RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) } if id == open.id => {
@@ -406,13 +411,19 @@ impl Iterator for Changes {
 }
 
 impl OpenWatch {
-    fn ask_for_members_if_due(&mut self, timeout: Duration) -> Result<(), ConnectionError> {
+    fn ask_for_members_if_due(
+        &mut self,
+        config: &Config,
+        timeout: Duration,
+    ) -> Result<(), ConnectionError> {
         if self.members_asked.elapsed() < MEMBERS_INTERVAL {
             return Ok(());
         }
         self.members_asked = Instant::now();
         let deadline = Deadline::after(timeout);
-        self.connection.queue(Rpc::Status, &deadline)?;
+        for call in [Rpc::Status].into_iter().chain(config.renewal()) {
+            self.connection.queue(call, &deadline)?;
+        }
         self.connection.flush(&deadline)
     }
 

@@ -11,7 +11,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kv_proto::{
-    Forward, FrameReader, HEADER_BYTES, Outcome, Principal, Rpc, RpcError, RpcRequest, RpcResponse,
+    Caller, Forward, FrameReader, HEADER_BYTES, Origin, Outcome, Rpc, RpcError, RpcRequest,
+    RpcResponse,
 };
 use log::debug;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
@@ -64,7 +65,7 @@ struct Queue {
 struct Asked {
     id: u64,
     timeout_millis: u32,
-    principal: Principal,
+    origin: Origin,
     frame: Vec<u8>,
     waiter: Waiter,
 }
@@ -84,7 +85,7 @@ impl Leader {
         &self,
         node: &Arc<impl Node>,
         leader: &Target,
-        (principal, call): (Principal, Rpc<'_>),
+        (caller, call): (Caller, Rpc<'_>),
         timeout: Duration,
         superseded: impl Future<Output = ()>,
     ) -> RpcResult {
@@ -94,9 +95,11 @@ impl Leader {
         let mut frame = Vec::new();
         RpcRequest::new(id, timeout_millis, call).write(&mut frame)?;
         let deadline = Instant::now() + timeout;
+        // The leader adds the time, so that times follow the order of the log.
+        let origin = Origin::new(caller.principal(), caller.source(), 0);
         let asked = async {
             let asked =
-                Asked { id, timeout_millis, principal, frame, waiter: Waiter { answer, deadline } };
+                Asked { id, timeout_millis, origin, frame, waiter: Waiter { answer, deadline } };
             requests.send(asked).await.map_err(|_| RpcError::NoLeader)?;
             drop(requests);
             // Without an answer, the request may have arrived or not.
@@ -216,7 +219,7 @@ async fn write(
         frames.clear();
         {
             let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            for Asked { id, timeout_millis, principal, frame, waiter } in batch.drain(..) {
+            for Asked { id, timeout_millis, origin, frame, waiter } in batch.drain(..) {
                 if waiter.answer.is_closed() {
                     // Its client has left.
                     continue;
@@ -224,7 +227,7 @@ async fn write(
                 if version < FORWARD_SINCE_VERSION {
                     frames.extend_from_slice(&frame);
                 } else {
-                    let caller = principal.to_bytes();
+                    let caller = origin.to_bytes();
                     let call = Rpc::Forward(Forward::on_behalf_of(&caller, &frame[HEADER_BYTES..]));
                     let request = RpcRequest::new(id, timeout_millis, call);
                     request.write(&mut frames).map_err(io::Error::other)?;

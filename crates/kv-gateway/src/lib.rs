@@ -49,7 +49,9 @@ mod watches;
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gateway::Gateway;
-pub use node::{Action, Answer, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node};
+pub use node::{
+    Action, Answer, Audited, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node,
+};
 pub use node::{IsWanted, OpenSnapshot, Pin};
 pub use relay::Relay;
 pub use report::{

@@ -38,6 +38,9 @@ pub trait Node: Send + Sync + 'static {
     /// See [`admit`](Self::admit).
     fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError>;
 
+    /// Tells the audit log about an operation that the gateway has executed or denied by itself.
+    fn audit(&self, _caller: Caller, _operation: Audited<'_>, _denial: Option<&RpcError>) {}
+
     /// Returns whom a credential stands for, or `None` if the node may have to catch up to tell.
     fn identify(&self, _credential: Credential<'_>) -> Option<Principal> {
         Some(Principal::Anonymous)
@@ -112,6 +115,9 @@ pub enum Action {
     /// Maintain the node or the cluster. Only root may.
     Administer,
 }
+
+/// The name of an operation in the audit log, and its key.
+pub type Audited<'a> = (&'static str, Option<&'a [u8]>);
 
 /// What a request identifies its sender with.
 #[derive(Clone, Copy)]

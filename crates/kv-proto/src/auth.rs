@@ -6,6 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::audit::{AuditPage, AuditQuery};
 use crate::caller::Principal;
 use crate::span::{TO_THE_END, prefix_end};
 
@@ -171,6 +172,8 @@ pub enum AuthCall {
     Roles,
     /// Lists the permissions of a role.
     Role(String),
+    /// Searches the audit log of the node.
+    Audit(AuditQuery),
 }
 
 /// What a client logs in with. The order of the variants and fields is the wire format.
@@ -221,6 +224,8 @@ pub enum AuthReply {
     Names(Vec<String>),
     /// The permissions of a role, in key order.
     Permissions(Vec<Permission>),
+    /// A part of the audit log.
+    Audit(AuditPage),
 }
 
 /// Defines [`AuthError`] with its messages, and the list of all its values.

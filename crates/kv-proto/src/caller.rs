@@ -1,6 +1,7 @@
-//! [`Caller`]: who sent a request, and [`Principal`]: whose rights it runs with.
+//! [`Caller`]: who sent a request; [`Principal`]: whose rights it runs with; and [`Origin`]: what
+//! its log entry says about that.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,12 @@ impl Caller {
             Self::Client(_, principal) => principal,
             Self::Member(_) | Self::Joining | Self::Local => Principal::Node,
         }
+    }
+
+    /// Returns where a client is connected from.
+    #[inline]
+    pub fn source(self) -> Source {
+        if let Self::Client(address, _) = self { address.into() } else { Source::default() }
     }
 
     /// Returns the same client after it has identified itself. Nodes stay what they are.
@@ -63,7 +70,7 @@ impl Principal {
         if let Self::User { id, .. } = self { Some(id) } else { None }
     }
 
-    /// Encodes it for a log entry, a forwarded request or a token.
+    /// Encodes it for an [`Origin`] or a token.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let (kind, id, generation) = match self {
             Self::Anonymous => (0, 0, 0),
@@ -88,5 +95,77 @@ impl Principal {
             },
             _ => Self::Invalid,
         }
+    }
+}
+
+/// The address of a client in a fixed size: an IPv6 address and a port. The default is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Source([u8; Self::BYTES]);
+
+impl Source {
+    const BYTES: usize = 18;
+
+    /// Returns the address, unless a node has sent the request.
+    pub fn address(self) -> Option<SocketAddr> {
+        let [ip @ .., low, high] = self.0;
+        let ip = Ipv6Addr::from(ip).to_canonical();
+        (self != Self::default()).then(|| SocketAddr::new(ip, u16::from_le_bytes([low, high])))
+    }
+}
+
+impl From<SocketAddr> for Source {
+    #[inline]
+    fn from(address: SocketAddr) -> Self {
+        let ip = match address.ip() {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+            IpAddr::V6(ip) => ip,
+        };
+        let mut bytes = [0; Self::BYTES];
+        bytes[..16].copy_from_slice(&ip.octets());
+        bytes[16..].copy_from_slice(&address.port().to_le_bytes());
+        Self(bytes)
+    }
+}
+
+/// Who has sent a request, from where, and when.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Origin {
+    /// Whose rights the request has.
+    pub principal: Principal,
+    /// The client's address.
+    pub source: Source,
+    /// When the leader accepted it, by its wall clock; 0 if unknown. It never affects the state.
+    pub unix_millis: u64,
+}
+
+impl Origin {
+    /// The size of an encoded origin.
+    pub(crate) const BYTES: usize = Principal::BYTES + Source::BYTES + 8;
+
+    /// Creates an origin.
+    pub const fn new(principal: Principal, source: Source, unix_millis: u64) -> Self {
+        Self { principal, source, unix_millis }
+    }
+
+    /// Encodes it for a log entry or a forwarded request.
+    #[inline]
+    pub fn to_bytes(self) -> [u8; Self::BYTES] {
+        let mut bytes = [0; Self::BYTES];
+        let (principal, rest) = bytes.split_at_mut(Principal::BYTES);
+        let (source, time) = rest.split_at_mut(Source::BYTES);
+        principal.copy_from_slice(&self.principal.to_bytes());
+        source.copy_from_slice(&self.source.0);
+        time.copy_from_slice(&self.unix_millis.to_le_bytes());
+        bytes
+    }
+
+    /// The reverse of [`to_bytes`](Self::to_bytes). The address and the time may be missing.
+    #[inline]
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        let (principal, rest) = bytes.split_at(bytes.len().min(Principal::BYTES));
+        let source = rest.first_chunk().copied().map(Source).unwrap_or_default();
+        let time = rest.get(Source::BYTES..).and_then(<[u8]>::first_chunk).copied();
+        Self::new(Principal::from_bytes(principal), source, time.map_or(0, u64::from_le_bytes))
     }
 }

@@ -23,6 +23,7 @@
 //! What this crate does not do: it opens no socket, knows no Raft, and stores nothing.
 
 pub mod admin;
+pub mod audit;
 pub mod auth;
 mod caller;
 pub mod command;
@@ -49,7 +50,7 @@ pub mod write;
 pub mod write_id;
 
 pub use admin::{AdminCall, AdminReply};
-pub use caller::{Caller, Principal};
+pub use caller::{Caller, Origin, Principal, Source};
 pub use command::{Command, Compact, Delete, LeaseChange, Put};
 pub use compat::*;
 pub use error::{Error, Feature, LimitKind, Outcome, Part, RpcError};

@@ -13,8 +13,8 @@
 //!               sent them
 //! ```
 //!
-//! Once a cluster has users, a command that a user or a node has requested is wrapped in one more
-//! envelope, which names that [`Principal`]. A command without it is anonymous.
+//! Once a cluster has users, a command that a client or a node has requested is wrapped in one more
+//! envelope, which names its [`Origin`]. A command without it is anonymous.
 //!
 //! The first five bytes have the same meaning in every release. A leader proposes a command only if
 //! every member supports its level. A node that reads an unsupported level exits with an error.
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use crate::auth::{AUTH_LEVEL, AuthCommand};
-use crate::caller::Principal;
+use crate::caller::{Origin, Principal, Source};
 use crate::command::Command;
 use crate::error::Error;
 use crate::ids::Revision;
@@ -63,7 +63,7 @@ const IDENTIFIED: u8 = 1;
 /// which would take longer for them and the identity than for the write.
 const BEFORE_IDENTITY: [u8; 10] = [ENVELOPE, 3, 0, 0, 0, 3, 0, 0, 0, IDENTIFIED];
 
-/// What stands before a principal: the envelope of level 5, and [`Kind::Principal`].
+/// What stands before an origin: the envelope of level 5, and [`Kind::Principal`].
 const BEFORE_PRINCIPAL: [u8; 9] = [ENVELOPE, 5, 0, 0, 0, 9, 0, 0, 0];
 
 /// A command in the Raft log.
@@ -140,7 +140,7 @@ enum Kind {
         is_founding: bool,
     },
     Auth(AuthCommand),
-    /// A principal follows, and then a command.
+    /// An origin follows, and then a command.
     Principal,
 }
 
@@ -249,28 +249,39 @@ impl Write<'_> {
     }
 }
 
-impl Principal {
-    /// The size that a principal adds to a log command.
-    pub const ENVELOPE_BYTES: usize = BEFORE_PRINCIPAL.len() + Self::BYTES;
-
-    /// Makes the log command that is appended to `out` next run as this principal. Unless that is
-    /// anonymous, the command then needs [`AUTH_LEVEL`].
+impl Origin {
+    /// Makes this the origin of the log command that is appended to `out` next. Unless it is the
+    /// default, the command then needs [`AUTH_LEVEL`].
     #[inline]
     pub fn enclose(self, out: &mut Vec<u8>) {
-        if self != Self::Anonymous {
+        if self != Self::default() {
             out.extend_from_slice(&BEFORE_PRINCIPAL);
             out.extend_from_slice(&self.to_bytes());
         }
     }
 
-    /// Returns the principal of a log command, and the command without it.
+    /// Returns the origin of a log command, and the command without it.
     #[inline]
     pub fn split(command: &[u8]) -> (Self, &[u8]) {
         let rest = command.strip_prefix(&BEFORE_PRINCIPAL);
         match rest.and_then(<[u8]>::split_first_chunk::<{ Self::BYTES }>) {
-            Some((principal, command)) => (Self::from_bytes(principal), command),
-            None => (Self::Anonymous, command),
+            Some((origin, command)) => (Self::from_bytes(origin), command),
+            None => (Self::default(), command),
         }
+    }
+}
+
+impl Principal {
+    /// As [`Origin::enclose`], without an address or a time.
+    pub fn enclose(self, out: &mut Vec<u8>) {
+        Origin::new(self, Source::default(), 0).enclose(out);
+    }
+
+    /// As [`Origin::split`], for the principal alone.
+    #[inline]
+    pub fn split(command: &[u8]) -> (Self, &[u8]) {
+        let (origin, command) = Origin::split(command);
+        (origin.principal, command)
     }
 }
 
@@ -400,6 +411,19 @@ mod tests {
         identity.encode_question(&mut question).expect("it is short");
         assert_eq!(LogCommand::decode(&question), Ok(LogCommand::Outcome(identity)));
         assert!(!LogCommand::is_plain(&question));
+    }
+
+    #[test]
+    fn an_origin_keeps_its_address_and_time_even_without_a_user() {
+        for address in ["10.0.0.9:41522", "[2001:db8::1]:1"].map(|it| it.parse().expect("valid")) {
+            let origin = Origin::new(Principal::Anonymous, Source::from(address), 1 << 41);
+            let mut bytes = Vec::new();
+            origin.enclose(&mut bytes);
+            bytes.push(7);
+            assert_eq!(Origin::split(&bytes), (origin, &[7][..]));
+            assert_eq!(origin.source.address(), Some(address));
+        }
+        assert_eq!(Source::default().address(), None);
     }
 
     #[test]

@@ -74,7 +74,7 @@ pub enum Rpc<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Forward<'a> {
-    /// The encoded [`Principal`](crate::Principal) of the first caller. Only a member may set it.
+    /// The encoded [`Origin`](crate::Origin) of the request. Only a member may set it.
     pub caller: &'a [u8],
     /// The body of the request's frame. The outer request's ID and timeout override its own.
     pub request: &'a [u8],

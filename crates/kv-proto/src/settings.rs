@@ -45,6 +45,8 @@ pub enum Setting {
     MaxAnswerMemory = 11,
     /// How long a token is valid after it was issued, or last used on the same node.
     AuthTokenTtl = 12,
+    /// The maximum size of each node's audit log, in bytes; 0 records nothing.
+    AuditSize = 13,
 }
 
 /// The unit of a setting's value.
@@ -75,6 +77,7 @@ impl Setting {
         Self::MaxRequestMemory,
         Self::MaxAnswerMemory,
         Self::AuthTokenTtl,
+        Self::AuditSize,
     ];
 
     /// Returns the name, which is also that of the corresponding server flag, if any.
@@ -93,6 +96,7 @@ impl Setting {
             Self::MaxRequestMemory => "max-request-memory",
             Self::MaxAnswerMemory => "max-answer-memory",
             Self::AuthTokenTtl => "auth-token-ttl",
+            Self::AuditSize => "audit-size",
         }
     }
 
@@ -110,7 +114,8 @@ impl Setting {
             | Self::SnapshotRate
             | Self::KeepSize
             | Self::MaxRequestMemory
-            | Self::MaxAnswerMemory => Unit::Bytes,
+            | Self::MaxAnswerMemory
+            | Self::AuditSize => Unit::Bytes,
         }
     }
 
@@ -130,7 +135,7 @@ impl Setting {
             Self::MaxWatches => Some(1 << 18),
             Self::MaxStreams => Some(1 << 16),
             Self::AuthTokenTtl => Some(3_600_000),
-            Self::MaxRequestMemory => Some(256 << 20),
+            Self::MaxRequestMemory | Self::AuditSize => Some(256 << 20),
             Self::KeepSize | Self::MaxAnswerMemory => Some(1 << 30),
         }
     }
@@ -158,6 +163,9 @@ impl Setting {
             }
             Self::AuthTokenTtl if value < 1000 => {
                 format!("at least 1s, or nobody could use a token; {NO_LIMIT}")
+            }
+            Self::AuditSize if (1..1 << 20).contains(&value) => {
+                "at least 1MiB, or 0 to record nothing".to_owned()
             }
             Self::KeepSize if value < 16 << 10 => {
                 format!("at least 16KiB, or watches could not resume; {NO_LIMIT}")
@@ -258,8 +266,12 @@ impl SettingsChange {
     ///
     /// The message for the first invalid value.
     pub fn check(&self) -> Result<(), String> {
-        let value = |setting: &Setting| self.0.get(&(*setting as u8)).copied().flatten();
-        Setting::ALL.iter().try_for_each(|it| value(it).map_or(Ok(()), |value| it.check(value)))
+        self.values().try_for_each(|(it, value)| value.map_or(Ok(()), |value| it.check(value)))
+    }
+
+    /// Returns the changed settings that this release knows, with their new values.
+    pub fn values(&self) -> impl Iterator<Item = (Setting, Option<u64>)> {
+        Setting::ALL.iter().filter_map(|setting| Some((*setting, *self.0.get(&(*setting as u8))?)))
     }
 }
 

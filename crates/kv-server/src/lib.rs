@@ -18,6 +18,7 @@
 //! * `state` owns the store: the apply thread, the readers and backups.
 //! * `auth` checks passwords and tokens.
 //! * `clients` serves the native protocol, for clients and for other nodes.
+//! * `audit` records who changed what, and finds those records again.
 //! * `admission` is the single entry point: it checks every request's permissions and limits.
 //! * `watches` streams changes to the clients that watch them.
 //! * `maintenance` runs periodic tasks: digest comparison and compaction.
@@ -38,6 +39,7 @@
 //! (`kv-store`), or any format (`wire`, `kv-proto`, `raft-storage`, `raft-net-tcp`).
 
 mod admission;
+mod audit;
 mod auth;
 mod clients;
 mod cluster;

@@ -2,12 +2,18 @@
 
 use kv_proto::{LeaseId, Revision};
 
+use crate::changed_keys::ChangedKey;
 use crate::mvcc::version::{KeyId, Version};
 use crate::store::Store;
 use crate::value_log::Record;
 use crate::value_log::values::Values;
 
 impl Store {
+    /// The keys that the last entry has changed. Empty if the cluster never had a user or a role.
+    pub fn changed_keys(&self) -> &[ChangedKey] {
+        self.changed_keys.as_slice()
+    }
+
     /// Gives a key a new version: in the digest, the index, the keys of its lease and the value
     /// log.
     pub(crate) fn change(&mut self, id: KeyId, record: &Record<'_>) {
@@ -23,6 +29,9 @@ impl Store {
                 digest.number(put.lease.map_or(0, LeaseId::get));
                 digest.bytes(put.value);
             }
+        }
+        if self.auth.changes() > 0 {
+            self.changed_keys.add(record);
         }
         self.note_superseded(id, record.modified);
         let lease = record.put.and_then(|put| put.lease);

@@ -57,6 +57,7 @@
 
 mod apply;
 mod auth;
+mod changed_keys;
 mod changes;
 mod codec;
 mod digest;
@@ -71,6 +72,7 @@ mod value_log;
 
 pub use apply::LeaseCounts;
 pub use auth::{Auth, Need, SharedAuth};
+pub use changed_keys::ChangedKey;
 pub use error::StoreError;
 pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Previous, PreviousPairs};
 pub use mvcc::pins::{Pin, Pins};

@@ -15,6 +15,7 @@ use redb::StorageBackend;
 
 use crate::apply::LeaseCounts;
 use crate::auth::{Auth, SharedAuth};
+use crate::changed_keys::ChangedKeys;
 use crate::digest::Digest;
 use crate::error::{Failure, StoreError};
 use crate::feed::Feed;
@@ -60,6 +61,7 @@ pub struct Store {
     pub(crate) digest: Digest,
     pub(crate) leased_keys: LeasedKeys,
     pub(crate) lease_counts: LeaseCounts,
+    pub(crate) changed_keys: ChangedKeys,
     pub(crate) values: Values,
     /// The number of the next record.
     pub(crate) next_seq: u64,
@@ -168,6 +170,7 @@ impl Store {
             digest: Digest::EMPTY,
             leased_keys: LeasedKeys::default(),
             lease_counts: LeaseCounts::default(),
+            changed_keys: ChangedKeys::default(),
             values: Values::Memory(BTreeMap::new()),
             next_seq: 0,
             position: Position::default(),
@@ -630,6 +633,7 @@ impl Store {
             return Err(StoreError::OutOfOrder { due, came: at.index });
         }
         self.position = at;
+        self.changed_keys.clear();
         self.digest.number(at.index);
         Ok(())
     }

@@ -2,10 +2,12 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use flags::whole;
 
-use crate::args::selection::{COMMON, Selection};
+use crate::args::selection::{COMMON, Selection, duration};
 
 /// Who to act as.
 #[derive(Clone, Debug, Args)]
@@ -18,6 +20,24 @@ pub(crate) struct LoginArgs {
     /// Read the password for --user or 'login' from the first line of this file
     #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
     pub(crate) password_file: Option<PathBuf>,
+}
+
+/// Arguments of `audit`.
+#[derive(Debug, Args)]
+pub(crate) struct AuditArgs {
+    /// Show only the records of this key
+    pub(crate) key: Option<OsString>,
+    #[command(flatten)]
+    pub(crate) selection: Selection,
+    /// Show only the records of this user
+    #[arg(long, value_name = "NAME")]
+    pub(crate) by: Option<String>,
+    /// Show only the records of the last DURATION, such as 10m or 7d
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) since: Option<Duration>,
+    /// Show at most the newest N records
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = whole(1..=u32::MAX))]
+    pub(crate) limit: u32,
 }
 
 /// Subcommands of `auth`.

@@ -11,7 +11,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use flags::whole;
 use kv_client::kv_proto::{LeaseId, Setting};
 
-use crate::args::auth::{AuthAction, RoleAction, UserAction};
+use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::hints;
 use crate::args::selection::{COMMON, Selection, View, duration, lease_id, time_to_live};
@@ -126,6 +126,8 @@ pub(crate) enum Action {
         #[command(subcommand)]
         action: RoleAction,
     },
+    /// Show who changed what, from where and when
+    Audit(AuditArgs),
     /// Enable or disable authentication
     Auth {
         /// The auth command.
@@ -467,21 +469,45 @@ pub(crate) struct ImportArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Migrating from etcd")]
 pub(crate) struct TakeoverArgs {
-    /// Copy the data of a running etcd cluster, including revisions and leases, into a new cluster.
-    /// The cluster mirrors etcd and rejects other writes until you press Enter
+    /// Copy a running etcd cluster, including revisions, leases and users, into a new cluster. The
+    /// cluster mirrors etcd and rejects other writes until you press Enter
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["file", "skip", "from_snapshot"])]
     pub(crate) from_etcd: Option<String>,
     /// Finish after the initial copy instead of waiting for Enter
     #[arg(long, requires = "from_etcd")]
     pub(crate) now: bool,
-    /// Copy a snapshot from 'etcdctl snapshot save', including revisions and leases, into a new
-    /// cluster
+    /// Copy a snapshot from 'etcdctl snapshot save', including revisions, leases and users, into a
+    /// new cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "skip"])]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) from_snapshot: Option<PathBuf>,
     /// Abort an unfinished migration: delete the keys it has copied, and accept writes again
     #[arg(long, conflicts_with_all = ["file", "skip", "from_etcd", "from_snapshot"])]
     pub(crate) abort: bool,
+    #[command(flatten)]
+    pub(crate) etcd: Box<EtcdArgs>,
+}
+
+/// How `import --from-etcd` connects and logs in.
+#[derive(Clone, Debug, Default, Args)]
+#[expect(clippy::struct_field_names, reason = "they are the names of the flags")]
+pub(crate) struct EtcdArgs {
+    /// Connect to etcd with TLS, and trust these authorities
+    #[arg(long, value_name = "FILE", requires = "from_etcd")]
+    pub(crate) etcd_cacert: Option<PathBuf>,
+    /// Present this client certificate to etcd
+    #[arg(long, value_name = "FILE", requires = "from_etcd")]
+    pub(crate) etcd_cert: Option<PathBuf>,
+    /// The private key of --etcd-cert [default: in the same file]
+    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
+    pub(crate) etcd_key: Option<PathBuf>,
+    /// Log in to etcd as this user, who needs the role root. The password comes from
+    /// --etcd-password-file, ETCDCTL_PASSWORD or a prompt
+    #[arg(long, value_name = "NAME", requires = "from_etcd")]
+    pub(crate) etcd_user: Option<String>,
+    /// Read the password for --etcd-user from the first line of this file
+    #[arg(long, value_name = "FILE", requires = "etcd_user")]
+    pub(crate) etcd_password_file: Option<PathBuf>,
 }
 
 /// Arguments of `compact`.

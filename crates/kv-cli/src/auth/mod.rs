@@ -1,6 +1,7 @@
-//! `auth`, `user`, `role`, `login` and `logout`, and the credentials of all other commands.
+//! `auth`, `user`, `role`, `audit`, `login` and `logout`, and the credentials of other commands.
 
-mod password;
+pub(crate) mod audit;
+pub(crate) mod password;
 pub(crate) mod roles;
 mod saved;
 pub(crate) mod users;
@@ -9,7 +10,7 @@ use std::io::Write;
 
 use kv_client::kv_proto::RpcError;
 use kv_client::kv_proto::auth::{AuthCommand, AuthError, ROOT};
-use kv_client::{Client, Credentials};
+use kv_client::{Client, Config, Credentials};
 use serde_json::json;
 
 use crate::args::auth::{AuthAction, LoginArgs};
@@ -50,6 +51,15 @@ pub(crate) fn login(
     report(out, format, &format!("logged in as {}", shown(&user)), &json!({ "user": user }))
 }
 
+/// Saves the successor of a saved token, so that a login lasts as long as it is used.
+pub(crate) fn save_renewed(config: &Config) {
+    if let (Some(Credentials::Token(old)), Some(new)) =
+        (&config.credentials, config.renewed_token())
+    {
+        saved::renew(old, &new);
+    }
+}
+
 /// Forgets the saved token for this cluster.
 pub(crate) fn logout(
     client: &mut Client,
@@ -75,6 +85,8 @@ pub(crate) fn run(
             let mut enabled = client.change_auth(AuthCommand::Enable);
             // As etcdctl does: there is no other way to go on.
             if enabled.as_ref().is_err_and(|error| is(error, AuthError::RootWithoutRole)) {
+                // The role works without this, but etcd's tools expect to find it.
+                let _ = client.change_auth(AuthCommand::AddRole { name: ROOT.into() });
                 let grant = AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() };
                 enabled =
                     client.change_auth(grant).and_then(|_| client.change_auth(AuthCommand::Enable));

@@ -22,13 +22,25 @@ pub(super) fn for_user(user: &str, args: &LoginArgs, input: Input) -> Result<Cre
     let variable = env::var("KV_PASSWORD").ok().filter(|it| !it.is_empty());
     let password = match (&args.password_file, variable, user.split_once(':')) {
         (Some(file), ..) => from_file(file)?,
-        (None, Some(password), _) => password,
         // The form that etcdctl takes.
-        (None, None, Some((user, password))) => return Ok(Credentials::password(user, password)),
+        (None, _, Some((user, password))) => return Ok(Credentials::password(user, password)),
+        (None, Some(password), None) => password,
         _ if input == Input::Free && !io::stdin().is_terminal() => from_standard_input()?,
         _ => prompt(&format!("Password for {}: ", shown(user)), "--password-file or KV_PASSWORD")?,
     };
     Ok(Credentials::password(user, password))
+}
+
+/// Returns the name and the password for `import --etcd-user`.
+pub(crate) fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, String), Failure> {
+    let variable = env::var("ETCDCTL_PASSWORD").ok().filter(|it| !it.is_empty());
+    let password = match (file, variable, user.split_once(':')) {
+        (Some(file), ..) => from_file(file)?,
+        (None, _, Some((user, password))) => return Ok((user.into(), password.into())),
+        (None, Some(password), None) => password,
+        _ => prompt(&format!("Password for {} in etcd: ", shown(user)), "--etcd-password-file")?,
+    };
+    Ok((user.into(), password))
 }
 
 /// Returns a new password for a user.

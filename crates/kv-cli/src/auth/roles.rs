@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kv_client::Client;
-use kv_client::kv_proto::auth::{AuthCommand, Permission, Right};
+use kv_client::kv_proto::auth::{AuthCommand, Permission, ROOT, Right};
 use kv_client::kv_proto::{Range, prefix_end};
 use serde_json::{Map, Value, json};
 
@@ -31,6 +31,9 @@ pub(crate) fn run(
         }
         RoleAction::Delete { name } => {
             (AuthCommand::DeleteRole { name: name.clone() }, name, "was deleted".to_owned())
+        }
+        RoleAction::Grant { name, .. } | RoleAction::Revoke { name, .. } if name == ROOT => {
+            return Err(Failure::Usage("the role root always has every permission".into()));
         }
         RoleAction::Grant { name, access, key, selection } => {
             let Range { key, range_end, .. } = selection.range(key.as_bytes())?;

@@ -38,6 +38,16 @@ pub(super) fn replace(endpoints: &[String], token: Option<&Secret>) -> Result<()
         .map_err(|why| Failure::Usage(format!("cannot write {}: {why}", path.display())))
 }
 
+/// Replaces a token, unless another process has logged in or out meanwhile.
+pub(super) fn renew(old: &Secret, new: &Secret) {
+    let Some(path) = path() else { return };
+    let mut logins = read(&path);
+    let Some(login) = logins.iter_mut().find(|login| login.token == *old) else { return };
+    login.token = new.clone();
+    // The old token stays valid for a while, so the next command can try again.
+    let _ = write(&path, &logins);
+}
+
 fn path() -> Option<PathBuf> {
     Some(state_directory()?.join("logins.json"))
 }

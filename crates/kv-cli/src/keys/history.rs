@@ -3,13 +3,14 @@
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
-use kv_client::Kv;
 use kv_client::kv_proto::{
     Compare, Delete, Event, EventKind, KeyValue, LeaseChange, LeaseId, Put, Range, Revision,
     Transaction, Watch,
 };
+use kv_client::{Client, Kv};
 
 use crate::args::commands::UndoArgs;
+use crate::auth::audit;
 use crate::failure::{Failure, is_lease_missing};
 use crate::interrupt;
 use crate::keys::write::found;
@@ -20,11 +21,13 @@ use crate::output::{self, Format, written};
 pub(crate) fn history(
     key: &[u8],
     kv: &Kv,
+    client: &Client,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let changes = changes(key, kv)?;
-    written(events::print(out, format, &changes))?;
+    let authors = audit::authors(key, &changes, client);
+    written(events::print(out, format, &changes, &authors))?;
     if changes.is_empty() { Err(Failure::NotFound) } else { Ok(()) }
 }
 

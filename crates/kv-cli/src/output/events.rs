@@ -1,5 +1,6 @@
 //! Prints changes of keys, for `watch` and `history`.
 
+use std::collections::HashMap;
 use std::io::{self, Write};
 
 use kv_client::kv_proto::{Event, EventKind};
@@ -20,6 +21,11 @@ pub(crate) fn name(kind: EventKind) -> &'static str {
 /// Prints a change: its revision, `put` or `delete`, the key and the value, separated by tabs.
 /// The previous value follows, if it was requested; then a deletion has an empty value.
 pub(crate) fn text(out: &mut impl Write, event: &Event) -> io::Result<()> {
+    fields(out, event)?;
+    out.write_all(b"\n")
+}
+
+fn fields(out: &mut impl Write, event: &Event) -> io::Result<()> {
     write!(out, "{}\t{}\t", event.kv.mod_revision, name(event.kind))?;
     out.write_all(&escape::shown(&event.kv.key))?;
     if event.kind == EventKind::Put || event.prev.is_some() {
@@ -30,7 +36,15 @@ pub(crate) fn text(out: &mut impl Write, event: &Event) -> io::Result<()> {
         out.write_all(b"\t")?;
         out.write_all(&escape::shown(&prev.value))?;
     }
-    out.write_all(b"\n")
+    Ok(())
+}
+
+/// Who has made a change, and when.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Author {
+    /// `None` for an anonymous client, and for the cluster itself.
+    pub(crate) user: Option<String>,
+    pub(crate) time: String,
 }
 
 /// A change as a JSON object.
@@ -42,6 +56,8 @@ pub(crate) struct JsonEvent {
     /// The pair before the change.
     #[serde(skip_serializing_if = "Option::is_none")]
     prev: Option<JsonPair>,
+    #[serde(flatten)]
+    author: Option<Author>,
 }
 
 impl From<&Event> for JsonEvent {
@@ -50,21 +66,47 @@ impl From<&Event> for JsonEvent {
             event: name(event.kind),
             pair: JsonPair::new(&event.kv, event.kind == EventKind::Put),
             prev: event.prev.as_ref().map(|prev| JsonPair::new(prev, true)),
+            author: None,
         }
     }
 }
 
-/// Prints a list of changes.
-pub(crate) fn print(out: &mut impl Write, format: Format, events: &[Event]) -> io::Result<()> {
-    match format {
-        Format::Text => events.iter().try_for_each(|event| text(out, event)),
-        Format::Json => output::json(out, &events.iter().map(JsonEvent::from).collect::<Vec<_>>()),
-        Format::Table => output::rows(
+/// Prints a list of changes. If the authors of any revisions are known, user and time follow.
+pub(crate) fn print(
+    out: &mut impl Write,
+    format: Format,
+    events: &[Event],
+    authors: &HashMap<u64, Author>,
+) -> io::Result<()> {
+    let author = |event: &Event| authors.get(&event.kv.mod_revision.get()).cloned();
+    let columns = |event| {
+        let Author { user, time } = author(event).unwrap_or_default();
+        [escape::cell(user.unwrap_or_default().as_bytes()), escape::cell(time.as_bytes())]
+    };
+    match (format, authors.is_empty()) {
+        (Format::Json, _) => {
+            let json = |event| JsonEvent { author: author(event), ..JsonEvent::from(event) };
+            output::json(out, &events.iter().map(json).collect::<Vec<_>>())
+        }
+        (Format::Text, true) => events.iter().try_for_each(|event| text(out, event)),
+        (Format::Text, false) => events.iter().try_for_each(|event| {
+            fields(out, event)?;
+            let no_value = if event.kind == EventKind::Delete { "\t" } else { "" };
+            writeln!(out, "{no_value}\t{}", columns(event).join("\t"))
+        }),
+        (Format::Table, true) => output::rows(
             out,
             format,
             ["revision", "change", "key", "value"],
             events.iter().map(row),
         ),
+        (Format::Table, false) => {
+            let rows = events.iter().map(|event| {
+                let ([revision, change, key, value], [user, time]) = (row(event), columns(event));
+                [revision, change, key, value, user, time]
+            });
+            output::rows(out, format, ["revision", "change", "key", "value", "user", "time"], rows)
+        }
     }
 }
 

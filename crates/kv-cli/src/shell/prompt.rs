@@ -118,6 +118,10 @@ fn editor(session: &Session) -> Result<PromptEditor, Failure> {
 
 /// Adds a line to the history and to its file. Warns only once if the file cannot be written.
 fn remember(editor: &mut PromptEditor, line: &str, history: &mut Option<PathBuf>) {
+    // `login NAME:PASSWORD`
+    if line.trim_start().starts_with("login") && line.contains(':') {
+        return;
+    }
     let added = editor.add_history_entry(line);
     let Some(path) = history else { return };
     let made = path.parent().map_or(Ok(()), fs::create_dir_all).map_err(ReadlineError::from);

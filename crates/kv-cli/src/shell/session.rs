@@ -11,7 +11,7 @@ use crate::args::auth::LoginArgs;
 use crate::args::commands::{Action, CompactArgs, Overrides, SnapshotAction};
 use crate::args::tls::TlsArgs;
 use crate::args::{Args, Environment};
-use crate::auth::{self, roles, users};
+use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{certificate, doctor, leader, members, refresh, settings, status, trace};
 use crate::coordination::{lease, lock, supervisor};
@@ -75,7 +75,9 @@ impl Session {
     ) -> Result<u8, Failure> {
         let format = overrides.output.unwrap_or(self.format);
         let usual_format = mem::replace(&mut self.format, format);
-        let usual_client = match overrides.timeout {
+        // These replace the client for good.
+        let is_lasting = matches!(action, Action::Login { .. } | Action::Logout);
+        let usual_client = match overrides.timeout.filter(|_| !is_lasting) {
             None => None,
             Some(timeout) => {
                 let config = self.client.config().with_timeout(timeout);
@@ -110,7 +112,7 @@ impl Session {
             Action::List(args) => read::list(&args, client, format, &mut out),
             Action::Txn(args) => txn::run(args, client, format, input, &mut out),
             Action::History { key } => {
-                history::history(key.as_bytes(), &self.kv()?, format, &mut out)
+                history::history(key.as_bytes(), &self.kv()?, &self.client, format, &mut out)
             }
             Action::Undo(args) => history::undo(&args, &self.kv()?, format, &mut out),
             Action::Diff(args) => diff::diff(&args, &self.kv()?, format, &mut out),
@@ -142,6 +144,7 @@ impl Session {
             Action::Member { action } => members::run(&action, client, format, &mut out),
             Action::User { action } => users::run(action, client, (format, input), &mut out),
             Action::Role { action } => roles::run(action, client, format, &mut out),
+            Action::Audit(args) => audit::run(&args, client, format, &mut out),
             Action::Auth { action } => auth::run(&action, client, format, &mut out),
             Action::Login { name } => {
                 auth::login(&name, &self.login, client, (format, input), &mut out)
@@ -190,5 +193,11 @@ impl Session {
             }
             Format::Json => output::compacted(out, answer.header.revision, compacted),
         })
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        auth::save_renewed(&self.client.config());
     }
 }

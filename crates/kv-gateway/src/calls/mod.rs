@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::dispatch::Dispatcher;
 use crate::leader::{Leader, Target};
-use crate::node::Node;
+use crate::node::{Audited, Node};
 
 /// Most writes fit in this size, so encoding them takes one allocation.
 const USUAL_WRITE_BYTES: usize = 512;
@@ -237,12 +237,13 @@ impl<N: Node> Calls<N> {
     /// because it may lack a permission that was granted a moment ago.
     pub(crate) async fn unless_denied(
         &self,
+        operation: Audited<'_>,
         mut check: impl FnMut() -> Result<(), RpcError>,
     ) -> Result<(), RpcError> {
         match check() {
             Err(error) if error.is_denial() => {
                 Box::pin(self.confirm()).await?;
-                check()
+                check().inspect_err(|error| self.node().audit(self.caller, operation, Some(error)))
             }
             result => result,
         }
@@ -347,7 +348,7 @@ impl<N: Node> Calls<N> {
             }
         };
         let ask = |call| {
-            let request = (self.caller.principal(), call);
+            let request = (self.caller, call);
             self.shared.leader.ask(self.node(), &leader, request, timeout, superseded())
         };
         let (header, reply) = ask(call.clone()).await?;

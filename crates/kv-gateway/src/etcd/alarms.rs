@@ -11,7 +11,7 @@ use kv_proto::admin::Alarm;
 use super::Etcd;
 use super::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use super::status::{CORRUPT, NO_SPACE, Result, Status, TOO_MANY_REQUESTS};
-use crate::node::{Action, Node};
+use crate::node::Node;
 use crate::report::Report;
 
 /// The most raised alarms. A client may name any number as a member.
@@ -55,7 +55,7 @@ impl<N: Node> Etcd<N> {
         let named = (kind, request.member_id);
         let action = AlarmAction::try_from(request.action).map_err(unknown)?;
         if action != AlarmAction::Get {
-            self.authorize(Action::Administer).await?;
+            self.administer("alarm").await?;
         }
         let alarms = match action {
             AlarmAction::Get => {

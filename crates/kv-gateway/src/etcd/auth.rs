@@ -88,7 +88,24 @@ impl<N: Node> Etcd<N> {
 
     /// Checks that the caller may do what the gateway executes by itself.
     pub(super) async fn authorize(&self, action: Action) -> std::result::Result<(), RpcError> {
-        self.calls.unless_denied(|| self.calls.node().admit_action(self.calls.caller, action)).await
+        // Nothing decides again later, and this node may not have applied a revocation yet.
+        if action != Action::Observe {
+            self.calls.confirm_while_led().await;
+        }
+        let name = if action == Action::Observe { "status" } else { "administration" };
+        self.calls.unless_denied((name, None), || self.admit(action)).await
+    }
+
+    /// As [`authorize`](Self::authorize) for root, and records the operation in the audit log.
+    pub(super) async fn administer(&self, name: &'static str) -> std::result::Result<(), RpcError> {
+        self.authorize(Action::Administer).await?;
+        self.calls.node().audit(self.calls.caller, (name, None), None);
+        Ok(())
+    }
+
+    /// Checks against what this node has applied so far.
+    pub(super) fn admit(&self, action: Action) -> std::result::Result<(), RpcError> {
+        self.calls.node().admit_action(self.calls.caller, action)
     }
 
     pub(super) async fn authenticate(

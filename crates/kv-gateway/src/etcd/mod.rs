@@ -62,7 +62,7 @@ use crate::body::Body;
 use crate::calls::Calls;
 use crate::drain::Drain;
 use crate::http2::Memory;
-use crate::node::{Action, Node, Questions};
+use crate::node::{Node, Questions};
 use crate::response_memory::ResponseMemory;
 use crate::settings::Settings;
 
@@ -290,7 +290,7 @@ impl<N: Node> Etcd<N> {
             Box::pin(self.await_founding()).await?;
         }
         if path == SNAPSHOT {
-            Box::pin(self.authorize(Action::Administer)).await?;
+            Box::pin(self.administer("backup")).await?;
         }
         // In boxes, so that each of many streams has only the memory of its own method.
         match path {

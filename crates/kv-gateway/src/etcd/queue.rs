@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::{Event, EventKind, Revision, Watch, WatchEnd, WatchReply, prefix_end};
+use kv_proto::{Caller, Event, EventKind, Revision, Watch, WatchEnd, WatchReply, prefix_end};
 use prost::bytes::Bytes;
 
 use super::Etcd;
@@ -55,7 +55,10 @@ struct Place<N: Node> {
 impl<N: Node> Drop for Place<N> {
     fn drop(&mut self) {
         if !self.is_settled {
-            let (etcd, key, created) = (Arc::clone(&self.etcd), self.key.clone(), self.created);
+            // The caller may have lost its rights while it waited, and its key would then come to
+            // hold the lock.
+            let etcd = self.etcd.for_caller(Caller::Local);
+            let (key, created) = (self.key.clone(), self.created);
             let hold = self.hold.clone();
             tokio::spawn(async move {
                 // If it fails, the lease ends it.

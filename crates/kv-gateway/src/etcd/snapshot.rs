@@ -17,7 +17,7 @@ use super::Etcd;
 use super::messages::SnapshotResponse;
 use super::status::{Code, NO_LEADER, Result, STOPPED, Status};
 use super::stream::Answers;
-use crate::node::{NoAnswer, Node, OpenSnapshot};
+use crate::node::{Action, NoAnswer, Node, OpenSnapshot};
 
 /// The maximum number of concurrent snapshots. Further ones wait.
 pub(super) const MAX_SNAPSHOTS: usize = 4;
@@ -54,6 +54,8 @@ impl<N: Node> Etcd<N> {
         let (sender, mut pieces) = channel(PIECES_WAITING);
         let written = tokio::task::spawn_blocking(move || write(open, sender));
         while let Some(Piece { header, remaining_bytes, blob }) = pieces.recv().await {
+            // The user may have lost the role since the last piece.
+            self.admit(Action::Administer)?;
             let response = SnapshotResponse {
                 header: Some(self.header(&header)),
                 remaining_bytes,

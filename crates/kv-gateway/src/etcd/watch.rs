@@ -183,7 +183,8 @@ impl<N: Node> Session<'_, N> {
         self.etcd.calls.catch_up().await;
         let number = self.next_number;
         self.next_number += 1;
-        match self.etcd.calls.unless_denied(|| self.stream.create(number, watch.clone())).await {
+        let create = || self.stream.create(number, watch.clone());
+        match self.etcd.calls.unless_denied(("watch", Some(&watch.key)), create).await {
             Ok(()) => {}
             Err(error) if error.is_temporary() => return Err(error.into()),
             Err(error) => return self.reject_in_order(&Status::from(error).cancel_reason()).await,

@@ -20,14 +20,14 @@ mod reply_size;
 mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use handoff::Sender;
 use kv_gateway::Action;
 use kv_proto::auth::{AuthCall, AuthError, Credentials, MAX_NAME_BYTES};
 use kv_proto::{
-    AdminCall, Caller, ClusterCommand, Command, Forward, Limits, LogCommand, MemberCommand, Part,
-    Principal, Rpc, RpcError, RpcRequest, Write, WriteId,
+    AdminCall, Caller, ClusterCommand, Command, Forward, Limits, LogCommand, MemberCommand, Origin,
+    Part, Principal, Rpc, RpcError, RpcRequest, Source, Write, WriteId,
 };
 use kv_store::{Auth, Need};
 use log::debug;
@@ -37,8 +37,8 @@ pub(crate) use self::reply_size::{range_reply_bytes, reply_bytes};
 use crate::replica::{Call, Denied, Event, Inspection, Inspector, Query, Request, RequestId};
 use crate::watches::WatchCall;
 
-/// More than the envelopes of a write take: those of its principal and of its write ID.
-const ENVELOPES_BYTES: usize = 64;
+/// More than the envelopes of a write take: those of its origin and of its write ID.
+const ENVELOPES_BYTES: usize = 96;
 
 /// Anything that a node can be asked to do.
 #[derive(Debug)]
@@ -107,15 +107,17 @@ pub fn admit(
     limits: &Limits,
     auth: &Auth,
 ) -> Result<Admitted, RpcError> {
-    admit_as(&Context { caller, principal: caller.principal(), limits, auth }, operation)
+    let (principal, source) = (caller.principal(), caller.source());
+    admit_as(&Context { caller, principal, source, limits, auth }, operation)
 }
 
 /// A request's sender, and the rules for it.
 #[derive(Clone, Copy)]
 struct Context<'a> {
     caller: Caller,
-    /// That of the caller, unless a member forwards the request for someone else.
+    /// Those of the caller, unless a member forwards the request for someone else.
     principal: Principal,
+    source: Source,
     limits: &'a Limits,
     auth: &'a Auth,
 }
@@ -216,7 +218,7 @@ fn route(
     connection: u64,
     request: RpcRequest<'_>,
 ) -> Result<Admitted, RpcError> {
-    let Context { caller, principal, limits, auth } = *context;
+    let Context { principal, source, limits, auth, .. } = *context;
     let RpcRequest { id, timeout_millis, call, .. } = request;
     let mut most_reply_bytes = reply_size::of_call(&call, limits);
     let mut write = |id, bytes| {
@@ -251,11 +253,15 @@ fn route(
             Query::Range(*query).into_call()
         }
         Rpc::Lease(query) => Query::Lease(query, 0).into_call(),
+        // The first step of a write, so it must not be denied on an outdated state either.
+        Rpc::Time if auth.authorize(principal, Need::AnyUser).is_err() => {
+            Query::Denied(Denied::AnyUser).into_call()
+        }
         Rpc::Time => Query::Time.into_call(),
         Rpc::Status => Query::Status(None).into_call(),
         Rpc::Backup(backup) => Query::Backup(backup).into_call(),
         Rpc::Digests => Query::Digests(None).into_call(),
-        Rpc::Auth(call) => auth_query(caller, call)?.into_call(),
+        Rpc::Auth(call) => auth_query(call)?.into_call(),
         Rpc::Admin(call @ AdminCall::TransferLeadership { to }) => {
             context.for_root(Call::TransferLeadership(to.map(NodeId::new), Query::Admin(call)))
         }
@@ -278,25 +284,39 @@ fn route(
             return admit_forwarded(context, connection, (id, timeout_millis), forward);
         }
     };
-    let waiter =
-        RequestId { connection, request: id, most_reply_bytes, arrived_nanos: 0, principal };
+    let waiter = RequestId {
+        connection,
+        request: id,
+        most_reply_bytes,
+        arrived_nanos: 0,
+        principal,
+        source,
+    };
     let timeout = Duration::from_millis(timeout_millis.into());
     Ok(Admitted::Request(Request { waiter, timeout, call }))
 }
 
 impl Context<'_> {
-    /// Returns the principal that a log entry names. A cluster that never had a user needs none,
+    /// Returns whether log entries name their origin. A cluster that never had a user needs none,
     /// and may have members that cannot read one.
     #[inline]
-    fn logged_principal(&self) -> Principal {
-        if self.auth.changes() == 0 { Principal::Anonymous } else { self.principal }
+    fn logs_origins(&self) -> bool {
+        self.auth.changes() > 0
+    }
+
+    #[inline(never)]
+    fn origin(&self) -> Origin {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        Origin::new(self.principal, self.source, now.as_millis().try_into().unwrap_or(u64::MAX))
     }
 
     /// Returns the beginning of a log command, with room for a write of this size.
     #[inline]
     fn begin_command(&self, write_bytes: usize) -> Vec<u8> {
         let mut command = Vec::with_capacity(write_bytes + ENVELOPES_BYTES);
-        self.logged_principal().enclose(&mut command);
+        if self.logs_origins() {
+            self.origin().enclose(&mut command);
+        }
         command
     }
 
@@ -333,7 +353,7 @@ fn write_call(
         Write::Transaction(transaction) if transaction.is_read_only() => {
             return Ok(Query::Transaction(bytes.into()).into_call());
         }
-        Write::Command(_) if id.is_none() && context.logged_principal() == Principal::Anonymous => {
+        Write::Command(_) if id.is_none() && !context.logs_origins() => {
             return Ok(context.propose(Need::Write(write), bytes));
         }
         Write::Command(_) | Write::Transaction(_) | Write::Lease(_) | Write::Import(_) => {}
@@ -349,23 +369,27 @@ fn write_call(
 /// Encodes an operator's command anew. The caller's own bytes could name any principal.
 #[inline(never)]
 fn operator_call(context: &Context<'_>, command: ClusterCommand) -> Result<Call, RpcError> {
+    let mut bytes = context.begin_command(0);
     if let ClusterCommand::Auth(change) = &command {
         change.validate()?;
+        // The audit log begins with the command that adds the first user.
+        if !context.logs_origins() {
+            context.origin().enclose(&mut bytes);
+        }
     }
-    let mut bytes = context.begin_command(0);
     command.encode(&mut bytes)?;
     Ok(context.propose(Need::Command(&LogCommand::Cluster(command)), bytes))
 }
 
 /// Anyone may log in, and logins wait in a queue, so they must be small.
 #[inline(never)]
-fn auth_query(caller: Caller, call: Box<AuthCall>) -> Result<Query, RpcError> {
+fn auth_query(call: Box<AuthCall>) -> Result<Query, RpcError> {
     if let AuthCall::Login(Credentials::Password { user, password }) = &*call
         && user.len().max(password.expose().len()) > MAX_NAME_BYTES
     {
         return Err(AuthError::LoginFailed.into());
     }
-    Ok(Query::Auth(call, caller))
+    Ok(Query::Auth(call))
 }
 
 #[inline(never)]
@@ -376,10 +400,10 @@ fn admit_forwarded(
     forward: Forward<'_>,
 ) -> Result<Admitted, RpcError> {
     let (caller, body) = (context.caller, forward.request);
-    let principal = match caller {
+    let Origin { principal, source, .. } = match caller {
         // The leader takes a member's word for who has sent a request, and decides by itself.
-        Caller::Member(_) => Principal::from_bytes(forward.caller),
-        _ if forward.caller.is_empty() => context.principal,
+        Caller::Member(_) => Origin::from_bytes(forward.caller),
+        _ if forward.caller.is_empty() => Origin::new(context.principal, context.source, 0),
         _ => return Err(RpcError::NotPermitted),
     };
     let (size_bytes, limit_bytes) = (body.len() as u64, context.limits.max_request_bytes.into());
@@ -394,7 +418,7 @@ fn admit_forwarded(
         return Err(unforwardable());
     }
     let operation = Operation::Rpc(connection, request);
-    match (admit_as(&Context { principal, ..*context }, operation)?, caller) {
+    match (admit_as(&Context { principal, source, ..*context }, operation)?, caller) {
         _ if is_watch => Err(unforwardable()),
         (Admitted::Request(Request { waiter, timeout, .. }), Caller::Client(..)) => {
             let body = body.to_vec();

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
 use hmac::Mac;
 use kv_proto::auth::{AuthError, AuthReply, MAX_PASSWORD_BYTES, Secret};
-use kv_proto::{AdminReply, Caller, Header, Principal, RpcError, RpcReply};
+use kv_proto::{AdminReply, Header, Principal, RpcError, RpcReply};
 use kv_store::Auth;
 use log::warn;
 use pacing::LogThrottle;
@@ -21,6 +21,7 @@ use raft_node::Clock;
 
 use super::throttle::{Throttle, source};
 use super::{Tokens, mac, random_key};
+use crate::audit::Client;
 use crate::clients::{Replies, Reply};
 use crate::replica::{Deadline, RequestId, read_error};
 
@@ -42,13 +43,12 @@ pub(crate) struct Job {
     pub(crate) request_id: RequestId,
     pub(crate) header: Header,
     pub(crate) deadline: Deadline,
-    pub(crate) caller: Caller,
     pub(crate) task: Task,
 }
 
 impl Job {
     fn address(&self) -> Option<IpAddr> {
-        if let Caller::Client(address, _) = self.caller { Some(address.ip()) } else { None }
+        self.request_id.source.address().map(|address| address.ip())
     }
 }
 
@@ -116,7 +116,9 @@ impl Worker {
                 return;
             }
             for job in arrived.into_iter().chain(arrivals.try_iter().take(MAX_ARRIVALS)) {
-                if let Err(job) = self.queue.push(job.address().map(source), job) {
+                let name =
+                    if let Task::Login { user, .. } = &job.task { user } else { "" }.to_owned();
+                if let Err(job) = self.queue.push(job.address().map(source), &name, job) {
                     respond(&self.replies, &job, Err(RpcError::Busy));
                 }
             }
@@ -134,10 +136,14 @@ impl Worker {
             Task::Hash(password) => return self.timed(|| hash(password)).map(AuthReply::Hash),
             Task::Login { auth, user, password } => (auth, user, password),
         };
-        let Some(principal) = self.check(auth, user, password.expose()) else {
-            self.queue.fail(job.address().map(source), Instant::now());
+        let principal = self.check(auth, user, password.expose());
+        let name = auth.user(user).map(|_| &**user);
+        self.replies
+            .audit
+            .login(Client { name, source: job.request_id.source }, principal.is_some());
+        let Some(principal) = principal else {
+            self.queue.fail(job.address().map(source), user, Instant::now());
             if self.warnings.is_due((), Instant::now()) {
-                // Not the name: people type their password there by mistake.
                 let from = job.address().map_or("another node".to_owned(), |it| it.to_string());
                 warn!("a login from {from} failed; further failures are not logged for a minute");
             }

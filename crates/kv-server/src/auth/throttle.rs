@@ -1,9 +1,12 @@
 //! [`Throttle`]: the queue of logins, which makes addresses with failed logins wait.
 //!
 //! No account is ever locked, because anyone could then lock out root. A successful login forgives
-//! nothing, or an attacker could use its own account between guesses.
+//! nothing, or an attacker could use its own account between guesses. Within an address, the users
+//! that have not failed go first: a client with an outdated password retries without end, and many
+//! others may share its address.
 
 use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
@@ -24,17 +27,36 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// How long after its last failure an address is forgiven.
 const MEMORY: Duration = Duration::from_mins(1);
 
+/// The maximum number of names whose failures are remembered for one address.
+const MAX_NAMES: usize = 16;
+
 /// Where a login comes from. `None` for another node, which has forwarded it.
 pub(super) type Source = Option<IpAddr>;
 
 #[derive(Debug)]
 pub(super) struct Throttle<T> {
-    waiting: HashMap<Source, VecDeque<T>>,
+    /// Each login with the hash of its user's name.
+    waiting: HashMap<Source, VecDeque<(u64, T)>>,
     /// The sources with waiting logins. They take turns.
     turns: VecDeque<Source>,
     count: usize,
-    /// The number of recent failures, and the time of the last one.
-    failures: HashMap<Source, (u32, Instant)>,
+    failures: HashMap<Source, Failures>,
+    hasher: RandomState,
+}
+
+/// The recent failures of one source.
+#[derive(Debug)]
+struct Failures {
+    count: u32,
+    last_at: Instant,
+    /// The hashes of the names, the latest last.
+    names: Vec<u64>,
+}
+
+impl Failures {
+    fn are_recent(&self, now: Instant) -> bool {
+        now < self.last_at + MEMORY
+    }
 }
 
 /// Returns the source of an address. One IPv6 host usually has a whole /64 network.
@@ -47,11 +69,17 @@ pub(super) fn source(address: IpAddr) -> IpAddr {
 
 impl<T> Throttle<T> {
     pub(super) fn new() -> Self {
-        Self { waiting: HashMap::new(), turns: VecDeque::new(), count: 0, failures: HashMap::new() }
+        Self {
+            waiting: HashMap::new(),
+            turns: VecDeque::new(),
+            count: 0,
+            failures: HashMap::new(),
+            hasher: RandomState::new(),
+        }
     }
 
     /// Queues a login, or returns it if there is no room.
-    pub(super) fn push(&mut self, source: Source, login: T) -> Result<(), T> {
+    pub(super) fn push(&mut self, source: Source, name: &str, login: T) -> Result<(), T> {
         let of_source = self.waiting.get(&source).map_or(0, VecDeque::len);
         // A few flooding addresses must not take the room of all others.
         let is_full = self.count >= MAX_WAITING / if of_source == 0 { 1 } else { 2 };
@@ -61,7 +89,7 @@ impl<T> Throttle<T> {
         if of_source == 0 {
             self.turns.push_back(source);
         }
-        self.waiting.entry(source).or_default().push_back(login);
+        self.waiting.entry(source).or_default().push_back((self.hasher.hash_one(name), login));
         self.count += 1;
         Ok(())
     }
@@ -73,7 +101,9 @@ impl<T> Throttle<T> {
         let place = clean.or_else(|| turns().position(|due_at| due_at <= Some(now)))?;
         let source = self.turns.remove(place)?;
         let queue = self.waiting.get_mut(&source)?;
-        let login = queue.pop_front();
+        let failed = self.failures.get(&source).map_or(&[][..], |failures| &failures.names);
+        let first = queue.iter().position(|(name, _)| !failed.contains(name)).unwrap_or(0);
+        let login = queue.remove(first).map(|(_, login)| login);
         if queue.is_empty() {
             self.waiting.remove(&source);
         } else {
@@ -89,21 +119,26 @@ impl<T> Throttle<T> {
     }
 
     /// Notes a failed login.
-    pub(super) fn fail(&mut self, source: Source, now: Instant) {
+    pub(super) fn fail(&mut self, source: Source, name: &str, now: Instant) {
         if self.failures.len() >= MAX_SOURCES {
             // bcrypt allows far fewer failures than that within the time that they are remembered.
-            self.failures.retain(|_, (_, at)| now < *at + MEMORY);
+            self.failures.retain(|_, failures| failures.are_recent(now));
         }
-        let recent = self.failures.get(&source).filter(|(_, at)| now < *at + MEMORY);
-        let count = recent.map_or(1, |(count, _)| count.saturating_add(1));
-        self.failures.insert(source, (count, now));
+        let recent = self.failures.remove(&source).filter(|failures| failures.are_recent(now));
+        let (count, mut names) = recent.map(|it| (it.count, it.names)).unwrap_or_default();
+        let name = self.hasher.hash_one(name);
+        names.retain(|other| *other != name);
+        names.drain(..names.len().saturating_sub(MAX_NAMES - 1));
+        names.push(name);
+        let count = count.saturating_add(1);
+        self.failures.insert(source, Failures { count, last_at: now, names });
     }
 
     /// Returns `None` for a source that need not wait.
     fn due_at(&self, source: Source, now: Instant) -> Option<Instant> {
-        let (count, at) = self.failures.get(&source).filter(|(_, at)| now < *at + MEMORY)?;
-        let steps = count.checked_sub(FREE_FAILURES)?;
-        Some(*at + PAUSE_STEP.saturating_mul(steps).min(MAX_PAUSE))
+        let failures = self.failures.get(&source).filter(|failures| failures.are_recent(now))?;
+        let steps = failures.count.checked_sub(FREE_FAILURES)?;
+        Some(failures.last_at + PAUSE_STEP.saturating_mul(steps).min(MAX_PAUSE))
     }
 }
 
@@ -116,25 +151,35 @@ mod tests {
     #[test]
     fn a_guesser_waits_and_others_do_not() {
         let (mut queue, now) = (Throttle::new(), Instant::now());
-        (0..100).for_each(|_| queue.fail(GUESSER, now));
-        queue.push(GUESSER, "guess").unwrap();
-        queue.push(None, "honest").unwrap();
+        (0..100).for_each(|_| queue.fail(GUESSER, "bob", now));
+        queue.push(GUESSER, "bob", "guess").unwrap();
+        queue.push(None, "bob", "honest").unwrap();
         assert_eq!([queue.pop(now), queue.pop(now)], [Some("honest"), None]);
         assert_eq!(queue.next_due(now), Some(now + MAX_PAUSE));
         assert_eq!(queue.pop(now + MAX_PAUSE), Some("guess"));
         // A minute later, a single typo costs nothing.
-        queue.fail(GUESSER, now + MEMORY);
-        queue.push(GUESSER, "again").unwrap();
+        queue.fail(GUESSER, "bob", now + MEMORY);
+        queue.push(GUESSER, "bob", "again").unwrap();
         assert_eq!(queue.pop(now + MEMORY), Some("again"));
+    }
+
+    #[test]
+    fn a_client_with_an_old_password_does_not_starve_its_neighbours() {
+        let (mut queue, now) = (Throttle::new(), Instant::now());
+        (0..100).for_each(|_| queue.fail(GUESSER, "bob", now));
+        for name in ["bob", "bob", "ann", "bob", "root"] {
+            queue.push(GUESSER, name, name).unwrap();
+        }
+        assert_eq!([(); 3].map(|()| queue.pop(now + MAX_PAUSE).unwrap()), ["ann", "root", "bob"]);
     }
 
     #[test]
     fn a_flood_is_bounded_and_leaves_room_for_newcomers() {
         let mut queue = Throttle::new();
         let flood = (0..20).flat_map(|host| vec![Some(IpAddr::from([10, 0, 0, host])); 2000]);
-        let accepted = flood.filter(|source| queue.push(*source, ()).is_ok()).count();
+        let accepted = flood.filter(|source| queue.push(*source, "bob", ()).is_ok()).count();
         assert!(accepted < MAX_WAITING, "{accepted}");
-        assert_eq!(queue.push(GUESSER, ()), Ok(()));
+        assert_eq!(queue.push(GUESSER, "bob", ()), Ok(()));
     }
 
     #[test]

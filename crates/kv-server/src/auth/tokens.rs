@@ -22,6 +22,8 @@ use kv_store::Auth;
 
 use super::mac;
 
+const SIGNATURE_BYTES: usize = 32;
+
 /// The maximum number of tokens whose last use is known. Others count from their issue.
 const MAX_USED: usize = 100_000;
 
@@ -63,6 +65,15 @@ impl Tokens {
         Some(BASE64.encode(token).into())
     }
 
+    /// Returns a successor for a valid token that has had a quarter of its life. Only this node
+    /// knows that the token is in use, and its client may soon need another node.
+    pub(crate) fn renew(auth: &Auth, token: &Secret, now: u64, ttl_millis: u64) -> Option<Secret> {
+        let decoded = BASE64.decode(token.expose()).ok()?;
+        let claims = Claims::decode(&decoded[..decoded.len().checked_sub(SIGNATURE_BYTES)?])?;
+        let is_due = now.saturating_sub(claims.issued_at) >= ttl_millis / 4;
+        is_due.then(|| Self::issue(auth, claims.principal, now))?
+    }
+
     /// Returns whom a token stands for. `None` means that it may be newer than `auth`: the node
     /// must catch up before it can tell.
     pub(crate) fn identify(
@@ -82,7 +93,7 @@ impl Tokens {
             return Some(*principal);
         }
         let decoded = BASE64.decode(token).unwrap_or_default();
-        let (signed, signature) = decoded.split_at(decoded.len().saturating_sub(32));
+        let (signed, signature) = decoded.split_at(decoded.len().saturating_sub(SIGNATURE_BYTES));
         let claims = Claims::decode(signed);
         if claims.as_ref().is_some_and(|claims| claims.changes > auth.changes()) {
             return None;

@@ -13,6 +13,7 @@ use mio::Waker;
 
 use super::counters::ClientCounters;
 use crate::admission::reply_bytes;
+use crate::audit::AuditLog;
 use crate::cluster::known_timeline::KnownTimeline;
 use crate::replica::{Request, RequestId};
 use crate::watches::Answer;
@@ -59,6 +60,7 @@ pub struct Replies {
     pub(crate) timeline: KnownTimeline,
     /// The users and roles, for admission. They are at least as new as every response.
     pub(crate) auth: SharedAuth,
+    pub(crate) audit: AuditLog,
 }
 
 /// Memory that is reserved for answers that are not complete. It counts as under way until this is
@@ -114,6 +116,7 @@ pub(super) fn queue(
             is_woken,
             timeline,
             auth: SharedAuth::default(),
+            audit: AuditLog::default(),
         },
         queue,
     )

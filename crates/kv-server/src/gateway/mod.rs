@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Action, Answer, Credential, Founding, MemberConnection, Node, OpenSnapshot, Pin, Report,
-    ResponseMemory, WatchAnswer, WatchCall,
+    Action, Answer, Audited, Credential, Founding, MemberConnection, Node, OpenSnapshot, Pin,
+    Report, ResponseMemory, WatchAnswer, WatchCall,
 };
 use kv_proto::{Caller, Limits, Part, Principal, Rpc, RpcError, RpcRequest, Setting};
 use kv_store::{Need, Pins, SharedAuth};
@@ -19,6 +19,7 @@ use log::debug;
 
 pub(crate) use self::report::Reporter;
 use crate::admission::{Admitted, Operation, admit, inspect};
+use crate::audit::{AuditLog, Client};
 use crate::auth::Tokens;
 use crate::clients::Reply;
 use crate::cluster::node_calls::NodeCalls;
@@ -41,6 +42,7 @@ pub(crate) struct GatewayEntrance {
     pub(crate) events: Sender<Event>,
     pub(crate) calls: NodeCalls,
     pub(crate) auth: SharedAuth,
+    pub(crate) audit: AuditLog,
     pub(crate) tokens: Tokens,
     pub(crate) parts: Reporter,
     pub(crate) pins: Pins,
@@ -73,6 +75,15 @@ impl Node for GatewayEntrance {
 
     fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError> {
         admit(caller, Operation::Gateway(action), &self.limits, &self.auth.get()).map(drop)
+    }
+
+    fn audit(&self, caller: Caller, operation: Audited<'_>, denial: Option<&RpcError>) {
+        let auth = self.auth.get();
+        let client = Client { name: auth.name_of(caller.principal()), source: caller.source() };
+        match denial {
+            Some(error) => self.audit.denied(client, operation, error),
+            None => self.audit.administered(client, operation.0),
+        }
     }
 
     fn identify(&self, credential: Credential<'_>) -> Option<Principal> {

@@ -27,7 +27,7 @@ use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery, LogCommand,
-    MemberRecords, Principal, Revision, RpcError, Write,
+    MemberRecords, Origin, Principal, Revision, RpcError, Write,
 };
 use kv_store::Clock;
 use raft_core::{
@@ -238,7 +238,7 @@ impl KvApplication {
             }
             let (write, mut bytes, mut enclosed) = (Write::Lease(lease), Vec::new(), Vec::new());
             write.encode(&mut bytes)?;
-            Principal::split(command).0.enclose(&mut enclosed);
+            Origin::split(command).0.enclose(&mut enclosed);
             match write_id {
                 Some(id) => id.enclose(&bytes, &mut enclosed)?,
                 None => write.enclose(&bytes, &mut enclosed)?,

@@ -4,10 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use kv_proto::admin::Health;
+use kv_proto::audit::{AuditFilter, AuditQuery};
 use kv_proto::auth::AuthCall;
 use kv_proto::{
-    AdminCall, BackupRequest, Caller, Consistency, Difference, LeaseQuery, MemberRecords,
-    Principal, StatusReply,
+    AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, MemberRecords, Principal,
+    Source, StatusReply,
 };
 use kv_store::Store;
 use raft_core::Index;
@@ -29,6 +30,8 @@ pub struct RequestId {
     pub arrived_nanos: u64,
     /// Whose rights it runs with.
     pub principal: Principal,
+    /// The address of its client.
+    pub source: Source,
 }
 
 impl RequestId {
@@ -68,8 +71,8 @@ pub enum Query {
     Trace(Index, Vec<Stage>),
     /// Note that this node has caught up with its cluster. No client waits for this.
     CaughtUp,
-    /// Log in, or read users and roles, for this caller.
-    Auth(Box<AuthCall>, Caller),
+    /// Log in, or read users, roles or the audit log.
+    Auth(Box<AuthCall>),
     /// Decide again on a request that admission has denied: this node may have lacked a change.
     Denied(Denied),
 }
@@ -81,6 +84,8 @@ pub enum Denied {
     Command(raft_core::Command),
     /// The right to read the keys that this key and range end select.
     Read(Vec<u8>, Vec<u8>),
+    /// A login.
+    AnyUser,
     /// The role root.
     Root,
 }
@@ -93,7 +98,7 @@ impl Query {
 
     /// Returns true for a login.
     pub(super) fn is_login(&self) -> bool {
-        matches!(self, Self::Auth(call, _) if matches!(**call, AuthCall::Login(_)))
+        matches!(self, Self::Auth(call) if matches!(**call, AuthCall::Login(_)))
     }
 
     /// Returns the operation that answers this query with the consistency that it asks for.
@@ -107,11 +112,14 @@ impl Query {
             | Self::Inspect(..)
             | Self::Health(_) => true,
             Self::Admin(call) => matches!(call, AdminCall::Membership | AdminCall::SyncTime { .. }),
+            Self::Auth(call) => matches!(
+                **call,
+                AuthCall::Audit(AuditQuery { filter: AuditFilter::Records { .. }, .. })
+            ),
             Self::Lease(..)
             | Self::Transaction(_)
             | Self::Trace(..)
             | Self::CaughtUp
-            | Self::Auth(..)
             | Self::Denied(_) => false,
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }

@@ -18,7 +18,7 @@ use wire_tls::Step;
 pub use self::signals::SignalThread;
 use crate::admission::inspect;
 use crate::auth::Tokens;
-use crate::clients::{Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Reply};
+use crate::clients::{Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Replies, Reply};
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::peers::Peers;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
@@ -183,9 +183,9 @@ impl Server {
             ports: protection,
         };
         let (timeout, events) = (request_timeout(&settings.timing), engine.events().clone());
-        let (auth, own_calls) = (clients.replies().auth, calls.clone());
+        let (Replies { auth, audit, .. }, own_calls) = (clients.replies(), calls.clone());
         let entrance =
-            GatewayEntrance { timeout, limits, events, calls, auth, tokens, parts, pins };
+            GatewayEntrance { timeout, limits, events, calls, auth, audit, tokens, parts, pins };
         let gateway =
             Gateway::start(http_arrivals, entrance, gateway_settings(settings, cluster_id))?;
         let events = engine.events().clone();

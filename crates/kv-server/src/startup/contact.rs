@@ -10,8 +10,8 @@ use std::time::Duration;
 use addresses::Address;
 use kv_client::{Connection, ConnectionError, Deadline};
 use kv_proto::{
-    AdminCall, AdminReply, ClusterCommand, Member, MemberCommand, MemberRecord, Rpc, RpcReply,
-    StatusReply, Wanted,
+    AdminCall, AdminReply, ClusterCommand, Member, MemberCommand, MemberRecord, Rpc, RpcError,
+    RpcReply, StatusReply, Wanted,
 };
 use raft_net_tcp::{RequestsError, Roster, Security};
 use wire::transport::Transport;
@@ -108,7 +108,14 @@ impl View {
     }
 
     fn at_client_port(address: &str) -> Result<Self, ConnectionError> {
-        Self::ask(Connection::open(address, &Deadline::after(CONNECT_TIMEOUT))?, address)
+        match Self::ask(Connection::open(address, &Deadline::after(CONNECT_TIMEOUT))?, address) {
+            Err(ConnectionError::Refused(why)) if RpcError::from(why.clone()).is_denial() => {
+                let why =
+                    "this is a client port, which requires a login: give --join a Raft address";
+                Err(ConnectionError::Unreachable(why.into()))
+            }
+            view => view,
+        }
     }
 
     /// Asks the node that was reached at `address`.

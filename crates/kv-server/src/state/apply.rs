@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use handoff::Sender;
 use kv_gateway::etcd::RaisedAlarms;
 use kv_proto::admin::{Health, Membership, Trace};
-use kv_proto::auth::AuthCall;
+use kv_proto::auth::{AuthCall, AuthReply};
 use kv_proto::{
     AdminCall, AdminReply, BackupRequest, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting,
 };
@@ -20,7 +20,8 @@ use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_node::replica::{LogRetention, Stage, StageEvent};
 use raft_node::{Backend, Clock, ClusterVersion, Histogram, Problem, SyncTimes};
 
-use crate::auth::{Job, Passwords, Task, Tokens, random_key};
+use crate::audit::{AuditThread, Client};
+use crate::auth::{Job, Passwords, Tokens, random_key};
 use crate::clients::{Replies, Reply};
 use crate::cluster::peers::Peers;
 use crate::cluster::settings::SettingsInForce;
@@ -57,6 +58,7 @@ pub struct KvBackend {
     reads: Reads,
     backups: Backups,
     passwords: Passwords,
+    audit: AuditThread,
     tokens: Tokens,
     /// The users and roles that other threads know.
     known_auth: Arc<Auth>,
@@ -119,6 +121,7 @@ impl KvBackend {
             watched: WatchedFile::new(file.path.clone()),
             file,
             reads: Reads::start(replies.clone(), clock)?,
+            audit: AuditThread::start(replies.audit.clone(), &data_dir, identity.node_id)?,
             backups: Backups::start(replies.clone(), clock, data_dir)?,
             passwords: Passwords::start(replies.clone(), clock)?,
             tokens: Tokens::default(),
@@ -155,6 +158,8 @@ impl KvBackend {
         self.notify(Notice::CompleteState(self.completeness.is_complete()));
         self.known_changes = u64::MAX;
         self.report_members();
+        // After the settings, which may turn it off.
+        self.state_machine.audit_to(self.replies.audit.clone());
     }
 
     fn notify(&self, notice: Notice) {
@@ -213,13 +218,7 @@ impl KvBackend {
     }
 
     /// Answers a login, or a question about users.
-    fn auth(
-        &mut self,
-        job: impl FnOnce(Task) -> Job,
-        request_id: RequestId,
-        header: Header,
-        call: AuthCall,
-    ) {
+    fn auth(&mut self, request_id: RequestId, header: Header, deadline: Deadline, call: AuthCall) {
         let ttl = self.settings.as_ref().map(|it| it.get(Setting::AuthTokenTtl));
         let calls = AuthCalls {
             auth: self.state_machine.store().auth(),
@@ -227,14 +226,30 @@ impl KvBackend {
             token_ttl_millis: ttl.unwrap_or(u64::MAX),
             principal: request_id.principal,
         };
-        let result = match calls.answer(call) {
-            Ok(Step::Slow(task)) => return self.passwords.submit(job(task)),
-            Ok(Step::Done(reply)) => {
-                Ok((header, RpcReply::Admin(Box::new(AdminReply::Auth(reply)))))
-            }
-            Err(error) => Err(error),
+        let response = move |result: Result<AuthReply, RpcError>| {
+            let reply = |it| (header, RpcReply::Admin(Box::new(AdminReply::Auth(it))));
+            Reply { request_id, result: result.map(reply) }
         };
-        self.batch.push(Reply { request_id, result });
+        match calls.answer(call) {
+            Ok(Step::Slow(task)) => {
+                self.passwords.submit(Job { request_id, header, deadline, task });
+            }
+            Ok(Step::Search(query)) => {
+                let replies = self.replies.clone();
+                let respond = move |page: Result<_, _>| {
+                    replies.send(vec![response(page.map(AuthReply::Audit))]);
+                };
+                self.audit.search(query, respond);
+            }
+            Ok(Step::Done(reply)) => self.batch.push(response(Ok(reply))),
+            Err(error) => self.batch.push(response(Err(error))),
+        }
+    }
+
+    /// Returns the sender of a request, for the audit log.
+    fn client(&self, request_id: RequestId) -> Client<'_> {
+        let name = self.state_machine.store().auth().name_of(request_id.principal);
+        Client { name, source: request_id.source }
     }
 
     /// Passes the settings in force on to the parts of the node.
@@ -246,6 +261,7 @@ impl KvBackend {
         let value = |setting| values.get(setting).unwrap_or_default();
         self.state_machine.store_mut().keep_bytes(value(Setting::KeepSize));
         settings.follow(&values);
+        self.replies.audit.set_size(value(Setting::AuditSize));
         self.replies.memory().set_limit(value(Setting::MaxAnswerMemory));
         self.watches.iter().for_each(|watches| watches.follow(values.clone()));
         let bytes = value(Setting::LogKeepSize);
@@ -367,6 +383,9 @@ impl KvBackend {
         let BackupRequest { piece, consistency } = backup;
         let store = self.state_machine.store();
         let snapshots = if piece == 0 { store.snapshots() } else { None };
+        if piece == 0 {
+            self.replies.audit.administered(self.client(request_id), "backup");
+        }
         let header = self.state_machine.header(term);
         self.backups.submit(Work { request_id, piece, consistency, header, deadline, snapshots });
     }
@@ -390,6 +409,7 @@ impl Backend for KvBackend {
     fn query(&mut self, query: PendingQuery) -> Result<(), Problem> {
         let PendingQuery { waiter: request_id, query, term, deadline } = query;
         if let Err(error) = self.state_machine.authorize(request_id.principal, &query) {
+            self.replies.audit.denied_query(self.client(request_id), &query, &error);
             self.batch.push(Reply { request_id, result: Err(error) });
             return Ok(());
         }
@@ -430,6 +450,9 @@ impl Backend for KvBackend {
                 }
             }
             Query::Admin(call) => {
+                if matches!(call, AdminCall::TransferLeadership { .. }) {
+                    self.replies.audit.administered(self.client(request_id), "transfer-leader");
+                }
                 let header = self.state_machine.header(term);
                 let reply = self.admin(call).map(|it| (header, RpcReply::Admin(Box::new(it))));
                 self.batch.push(Reply { request_id, result: reply });
@@ -445,10 +468,8 @@ impl Backend for KvBackend {
                 let reply = RpcReply::Admin(Box::new(AdminReply::Traced(trace)));
                 self.batch.push(Reply { request_id, result: Ok((header, reply)) });
             }
-            Query::Auth(call, caller) => {
-                let header = self.state_machine.header(term);
-                let job = |task| Job { request_id, header, deadline, caller, task };
-                self.auth(job, request_id, header, *call);
+            Query::Auth(call) => {
+                self.auth(request_id, self.state_machine.header(term), deadline, *call);
             }
             // The node has the permission now. Every client retries this error at once.
             Query::Denied(_) => {

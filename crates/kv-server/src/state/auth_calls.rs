@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kv_proto::audit::AuditQuery;
 use kv_proto::auth::{AuthCall, AuthError, AuthReply, Credentials};
 use kv_proto::{Principal, RpcError};
 use kv_store::Auth;
@@ -21,6 +22,8 @@ pub(super) enum Step {
     Done(AuthReply),
     /// The password thread continues.
     Slow(Task),
+    /// The audit thread continues.
+    Search(AuditQuery),
 }
 
 impl AuthCalls<'_> {
@@ -35,6 +38,7 @@ impl AuthCalls<'_> {
             },
             AuthCall::Login(credentials) => return self.log_in(credentials),
             AuthCall::Hash(password) => return Ok(Step::Slow(Task::Hash(password))),
+            AuthCall::Audit(query) => return Ok(Step::Search(query)),
             AuthCall::Users => AuthReply::Names(auth.users()),
             AuthCall::User(name) => AuthReply::Names(auth.roles_of(&name)?),
             AuthCall::Roles => AuthReply::Names(auth.roles()),
@@ -57,6 +61,7 @@ impl AuthCalls<'_> {
                 let principal = self.tokens.identify(self.auth, text, Tokens::now(), ttl);
                 let principal = principal.filter(|it| self.auth.name_of(*it).is_some());
                 let principal = principal.ok_or(AuthError::InvalidToken)?;
+                let token = Tokens::renew(self.auth, &token, Tokens::now(), ttl).unwrap_or(token);
                 Ok(Step::Done(AuthReply::LoggedIn { principal, token }))
             }
         }

@@ -1,12 +1,10 @@
 //! [`ChangeLog`]: logs changes of the members and the settings, one line each.
 
-use std::time::Duration;
-
-use flags::{Size, duration_text};
 use kv_proto::admin::Membership;
-use kv_proto::settings::Unit;
 use kv_proto::{ClusterSettings, Setting};
 use log::info;
+
+use crate::log_messages::setting_value;
 
 /// The members and settings that the log has seen last.
 #[derive(Debug, Default)]
@@ -23,7 +21,9 @@ impl ChangeLog {
             for &setting in Setting::ALL {
                 match settings.get(setting) {
                     value if value == known_settings.get(setting) => {}
-                    Some(value) => info!("the setting {setting} is now {}", show(setting, value)),
+                    Some(value) => {
+                        info!("the setting {setting} is now {}", setting_value(setting, value));
+                    }
                     None => info!("the setting {setting} was reset to its default"),
                 }
             }
@@ -38,14 +38,5 @@ fn members(membership: &Membership) -> String {
     match &*membership.learners {
         [] => format!("voters {voters}"),
         learners => format!("voters {voters}; learners {}", list(learners)),
-    }
-}
-
-fn show(setting: Setting, value: u64) -> String {
-    match setting.unit() {
-        _ if value == u64::MAX => "unlimited".to_owned(),
-        Unit::Millis => duration_text(Duration::from_millis(value)),
-        Unit::Bytes => Size(value).to_string(),
-        _ => value.to_string(),
     }
 }

@@ -13,6 +13,7 @@ use raft_core::{Entries, Entry, Index, Payload};
 use raft_node::ClusterVersion;
 
 use crate::admission::{range_reply_bytes, reply_bytes};
+use crate::audit::{AuditLog, EntryRecorder};
 use crate::clients::Reply;
 use crate::maintenance::DigestHistory;
 use crate::replica::{self, Denied, RequestId};
@@ -25,12 +26,18 @@ pub struct StateMachine {
     /// The header of every answer, without its revision and term.
     identity: Header,
     digest_history: DigestHistory,
+    audit: Option<EntryRecorder>,
 }
 
 impl StateMachine {
     /// Creates the state machine of the node that `identity` names.
     pub fn new(store: Store, identity: Header) -> Self {
-        Self { store, identity, digest_history: DigestHistory::default() }
+        Self { store, identity, digest_history: DigestHistory::default(), audit: None }
+    }
+
+    /// Records the entries in `log` from now on.
+    pub(crate) fn audit_to(&mut self, log: AuditLog) {
+        self.audit = Some(EntryRecorder::new(log, &self.store));
     }
 
     /// Returns the store.
@@ -56,6 +63,7 @@ impl StateMachine {
         let replaced = replace(&mut self.store)?;
         self.store.adopt_pins(pins);
         self.digest_history = DigestHistory::default();
+        self.audit.iter_mut().for_each(|audit| audit.resume(&self.store));
         Ok(replaced)
     }
 
@@ -101,14 +109,18 @@ impl StateMachine {
         waiter: Option<RequestId>,
     ) -> Result<Option<Reply>, StoreError> {
         let at = Position { term: entry.at.term.get(), index: entry.at.index.get() };
-        let command = match &entry.payload {
-            Payload::Command(command) => command,
-            Payload::Noop => return self.store.skip(at).map(|()| None),
+        let applied = match &entry.payload {
+            Payload::Command(command) => Some(self.store.apply(at, command)?),
+            Payload::Noop => self.store.skip(at).map(|()| None)?,
             Payload::Config(cluster) => {
-                return self.store.set_members(at, &write_members(cluster)).map(|()| None);
+                self.store.set_members(at, &write_members(cluster)).map(|()| None)?
             }
         };
-        let applied = self.store.apply(at, command)?;
+        if let Some(audit) = &mut self.audit {
+            let result = applied.as_ref().map(|applied| &applied.result);
+            audit.applied(&self.store, command(entry).zip(result), waiter.is_some());
+        }
+        let Some(applied) = applied else { return Ok(None) };
         Ok(waiter.map(|request_id| {
             let term = entry.at.term.get();
             let header = Header { revision: applied.revision, term, ..self.identity };
@@ -148,8 +160,9 @@ impl StateMachine {
             }
             Q::Denied(Denied::Read(key, range_end)) => Need::Read(key, range_end),
             Q::Lease(query, _) => Need::Lease(query),
-            Q::Auth(call, _) => Need::Auth(call),
+            Q::Auth(call) => Need::Auth(call),
             Q::Time
+            | Q::Denied(Denied::AnyUser)
             | Q::Status(_)
             | Q::Health(_)
             | Q::Admin(

@@ -1,6 +1,7 @@
 //! The server as a process: what only the operating system can break.
 
 mod addresses;
+mod audit;
 mod backups;
 mod changed_members;
 mod cli;
@@ -47,6 +48,7 @@ mod removed_files;
 mod repeats;
 mod resources;
 mod restore;
+mod rights;
 mod semantics;
 mod settings;
 mod snapshots;

@@ -8,13 +8,14 @@ use std::thread;
 use kv_client::{Client, Config, Connection, Credentials, Deadline, Kv};
 use kv_gateway::etcd::messages::{
     AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    PutRequest, StatusRequest, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion,
-    WatchResponse,
+    LockRequest, PutRequest, StatusRequest, WatchCreateRequest, WatchRequest,
+    WatchRequestRequestUnion, WatchResponse,
 };
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Permission, ROOT, Right};
 use kv_proto::{
     AdminCall, BackupRequest, ClusterCommand, Command, Compact, Consistency, Forward, LeaseCommand,
-    LeaseId, MemberCommand, Principal, Put, Range, Rpc, RpcError, SettingsChange, Watch, WriteId,
+    LeaseId, MemberCommand, Principal, Put, Range, Rpc, RpcError, Setting, SettingsChange, Watch,
+    WriteId,
 };
 use prost::Message;
 
@@ -22,15 +23,15 @@ use crate::cli::{command, kv_cli};
 use crate::etcd::client::{Client as EtcdClient, Failure};
 use crate::node::{Cluster, TIMEOUT, run, server, wait_for};
 
-const PASSWORD: &str = "correct horse";
+pub(crate) const PASSWORD: &str = "correct horse";
 
-fn config(user: &str) -> Config {
+pub(crate) fn config(user: &str) -> Config {
     let mut config = Config::default();
     (config.timeout, config.credentials) = (TIMEOUT, Some(Credentials::password(user, PASSWORD)));
     config
 }
 
-fn endpoints(cluster: &Cluster, size: usize) -> Vec<String> {
+pub(crate) fn endpoints(cluster: &Cluster, size: usize) -> Vec<String> {
     (1..=size).map(|id| cluster.client_address(id)).collect()
 }
 
@@ -41,7 +42,10 @@ fn grant(root: &mut Client, right: Right, prefix: &str) {
 
 /// Starts a cluster with root, and with ann, who may use `ann/`. Authentication is not enabled yet.
 fn with_users(size: usize) -> (Cluster, Client) {
-    let cluster = Cluster::start_with(size, &["--verbose"]);
+    add_users(Cluster::start_with(size, &["--verbose"]), size)
+}
+
+pub(crate) fn add_users(cluster: Cluster, size: usize) -> (Cluster, Client) {
     cluster.wait_for_features();
     let mut root = Client::with_config(endpoints(&cluster, size), config(ROOT)).unwrap();
     for name in [ROOT, "ann"] {
@@ -53,19 +57,24 @@ fn with_users(size: usize) -> (Cluster, Client) {
     (cluster, root)
 }
 
-fn secured(size: usize) -> (Cluster, Client) {
+pub(crate) fn secured(size: usize) -> (Cluster, Client) {
     let (cluster, mut root) = with_users(size);
     root.change_auth(AuthCommand::Enable).unwrap();
     (cluster, root)
 }
 
-fn token(etcd: &mut EtcdClient, user: &str) -> String {
+pub(crate) fn token(etcd: &mut EtcdClient, user: &str) -> String {
     let login = AuthenticateRequest { name: user.into(), password: PASSWORD.into() };
     etcd.call::<AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &login).unwrap().token
 }
 
 /// Returns the status code of a call.
-fn code(etcd: &mut EtcdClient, method: &str, token: Option<&str>, request: &impl Message) -> u16 {
+pub(crate) fn code(
+    etcd: &mut EtcdClient,
+    method: &str,
+    token: Option<&str>,
+    request: &impl Message,
+) -> u16 {
     let headers = Vec::from_iter(token.map(|token| ("token", token)));
     let mut stream = etcd.open(method, &headers).unwrap();
     stream.send(request);
@@ -265,6 +274,65 @@ fn a_client_with_credentials_outlasts_enabling_new_passwords_and_a_restart() {
 }
 
 #[test]
+fn a_token_in_use_is_renewed_for_the_other_nodes() {
+    let (cluster, mut root) = secured(3);
+    root.change_settings([(Setting::AuthTokenTtl, Some(12_000))].into_iter().collect()).unwrap();
+    let mut config = config("ann");
+    let first =
+        Client::with_config(endpoints(&cluster, 3), config.clone()).unwrap().token().unwrap();
+    config.credentials = Some(Credentials::Token(first.clone()));
+    let mut ann = Client::with_config(endpoints(&cluster, 3), config.clone()).unwrap();
+    let renewed =
+        wait_for("a successor", || ann.put(b"ann/k", b"").map(|_| config.renewed_token()).unwrap());
+    assert_ne!(renewed, first);
+    for address in endpoints(&cluster, 3) {
+        let mut etcd = EtcdClient::connect(&address).unwrap();
+        let status = code(
+            &mut etcd,
+            "/etcdserverpb.Maintenance/Status",
+            Some(renewed.expose()),
+            &StatusRequest {},
+        );
+        assert_eq!(status, 0);
+    }
+}
+
+#[test]
+fn a_follower_denies_an_action_as_soon_as_root_is_revoked() {
+    let (cluster, mut root) = secured(3);
+    let mut nodes = [1, 2, 3].map(|id| EtcdClient::connect(&cluster.client_address(id)).unwrap());
+    let ann = token(&mut nodes[0], "ann");
+    for round in 0..30 {
+        let (user, role, node) = (|| "ann".to_owned(), || ROOT.to_owned(), &mut nodes[round % 3]);
+        let mut defragment =
+            || code(node, "/etcdserverpb.Maintenance/Defragment", Some(&ann), &StatusRequest {});
+        root.change_auth(AuthCommand::GrantRole { user: user(), role: role() }).unwrap();
+        assert_eq!(defragment(), 0);
+        root.change_auth(AuthCommand::RevokeRole { user: user(), role: role() }).unwrap();
+        assert_eq!(defragment(), 7);
+    }
+}
+
+#[test]
+fn a_waiter_that_loses_its_login_leaves_the_queue_of_the_lock() {
+    let (cluster, mut root) = secured(1);
+    let kv = Kv::with_config(endpoints(&cluster, 1), config(ROOT)).unwrap();
+    let _held = kv.lock("ann/lock", TIMEOUT).unwrap();
+    let mut etcd = EtcdClient::connect(&cluster.client_address(1)).unwrap();
+    let ann = token(&mut etcd, "ann");
+    let queued =
+        |count| wait_for("the queue", || (kv.count("ann/lock/").unwrap() == count).then_some(()));
+    thread::scope(|scope| {
+        let lock = LockRequest { name: "ann/lock".into(), lease: 0 };
+        let waiter = scope.spawn(move || code(&mut etcd, "/v3lockpb.Lock/Lock", Some(&ann), &lock));
+        queued(2);
+        root.set_password("ann", "another".into()).unwrap();
+        assert_eq!(waiter.join().unwrap(), 16);
+    });
+    queued(1);
+}
+
+#[test]
 fn an_operator_can_log_in_without_a_leader_and_reset_a_lost_password() {
     let (mut cluster, mut root) = secured(3);
     root.set_password(ROOT, "forgotten".into()).unwrap();
@@ -317,9 +385,14 @@ fn the_command_line_sets_users_up_and_remembers_a_login() {
         ("login ann", "wrong\n", 6, "wrong user name or password"),
         ("login ann", "a\n", 0, "logged in as ann"),
         ("put app/k v", "", 0, "ok"),
-        ("history app/k", "", 0, "v"),
+        ("history app/k", "", 0, "\tv\tann\t2"),
+        ("-o json history app/k", "", 0, "\"user\":\"ann\",\"time\":\"2"),
+        ("audit app/k", "", 6, "permission denied"),
+        ("--user root:r audit app/ --prefix --by ann --since 1h", "", 0, "\tput\t2\tapp/k\t\n"),
         ("lock app/lock -- true", "", 0, ""),
         ("status", "", 0, "leader"),
+        ("-o json status", "", 0, "\"feature_level\":5"),
+        ("--user root:r bench --total 20 --connections 2", "", 0, ""),
         ("role get app", "", 0, "readwrite\tkeys with the prefix app/"),
         ("put other v", "", 6, "permission denied"),
         ("user list", "", 6, "permission denied"),

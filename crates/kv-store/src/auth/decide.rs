@@ -4,6 +4,7 @@
 //! The node that receives a write runs it too, so that most denied writes never enter the log.
 //! Whatever this code does not know is denied.
 
+use kv_proto::audit::AuditFilter;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError};
 use kv_proto::{
     ClusterCommand, Command, Delete, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LogCommand,
@@ -140,6 +141,10 @@ impl Judge<'_> {
             Need::Auth(AuthCall::Role(role)) => {
                 self.auth.table.users.get(name).is_some_and(|user| user.roles.contains(role))
             }
+            Need::Auth(AuthCall::Audit(query)) => match &query.filter {
+                AuditFilter::Writers { key, .. } => covers(read, key, b""),
+                AuditFilter::Records { .. } => false,
+            },
             Need::Root
             | Need::Command(_)
             | Need::Lease(_)

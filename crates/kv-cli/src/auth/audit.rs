@@ -1,0 +1,187 @@
+//! `audit`: merges the audit logs of all nodes.
+//!
+//! Every node records all changes, so one would be enough for those. But logins and denials are
+//! only in the log of their node, and another node may have the changes that one has missed.
+
+use std::collections::{HashMap, HashSet};
+use std::io::Write;
+use std::ops::RangeInclusive;
+use std::os::unix::ffi::OsStrExt;
+use std::time::SystemTime;
+
+use kv_client::Client;
+use kv_client::kv_proto::Event;
+use kv_client::kv_proto::audit::{AuditFilter, AuditPage, AuditRecord};
+
+use crate::args::auth::AuditArgs;
+use crate::escape;
+use crate::failure::Failure;
+use crate::output::events::Author;
+use crate::output::{self, Format, written};
+
+const COLUMNS: [&str; 7] = ["time", "user", "address", "action", "revision", "key", "detail"];
+
+/// Runs `audit`.
+pub(crate) fn run(
+    args: &AuditArgs,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let pages = ask_all(&filter(args)?, args.limit, client)?;
+    let mut records = merge(&pages);
+    let records = records.split_off(records.len().saturating_sub(args.limit as usize));
+    if pages.iter().all(|page| page.oldest_index.is_none()) {
+        eprintln!(
+            "The audit log is empty. It begins with the first user or role, unless the setting \
+             audit-size is 0."
+        );
+    }
+    written(match format {
+        Format::Json => output::json(out, &records),
+        _ => output::rows(out, format, COLUMNS, records.iter().map(row)),
+    })
+}
+
+/// Returns who has made the changes of a key, by revision, as far as one node knows.
+pub(crate) fn authors(key: &[u8], changes: &[Event], client: &Client) -> HashMap<u64, Author> {
+    let Some(first) = changes.first() else { return HashMap::new() };
+    let filter = AuditFilter::Writers { key: key.into(), since: first.kv.mod_revision };
+    // The history is of use without its authors, so no failure ends the command.
+    let endpoints = client.endpoints();
+    let others = endpoints.all().iter().map(String::as_str).filter(|it| *it != endpoints.current());
+    let mut addresses = [endpoints.current()].into_iter().chain(others);
+    let page = addresses.find_map(|address| client.audit(address, &filter, u32::MAX).ok());
+    let author = |record: AuditRecord<'_>| {
+        let author = Author { user: record.user.map(Into::into), time: record.time.into() };
+        Some((record.revision?, author))
+    };
+    page.iter().flat_map(records).filter_map(author).collect()
+}
+
+fn filter(args: &AuditArgs) -> Result<AuditFilter, Failure> {
+    let key = args.key.as_deref().map(OsStrExt::as_bytes);
+    let key = key.or_else(|| args.selection.is_of_many().then_some(b""));
+    let range = key.map(|key| args.selection.range(key)).transpose()?;
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let since = now.saturating_sub(args.since.unwrap_or(now));
+    Ok(AuditFilter::Records {
+        keys: range.map(|range| (range.key, range.range_end)),
+        user: args.by.clone(),
+        since_unix_millis: since.as_millis().try_into().unwrap_or(u64::MAX),
+    })
+}
+
+/// Fails only if no node responds.
+fn ask_all(
+    filter: &AuditFilter,
+    limit: u32,
+    client: &mut Client,
+) -> Result<Vec<AuditPage>, Failure> {
+    let (mut pages, mut missing, mut error) = (Vec::new(), Vec::new(), None);
+    for node in client.cluster_status()?.nodes {
+        let address = node.member.client_address.filter(|_| node.status.is_ok());
+        match address.map(|address| client.audit(&address, filter, limit)) {
+            Some(Ok(page)) => pages.push(page),
+            other => {
+                error = error.or(other.and_then(Result::err));
+                missing.push(node.member.id);
+            }
+        }
+    }
+    if let (Some(error), []) = (error, &*pages) {
+        return Err(error.into());
+    }
+    for id in missing {
+        output::warn(&format!("node {id} does not respond, so its logins and denials are missing"));
+    }
+    Ok(pages)
+}
+
+/// Returns the records of a page, oldest first.
+fn records(page: &AuditPage) -> impl Iterator<Item = AuditRecord<'_>> {
+    page.lines.iter().rev().filter_map(|line| serde_json::from_str(line).ok())
+}
+
+/// Returns the indexes that are missing, if the record marks a gap.
+fn gap(record: &AuditRecord<'_>) -> Option<RangeInclusive<u64>> {
+    let more = record.count.filter(|_| record.action == AuditRecord::GAP)?.saturating_sub(1);
+    Some(record.index.saturating_sub(more)..=record.index)
+}
+
+/// Returns each record once, oldest first, and only the gaps that no other node fills.
+fn merge(pages: &[AuditPage]) -> Vec<AuditRecord<'_>> {
+    let gaps: Vec<Vec<_>> =
+        pages.iter().map(|page| records(page).filter_map(|it| gap(&it)).collect()).collect();
+    let is_filled = |missing: RangeInclusive<u64>| {
+        let (first, last) = missing.into_inner();
+        pages.iter().zip(&gaps).any(|(page, gaps)| {
+            // A page that ends at its limit may have more.
+            (page.next.is_some() || page.oldest_index.is_some_and(|oldest| oldest <= last))
+                && last <= page.recorded_index
+                && gaps.iter().all(|other| *other.end() < first || last < *other.start())
+        })
+    };
+    let mut seen = HashSet::new();
+    let mut all: Vec<_> = pages.iter().flat_map(records).collect();
+    all.retain(|record| match (gap(record), record.node) {
+        (Some(missing), _) => !is_filled(missing),
+        (None, Some(_)) => true,
+        // Not by time: each node dates the cluster's own changes by itself.
+        (None, None) => seen.insert((record.index, record.revision, record.key.clone())),
+    });
+    // A local event follows the entry with its index.
+    all.sort_by_cached_key(|it| (it.index, it.node.map(|_| it.time.clone())));
+    all
+}
+
+fn row(record: &AuditRecord<'_>) -> [String; 7] {
+    let cell = |text: &str| escape::cell(text.as_bytes());
+    let optional = |text: &Option<_>| text.as_deref().map(cell).unwrap_or_default();
+    let mut key = optional(&record.key);
+    if let Some(last) = &record.last_key {
+        key = format!("{} keys from {key} to {}", record.count.unwrap_or_default(), cell(last));
+    }
+    let notes = [
+        record.detail.as_deref().map(cell),
+        record.key_encoding.as_deref().map(|encoding| format!("key in {}", cell(encoding))),
+        record.node.map(|node| format!("on node {node}")),
+    ];
+    [
+        cell(&record.time),
+        optional(&record.user),
+        optional(&record.address),
+        cell(&record.action),
+        record.revision.map(|it| it.to_string()).unwrap_or_default(),
+        key,
+        notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn page(records: &[Value]) -> AuditPage {
+        let mut page = AuditPage::default();
+        page.lines = records.iter().rev().map(Value::to_string).collect();
+        (page.oldest_index, page.recorded_index) = (records[0]["index"].as_u64(), 9);
+        page
+    }
+
+    #[test]
+    fn changes_appear_once_and_a_gap_only_if_no_node_fills_it() {
+        let put = |index| json!({"time": "", "index": index, "action": "put", "revision": index});
+        let gap = |n, i, c| json!({"time": "", "index": i, "node": n, "action": "gap", "count": c});
+        let login = json!({"time": "", "index": 2, "node": 2, "action": "login"});
+        let pages = [
+            page(&[put(1), gap(1, 3, 2), put(4), gap(1, 6, 1)]),
+            page(&[put(1), put(2), login, put(3), put(4), gap(2, 7, 2)]),
+        ];
+        let merged = merge(&pages);
+        let merged: Vec<_> = merged.iter().map(|it| format!("{}{}", it.action, it.index)).collect();
+        assert_eq!(merged, ["put1", "put2", "login2", "put3", "put4", "gap6", "gap7"]);
+    }
+}
