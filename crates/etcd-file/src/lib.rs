@@ -7,12 +7,13 @@
 //! The bucket `key` has every version of every key under its revision, and `lease` has the leases.
 //!
 //! * `page`: one page, as bytes. `tree`: builds a tree from sorted elements.
-//! * `writer` and `reader`: the whole file. `record`: the content of the buckets.
+//! * `writer` and `reader`: the whole file. `record` and `auth`: the content of the buckets.
 //! * `checksum`: the SHA-256 behind a snapshot. `stream`: writes a file without seeking.
 //!
 //! A file from elsewhere may be damaged on purpose. The reader checks every length and place before
 //! it uses them, and ends with an error.
 
+mod auth;
 mod checksum;
 mod page;
 mod reader;
@@ -21,6 +22,7 @@ mod stream;
 mod tree;
 mod writer;
 
+pub use auth::{Auth, Permission, Role, User};
 pub use checksum::{CHECKSUM_BYTES, checksum};
 pub use page::is_database;
 pub use reader::{ReadError, Reader};

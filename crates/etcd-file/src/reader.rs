@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, Read, Seek, SeekFrom};
 
+use crate::auth::{self, Auth, Role, User};
 use crate::checksum::{CHECKSUM_BYTES, checksum};
 use crate::page::{
     BRANCH, BUCKET, Element, HEADER_BYTES, LEAF, Meta, element, number_16, number_32, number_64,
@@ -180,21 +181,30 @@ impl<R: Read + Seek> Reader<R> {
         Ok(leases)
     }
 
-    /// Returns the number of users and the number of roles.
+    /// Returns the users and roles.
     ///
     /// # Errors
     ///
     /// If the file cannot be read, or is damaged.
-    pub fn users_and_roles(&mut self) -> Result<(usize, usize), ReadError> {
-        let mut count = |bucket: &[u8]| {
-            let mut count = 0;
-            let counted = self.for_each::<ReadError>(bucket, &mut |_, _| {
-                count += 1;
-                Ok(())
-            });
-            counted.map(|()| count)
-        };
-        Ok((count(b"authUsers")?, count(b"authRoles")?))
+    pub fn auth(&mut self) -> Result<Auth, ReadError> {
+        let mut all = Auth::default();
+        self.for_each::<ReadError>(b"auth", &mut |key, value| {
+            match (key, value.try_into()) {
+                (auth::ENABLED, _) => all.is_enabled = value == [1],
+                (auth::REVISION, Ok(bytes)) => all.revision = u64::from_be_bytes(bytes),
+                _ => {}
+            }
+            Ok(())
+        })?;
+        self.for_each::<ReadError>(b"authUsers", &mut |_, value| {
+            all.users.push(User::decode(value).ok_or(ReadError::Damaged("invalid user record"))?);
+            Ok(())
+        })?;
+        self.for_each::<ReadError>(b"authRoles", &mut |_, value| {
+            all.roles.push(Role::decode(value).ok_or(ReadError::Damaged("invalid role record"))?);
+            Ok(())
+        })?;
+        Ok(all)
     }
 
     /// Calls `take` with the keys and values of a bucket, in order.

@@ -129,7 +129,7 @@ impl Lease {
 }
 
 /// The value of a field of a message.
-enum Field<'a> {
+pub(crate) enum Field<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
@@ -140,7 +140,7 @@ const LENGTH: u64 = 2;
 const FIXED_32: u64 = 5;
 
 /// Appends a number. Like every encoder of such messages, leaves out a zero.
-fn put_number(field: u64, number: u64, out: &mut Vec<u8>) {
+pub(crate) fn put_number(field: u64, number: u64, out: &mut Vec<u8>) {
     if number != 0 {
         put_varint(field << 3 | VARINT, out);
         put_varint(number, out);
@@ -148,7 +148,7 @@ fn put_number(field: u64, number: u64, out: &mut Vec<u8>) {
 }
 
 /// Appends bytes, unless there are none.
-fn put_bytes(field: u64, bytes: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn put_bytes(field: u64, bytes: &[u8], out: &mut Vec<u8>) {
     if !bytes.is_empty() {
         put_varint(field << 3 | LENGTH, out);
         put_varint(bytes.len() as u64, out);
@@ -166,7 +166,10 @@ fn put_varint(mut number: u64, out: &mut Vec<u8>) {
 
 /// Calls `take` with the number and the value of each field. Returns `None` if the message is
 /// damaged.
-fn for_each_field<'a>(mut message: &'a [u8], mut take: impl FnMut((u64, Field<'a>))) -> Option<()> {
+pub(crate) fn for_each_field<'a>(
+    mut message: &'a [u8],
+    mut take: impl FnMut((u64, Field<'a>)),
+) -> Option<()> {
     while !message.is_empty() {
         let tag = take_varint(&mut message)?;
         let field = match tag & 7 {

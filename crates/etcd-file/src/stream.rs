@@ -8,6 +8,7 @@ use std::io::{self, Seek, SeekFrom, Write};
 
 use sha2::{Digest, Sha256};
 
+use crate::auth::Auth;
 use crate::checksum::CHECKSUM_BYTES;
 use crate::record::{Lease, Version};
 use crate::writer::{FIRST_PAGES_BYTES, Totals, Writer};
@@ -26,6 +27,11 @@ pub trait Content {
 
     /// Returns the leases, in the order of their ids.
     fn leases(&self) -> Vec<Lease>;
+
+    /// Returns the users and roles.
+    fn auth(&self) -> Auth {
+        Auth::default()
+    }
 }
 
 /// What must be known of a file before its first byte is written.
@@ -79,6 +85,7 @@ impl<W: Write> Pass<W> {
         out.write_all(&first_pages)?;
         let layout = Layout { first_pages, length_bytes: 0 };
         let mut writer = Writer::new(Self { out, layout, position: 0 })?;
+        writer.set_auth(content.auth());
         content.versions(&mut |version| writer.add(version))?;
         let (pass, _) = writer.finish(&content.totals(), content.leases())?;
         Ok(pass.layout)

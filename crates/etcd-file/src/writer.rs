@@ -2,6 +2,7 @@
 
 use std::io::{self, Seek, SeekFrom, Write};
 
+use crate::auth::{self, Auth};
 use crate::page::{BUCKET, FREE_PAGES, Meta, PAGE_BYTES, header};
 use crate::record::{Lease, Version, revision_key};
 use crate::tree::{Pages, Tree};
@@ -34,6 +35,7 @@ pub struct Writer<W> {
     pages: Pages<W>,
     versions: Tree,
     last_revision: u64,
+    auth: Auth,
 }
 
 impl<W: Write + Seek> Writer<W> {
@@ -48,7 +50,7 @@ impl<W: Write + Seek> Writer<W> {
             // The metadata is known at the end.
             pages.write(vec![0; PAGE_BYTES])?;
         }
-        Ok(Self { pages, versions: Tree::default(), last_revision: 1 })
+        Ok(Self { pages, versions: Tree::default(), last_revision: 1, auth: Auth::default() })
     }
 
     /// Adds a version of a key. They must come in the order of their revisions. After a compaction,
@@ -61,6 +63,11 @@ impl<W: Write + Seek> Writer<W> {
         let (key, value) = version.encode();
         self.last_revision = version.revision;
         self.versions.push(0, &key, &value, &mut self.pages)
+    }
+
+    /// Sets the users and roles.
+    pub fn set_auth(&mut self, auth: Auth) {
+        self.auth = auth;
     }
 
     /// Ends the file. Returns it, with its length in bytes. The leases must come in the order of
@@ -79,22 +86,24 @@ impl<W: Write + Seek> Writer<W> {
         if self.last_revision < totals.compacted {
             self.add(&Version { revision: totals.compacted, sub: 0, key: &[], put: None })?;
         }
-        let Self { mut pages, versions, .. } = self;
+        let Self { mut pages, versions, auth, .. } = self;
         let versions = versions.finish(&mut pages)?;
-        let mut tree = Tree::default();
-        for lease in leases {
-            let (key, value) = lease.encode();
-            tree.push(0, &key, &value, &mut pages)?;
-        }
-        let leases = tree.finish(&mut pages)?;
+        let leases = bucket(leases.into_iter().map(|lease| lease.encode()), &mut pages)?;
         let meta = meta_bucket(totals, &mut pages)?;
+        let (switch, revision) = ([auth.is_enabled.into()], auth.revision.max(1).to_be_bytes());
+        let state = [(auth::ENABLED, switch.to_vec()), (auth::REVISION, revision.to_vec())];
+        let state = bucket(state, &mut pages)?;
+        let roles =
+            bucket(auth.roles.iter().map(|it| (it.name.as_bytes(), it.encode())), &mut pages)?;
+        let users =
+            bucket(auth.users.iter().map(|it| (it.name.as_bytes(), it.encode())), &mut pages)?;
         let empty = Tree::default().finish(&mut pages)?;
         // Every bucket that etcd has, in the order of their names.
         let buckets = [
             ("alarm", &empty),
-            ("auth", &empty),
-            ("authRoles", &empty),
-            ("authUsers", &empty),
+            ("auth", &state),
+            ("authRoles", &roles),
+            ("authUsers", &users),
             ("cluster", &empty),
             ("key", &versions),
             ("lease", &leases),
@@ -120,6 +129,18 @@ impl<W: Write + Seek> Writer<W> {
         out.flush()?;
         Ok((out, length_bytes))
     }
+}
+
+/// Writes a bucket with these pairs, which must be in the order of their keys.
+fn bucket(
+    pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, Vec<u8>)>,
+    pages: &mut Pages<impl Write>,
+) -> io::Result<Vec<u8>> {
+    let mut tree = Tree::default();
+    for (key, value) in pairs {
+        tree.push(0, key.as_ref(), &value, pages)?;
+    }
+    tree.finish(pages)
 }
 
 fn meta_bucket(totals: &Totals, pages: &mut Pages<impl Write>) -> io::Result<Vec<u8>> {

@@ -178,7 +178,7 @@ proptest! {
             damage(&mut file, &changes);
             let _ = read_any(&file);
             let _ = read_any(&file[..cut.index(file.len())]);
-            let _ = Reader::open(Cursor::new(&file)).and_then(|mut it| it.users_and_roles());
+            let _ = Reader::open(Cursor::new(&file)).and_then(|mut it| it.auth());
         }
     }
 
@@ -217,7 +217,28 @@ fn the_marker_of_a_bumped_revision_is_not_a_key() {
     let expected = [(2, "a", Some(1)), (1_000_002, "", None), (1_000_003, "b", Some(1))];
     assert_eq!(versions, expected.map(|(revision, key, value)| (revision, key.to_owned(), value)));
     let mut reader = Reader::open(Cursor::new(file)).expect("etcd wrote it");
-    assert_eq!(reader.users_and_roles().expect("etcd wrote it"), (2, 1));
+    let auth = reader.auth().expect("etcd wrote it");
+    assert_eq!((auth.users.len(), auth.roles.len()), (2, 1));
+}
+
+/// etcd 3.7.4 saved the file with authentication enabled. `ann` has the role `app`, which may read
+/// `a` and use the prefix `app/`; `cert` has no password.
+#[test]
+fn users_and_roles_are_read_and_written() {
+    let read = |file: &[u8]| Reader::open(Cursor::new(file)).and_then(|mut it| it.auth()).unwrap();
+    let auth = read(include_bytes!("data/etcd-3.7.4-users.db"));
+    let users = auth.users.iter().map(|it| (&*it.name, it.hash.is_some(), it.roles.join(",")));
+    let expected = [("ann", true, "app"), ("cert", false, ""), ("root", true, "root")];
+    assert!(
+        auth.is_enabled && users.eq(expected.map(|(a, b, c)| (a, b, c.to_owned()))),
+        "{auth:?}"
+    );
+    let granted = auth.roles[0].permissions.iter().map(|it| (it.kind, &*it.key, &*it.range_end));
+    assert!(granted.eq([(0, &b"a"[..], &b""[..]), (2, b"app/", b"app0")]), "{auth:?}");
+    let mut writer = Writer::new(Cursor::new(Vec::new())).unwrap();
+    writer.set_auth(auth.clone());
+    let (file, _) = writer.finish(&Totals { compacted: 0, applied_index: 1, term: 1 }, []).unwrap();
+    assert_eq!(read(file.get_ref()), auth);
 }
 
 /// The revision, the key and the length of the value of each version.

@@ -65,8 +65,6 @@ fn a_running_store_is_copied_with_revisions_and_leases() {
 #[test]
 fn what_cannot_be_taken_over_is_refused_with_a_way_out() {
     let server = Local::start();
-    let tls = run(&server, &["import", "--from-etcd", "https://127.0.0.1:2379"]);
-    assert!(tls.code == 2 && tls.err.contains("--from-snapshot"), "{tls:?}");
     let file = run(&server, &["import", "--from-snapshot", "Cargo.toml"]);
     assert!(file.code == 2 && file.err.contains("not a valid etcd snapshot"), "{file:?}");
     // A server that is no etcd and no store.
@@ -131,12 +129,36 @@ fn a_cluster_in_use_gets_nothing_from_a_rejected_import() {
 }
 
 #[test]
-fn a_snapshot_with_a_bumped_revision_is_imported_and_its_users_are_mentioned() {
+fn a_snapshot_with_a_bumped_revision_is_imported() {
     let server = Local::start();
     let file = SNAPSHOT.replace("3.4.23", "3.7.4-bumped");
     let import = run(&server, &["-o", "json", "import", "--from-snapshot", &file]);
     assert_eq!(parsed(&import), json!({"revision": 1_000_003, "keys": 2}));
-    assert!(import.err.contains("users (2) and roles (1) are not imported"), "{import:?}");
+}
+
+#[test]
+fn users_passwords_and_permissions_are_imported_and_in_force() {
+    let server = Local::start();
+    let file = SNAPSHOT.replace("3.4.23", "3.7.4-users");
+    let import = run(&server, &["import", "--from-snapshot", &file]);
+    assert!(import.err.contains("Authentication is enabled"), "{import:?}");
+    assert!(run(&server, &["get", "a"]).err.contains("authentication is required"));
+    assert_eq!(run(&server, &["--user", "ann:secret", "get", "a"]).out, "1\n");
+    assert!(run(&server, &["--user", "ann:secret", "put", "a", "2"]).err.contains("denied"));
+    let users = run(&server, &["--user", "root:toor", "user", "list"]);
+    assert_eq!(users.out, "ann\tapp\ncert\t\nroot\troot\n");
+
+    // This one serves them as an etcd does: in a snapshot.
+    let next = Local::start();
+    let import = |login: &[&str]| {
+        run(&next, &[&["import", "--now", "--from-etcd", &server.address], login].concat())
+    };
+    assert!(import(&[]).err.contains("add --etcd-user"));
+    assert!(import(&["--etcd-user", "ann:secret"]).err.contains("the role root"));
+    assert_eq!(import(&["--etcd-user", "root:toor"]).code, 0);
+    assert_eq!(run(&next, &["--user", "root:toor", "user", "list"]).out, users.out);
+    assert_eq!(run(&next, &["--user", "ann:secret", "get", "a"]).out, "1\n");
+    assert!(run(&next, &["--user", "ann:secret", "put", "a", "2"]).err.contains("denied"));
 }
 
 #[test]

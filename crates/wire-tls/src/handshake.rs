@@ -57,6 +57,7 @@ impl Handshake {
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
+        config.alpn_protocols.clone_from(&context.options.alpn_protocols);
         let session = ClientConnection::new(Arc::new(config), host).map_err(io::Error::other)?;
         let (context, session) = (Arc::clone(context), session.into());
         Ok(Self { context, socket, session, verifier, identity, received_bytes: 0 })

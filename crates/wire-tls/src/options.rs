@@ -37,7 +37,7 @@ pub struct Options {
     /// If not empty, the cipher suites for TLS 1.2, by their IANA names. Unknown ones are skipped
     /// with a warning.
     pub cipher_suites: Vec<String>,
-    /// The protocols that a server offers through ALPN, best first.
+    /// The protocols that this side offers through ALPN, best first.
     pub alpn_protocols: Vec<Vec<u8>>,
 }
 

@@ -75,9 +75,9 @@ const ARROWS: [(&str, &[&str]); 24] = [
 /// easy.
 const BINCODE_HOME: &str = "wire";
 
-/// The only crate that may depend on an async runtime. Everything else is built on threads;
-/// examples and tests may show how other programs call it.
-const RUNTIME_HOME: &str = "kv-gateway";
+/// The only crates that may depend on an async runtime: to serve etcd's API, and to import from it.
+/// Everything else is built on threads; examples and tests may show how other programs call it.
+const RUNTIME_HOMES: [&str; 2] = ["kv-gateway", "kv-cli"];
 
 /// The async runtimes, and the libraries that need one.
 const RUNTIMES: [&str; 7] = ["tokio", "async-std", "smol", "hyper", "hyper-util", "axum", "tonic"];
@@ -136,9 +136,9 @@ fn broken_rule(arrow: Arrow<'_>, members: &[&str]) -> Option<String> {
     if arrow.is_for_tests {
         return None;
     }
-    if RUNTIMES.contains(&to) && from != RUNTIME_HOME {
+    if RUNTIMES.contains(&to) && !RUNTIME_HOMES.contains(&from) {
         return Some(format!(
-            "`{from}` depends on `{to}`, which only `{RUNTIME_HOME}` and tests may"
+            "`{from}` depends on `{to}`, which only {RUNTIME_HOMES:?} and tests may"
         ));
     }
     if from == "raft-core" && !(arrow.is_optional && to == "serde") {

@@ -1,12 +1,13 @@
 //! The state of a backup, as the content of etcd's snapshot file.
 //!
-//! The file has the keys and leases of one revision, and no history before it.
+//! The file has the keys, leases and users of one revision, and no history before it.
 
 use std::io;
 use std::time::Duration;
 
-use etcd_file::{Content, Lease, Put, Totals, Version};
+use etcd_file::{Auth, Content, Lease, Permission, Put, Role, Totals, User, Version};
 use kv_gateway::{IsWanted, OpenSnapshot};
+use kv_proto::auth::Right;
 use kv_proto::{LeaseId, Revision};
 use kv_store::snapshot::{Current, Snapshots};
 
@@ -60,5 +61,32 @@ impl Content for EtcdContent {
             ttl_seconds: ttl_millis.div_ceil(1000),
         };
         self.current.leases().iter().map(lease).collect()
+    }
+
+    fn auth(&self) -> Auth {
+        let auth = self.current.auth();
+        let user = |name: String| User {
+            hash: auth.user(&name).and_then(|(_, hash)| hash).map(|it| it.expose().to_owned()),
+            roles: auth.roles_of(&name).unwrap_or_default(),
+            name,
+        };
+        let permission = |kv_proto::auth::Permission { right, key, range_end, .. }| {
+            let kind = match right {
+                Right::Read => 0,
+                Right::Write => 1,
+                Right::ReadWrite => 2,
+            };
+            Permission { kind, key, range_end }
+        };
+        let role = |name: String| {
+            let permissions = auth.permissions_of(&name).into_iter().flatten();
+            Role { permissions: permissions.map(permission).collect(), name }
+        };
+        Auth {
+            is_enabled: auth.is_enabled(),
+            revision: auth.revision(),
+            users: auth.users().into_iter().map(user).collect(),
+            roles: auth.roles().into_iter().map(role).collect(),
+        }
     }
 }

@@ -351,3 +351,25 @@ fn kv_cli_uses_tls_for_every_connection_and_passes_it_to_its_children() {
     let check = |file| cli(&["cert", "check", files.pki.path(file).to_str().unwrap()]);
     assert_eq!([check("alice.crt").0, check("bob.crt").0, check("crl").0], [0, 3, 2].map(Some));
 }
+
+#[test]
+fn an_import_reads_an_etcd_that_demands_a_certificate() {
+    let Some(program) = kv_cli() else { return };
+    let files = Files::new();
+    let (old, new) = (files.start(1, &[]), Cluster::start(1));
+    Kv::with_config([old.client_address(1)], files.config("alice")).unwrap().put("k", "v").unwrap();
+    let import = |flags: &[(&str, &str)]| {
+        let mut command = crate::cli::command(&program, &[new.client_address(1)]);
+        command.args(["import", "--now", "--from-etcd", &old.client_address(1)]);
+        run(command.args(flags.iter().map(|(flag, file)| files.flag(flag, file))))
+    };
+    let flags = [("etcd-cacert", "ca.crt"), ("etcd-cert", "bob.crt"), ("etcd-key", "bob.key")];
+    for (count, cause) in [(0, "add --etcd-cacert"), (1, "certificate")] {
+        let (code, _, said) = import(&flags[..count]);
+        assert!(code == Some(4) && said.contains(cause), "{said}");
+    }
+    new.wait_for_features();
+    let (code, _, said) = import(&flags);
+    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(&*new.kv().get("k").unwrap().unwrap().value, b"v");
+}

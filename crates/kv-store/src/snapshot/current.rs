@@ -1,4 +1,4 @@
-//! [`Current`]: the keys and leases of a snapshot without their history, for other file formats.
+//! [`Current`]: the keys, leases and users of a snapshot without history, for other file formats.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -7,6 +7,7 @@ use kv_proto::{KeyValue, LeaseId, Revision};
 
 use super::piece::{Piece, take_record};
 use super::source::Snapshot;
+use crate::auth::Auth;
 use crate::codec::Cursor;
 use crate::error::StoreError;
 use crate::tables::journal::LoadedJournal;
@@ -20,6 +21,7 @@ pub struct Current {
     /// The numbers of the records of the pairs, in order.
     live: Vec<u64>,
     leases: Vec<(LeaseId, u64)>,
+    auth: Auth,
 }
 
 impl Current {
@@ -63,7 +65,7 @@ impl Current {
         let leases = journal.tables.leases.by_slot(0).map(|(_, id, lease)| (id, lease.ttl));
         let mut leases: Vec<_> = leases.collect();
         leases.sort_unstable();
-        Ok(Some(Self { snapshot, live, leases }))
+        Ok(Some(Self { auth: snapshot.auth()?, snapshot, live, leases }))
     }
 
     /// The position of the log that the snapshot was taken at.
@@ -79,6 +81,11 @@ impl Current {
     /// The leases in the order of their ids, each with its granted TTL in milliseconds.
     pub fn leases(&self) -> &[(LeaseId, u64)] {
         &self.leases
+    }
+
+    /// The users and roles.
+    pub fn auth(&self) -> &Auth {
+        &self.auth
     }
 
     /// Reads the pairs in the order of their revisions, in small batches, which may be empty.

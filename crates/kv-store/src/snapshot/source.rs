@@ -7,9 +7,10 @@ use kv_proto::Revision;
 use redb::{ReadOnlyTable, ReadableTableMetadata};
 
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
+use crate::auth::{Auth, Table};
 use crate::error::StoreError;
 use crate::tables::revision_time::RevisionTime;
-use crate::tables::{MEMBERS, REVISION_TIME, TOKEN_KEY};
+use crate::tables::{AUTH, MEMBERS, REVISION_TIME, TOKEN_KEY};
 use crate::value_log::{
     Block, FileView, GarbageBitmap, GarbageBitmaps, Position, Queue, RECORDS, SEGMENT_RECORDS,
     State, StateFile, ValueLog, bad_block, journal_row,
@@ -149,6 +150,12 @@ impl Snapshot {
     /// The members of the cluster at that position.
     pub fn members(&self) -> &[u8] {
         self.state.tables.get(MEMBERS)
+    }
+
+    /// The users and roles at that position, without the key for tokens.
+    pub(super) fn auth(&self) -> Result<Auth, StoreError> {
+        let table = Table::decode(self.state.tables.get(AUTH));
+        Ok(Auth::new(table.ok_or_else(|| self.damaged("its users cannot be read"))?, None))
     }
 
     /// Dates a backup. Call this before the first piece is made.

@@ -103,8 +103,8 @@ mod tests {
             Ok(vec![Lease { id: 1, ttl_seconds: 60 }])
         }
 
-        fn users_and_roles(&mut self) -> (usize, usize) {
-            (0, 0)
+        fn auth(&mut self) -> Result<etcd_file::Auth, Failure> {
+            Ok(etcd_file::Auth::default())
         }
     }
 

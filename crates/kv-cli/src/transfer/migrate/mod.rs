@@ -1,5 +1,5 @@
 //! `import --from-etcd` and `import --from-snapshot`: takes over the content of an etcd with its
-//! revisions, versions and leases.
+//! revisions, versions, leases and users.
 //!
 //! 1. A *round* imports everything that has changed since the last revision that the store has.
 //! 2. Rounds repeat until the operator has switched the clients over. The store refuses their
@@ -14,7 +14,10 @@
 
 mod check;
 mod etcd;
+mod grpc;
+mod messages;
 mod source;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -30,6 +33,7 @@ use serde::Serialize;
 
 use self::etcd::Etcd;
 use self::source::{Pair, Selection, Snapshot, Source};
+use self::users::Users;
 use crate::args::commands::TakeoverArgs;
 use crate::failure::Failure;
 use crate::input::Input;
@@ -70,19 +74,21 @@ pub(crate) fn run(
         input.expect_free("the final Enter", "kv-cli import --from-etcd HOST:PORT")?;
     }
     let mut source: Box<dyn Source> = match (&args.from_etcd, &args.from_snapshot) {
-        (Some(address), _) => Box::new(Etcd::new(address)?),
+        (Some(address), _) => Box::new(Etcd::new(address, &args.etcd)?),
         (None, Some(path)) => Box::new(Snapshot::read(path)?),
         (None, None) => {
             return Err(Failure::Usage("specify FILE, --from-etcd or --from-snapshot".into()));
         }
     };
+    // A user that cannot be imported is named before anything is written.
+    Users::plan(&source.auth()?)?;
     let mut takeover = Takeover::begin(client)?;
-    if let Err(failure) = takeover.run(&mut *source, args) {
-        if !takeover.has_started {
-            return Err(failure);
-        }
-        return Err(Failure::Unfinished(Box::new(failure)));
-    }
+    let users = match takeover.run(&mut *source, args) {
+        Ok(users) => users,
+        Err(failure) if takeover.has_started => return Err(Failure::Unfinished(Box::new(failure))),
+        Err(failure) => return Err(failure),
+    };
+    users.enable(takeover.client)?;
     let revision = takeover.revision;
     if let Some(latest) = check::missed_writes(&takeover.keys, revision, &mut *source)? {
         return Err(Failure::Source(format!(
@@ -175,14 +181,8 @@ impl<'a> Takeover<'a> {
         Ok(Self { client, revision, keys, last_keys, leases, sub, has_started: false })
     }
 
-    fn run(&mut self, source: &mut dyn Source, args: &TakeoverArgs) -> Result<(), Failure> {
-        let (users, roles) = source.users_and_roles();
-        if users + roles > 0 {
-            output::warn(&format!(
-                "etcd's users ({users}) and roles ({roles}) are not imported: this cluster has no \
-                 authentication, so every client can read and write every key"
-            ));
-        }
+    /// Returns the users, which exist by then.
+    fn run(&mut self, source: &mut dyn Source, args: &TakeoverArgs) -> Result<Users, Failure> {
         if args.from_etcd.is_some() {
             // Reading a running etcd takes a while, and one stray write in that time would make the
             // cluster unusable for the import. An etcd that cannot be read leaves it untouched.
@@ -194,7 +194,12 @@ impl<'a> Takeover<'a> {
             self.follow(source)?;
         }
         self.compare(source)?;
-        self.end(source)
+        // A cluster that is in use must not get them, and only this step rejects an empty import.
+        self.start()?;
+        // They may have changed while the keys were mirrored.
+        let users = Users::plan(&source.auth()?)?;
+        users.create(self.client)?;
+        self.end(source).map(|()| users)
     }
 
     /// Repeats rounds until the operator switches the clients over.

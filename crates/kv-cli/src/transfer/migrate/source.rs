@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use etcd_file::{ReadError, Reader};
+use etcd_file::{Auth, ReadError, Reader};
 use kv_client::kv_proto::{ImportedPut, LeaseId, Revision};
 
 use crate::failure::Failure;
@@ -69,8 +69,8 @@ pub(super) trait Source {
     /// Returns all leases.
     fn leases(&mut self) -> Result<Vec<Lease>, Failure>;
 
-    /// Returns the number of users and the number of roles, as far as they can be read.
-    fn users_and_roles(&mut self) -> (usize, usize);
+    /// Returns the users and roles.
+    fn auth(&mut self) -> Result<Auth, Failure>;
 }
 
 /// The content of a snapshot.
@@ -79,7 +79,7 @@ pub(super) struct Snapshot {
     revision: u64,
     pairs: BTreeMap<Vec<u8>, Pair>,
     leases: Vec<Lease>,
-    users_and_roles: (usize, usize),
+    auth: Auth,
 }
 
 impl Snapshot {
@@ -98,7 +98,7 @@ impl Snapshot {
                 path.display()
             ));
         }
-        let users_and_roles = reader.users_and_roles().map_err(failed)?;
+        let auth = reader.auth().map_err(failed)?;
         let mut pairs = BTreeMap::new();
         let mut revision = reader.compacted().map_err(failed)?.max(1);
         reader
@@ -124,7 +124,7 @@ impl Snapshot {
         let leases = reader.leases().map_err(failed)?;
         let lease =
             |lease: &etcd_file::Lease| Lease { id: lease.id, ttl_seconds: lease.ttl_seconds };
-        Ok(Self { revision, pairs, leases: leases.iter().map(lease).collect(), users_and_roles })
+        Ok(Self { revision, pairs, leases: leases.iter().map(lease).collect(), auth })
     }
 }
 
@@ -146,7 +146,7 @@ impl Source for Snapshot {
         Ok(self.leases.clone())
     }
 
-    fn users_and_roles(&mut self) -> (usize, usize) {
-        self.users_and_roles
+    fn auth(&mut self) -> Result<Auth, Failure> {
+        Ok(self.auth.clone())
     }
 }

@@ -1,0 +1,188 @@
+//! [`Channel`]: a blocking gRPC connection.
+//!
+//! etcd's JSON interface would be simpler, but it can be turned off, and with authentication it
+//! rejects every client certificate that has a Common Name.
+
+use std::fmt::Display;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::Duration;
+
+use h2::client::SendRequest;
+use http::{HeaderMap, Request};
+use kv_client::tls::ClientTls;
+use percent_encoding::percent_decode;
+use prost::Message;
+use prost::bytes::{Buf, Bytes, BytesMut};
+use tokio::runtime::Runtime;
+use wire::transport::Transport;
+
+/// The longest silence within a call. Filtering millions of keys takes etcd seconds.
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How much may arrive before it is read.
+const WINDOW_BYTES: u32 = 8 << 20;
+
+/// A message follows a compression flag and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// The status of a failed call.
+#[derive(Debug)]
+pub(super) struct Status {
+    pub(super) code: u32,
+    pub(super) message: String,
+}
+
+impl Status {
+    pub(super) const OUT_OF_RANGE: u32 = 11;
+    pub(super) const UNAVAILABLE: u32 = 14;
+    pub(super) const UNAUTHENTICATED: u32 = 16;
+
+    /// Returns the status of a call whose connection has failed.
+    pub(super) fn broken(why: impl Display) -> Self {
+        Self { code: Self::UNAVAILABLE, message: why.to_string() }
+    }
+
+    fn of(headers: &HeaderMap) -> Result<(), Self> {
+        let code = headers.get("grpc-status").and_then(|it| it.to_str().ok()?.parse().ok());
+        let message = headers.get("grpc-message").map_or(&b""[..], |it| it.as_bytes());
+        match code {
+            Some(0) => Ok(()),
+            Some(code) => {
+                Err(Self { code, message: percent_decode(message).decode_utf8_lossy().into() })
+            }
+            None => Err(Self::broken("the server does not speak gRPC")),
+        }
+    }
+}
+
+/// One connection, which never retries.
+pub(super) struct Channel {
+    runtime: Runtime,
+    requests: SendRequest<Bytes>,
+    url: String,
+    /// Why the connection has ended. For a rejected certificate, only this names the cause.
+    failure: Arc<OnceLock<String>>,
+}
+
+impl Channel {
+    /// Connects to `HOST:PORT`.
+    pub(super) fn open(address: &str, tls: Option<&ClientTls>) -> io::Result<Self> {
+        let mut socket = Err(io::ErrorKind::NotFound.into());
+        for address in address.to_socket_addrs()? {
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+        }
+        let socket = Arc::new(socket?);
+        socket.set_nodelay(true)?;
+        let (transport, url): (Arc<dyn Transport>, _) = match tls {
+            Some(tls) => {
+                (tls.connect(socket, address, CONNECT_TIMEOUT)?, format!("https://{address}"))
+            }
+            None => (socket, format!("http://{address}")),
+        };
+        transport.socket().set_read_timeout(None)?;
+        let failure = Arc::default();
+        let pipe = relay(transport, Arc::clone(&failure))?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let requests = runtime.block_on(async {
+            let mut client = h2::client::Builder::new();
+            client.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+            let handshake = client.handshake(tokio::net::UnixStream::from_std(pipe)?);
+            let (requests, connection) = handshake.await.map_err(io::Error::other)?;
+            tokio::spawn(connection);
+            Ok::<_, io::Error>(requests)
+        })?;
+        Ok(Self { runtime, requests, url, failure })
+    }
+
+    /// Calls `method` of etcd's API, such as `KV/Range`, and passes each response to `take`.
+    pub(super) fn call<T: Message + Default>(
+        &self,
+        (method, token): (&str, Option<&str>),
+        request: &impl Message,
+        take: &mut dyn FnMut(T) -> Result<(), Status>,
+    ) -> Result<(), Status> {
+        let mut head = Request::post(format!("{}/etcdserverpb.{method}", self.url))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        if let Some(token) = token {
+            head = head.header("token", token);
+        }
+        let head = head.body(()).map_err(Status::broken)?;
+        let length = u32::try_from(request.encoded_len()).map_err(Status::broken)?.to_be_bytes();
+        let message = [&[0], &length[..], &request.encode_to_vec()].concat();
+        self.runtime.block_on(async {
+            let mut requests = self.wait(self.requests.clone().ready()).await?;
+            let sent = requests.send_request(head, false);
+            let (response, mut sender) = sent.map_err(|why| self.broken(&why))?;
+            // If the server has ended the stream already, its status says why.
+            let _ = sender.send_data(message.into(), true);
+            let (head, mut body) = self.wait(response).await?.into_parts();
+            if head.headers.contains_key("grpc-status") || !head.status.is_success() {
+                return Status::of(&head.headers);
+            }
+            let mut arrived = BytesMut::new();
+            while let Some(data) = self.wait(async { body.data().await.transpose() }).await? {
+                body.flow_control().release_capacity(data.len()).map_err(Status::broken)?;
+                arrived.extend_from_slice(&data);
+                while let Some(length) = arrived.get(1..PREFIX_BYTES).map(|mut it| it.get_u32())
+                    && arrived.len() - PREFIX_BYTES >= length as usize
+                {
+                    arrived.advance(PREFIX_BYTES);
+                    take(T::decode(arrived.split_to(length as usize)).map_err(Status::broken)?)?;
+                }
+            }
+            Status::of(&self.wait(body.trailers()).await?.unwrap_or_default())
+        })
+    }
+
+    async fn wait<T>(&self, step: impl Future<Output = Result<T, h2::Error>>) -> Result<T, Status> {
+        let result = tokio::time::timeout(TIMEOUT, step).await;
+        result
+            .map_err(|_| Status::broken("no response for a minute"))?
+            .map_err(|it| self.broken(&it))
+    }
+
+    fn broken(&self, why: &h2::Error) -> Status {
+        self.failure.get().map_or_else(|| Status::broken(why), Status::broken)
+    }
+}
+
+/// Returns a non-blocking socket with the bytes of a blocking transport. Two threads copy them
+/// until either side closes.
+fn relay(transport: Arc<dyn Transport>, failure: Arc<OnceLock<String>>) -> io::Result<UnixStream> {
+    let (near, mut far) = UnixStream::pair()?;
+    near.set_nonblocking(true)?;
+    let (outgoing, mut requests) = (Arc::clone(&transport), far.try_clone()?);
+    thread::Builder::new().name("to etcd".into()).spawn(move || {
+        let mut buffer = [0; 4096];
+        while let Ok(count @ 1..) = requests.read(&mut buffer) {
+            let mut rest = &buffer[..count];
+            // The other thread reports a failure, and may know more about it.
+            while let (false, Ok(sent @ 1..)) = (rest.is_empty(), outgoing.send(rest)) {
+                rest = &rest[sent..];
+            }
+        }
+        let _ = outgoing.socket().shutdown(Shutdown::Both);
+    })?;
+    thread::Builder::new().name("from etcd".into()).spawn(move || {
+        let mut buffer = vec![0; 64 << 10];
+        let why = loop {
+            match transport.receive(&mut buffer) {
+                Ok(0) => break "the server closed the connection".to_owned(),
+                Ok(count) if far.write_all(&buffer[..count]).is_ok() => {}
+                Ok(_) => return,
+                Err(why) if why.kind() == io::ErrorKind::Interrupted => {}
+                Err(why) => break why.to_string(),
+            }
+        };
+        let _ = failure.set(why);
+        let _ = far.shutdown(Shutdown::Both);
+    })?;
+    Ok(near)
+}
