@@ -35,7 +35,7 @@ use crate::workspace::{self, Profile, Programs};
 use nodes::Nodes;
 use report::Report;
 use shape::{SHAPES, Shape};
-use system::{Etcd, EtcdLoad, Gateway, Ours, System};
+use system::{Etcd, EtcdLoad, Gateway, Ours, Protection, System};
 
 /// Options of `cargo xtask bench`.
 #[derive(Clone, Debug, clap::Args)]
@@ -93,6 +93,10 @@ pub enum Peer {
     Released,
     /// Quorate with a write id on every put, for deduplication
     Identities,
+    /// Quorate with TLS on both ports
+    Tls,
+    /// Quorate with a login, permissions and the audit log
+    Users,
 }
 
 /// Runs every workload and prints the table.
@@ -131,13 +135,18 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
     let Programs { server, cli } = workspace::build_programs(Profile::Release)?;
     let server = options.server.clone().unwrap_or(server);
     let native = |name, server, has_identities| {
-        Box::new(Ours { name, programs: Programs { server, cli: cli.clone() }, has_identities })
+        let programs = Programs { server, cli: cli.clone() };
+        Box::new(Ours { name, programs, has_identities, protection: None })
+    };
+    let protected = |name, protection| {
+        Box::new(Ours { protection: Some(protection), ..*native(name, server.clone(), true) })
     };
     let mut systems: Vec<Box<dyn System>> = vec![match options.api {
         // Real clients send write IDs. Both sides go without if the peer is about them, or may be
         // too old for them.
         Api::Native => {
-            native("ours", server.clone(), matches!(options.peer, None | Some(Peer::Etcd)))
+            let has_none = matches!(options.peer, Some(Peer::Released | Peer::Identities));
+            native("ours", server.clone(), !has_none)
         }
         Api::Etcd => {
             Box::new(Gateway { server: server.clone(), load: EtcdLoad::build(options.tonic)? })
@@ -157,6 +166,8 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
             systems.push(native("old", server, false));
         }
         Some(Peer::Identities) => systems.push(native("ids", server, true)),
+        Some(Peer::Tls) => systems.push(protected("tls", Protection::Tls)),
+        Some(Peer::Users) => systems.push(protected("users", Protection::Users)),
     }
     Ok(systems)
 }

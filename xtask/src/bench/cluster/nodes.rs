@@ -27,6 +27,16 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Starts `count` nodes with their data in `folder`, and waits until they accept a write.
     pub(super) fn start(server: &Path, count: u16, folder: &Path) -> Result<Self, Failure> {
+        Self::start_with(server, count, folder, &[])
+    }
+
+    /// Does the same with additional flags.
+    pub(super) fn start_with(
+        server: &Path,
+        count: u16,
+        folder: &Path,
+        flags: &[&str],
+    ) -> Result<Self, Failure> {
         let members = Members::on_free_ports(count)?;
         let mut processes = Vec::new();
         for member in members.iter() {
@@ -35,7 +45,7 @@ impl Nodes {
                 member,
                 members: members.clone(),
                 data_dir: folder.join(format!("n{}", member.id)),
-                flags: Vec::new(),
+                flags: flags.iter().map(ToString::to_string).collect(),
                 log_filter: Some("warn"),
                 is_shielded: false,
             };

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 pub(super) use etcd::Etcd;
 pub(super) use etcd_api::{EtcdLoad, Gateway};
-pub(super) use ours::Ours;
+pub(super) use ours::{Ours, Protection};
 use stalls::Stalls;
 use timeline::Timeline;
 

@@ -3,11 +3,14 @@
 use std::path::Path;
 use std::process::Command;
 
+use kv_client::Client;
+use kv_client::kv_proto::auth::{AuthCommand, Permission, ROOT, Right};
+
 use super::stalls::Stalls;
 use super::{Figures, System, figures, monitor, saves};
 use crate::bench::cluster::nodes::Nodes;
 use crate::bench::cluster::shape::{Sequel, Shape};
-use crate::failure::Failure;
+use crate::failure::{Context, Failure};
 use crate::workspace::Programs;
 
 /// Maximum duration of the measurement at full load, before the one at half load.
@@ -19,6 +22,30 @@ pub(crate) struct Ours {
     pub(crate) programs: Programs,
     /// Whether every put has an identity.
     pub(crate) has_identities: bool,
+    pub(crate) protection: Option<Protection>,
+}
+
+/// A security feature whose cost is measured.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protection {
+    Tls,
+    /// Also turns the audit log on.
+    Users,
+}
+
+/// The name of the user and its role, and its password.
+const USER: &str = "bench";
+
+/// Lets [`USER`] use all keys through a role, and enables authentication.
+fn require_login(client: &mut Client) -> Result<(), kv_client::Error> {
+    let permission = Permission::prefix(Right::ReadWrite, b"");
+    for name in [ROOT, USER] {
+        client.add_user(name, Some(USER.into()))?;
+        client.change_auth(AuthCommand::AddRole { name: name.into() })?;
+        client.change_auth(AuthCommand::GrantRole { user: name.into(), role: name.into() })?;
+    }
+    client.change_auth(AuthCommand::GrantPermission { role: USER.into(), permission })?;
+    client.change_auth(AuthCommand::Enable).map(drop)
 }
 
 impl System for Ours {
@@ -31,9 +58,15 @@ impl System for Ours {
     }
 
     fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure> {
-        let nodes = Nodes::start(&self.programs.server, shape.nodes, folder)?;
+        // At this step the nodes encrypt, but also serve the plaintext client that waits for them.
+        let tls = ["--auto-tls", "--peer-auto-tls", "--tls=dial"];
+        let flags = if self.protection == Some(Protection::Tls) { &tls[..] } else { &[] };
+        let nodes = Nodes::start_with(&self.programs.server, shape.nodes, folder, flags)?;
         if self.has_identities {
             nodes.wait_for_features()?;
+        }
+        if self.protection == Some(Protection::Users) {
+            nodes.client.with(require_login).context(|| "cannot add users".into())?;
         }
         let endpoints = nodes.endpoints.join(",");
         let cluster = Cluster {
@@ -115,6 +148,11 @@ impl Ours {
     fn bench(&self, shape: &Shape, endpoints: &str) -> Command {
         let mut load = Command::new(&self.programs.cli);
         load.args(["--endpoints", endpoints, "--output", "json", "--timeout", "30s"]);
+        match self.protection {
+            Some(Protection::Tls) => load.arg("--insecure-skip-tls-verify"),
+            Some(Protection::Users) => load.args(["--user", USER]).env("KV_PASSWORD", USER),
+            None => &mut load,
+        };
         // The next run reads the keys of this one.
         load.args(["bench", "--keep-keys"]);
         load.args(self.has_identities.then_some("--identities"));
