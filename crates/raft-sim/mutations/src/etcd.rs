@@ -1,8 +1,5 @@
 //! The bugs of correctness that etcd has recorded, each with the closest mistake here.
 //! `cargo xtask sim --etcd-bugs` shows that all of them are found.
-//!
-//! One is missing, because there are no permissions yet: #14571, where members differ after
-//! permissions are switched on.
 
 use self::Finder::{Clusters, Servers, Test};
 
@@ -20,8 +17,11 @@ pub enum Finder {
 /// The simulation rarely crashes a node just after a compaction at a delete.
 const CRASH: Finder = Test("store", "a_compaction_at_a_delete");
 
+/// Compares the decisions on permissions with a model.
+const MODEL: Finder = Test("store", "every_decision_agrees");
+
 /// The bug with its number in etcd's tracker, the name of the mistake, and its finder.
-pub const BUGS: [(&str, &str, Finder); 17] = [
+pub const BUGS: [(&str, &str, Finder); 23] = [
     ("#20221: a watch from a future revision gets old events", "future-watch-starts-now", Servers),
     ("#15220: progress overtakes events", "progress-ahead", Servers),
     ("#15271: a watch goes back in time after a partition", "watch-rewound", Servers),
@@ -42,5 +42,15 @@ pub const BUGS: [(&str, &str, Finder); 17] = [
     ),
     ("#20271: a page of the database is broken", "page-trusted", Test("store", "a_page_damaged")),
     ("#15247: a stuck old leader revokes all leases", "stuck-leader-counts", Servers),
+    (
+        "#14571: members differ on permissions",
+        "switch-not-loaded",
+        Test("store", "users_and_granters"),
+    ),
+    ("advisory: a method has no check", "method-unchecked", Test("store", "lost_a_race")),
+    ("advisory: nested transactions are not checked", "nested-unchecked", MODEL),
+    ("advisory: previous pairs are not checked", "previous-unchecked", MODEL),
+    ("advisory: the leases of puts are not checked", "attach-unchecked", MODEL),
+    ("advisory: a right to one key allows a watch to the end", "open-end-ignored", MODEL),
     ("jetcd applies a transaction twice", "repeated-as-new", Test("client", "under_its_identity")),
 ];

@@ -37,7 +37,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 19] = {
+pub const PATCHES: [Patch; 20] = {
     use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -67,6 +67,7 @@ pub const PATCHES: [Patch; 19] = {
         patch!("server", Servers),
         patch!("store", Servers),
         patch!("state-file", Test),
+        patch!("rights", Test),
         patch!("client", Test),
     ]
 };
