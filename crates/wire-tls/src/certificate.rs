@@ -1,9 +1,14 @@
 //! [`Certificate`]: the fields of an X.509 certificate (RFC 5280, 4.1) that webpki does not expose.
 //!
-//! They name users and explain rejections. Signatures and chains are verified by webpki alone.
+//! They name users, explain rejections, and say what an issuer may do. Signatures are verified by
+//! webpki alone.
 
 use std::fmt;
 use std::net::IpAddr;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{SubjectPublicKeyInfoDer, UnixTime};
+use webpki::RawPublicKeyEntity;
 
 use crate::der::{
     BIT_STRING, BMP_STRING, BOOLEAN, Der, INTEGER, OCTET_STRING, OID, SEQUENCE, Signed, UTC_TIME,
@@ -11,12 +16,17 @@ use crate::der::{
 
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const ORGANIZATION: &[u8] = &[0x55, 4, 10];
+const KEY_USAGE: &[u8] = &[0x55, 29, 15];
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 29, 17];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 29, 37];
+const ANY_USAGE: &[u8] = &[0x55, 29, 37, 0];
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
 const SHA1_WITH_RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5];
 const SHA1_WITH_ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1];
+
+/// The bit `keyCertSign` in the first byte of the key usage.
+const KEY_CERT_SIGN: u8 = 0x04;
 
 /// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,17 +85,46 @@ impl<'a> Certificate<'a> {
 
     /// Returns the elements of an extension whose value is a sequence.
     fn extension(&self, oid: &[u8]) -> Option<Der<'a>> {
+        self.extension_value(oid)?.sequence()
+    }
+
+    fn extension_value(&self, oid: &[u8]) -> Option<Der<'a>> {
         let mut extensions = self.extensions.clone();
         extensions.find_map(|(_, extension)| {
             let mut parts = Der(extension);
             parts.read(OID).filter(|found| *found == oid)?;
             parts.read(BOOLEAN);
-            Der(parts.read(OCTET_STRING)?).sequence()
+            parts.read(OCTET_STRING).map(Der)
         })
     }
 
     pub(crate) fn is_authority(&self) -> bool {
         self.extension(BASIC_CONSTRAINTS).and_then(|mut it| it.read(BOOLEAN)) == Some(&[0xff])
+    }
+
+    /// Version 1 cannot mark an authority, so there only a root counts as one.
+    pub(crate) fn may_issue(&self) -> bool {
+        self.is_authority() || self.is_version_1 && self.is_self_issued()
+    }
+
+    /// A certificate without a key usage may use its key for everything.
+    pub(crate) fn has_key_cert_sign(&self) -> bool {
+        self.extension_value(KEY_USAGE).is_none_or(|mut value| {
+            // The first byte counts the unused bits.
+            matches!(value.read(BIT_STRING), Some([_, bits, ..]) if bits & KEY_CERT_SIGN != 0)
+        })
+    }
+
+    /// Returns the maximum number of authorities below this one, if a chain could reach it.
+    pub(crate) fn max_intermediates(&self) -> Option<usize> {
+        let mut constraints = self.extension(BASIC_CONSTRAINTS)?;
+        constraints.read(BOOLEAN);
+        let [count] = constraints.read(INTEGER)? else { return None };
+        Some(usize::from(*count))
+    }
+
+    pub(crate) fn is_valid_at(&self, now: UnixTime) -> bool {
+        (self.not_before.unix_seconds()..=self.not_after.unix_seconds()).contains(&now.as_secs())
     }
 
     pub(crate) fn is_self_issued(&self) -> bool {
@@ -96,6 +135,25 @@ impl<'a> Certificate<'a> {
     pub(crate) fn allows(&self, purpose: Purpose) -> bool {
         let usages = self.extension(EXTENDED_KEY_USAGE);
         usages.is_none_or(|mut usages| usages.any(|(_, oid)| oid == purpose.oid()))
+    }
+
+    /// An authority may also have the extended key usage `any`.
+    pub(crate) fn issues_for(&self, purpose: Purpose) -> bool {
+        let mut usages = self.extension(EXTENDED_KEY_USAGE).into_iter().flatten();
+        self.allows(purpose) || usages.any(|(_, oid)| oid == ANY_USAGE)
+    }
+
+    /// Returns true if this certificate's key has signed another one, or a revocation list.
+    pub(crate) fn has_signed(&self, bytes: &[u8], provider: &CryptoProvider) -> bool {
+        let key = SubjectPublicKeyInfoDer::from(self.public_key);
+        let (Some(signed), Ok(key)) = (Signed::parse(bytes), RawPublicKeyEntity::try_from(&key))
+        else {
+            return false;
+        };
+        provider.signature_verification_algorithms.all.iter().any(|algorithm| {
+            algorithm.signature_alg_id().as_ref() == signed.algorithm
+                && key.verify_signature(*algorithm, signed.message, signed.signature).is_ok()
+        })
     }
 
     /// Returns the host names and IP addresses among the subject alternative names.
@@ -236,7 +294,8 @@ mod tests {
             damaged[at] = byte;
             if let Some(it) = Certificate::parse(&damaged) {
                 let _ = (it.hosts(), it.rsa_bits(), it.subject.to_string(), it.is_authority());
-                let _ = (it.not_after.unix_seconds(), it.allows(Purpose::Client));
+                let _ = (it.not_after.unix_seconds(), it.issues_for(Purpose::Client));
+                let _ = (it.has_key_cert_sign(), it.max_intermediates());
             }
         }
     }

@@ -130,7 +130,8 @@ impl Files {
         let revocations = match (&options.crl_file, &authorities) {
             (None, _) => None,
             (Some(path), Some(authorities)) => Some(Loaded::new(&[path], |it| {
-                Revocations::parse(&it[0], &authorities.value.certificates(), provider)
+                let none = Revocations::default();
+                Revocations::parse(&it[0], &authorities.value.certificates(), &none, provider)
             })?),
             (Some(_), None) => {
                 return Err(Error("a revocation list needs a trusted CA file: specify one".into()));
@@ -151,9 +152,10 @@ impl Files {
         let Some(authorities) = &mut self.authorities else { return false };
         let mut has_changed = authorities.reload(false, |it| Authorities::parse(&it[0]));
         if let Some(revocations) = &mut self.revocations {
+            let before = Arc::clone(&revocations.value);
             // A list may have arrived before its authority.
             has_changed |= revocations.reload(has_changed, |it| {
-                Revocations::parse(&it[0], &authorities.value.certificates(), provider)
+                Revocations::parse(&it[0], &authorities.value.certificates(), &before, provider)
             });
         }
         if has_changed {

@@ -132,12 +132,16 @@ impl ServerTls {
             .or_else(|| (!is_covered).then(|| explain::wrong_host(leaf, host)))
     }
 
-    /// Returns true if the two servers trust a common authority.
+    /// Returns true if `other` trusts one of this server's authorities, or an issuer of one, and so
+    /// accepts this server's clients.
     pub fn shares_authority_with(&self, other: &Self) -> bool {
-        let (Some(own), Some(other)) = (self.0.current().trust, other.0.current().trust) else {
+        let (own, other) = (self.0.current(), other.0.current());
+        let (Some(own_trust), Some(other_trust)) = (&own.trust, &other.trust) else {
             return false;
         };
-        own.authorities.anchors.iter().any(|anchor| other.authorities.anchors.contains(anchor))
+        let chains = [&own.identity, &other.identity, &other.client_identity];
+        let links: Vec<_> = chains.into_iter().flatten().flat_map(|it| &it.cert).collect();
+        other_trust.covers_any(&own_trust.authorities, &links)
     }
 }
 

@@ -4,7 +4,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{AlertDescription, PeerIncompatible};
 
 use crate::certificate::{Certificate, Purpose};
-use crate::trust::Authorities;
+use crate::trust::{Authorities, Rejection};
 
 /// The maximum number of hosts that a message lists.
 const MAX_LISTED_HOSTS: usize = 8;
@@ -62,10 +62,39 @@ pub(crate) fn unfit(leaf: &[u8], purpose: Purpose, now: UnixTime) -> Option<Stri
     Some(about(leaf, &what))
 }
 
+/// Returns why a chain cannot rely on this issuer, which has `below` authorities below it. The
+/// text continues a sentence about the leaf.
+pub(crate) fn unfit_issuer(
+    issuer: &[u8],
+    below: usize,
+    purpose: Purpose,
+    now: UnixTime,
+) -> Option<String> {
+    let Some(issuer) = Certificate::parse(issuer) else {
+        return Some("has a malformed issuer: issue that again".into());
+    };
+    let Certificate { subject, not_before, not_after, .. } = issuer;
+    let what = if !issuer.may_issue() {
+        "is not an authority (CA:TRUE): have an authority sign it".into()
+    } else if !issuer.has_key_cert_sign() {
+        "lacks the key usage keyCertSign: issue that authority again with it".into()
+    } else if !issuer.is_valid_at(now) {
+        format!("is valid only from {not_before} to {not_after}: renew that, or check the clocks")
+    } else if !issuer.issues_for(purpose) {
+        let usage = purpose.usage();
+        format!("lacks the extended key usage {usage}: use another authority, or add that usage")
+    } else if let Some(max) = issuer.max_intermediates().filter(|max| below > *max) {
+        format!("allows only {max} intermediate authorities (pathlen): use a shorter chain")
+    } else {
+        return None;
+    };
+    Some(format!("depends on the issuer {subject}, which {what}"))
+}
+
 /// Explains why the verification of a chain has failed.
 pub(crate) fn untrusted(
     leaf: &[u8],
-    error: &webpki::Error,
+    rejection: &Rejection,
     (purpose, now): (Purpose, UnixTime),
     authorities: &Authorities,
 ) -> String {
@@ -73,6 +102,10 @@ pub(crate) fn untrusted(
     if let Some(why) = unusable(leaf).or_else(|| unfit(leaf, purpose, now)) {
         return why;
     }
+    let error = match rejection {
+        Rejection::Chain(error) => error,
+        Rejection::Issuer(what) => return about(leaf, what),
+    };
     let issuer = Certificate::parse(leaf).map(|it| it.issuer.to_string()).unwrap_or_default();
     let file = authorities.path.display();
     // The leaf itself is in order, so the other causes concern its issuers.

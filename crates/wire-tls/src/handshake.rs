@@ -153,6 +153,10 @@ impl Handshake {
         match moved {
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
             Ok(0) if is_unanswered => Err(Error(UNANSWERED.into()).into()),
+            // The same, if the hello had arrived by then.
+            Err(error) if is_unanswered && error.kind() == ErrorKind::ConnectionReset => {
+                Err(Error(UNANSWERED.into()).into())
+            }
             Ok(0) => Err(io::Error::new(ErrorKind::UnexpectedEof, "closed during the handshake")),
             Ok(count) if !is_writing => self.process(count),
             other => other.map(drop),
@@ -193,8 +197,8 @@ impl Handshake {
     }
 }
 
-const UNANSWERED: &str =
-    "it closed the connection instead of a TLS handshake: check that it has TLS enabled";
+const UNANSWERED: &str = "it closed the connection before the TLS handshake: it may be at its \
+                          connection limit, or have no TLS; see its log";
 
 fn verifier(context: &Context, trust: Option<Arc<Trust>>) -> Arc<Verifier> {
     Arc::new(Verifier {

@@ -4,26 +4,32 @@
 //! That would lock out a new authority with the name of the old one. Here a list belongs to the key
 //! that has signed it, which is verified once, when the list is read.
 
+use std::sync::Arc;
+
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateRevocationListDer, SubjectPublicKeyInfoDer};
-use webpki::{CertRevocationList, OwnedCertRevocationList, RawPublicKeyEntity};
+use rustls::pki_types::CertificateRevocationListDer;
+use webpki::{CertRevocationList, OwnedCertRevocationList};
 
 use crate::Error;
 use crate::certificate::{Certificate, Name};
-use crate::der::Signed;
 use crate::files::Contents;
 
 /// The lists, each with the public key of its authority.
 #[derive(Debug, Default)]
-pub(crate) struct Revocations(Vec<(Vec<u8>, CertRevocationList<'static>)>);
+pub(crate) struct Revocations(Vec<(Vec<u8>, Arc<CertRevocationList<'static>>)>);
 
 impl Revocations {
-    /// Reads lists in PEM or DER, each of which must be signed by one of the `authorities`.
+    /// Reads lists in PEM or DER, each of which must be signed by one of the `authorities`. An
+    /// empty file has no lists. `before` are the lists that are in use.
     pub(crate) fn parse(
         file: &Contents,
         authorities: &[Certificate<'_>],
+        before: &Self,
         provider: &CryptoProvider,
     ) -> Result<Self, Error> {
+        if file.text()?.trim().is_empty() {
+            return Ok(before.kept_despite(file, authorities));
+        }
         let mut lists = file.sections::<CertificateRevocationListDer<'_>>()?;
         if lists.is_empty() {
             lists.push(file.bytes()?.to_vec().into());
@@ -38,15 +44,27 @@ impl Revocations {
             let list = CertRevocationList::from(list);
             let issuer = Name(list.issuer());
             let mut named = authorities.iter().filter(|it| it.subject == issuer);
-            let Some(signer) = named.find(|it| is_signed_by(bytes, it, provider)) else {
+            let Some(signer) = named.find(|it| it.has_signed(bytes, provider)) else {
                 return Err(file.error(&format!(
                     "has a revocation list from {issuer} that no trusted authority has signed: \
                      replace the list, or add its issuer to the trusted CA file"
                 )));
             };
-            Ok((signer.public_key.to_vec(), list))
+            Ok((signer.public_key.to_vec(), Arc::new(list)))
         };
         lists.iter().map(read).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// A file is also empty while it is rewritten, or after the command that writes it has failed.
+    /// That must not admit revoked certificates.
+    fn kept_despite(&self, empty: &Contents, authorities: &[Certificate<'_>]) -> Self {
+        let mut kept = self.0.clone();
+        kept.retain(|(key, _)| authorities.iter().any(|it| it.public_key == key));
+        if !kept.is_empty() {
+            let what = "is empty, so its last lists stay in use until a restart: write a new list";
+            log::warn!("{}", empty.error(what));
+        }
+        Self(kept)
     }
 
     /// Returns true if the authority with this public key has revoked this serial number.
@@ -54,15 +72,4 @@ impl Revocations {
         let mut lists = self.0.iter().filter(|(key, _)| key == issuer_key);
         lists.any(|(_, list)| !matches!(list.find_serial(serial), Ok(None)))
     }
-}
-
-fn is_signed_by(list: &[u8], authority: &Certificate<'_>, provider: &CryptoProvider) -> bool {
-    let key = SubjectPublicKeyInfoDer::from(authority.public_key);
-    let (Some(signed), Ok(key)) = (Signed::parse(list), RawPublicKeyEntity::try_from(&key)) else {
-        return false;
-    };
-    provider.signature_verification_algorithms.all.iter().any(|algorithm| {
-        algorithm.signature_alg_id().as_ref() == signed.algorithm
-            && key.verify_signature(*algorithm, signed.message, signed.signature).is_ok()
-    })
 }

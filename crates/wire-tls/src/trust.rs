@@ -1,17 +1,22 @@
 //! [`Trust`]: decides whether the certificate chain of the other side is accepted.
+//!
+//! webpki takes a trusted certificate for a name and a key, and ignores what else it says. It also
+//! ignores the key usage of an intermediate one. These are checked here, as Go checks them.
 
+use std::cell::OnceCell;
 use std::env;
 use std::path::{Path, PathBuf};
+use std::ptr;
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
-use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+use webpki::{Cert, EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::Error;
 use crate::certificate::{Certificate, Purpose};
 use crate::files::Contents;
 use crate::revocation::Revocations;
+use crate::{Error, explain};
 
 /// Where Debian, Red Hat, SUSE and Alpine keep the authorities of the system.
 const SYSTEM_FILES: [&str; 4] = [
@@ -34,16 +39,18 @@ pub(crate) fn system_file() -> Result<PathBuf, Error> {
 pub(crate) struct Authorities {
     pub(crate) path: PathBuf,
     certificates: Vec<CertificateDer<'static>>,
-    pub(crate) anchors: Vec<TrustAnchor<'static>>,
+    /// One for each of the certificates.
+    anchors: Vec<TrustAnchor<'static>>,
 }
 
 impl Authorities {
     pub(crate) fn parse(file: &Contents) -> Result<Self, Error> {
-        let certificates = file.certificates()?;
         // As in Go, one authority that cannot be used does not spoil a bundle.
-        let anchors =
-            certificates.iter().filter_map(|it| webpki::anchor_from_trusted_cert(it).ok());
-        let anchors: Vec<_> = anchors.map(|anchor| anchor.to_owned()).collect();
+        let usable = file.certificates()?.into_iter().filter_map(|certificate| {
+            let anchor = webpki::anchor_from_trusted_cert(&certificate).ok()?.to_owned();
+            Some((certificate, anchor))
+        });
+        let (certificates, anchors): (Vec<_>, Vec<_>) = usable.unzip();
         if anchors.is_empty() {
             return Err(file.error("contains no usable authority: issue the CA certificate again"));
         }
@@ -53,6 +60,20 @@ impl Authorities {
     pub(crate) fn certificates(&self) -> Vec<Certificate<'_>> {
         self.certificates.iter().filter_map(|it| Certificate::parse(it)).collect()
     }
+
+    fn certificate_of(&self, anchor: &TrustAnchor<'_>) -> Option<&[u8]> {
+        // By address, because a renewed root has the same anchor as the expired one.
+        let at = self.anchors.iter().position(|it| ptr::addr_eq(it, anchor))?;
+        Some(&self.certificates[at])
+    }
+}
+
+/// Why a chain is not accepted.
+#[derive(Debug)]
+pub(crate) enum Rejection {
+    Chain(webpki::Error),
+    /// The signatures are valid, but an issuer may not be relied on. The text names it.
+    Issuer(String),
 }
 
 /// The authorities and revocation lists at one moment.
@@ -71,21 +92,56 @@ impl Trust {
         intermediates: &[CertificateDer<'_>],
         purpose: Purpose,
         now: UnixTime,
-    ) -> Result<(), webpki::Error> {
+    ) -> Result<(), Rejection> {
         let usage = match purpose {
             Purpose::Server => KeyUsage::server_auth(),
             Purpose::Client => KeyUsage::client_auth(),
         };
         let algorithms = self.provider.signature_verification_algorithms.all;
-        let end_entity = EndEntityCert::try_from(leaf)?;
+        let end_entity = EndEntityCert::try_from(leaf).map_err(Rejection::Chain)?;
+        let unfit_issuer = OnceCell::new();
+        // After an error, webpki looks for another path.
+        let check = |path: &VerifiedPath<'_>| {
+            self.check_issuers(path, purpose, now).map_err(|why| {
+                unfit_issuer.get_or_init(|| why);
+                webpki::Error::UnknownIssuer
+            })
+        };
         let anchors = &self.authorities.anchors;
-        let path =
-            end_entity.verify_for_usage(algorithms, anchors, intermediates, now, usage, None, None);
-        match path {
-            Ok(path) if self.is_revoked(&path) => Err(webpki::Error::CertRevoked),
-            Err(webpki::Error::CaUsedAsEndEntity) if self.is_pinned(leaf, purpose, now) => Ok(()),
-            other => other.map(drop),
-        }
+        let path = end_entity.verify_for_usage(
+            algorithms,
+            anchors,
+            intermediates,
+            now,
+            usage,
+            None,
+            Some(&check),
+        );
+        let is_revoked = match (path, self.pinned(leaf, purpose, now)) {
+            (Ok(path), _) => self.is_revoked(&path),
+            (Err(_), Some(pinned)) => self.is_revoked_by_trusted_issuer(&pinned),
+            (Err(error), None) => {
+                return Err(unfit_issuer
+                    .into_inner()
+                    .map_or(Rejection::Chain(error), Rejection::Issuer));
+            }
+        };
+        if is_revoked { Err(Rejection::Chain(webpki::Error::CertRevoked)) } else { Ok(()) }
+    }
+
+    fn check_issuers(
+        &self,
+        path: &VerifiedPath<'_>,
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), String> {
+        let intermediates: Vec<_> = path.intermediate_certificates().map(Cert::der).collect();
+        let root = self.authorities.certificate_of(path.anchor()).unwrap_or_default();
+        let issuers = intermediates.iter().map(AsRef::as_ref).chain([root]);
+        let mut problems = issuers
+            .enumerate()
+            .filter_map(|(below, it)| explain::unfit_issuer(it, below, purpose, now));
+        problems.next().map_or(Ok(()), Err)
     }
 
     fn is_revoked(&self, path: &VerifiedPath<'_>) -> bool {
@@ -104,27 +160,49 @@ impl Trust {
     fn has_revoked_anchor(&self, anchor: &TrustAnchor<'_>) -> bool {
         let (all, key) = (self.authorities.certificates(), webpki::spki_for_anchor(anchor));
         let mut certificates = all.iter().filter(|it| it.public_key == key.as_ref());
-        certificates.all(|certificate| {
-            // A root often has the serial number 1, like the first certificate that it issues.
-            if certificate.is_self_issued() {
-                return false;
-            }
-            let mut issuers = all.iter().filter(|it| it.subject == certificate.issuer);
-            issuers.any(|issuer| self.revocations.contain(issuer.public_key, certificate.serial))
+        // A root often has the serial number 1, like the first certificate that it issues.
+        certificates.all(|it| !it.is_self_issued() && self.is_revoked_by_trusted_issuer(it))
+    }
+
+    fn is_revoked_by_trusted_issuer(&self, certificate: &Certificate<'_>) -> bool {
+        let all = self.authorities.certificates();
+        let mut issuers = all.iter().filter(|it| it.subject == certificate.issuer);
+        issuers.any(|issuer| self.revocations.contain(issuer.public_key, certificate.serial))
+    }
+
+    /// Returns the leaf if it needs no issuer, because this very certificate is trusted.
+    fn pinned<'a>(
+        &self,
+        leaf: &'a CertificateDer<'_>,
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Option<Certificate<'a>> {
+        let trusted = self.authorities.certificates.contains(leaf).then_some(leaf)?;
+        // `openssl req -x509` marks its certificates as authorities, and many people use one of
+        // them for everything.
+        Certificate::parse(trusted).filter(|it| {
+            (it.is_self_issued() || !it.is_authority()) && it.allows(purpose) && it.is_valid_at(now)
         })
     }
 
-    /// `openssl req -x509` marks its certificates as authorities, and many people use one of them
-    /// for everything. webpki rejects that, but it is safe if this very certificate is trusted.
-    fn is_pinned(&self, leaf: &CertificateDer<'_>, purpose: Purpose, now: UnixTime) -> bool {
-        self.authorities.certificates.contains(leaf)
-            && Certificate::parse(leaf).is_some_and(|it| {
-                let validity = it.not_before.unix_seconds()..=it.not_after.unix_seconds();
-                it.is_self_issued()
-                    && it.allows(purpose)
-                    && validity.contains(&now.as_secs())
-                    && !self.revocations.contain(it.public_key, it.serial)
-            })
+    /// Returns true if one of the `others` is trusted here too, or descends from an authority that
+    /// is. `links` are certificates that may lie between the two.
+    pub(crate) fn covers_any(&self, others: &Authorities, links: &[&CertificateDer<'_>]) -> bool {
+        let all = others.certificates.iter().chain(links.iter().copied());
+        let mut rest: Vec<_> = all.filter_map(|it| Some((it, Certificate::parse(it)?))).collect();
+        let (others, mut covered) = (others.certificates(), self.authorities.certificates());
+        while let Some(issuer) = covered.pop() {
+            if others.iter().any(|it| it.public_key == issuer.public_key) {
+                return true;
+            }
+            let issued = rest.extract_if(.., |(bytes, it)| {
+                it.issuer == issuer.subject
+                    && issuer.may_issue()
+                    && issuer.has_signed(bytes, &self.provider)
+            });
+            covered.extend(issued.map(|(_, it)| it));
+        }
+        false
     }
 }
 

@@ -9,7 +9,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
 use crate::certificate::{Certificate, Purpose};
-use crate::trust::{self, Trust};
+use crate::trust::{self, Rejection, Trust};
 use crate::{Options, explain};
 
 type Result<T> = std::result::Result<T, rustls::Error>;
@@ -45,12 +45,17 @@ impl Verifier {
             self.verified_at.get_or_init(|| now);
             return Ok(());
         };
-        let alert = match error {
-            E::CertExpired { .. } | E::CertNotValidYet { .. } => CertificateError::Expired,
-            E::CertRevoked => CertificateError::Revoked,
-            E::UnknownIssuer | E::InvalidSignatureForPublicKey => CertificateError::UnknownIssuer,
-            E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-            _ => CertificateError::BadEncoding,
+        let alert = match &error {
+            Rejection::Issuer(_) => CertificateError::UnknownIssuer,
+            Rejection::Chain(error) => match error {
+                E::CertExpired { .. } | E::CertNotValidYet { .. } => CertificateError::Expired,
+                E::CertRevoked => CertificateError::Revoked,
+                E::UnknownIssuer | E::InvalidSignatureForPublicKey => {
+                    CertificateError::UnknownIssuer
+                }
+                E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
+                _ => CertificateError::BadEncoding,
+            },
         };
         self.reject(alert, explain::untrusted(leaf, &error, (purpose, now), &trust.authorities))
     }

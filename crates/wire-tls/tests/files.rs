@@ -100,6 +100,28 @@ fn a_revocation_closes_open_connections_and_no_invalid_list_lifts_it() {
 }
 
 #[test]
+fn an_empty_file_has_no_revocation_lists_but_lifts_none() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    for name in ["server", "next", "bob"] {
+        pki.issue(name, &ca);
+    }
+    let mut files = options(&pki, Some("server"));
+    files.crl_file = Some(pki.path("crl"));
+    pki.revoke("crl", &ca, &["bob"]);
+    let (running, bob) = (ServerTls::load(files.clone()).unwrap(), client(&pki, "bob"));
+    pki.write("crl", "\n");
+    assert!(connect(&bob, &ServerTls::load(files).unwrap()).is_ok());
+    // The reload that finds the new pair has also read the list.
+    let of_next = client(&pki, "next");
+    pki.write("server.crt", pki.read("next.crt"));
+    pki.write("server.key", pki.read("next.key"));
+    let presented = || connect(&of_next, &running).unwrap()[0].peer_common_name().unwrap();
+    wait_for("the reload", || presented() == "next");
+    assert!(connect(&bob, &running).is_err());
+}
+
+#[test]
 fn an_authority_can_be_replaced_by_one_with_the_same_name() {
     let (pki, next) = (Pki::new(), Pki::new());
     let ca = pki.authority("ca", None);

@@ -1,6 +1,7 @@
 //! An open connection behaves like a socket.
 
 use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
 
@@ -60,4 +61,21 @@ fn a_blocked_writer_and_a_blocked_reader_do_not_hold_each_other_up() {
         reader.read_to_end(&mut echo).unwrap();
     });
     assert!(echo == bytes);
+}
+
+#[test]
+fn a_server_that_closes_before_the_handshake_may_be_at_its_connection_limit() {
+    let pki = Pki::new();
+    pki.issue("alice", &pki.authority("ca", None));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    // With unread input, closing a socket resets the connection.
+    for awaits_hello in [false, true] {
+        let socket = TcpStream::connect(&address).unwrap().into();
+        let (accepted, _) = listener.accept().unwrap();
+        let closed = thread::spawn(move || awaits_hello.then(|| accepted.peek(&mut [0])).is_some());
+        let why = client(&pki, "alice").connect(socket, &address, crate::TIMEOUT).unwrap_err();
+        crate::assert_says(&why.to_string(), &["connection limit"]);
+        closed.join().unwrap();
+    }
 }

@@ -1,6 +1,9 @@
 //! Who gets in, and what both sides are told otherwise.
 
-use rcgen::{CustomExtension, DnType, ExtendedKeyUsagePurpose, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyUsagePurpose, date_time_ymd,
+};
 use wire_tls::{ClientTls, PeerTls, ServerTls, Version};
 
 use crate::pki::Pki;
@@ -108,10 +111,122 @@ fn a_self_signed_authority_is_a_leaf_only_if_it_is_trusted_itself_and_valid() {
     assert!(connect(&client(&pki, "ca"), &server(&pki, "ca")).is_ok());
     assert!(connect(&client(&pki, "other"), &server(&pki, "ca")).is_err());
     pki.issue_with("ca", None, |it| {
-        it.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         it.not_after = date_time_ymd(2020, 1, 2);
     });
     assert_says(&connect(&client(&pki, "ca"), &server(&pki, "ca")).unwrap_err()[0], &["expired"]);
+}
+
+/// Returns what a server that trusts these certificates says about the client `name`.
+fn verdict(pki: &Pki, trusted: &[&str], name: &str) -> Result<(), String> {
+    let trusted: String = trusted.iter().map(|it| pki.read(&format!("{it}.crt"))).collect();
+    pki.write("trusted.crt", trusted);
+    let mut files = options(pki, Some("server"));
+    files.trusted_ca_file = Some(pki.path("trusted.crt"));
+    files.crl_file = Some(pki.path("crl")).filter(|it| it.exists());
+    connect(&client(pki, name), &ServerTls::load(files).unwrap()).map(drop).map_err(|[_, why]| why)
+}
+
+#[test]
+fn a_trusted_certificate_that_is_no_authority_admits_only_itself() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    pki.issue("server", &ca);
+    for (is_ca, issuer) in
+        [(IsCa::ExplicitNoCa, None), (IsCa::NoCa, None), (IsCa::ExplicitNoCa, Some(&ca))]
+    {
+        pki.issue("root", &pki.issue_with("alice", issuer, |it| it.is_ca = is_ca));
+        assert_eq!(verdict(&pki, &["alice"], "alice"), Ok(()));
+        let why = verdict(&pki, &["alice"], "root").unwrap_err();
+        assert_says(&why, &["CN=root", "\"CN=alice\", which is not an authority"]);
+    }
+    pki.revoke("crl", &ca, &["alice"]);
+    assert_says(&verdict(&pki, &["alice", "ca"], "alice").unwrap_err(), &["revoked"]);
+}
+
+#[test]
+fn the_limits_of_every_issuer_count_also_if_it_is_trusted() {
+    type Change = fn(&mut CertificateParams);
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    pki.issue("server", &ca);
+    let cases: [(Change, _); 7] = [
+        (|it| it.not_after = date_time_ymd(2020, 1, 2), Some("to 2020-01-02")),
+        (|it| it.not_before = date_time_ymd(3000, 1, 2), Some("from 3000-01-02")),
+        (
+            |it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth],
+            Some("clientAuth"),
+        ),
+        (|it| it.key_usages = vec![KeyUsagePurpose::CrlSign], Some("keyCertSign")),
+        (|it| it.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)), Some("pathlen")),
+        (|it| it.is_ca = IsCa::Ca(BasicConstraints::Constrained(1)), None),
+        (|it| it.key_usages = vec![KeyUsagePurpose::KeyCertSign], None),
+    ];
+    for (change, problem) in cases {
+        let limited = pki.issue_with("limited", Some(&ca), |it| {
+            it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            change(it);
+        });
+        pki.issue("alice", &pki.authority("middle", Some(&limited)));
+        pki.write(
+            "alice.crt",
+            ["alice.crt", "middle.crt", "limited.crt"].map(|it| pki.read(it)).concat(),
+        );
+        assert_eq!(verdict(&pki, &["ca"], "alice").is_err(), problem.is_some(), "{problem:?}");
+        match (verdict(&pki, &["limited"], "alice"), problem) {
+            (Err(why), Some(problem)) => assert_says(&why, &["CN=alice", "CN=limited", problem]),
+            (verdict, problem) => assert_eq!((verdict, problem), (Ok(()), None)),
+        }
+    }
+}
+
+#[test]
+fn a_root_counts_next_to_its_expired_predecessor_and_may_have_any_usage() {
+    let pki = Pki::new();
+    pki.issue("server", &pki.authority("ca", None));
+    let root = pki.authority("root", None);
+    pki.issue("alice", &root);
+    for (name, year) in [("expired", 2020), ("renewed", 3000)] {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, "root");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any];
+        params.not_after = date_time_ymd(year, 1, 2);
+        pki.write(&format!("{name}.crt"), params.self_signed(root.key()).unwrap().pem());
+    }
+    assert!(verdict(&pki, &["expired"], "alice").is_err());
+    assert_eq!(verdict(&pki, &["expired", "renewed"], "alice"), Ok(()));
+}
+
+#[test]
+fn an_authority_is_shared_with_servers_that_trust_one_of_its_issuers() {
+    let pki = Pki::new();
+    let middle = pki.authority("middle", Some(&pki.authority("root", None)));
+    pki.issue("server", &pki.authority("lowest", Some(&middle)));
+    pki.write("server.crt", pki.read("server.crt") + &pki.read("middle.crt"));
+    pki.issue_with("namesake", None, |it| {
+        it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        it.distinguished_name.push(DnType::CommonName, "root");
+    });
+    let trusting = |name: &str| {
+        let mut files = options(&pki, Some("server"));
+        files.trusted_ca_file = Some(pki.path(&format!("{name}.crt")));
+        ServerTls::load(files).unwrap()
+    };
+    for (own, other, is_shared) in [
+        ("root", "root", true),
+        ("middle", "root", true),
+        ("lowest", "root", true),
+        ("root", "middle", false),
+        ("middle", "namesake", false),
+    ] {
+        assert_eq!(
+            trusting(own).shares_authority_with(&trusting(other)),
+            is_shared,
+            "{own} {other}"
+        );
+    }
 }
 
 #[test]
