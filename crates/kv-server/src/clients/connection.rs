@@ -14,7 +14,7 @@ use kv_proto::{
     AdminReply, Caller, ClientHello, Header, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, Part,
     Principal, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
 };
-use kv_store::Auth;
+use kv_store::{Auth, SharedAuth};
 use log::{debug, trace};
 use mio::Registry;
 use mio::unix::SourceFd;
@@ -29,7 +29,7 @@ use super::unread::Share;
 use super::watch_answers::{self, WatchAnswers};
 use crate::admission::{Admitted, Forwarded, Operation, admit, reply_bytes};
 use crate::cluster::known_timeline::KnownTimeline;
-use crate::replica::Request;
+use crate::replica::{Call, Denied, Query, Request};
 use crate::watches::{Answer, WatchCall};
 
 /// How long a new connection may take to send its hello.
@@ -295,7 +295,14 @@ impl Connection {
                 self.certificate_name.take_if(|_| is_login);
             }
             let operation = Operation::Rpc(self.id as u64, request);
-            match admit(self.caller, operation, &welcome.limits, auth) {
+            let mut admitted = admit(self.caller, operation, &welcome.limits, auth);
+            if self.certificate_name.is_some()
+                && self.caller.principal() == Principal::Anonymous
+                && auth.is_enabled()
+            {
+                admitted = admitted.map(denied_after_catching_up);
+            }
+            match admitted {
                 Ok(Admitted::Request(request)) => {
                     self.in_flight += 1;
                     self.promised_bytes += request.waiter.most_reply_bytes;
@@ -375,7 +382,11 @@ impl Connection {
     }
 
     /// Adds a reply to the output.
-    pub(super) fn reply(&mut self, reply: Reply) {
+    pub(super) fn reply(&mut self, mut reply: Reply, auth: &SharedAuth) {
+        if self.was_misidentified(&reply, auth) {
+            // Every client retries this error immediately.
+            reply.result = Err(RpcError::Overwritten);
+        }
         self.in_flight = self.in_flight.saturating_sub(1);
         self.promised_bytes = self.promised_bytes.saturating_sub(reply.request_id.most_reply_bytes);
         if let Ok((_, RpcReply::Admin(reply))) = &reply.result
@@ -388,6 +399,20 @@ impl Connection {
         }
         self.waiting_bytes += reply_bytes(&reply.result);
         self.waiting.push_back(reply);
+    }
+
+    /// Returns true if a reply says that the client is no user, but the node has found the user of
+    /// its certificate since the request arrived.
+    fn was_misidentified(&self, reply: &Reply, auth: &SharedAuth) -> bool {
+        let Some(name) = &self.certificate_name else { return false };
+        let is_nobody = match &reply.result {
+            Ok((_, RpcReply::Admin(reply))) => {
+                matches!(**reply, AdminReply::Auth(AuthReply::Status { user: None, .. }))
+            }
+            Ok(_) => false,
+            Err(error) => error.needs_login(),
+        };
+        is_nobody && auth.get().user(name).is_some_and(|it| it.0 != reply.request_id.principal)
     }
 
     /// Adds an answer to a watch.
@@ -518,6 +543,18 @@ impl Connection {
         }
         true
     }
+}
+
+/// For a certificate whose user this node does not know: it may only lag behind. So what would be
+/// denied without a confirmed read on this node gets one.
+#[cold]
+fn denied_after_catching_up(admitted: Admitted) -> Admitted {
+    let (waiter, timeout) = match admitted {
+        Admitted::Request(Request { waiter, timeout, call: Call::Local(_) }) => (waiter, timeout),
+        Admitted::Forward(forwarded) => (forwarded.waiter, forwarded.timeout),
+        other => return other,
+    };
+    Admitted::Request(Request { waiter, timeout, call: Query::Denied(Denied::Root).into_call() })
 }
 
 impl Drop for Connection {

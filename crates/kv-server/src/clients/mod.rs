@@ -676,7 +676,7 @@ impl Server {
         // The client may have closed its connection.
         let Some(connection) = self.connections.get_mut(&id) else { return };
         self.counters.answered(&reply, now);
-        connection.reply(reply);
+        connection.reply(reply, &self.replies.auth);
         let now = connection.unfetched_bytes();
         if self.unread.update(&mut connection.unread, now) {
             return self.unsent.push(id);

@@ -11,12 +11,14 @@ use std::thread;
 use kv_client::tls::{ClientTls, KeyFiles, Options};
 use kv_client::{Client, Config, Connection, Credentials, Deadline, Kv};
 use kv_proto::auth::{AuthCall, AuthCommand, ROOT};
-use kv_proto::{Range, Role, Rpc};
+use kv_proto::{Range, Role, Rpc, RpcError};
 use wire::transport::Transport;
 
 use crate::cli::kv_cli;
 use crate::http::get;
-use crate::node::{Cluster, TIMEOUT, free_ports, refused, run, server, single, wait_for};
+use crate::node::{
+    Cluster, TIMEOUT, free_ports, refused, run, send_signal, server, single, wait_for,
+};
 use crate::pki::{Authority, Pki};
 
 /// The files of a cluster whose clients and nodes have different authorities.
@@ -70,6 +72,17 @@ impl Files {
         config.tls = Some(ClientTls::load(options).unwrap());
         config
     }
+}
+
+/// Adds the user root, without a password, and enables authentication.
+fn enable_authentication(root: &mut Client) {
+    wait_for("the feature level", || root.add_user(ROOT, None).ok());
+    grant_root(root, ROOT);
+    root.change_auth(AuthCommand::Enable).unwrap();
+}
+
+fn grant_root(root: &mut Client, user: &str) {
+    root.change_auth(AuthCommand::GrantRole { user: user.into(), role: ROOT.into() }).unwrap();
 }
 
 fn open(address: &str, config: &Config) -> Arc<dyn Transport> {
@@ -152,10 +165,8 @@ fn the_common_name_is_the_user_unless_a_login_replaces_it() {
     // It is opened before its user exists.
     let mut of_root = open(ROOT);
     let mut root = Client::with_config([&address], files.config(ROOT)).unwrap();
-    wait_for("the feature level", || root.add_user("alice", None).ok());
-    root.add_user(ROOT, None).unwrap();
-    root.change_auth(AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }).unwrap();
-    root.change_auth(AuthCommand::Enable).unwrap();
+    enable_authentication(&mut root);
+    root.add_user("alice", None).unwrap();
     assert!(may_read(&mut of_root) && is_served(ROOT));
     for name in ["alice", "bob"] {
         assert!(!may_read(&mut open(name)) && !is_served(name), "{name}");
@@ -170,6 +181,38 @@ fn the_common_name_is_the_user_unless_a_login_replaces_it() {
     command.stderr(std::process::Stdio::null());
     cluster.restart_as(1, command);
     assert!(!is_served(ROOT), "without the flag, a certificate names no user");
+}
+
+#[test]
+fn a_follower_that_lacks_the_user_of_a_certificate_catches_up_before_it_denies() {
+    let files = Files::new();
+    files.pki.issue(ROOT, &files.ca);
+    let cluster = files.start(3, &[]);
+    let addresses = [1, 2, 3].map(|id| cluster.client_address(id));
+    let mut root = Client::with_config(&addresses, files.config(ROOT)).unwrap();
+    enable_authentication(&mut root);
+    let leader = root.range(&Range::key("k")).unwrap().header.node_id;
+    let follower = if leader == 1 { 2 } else { 1 };
+    let deadline = Deadline::after(TIMEOUT);
+    let calls = || [Rpc::Status, Rpc::Range(Range::key("k"))];
+    let mut of_bob =
+        Connection::open_with(&addresses[follower - 1], &files.config("bob"), &deadline).unwrap();
+    let mut needs_login = |meanwhile: &mut dyn FnMut()| {
+        for call in calls() {
+            of_bob.queue(call, &deadline).unwrap();
+        }
+        of_bob.flush(&deadline).unwrap();
+        meanwhile();
+        let mut error = || of_bob.next_response(&deadline).unwrap().into_result().err();
+        [error(), error()].map(|it| it.as_ref().is_some_and(RpcError::needs_login))
+    };
+    wait_for("the denial", || (needs_login(&mut || {}) == [true; 2]).then_some(()));
+
+    send_signal(cluster.pid(follower), "-STOP");
+    root.add_user("bob", None).unwrap();
+    grant_root(&mut root, "bob");
+    // The requests are there when it wakes up, and the user is not yet applied.
+    assert_eq!(needs_login(&mut || send_signal(cluster.pid(follower), "-CONT")), [false; 2]);
 }
 
 #[test]
