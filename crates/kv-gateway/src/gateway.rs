@@ -92,8 +92,8 @@ async fn serve<N: Node>(
             Some(Event::Arrived(arrival)) => {
                 // Without an address, the client has disconnected already.
                 let Ok(peer) = arrival.stream.socket().peer_addr() else { continue };
-                let routes = routes.for_caller(Caller::Client(peer, Principal::Anonymous));
-                let routes = Arc::new(routes.with_certificate(arrival.certificate_name.clone()));
+                let caller = Caller::Client(peer, Principal::Anonymous);
+                let routes = Arc::new(routes.for_arrival(caller, &arrival));
                 let (hold, memory) = (drain.hold(), memory.for_connection());
                 tokio::spawn(async move {
                     if let Err(why) = serve_connection(arrival, routes, memory, head_timeout).await

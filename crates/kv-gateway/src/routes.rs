@@ -10,6 +10,7 @@ use kv_proto::{Caller, Setting};
 use serde_json::json;
 
 use crate::body::Body;
+use crate::connections::Arrival;
 use crate::etcd::{self, Etcd, GrpcCall, RaisedAlarms};
 use crate::health::{Parameters, Probe, health, probe};
 use crate::http2::{Limits, Service, StreamHandle};
@@ -79,9 +80,13 @@ impl<N: Node> Routes<N> {
         Self { etcd, origins: Arc::clone(&self.origins), certificate_name: None, ..*self }
     }
 
-    /// Adds the Common Name of the connection's verified certificate.
-    pub(crate) fn with_certificate(self, certificate_name: Option<Arc<str>>) -> Self {
-        Self { certificate_name, ..self }
+    /// Returns the routes of a client's connection.
+    pub(crate) fn for_arrival(&self, caller: Caller, arrival: &Arrival) -> Self {
+        let mut etcd = self.etcd.for_caller(caller);
+        etcd.is_encrypted = arrival.stream.is_encrypted();
+        let (origins, certificate_name) =
+            (Arc::clone(&self.origins), arrival.certificate_name.clone());
+        Self { etcd: Arc::new(etcd), origins, certificate_name, ..*self }
     }
 
     pub(crate) fn etcd(&self) -> &Arc<Etcd<N>> {

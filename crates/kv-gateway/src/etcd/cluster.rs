@@ -179,6 +179,8 @@ impl<N: Node> Etcd<N> {
         let (header, StatusReply { members, .. }) = self.calls.status().await?;
         let records = self.node.report().await?.members;
         let Settings { clients_use_tls, peers_use_tls, .. } = self.shared.settings;
+        // While the ports serve both, a client must not be led from TLS back to plaintext.
+        let clients_use_tls = clients_use_tls || self.is_encrypted;
         let members = members.into_iter().map(|member| {
             let record = records.0.get(&member.id);
             let is_announced = record.is_some_and(MemberRecord::is_announced);

@@ -89,6 +89,8 @@ pub(crate) struct Etcd<N: Node> {
     calls: Calls<N>,
     pub(crate) node: Questions<N>,
     member_id: u64,
+    /// The client's connection uses TLS.
+    pub(crate) is_encrypted: bool,
     /// The memory of the backlogs of all watch streams.
     backlogs: Memory,
     raised: RaisedAlarms,
@@ -127,6 +129,7 @@ impl<N: Node> Etcd<N> {
             backlogs: Memory::default(),
             raised,
             drain: Drain::default(),
+            is_encrypted: false,
             last_sender: Mutex::default(),
             shared: Arc::new(Shared {
                 settings,
@@ -146,6 +149,7 @@ impl<N: Node> Etcd<N> {
             calls: self.calls.for_caller(caller),
             node: self.node.for_caller(caller),
             member_id: self.member_id,
+            is_encrypted: self.is_encrypted,
             backlogs: self.backlogs.for_connection(),
             raised: self.raised.clone(),
             drain: self.drain.clone(),

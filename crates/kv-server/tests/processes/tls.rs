@@ -331,6 +331,8 @@ fn a_running_cluster_moves_to_tls_without_a_failed_write() {
             }
         });
         kv.put("key", step).unwrap();
+        let members = https(&addresses[0], &files.config("alice"), "/v3/cluster/member/list", "{}");
+        assert!(members.contains(r#""clientURLs":["https://"#), "{step}: {members}");
     }
     assert!(Connection::open(&addresses[0], &Deadline::after(TIMEOUT)).is_err());
 }
