@@ -13,7 +13,7 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
-/// `kv-server --join` looks for the client port this far above a Raft port.
+/// `kv-server --join` looks for the client port of an earlier release this far above a Raft port.
 const USUAL_PORT_OFFSET: u16 = 1000;
 
 /// Runs a subcommand.
@@ -89,8 +89,10 @@ fn advise(
     }
     // The new node must ask one that runs, and should ask one that stays.
     let best = nodes.iter().min_by_key(|row| (row.status.is_err(), Some(row.member.id) == old));
-    let contact =
-        escape::for_shell(best.map_or("HOST:PORT", |row| contact(&row.member)).as_bytes());
+    let health = best.and_then(|row| client.health(row.member.client_address.as_ref()?).ok());
+    let is_earlier_release = health.is_some_and(|it| it.reply.is_none());
+    let contact = best.map_or("HOST:PORT", |row| contact(&row.member, is_earlier_release));
+    let contact = escape::for_shell(contact.as_bytes());
     let command = format!("kv-server --join {contact}{flags} --data-dir DIR --bind HOST:PORT");
     written(match format {
         Format::Text | Format::Table => writeln!(out, "{command}"),
@@ -99,9 +101,30 @@ fn advise(
 }
 
 /// Returns the address with which `--join` finds a member.
-fn contact(member: &Member) -> &str {
+fn contact(member: &Member, is_earlier_release: bool) -> &str {
+    // With TLS, only the Raft port admits a node. An earlier release has only its client port.
+    if !is_earlier_release {
+        return &member.raft_address;
+    }
     let raft = member.raft_address.parse::<Address>().ok();
     let usual = raft.and_then(|raft| raft.with_offset(USUAL_PORT_OFFSET)).map(|it| it.to_string());
     let unusual = member.client_address.as_ref().filter(|it| Some(*it) != usual.as_ref());
     unusual.unwrap_or(&member.raft_address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_earlier_release_is_joined_through_an_unusual_client_port() {
+        let member = |port| Member {
+            id: 1,
+            raft_address: "a:8080".into(),
+            client_address: Some(format!("a:{port}")),
+        };
+        assert_eq!(contact(&member(2379), false), "a:8080");
+        assert_eq!(contact(&member(2379), true), "a:2379");
+        assert_eq!(contact(&member(9080), true), "a:8080");
+    }
 }

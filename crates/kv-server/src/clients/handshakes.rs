@@ -48,7 +48,7 @@ const WARNING_KINDS: u64 = 32;
 
 const WAKER: Token = Token(0);
 
-const REQUIRES_TLS: &str =
+pub(crate) const REQUIRES_TLS: &str =
     "this port requires TLS: connect with https://, and specify the authority with --cacert";
 
 /// A client that is ready for its protocol.

@@ -61,6 +61,7 @@ use wire::transport::Transport;
 pub use bounds::{Bounds, FREE_HELD_BYTES};
 pub(crate) use connection::HELLO_TIMEOUT;
 pub(crate) use counters::ClientCounters;
+pub(crate) use handshakes::REQUIRES_TLS;
 pub use replies::Reply;
 pub(crate) use replies::{Replies, ReservedBytes};
 

@@ -60,9 +60,9 @@ pub struct NodeOptions {
     #[arg(long)]
     pub rejoin: bool,
 
-    /// Join an existing cluster through any of these Raft or client addresses, waiting until one
-    /// responds. The cluster assigns this node an ID and sends it the data. Keep the flag when
-    /// restarting
+    /// Join an existing cluster through any of these Raft addresses, waiting until one responds.
+    /// Without TLS and authentication, client addresses work too. The cluster assigns this node an
+    /// ID and sends it the data. Keep the flag when restarting
     #[arg(long, value_name = "HOST:PORT,...", conflicts_with_all = ["cluster", "cluster_id"])]
     #[arg(value_delimiter = ',')]
     pub join: Vec<Address>,

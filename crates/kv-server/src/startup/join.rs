@@ -25,6 +25,7 @@ use log::{info, warn};
 use super::arrival::{ArrivalError, list, returning};
 use super::contact::View;
 use super::rejoin;
+use crate::clients::REQUIRES_TLS;
 use crate::cluster::own_address::{is_anywhere, local_ip};
 use crate::config::{JOINED_FILE, NodeOptions, Settings};
 
@@ -79,8 +80,9 @@ pub(super) fn join(options: &NodeOptions) -> Result<NodeOptions, ArrivalError> {
 }
 
 fn attempt(options: &NodeOptions, contact: &Address) -> Result<NodeOptions, Failure> {
-    let view = View::of(contact, options.client_port_offset, &options.tls.load()?.security());
-    let view = view.map_err(|why| Failure::Temporary(why.to_string()))?;
+    let security = options.tls.load()?.security();
+    let view = View::of(contact, options.client_port_offset, &security);
+    let view = view.map_err(|why| Failure::Temporary(explain(&why, security.dials_tls())))?;
     let own = own_address(options, contact)?;
     let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
     let id = at_address.map_or_else(|| choose_id(options, &view), |member| member.id);
@@ -111,6 +113,18 @@ fn attempt(options: &NodeOptions, contact: &Address) -> Result<NodeOptions, Fail
         mark(dir, id)?;
     }
     Ok(rejoins)
+}
+
+/// Explains why a contact did not respond. The usual advice is wrong if it is a client port.
+fn explain(error: &ConnectionError, dials_tls: bool) -> String {
+    let why = error.to_string();
+    if why.contains(REQUIRES_TLS) {
+        "it is a client port with TLS: give --join the member's Raft address".into()
+    } else if dials_tls {
+        format!("with TLS, this must be a Raft address, not a client address; if it is: {why}")
+    } else {
+        why
+    }
 }
 
 /// Returns true if the directory is known to replace a lost one.
