@@ -65,8 +65,7 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let cluster = client.cluster_status()?;
-    let can_serve = status::can_serve(client, &cluster);
+    let (cluster, can_serve) = status::observe(client)?;
     let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
     let addresses = up.filter_map(|row| Some((row.member.id, row.member.client_address.as_ref()?)));
     let config = client.config().with_timeout(NODE_TIMEOUT);
@@ -149,6 +148,7 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
         ));
     }
     examine_nodes(cluster, &mut findings);
+    examine_links(cluster, can_serve, details, &mut findings);
     examine_members(cluster, &mut findings);
     for details in details {
         if let Some(metrics) = &details.metrics {
@@ -225,6 +225,34 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
             format!("the nodes run different versions: {}", versions.join(", ")),
             "finish the upgrade: new features stay disabled until every node is upgraded",
         ));
+    }
+}
+
+/// Looks for nodes that respond to this machine, but are cut off from others.
+fn examine_links(
+    cluster: &ClusterStatus,
+    can_serve: bool,
+    details: &[Details],
+    findings: &mut Vec<Finding>,
+) {
+    const REMEDY: &str = "check the Raft addresses, firewalls and peer certificates; the logs of \
+                          the nodes have the reason";
+    let up = || cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
+    for node in up() {
+        let id = node.member.id;
+        // Without a quorum that is true of every node, and has been said.
+        if can_serve && node.leader.is_none() {
+            findings.push(Finding::new(Some(id), "it has no leader, unlike the others", REMEDY));
+        }
+        let metrics = details.iter().find(|it| it.id == id).and_then(|it| it.metrics.as_ref());
+        let connected = |peer| metrics?.number(&format!("kv_peer_connected{{peer=\"{peer}\"}}"));
+        // A peer that is down has its own finding.
+        let lost = up().map(|peer| peer.member.id).filter(|peer| connected(*peer) == Some(0.0));
+        let lost: Vec<_> = lost.map(|peer| format!("node {peer}")).collect();
+        if !lost.is_empty() {
+            let problem = format!("it cannot connect to {}", lost.join(" and "));
+            findings.push(Finding::new(Some(id), problem, REMEDY));
+        }
     }
 }
 

@@ -22,8 +22,7 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let cluster = client.cluster_status()?;
-    let has_quorum = can_serve(client, &cluster);
+    let (cluster, has_quorum) = observe(client)?;
     let survey = Survey::take(client, &cluster);
     let findings = survey.findings(&cluster);
     written(match format {
@@ -84,7 +83,7 @@ fn role(row: &NodeRow) -> &'static str {
 /// Returns the summary below the table.
 fn summary(cluster: &ClusterStatus, has_quorum: bool) -> String {
     let (up, all) = (up(cluster), cluster.nodes.len());
-    let leads = match leader(cluster) {
+    let leads = match leader(cluster).or_else(|| followed(cluster)) {
         Some((id, term)) if has_quorum => format!("node {id} leads in term {term}"),
         _ if !has_majority(cluster) => format!(
             "no quorum: reads and writes are unavailable until {} nodes are up",
@@ -166,8 +165,16 @@ fn warning(id: u64, difference: &Difference) -> String {
     )
 }
 
-/// Returns whether the cluster can read and write.
-pub(crate) fn can_serve(client: &mut Client, cluster: &ClusterStatus) -> bool {
+/// Returns the status of the cluster, and whether it can read and write.
+pub(crate) fn observe(client: &mut Client) -> Result<(ClusterStatus, bool), Failure> {
+    let cluster = client.cluster_status()?;
+    let can_serve = can_serve(client, &cluster);
+    // The read may have waited for an election, so the followers' leader may be a former one.
+    let may_be_outdated = can_serve && leader(&cluster).is_none();
+    Ok((if may_be_outdated { client.cluster_status()? } else { cluster }, can_serve))
+}
+
+fn can_serve(client: &mut Client, cluster: &ClusterStatus) -> bool {
     // The status alone is not enough: a leader that has just lost its followers still reports that
     // it leads, and unreachable nodes may be down only from this machine's view. A read settles it.
     // A denial takes a quorum too.
@@ -177,7 +184,16 @@ pub(crate) fn can_serve(client: &mut Client, cluster: &ClusterStatus) -> bool {
             .err()
             .is_none_or(|it| it.rpc_error().is_some_and(|it| it.is_denial()))
     };
-    leader(cluster).is_some() && (has_majority(cluster) || serves_reads(client))
+    match leader(cluster) {
+        Some(_) => has_majority(cluster) || serves_reads(client),
+        None => followed(cluster).is_some() && serves_reads(client),
+    }
+}
+
+/// Returns the id and the term of the latest leader that any node follows.
+fn followed(cluster: &ClusterStatus) -> Option<(u64, u64)> {
+    let up = cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
+    up.filter_map(|node| Some((node.leader?, node.term))).max_by_key(|(_, term)| *term)
 }
 
 /// Returns the id and the term of the leader. If several nodes report that they lead, the latest
