@@ -1,7 +1,7 @@
 //! The options that say who the user is, and the commands for users and roles.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{self, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -20,6 +20,17 @@ pub(crate) struct LoginArgs {
     /// Read the password for --user or 'login' from the first line of this file
     #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
     pub(crate) password_file: Option<PathBuf>,
+}
+
+impl LoginArgs {
+    /// Returns these options as variables for a child process, which may change its directory.
+    pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
+        let Some(user) = &self.user else { return Vec::new() };
+        // A pipe has been read already.
+        let file = self.password_file.as_ref().filter(|it| it.is_file());
+        let file = file.and_then(|it| Some(("KV_PASSWORD_FILE", path::absolute(it).ok()?.into())));
+        [("KV_USER", user.into())].into_iter().chain(file).collect()
+    }
 }
 
 /// Arguments of `audit`.

@@ -162,7 +162,8 @@ pub(crate) enum CertAction {
     /// Check whether servers and clients can use the certificate in FILE, without connecting
     ///
     /// With --key it must belong to that key, and with --cacert come from those authorities. The
-    /// exit code is 3 if it cannot be used.
+    /// exit code is 3 if it is unfit for the use in --as. Without --as or --host, one use that it
+    /// is fit for is enough.
     Check(CertCheckArgs),
 }
 

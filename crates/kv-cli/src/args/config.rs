@@ -6,10 +6,10 @@ use std::io::Write;
 use std::process;
 
 use clap::CommandFactory;
-use flags::{Configuration, ConfigurationError};
+use flags::{Configuration, ConfigurationError, Origin};
 
 use crate::args::Args;
-use crate::args::commands;
+use crate::args::commands::{self, Action, CertAction};
 use crate::args::hints;
 use crate::failure::Failure;
 use crate::output;
@@ -21,12 +21,19 @@ const FILE_VARIABLE: &str = "KV_CLI_CONFIG";
 pub(crate) fn load() -> Result<Args, Failure> {
     let found = Configuration::load(Args::command(), FILE_VARIABLE, env::args_os(), env::vars_os());
     let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
-    let (args, found) = found.map_err(|error| match error {
+    let (mut args, found) = found.map_err(|error| match error {
         ConfigurationError::Flags(error) => hints::refuse(error, &commands::names()),
         ConfigurationError::Elsewhere(why) => Failure::Usage(why),
     })?;
     for warning in &found.warnings {
         log::warn!("{warning}");
+    }
+    // A key from a variable or a file belongs to the client's own certificate.
+    if let Some(Action::Cert { action: CertAction::Check(check) }) = &args.action
+        && found.origin("cert-key") != Some(&Origin::Flag)
+        && !args.tls.presents(&check.file)
+    {
+        args.tls.cert_key = None;
     }
     if args.configuration.print_config {
         write!(io::stdout(), "{found}").map_err(Failure::Output)?;

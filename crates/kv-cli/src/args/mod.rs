@@ -115,7 +115,8 @@ impl Args {
         Ok(config)
     }
 
-    /// Returns the variables that point a `kv-cli` in a child process to the same cluster.
+    /// Returns the variables that point a `kv-cli` in a child process to the same cluster, as the
+    /// same user.
     pub(crate) fn environment(&self) -> Result<Environment, Failure> {
         let is_inherited = self.cluster.is_some() && self.cluster == env::var(CLUSTER).ok();
         // The two ways to name a cluster conflict, so only one may be left. Scripts may read an
@@ -128,7 +129,8 @@ impl Args {
             let list: Vec<_> = self.endpoints()?.iter().map(|it| format!("{scheme}{it}")).collect();
             ((ENDPOINTS, list.join(",").into()), CLUSTER)
         };
-        Ok(Environment { set: [vec![cluster], self.tls.variables()].concat(), removed })
+        let set = [vec![cluster], self.tls.variables(), self.login.variables()].concat();
+        Ok(Environment { set, removed })
     }
 }
 

@@ -1,7 +1,8 @@
 //! The flags for TLS, which are etcdctl's.
 
 use std::ffi::OsString;
-use std::path::{self, PathBuf};
+use std::fs;
+use std::path::{self, Path, PathBuf};
 
 use kv_client::tls::{ClientTls, KeyFiles, Options};
 
@@ -15,7 +16,7 @@ pub(crate) struct TlsArgs {
 
     /// Use TLS, and present this client certificate
     #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
-    cert: Option<PathBuf>,
+    pub(crate) cert: Option<PathBuf>,
 
     /// The private key of --cert [default: in the same file]
     // With `key` as its main name it would be read from KV_KEY, which `watch` sets for its command.
@@ -24,7 +25,7 @@ pub(crate) struct TlsArgs {
 
     /// Use TLS, but accept any server certificate
     #[arg(long, global = true, help_heading = COMMON)]
-    insecure_skip_tls_verify: bool,
+    pub(crate) insecure_skip_tls_verify: bool,
 }
 
 impl TlsArgs {
@@ -40,6 +41,12 @@ impl TlsArgs {
             ));
         }
         Ok(is_used)
+    }
+
+    /// Returns true if `file` is the client's certificate.
+    pub(crate) fn presents(&self, file: &Path) -> bool {
+        let real = |path: &Path| fs::canonicalize(path).or_else(|_| path::absolute(path)).ok();
+        self.cert.as_deref().is_some_and(|cert| real(cert) == real(file))
     }
 
     pub(crate) fn load(&self, list: &str) -> Result<Option<ClientTls>, String> {

@@ -14,6 +14,7 @@ use kv_client::{Client, Config, Credentials};
 use serde_json::json;
 
 use crate::args::auth::{AuthAction, LoginArgs};
+use crate::args::tls::TlsArgs;
 use crate::escape;
 use crate::failure::Failure;
 use crate::input::Input;
@@ -24,29 +25,31 @@ use crate::output::{self, Format, written};
 pub(crate) fn credentials(
     args: &LoginArgs,
     endpoints: &[String],
+    tls: Option<&TlsArgs>,
 ) -> Result<Option<Credentials>, Failure> {
     match &args.user {
         // Standard input belongs to the command.
         Some(user) => password::for_user(user, args, Input::Taken).map(Some),
-        None => Ok(saved::find(endpoints).map(Credentials::Token)),
+        None => Ok(saved::find(endpoints, tls).map(Credentials::Token)),
     }
 }
 
 /// Logs in, and saves the token for later commands. `client` acts as the user from now on.
 pub(crate) fn login(
     user: &str,
-    args: &LoginArgs,
+    (args, tls): (&LoginArgs, &TlsArgs),
     client: &mut Client,
     (format, input): (Format, Input),
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let mut config = client.config();
     config.credentials = Some(password::for_user(user, args, input)?);
+    let tls = config.tls.is_some().then_some(tls);
     let mut logged_in = Client::with_config(client.endpoints().all(), config)?;
     let token = logged_in.token()?;
     let user = logged_in.auth_status()?.user.unwrap_or_default();
     // By now the client knows every node, so that the login counts whichever of them is named.
-    saved::replace(logged_in.endpoints().all(), Some(&token))?;
+    saved::replace(logged_in.endpoints().all(), Some(&token), tls)?;
     *client = logged_in;
     report(out, format, &format!("logged in as {}", shown(&user)), &json!({ "user": user }))
 }
@@ -66,7 +69,7 @@ pub(crate) fn logout(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    saved::replace(client.endpoints().all(), None)?;
+    saved::replace(client.endpoints().all(), None, None)?;
     let mut config = client.config();
     config.credentials = None;
     *client = Client::with_config(client.endpoints().all(), config)?;

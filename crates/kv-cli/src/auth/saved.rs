@@ -1,16 +1,17 @@
 //! The tokens that `login` has saved, in a file that only its owner can read.
 //!
 //! A token is used only with the addresses of its own cluster: any server that receives it could
-//! act as the user.
+//! act as the user. For the same reason, it never travels with less protection than it came with.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 
 use kv_client::kv_proto::auth::Secret;
 use serde::{Deserialize, Serialize};
 
+use crate::args::tls::TlsArgs;
 use crate::failure::Failure;
 use crate::input::state_directory;
 
@@ -18,22 +19,67 @@ use crate::input::state_directory;
 struct Login {
     endpoints: Vec<String>,
     token: Secret,
+    protection: Protection,
+    /// The client certificate that the login was made with.
+    certificate: Option<PathBuf>,
 }
 
-/// Returns the token for a cluster that has all of these addresses.
-pub(super) fn find(endpoints: &[String]) -> Option<Secret> {
+/// The protection of a connection, the weakest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Protection {
+    Plaintext,
+    UnverifiedTls,
+    Tls,
+}
+
+impl Protection {
+    fn of(tls: Option<&TlsArgs>) -> Self {
+        match tls {
+            None => Self::Plaintext,
+            Some(tls) if tls.insecure_skip_tls_verify => Self::UnverifiedTls,
+            Some(_) => Self::Tls,
+        }
+    }
+}
+
+/// Returns the token for a cluster that has all of these addresses. `tls` is `None` for plaintext.
+pub(super) fn find(endpoints: &[String], tls: Option<&TlsArgs>) -> Option<Secret> {
     let mut logins = read(&path()?).into_iter();
     let login = logins.find(|login| endpoints.iter().all(|it| login.endpoints.contains(it)))?;
+    // A certificate may name another user. With that of the login, it only opens the connection.
+    let is_other = |tls: &TlsArgs| {
+        tls.cert.is_some() && !login.certificate.as_deref().is_some_and(|it| tls.presents(it))
+    };
+    if tls.is_some_and(is_other) {
+        return None;
+    }
+    if Protection::of(tls) < login.protection {
+        log::warn!(
+            "the saved login is not used, because it was made with stricter TLS options: use \
+             those, or log in again"
+        );
+        return None;
+    }
     Some(login.token)
 }
 
 /// Forgets the tokens for any of these addresses, and saves a new one.
-pub(super) fn replace(endpoints: &[String], token: Option<&Secret>) -> Result<(), Failure> {
+pub(super) fn replace(
+    endpoints: &[String],
+    token: Option<&Secret>,
+    tls: Option<&TlsArgs>,
+) -> Result<(), Failure> {
     let no_home = || Failure::Usage("cannot save a login: set HOME or XDG_STATE_HOME".into());
     let path = path().ok_or_else(no_home)?;
     let mut logins = read(&path);
     logins.retain(|login| !endpoints.iter().any(|it| login.endpoints.contains(it)));
-    logins.extend(token.map(|token| Login { endpoints: endpoints.to_vec(), token: token.clone() }));
+    logins.extend(token.map(|token| Login {
+        endpoints: endpoints.to_vec(),
+        token: token.clone(),
+        protection: Protection::of(tls),
+        certificate: tls.and_then(|it| path::absolute(it.cert.as_ref()?).ok()),
+    }));
     write(&path, &logins)
         .map_err(|why| Failure::Usage(format!("cannot write {}: {why}", path.display())))
 }

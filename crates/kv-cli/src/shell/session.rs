@@ -45,7 +45,8 @@ impl Session {
         let endpoints = args.endpoints()?;
         // These must neither prompt for a password nor fail for a login that has expired.
         if !is_offline && !matches!(args.action, Some(Action::Login { .. } | Action::Logout)) {
-            config.credentials = auth::credentials(&args.login, &endpoints)?;
+            let tls = config.tls.is_some().then_some(&args.tls);
+            config.credentials = auth::credentials(&args.login, &endpoints, tls)?;
         }
         let client = Client::with_config(endpoints, config)?;
         Ok(Self {
@@ -147,7 +148,7 @@ impl Session {
             Action::Audit(args) => audit::run(&args, client, format, &mut out),
             Action::Auth { action } => auth::run(&action, client, format, &mut out),
             Action::Login { name } => {
-                auth::login(&name, &self.login, client, (format, input), &mut out)
+                auth::login(&name, (&self.login, &self.tls), client, (format, input), &mut out)
             }
             Action::Logout => auth::logout(client, format, &mut out),
             Action::Compact(args) => self.compact(args, &mut out),

@@ -395,6 +395,109 @@ fn kv_cli_uses_tls_for_every_connection_and_passes_it_to_its_children() {
     });
     let check = |file| cli(&["cert", "check", files.pki.path(file).to_str().unwrap()]);
     assert_eq!([check("alice.crt").0, check("bob.crt").0, check("crl").0], [0, 3, 2].map(Some));
+    let check = |file, key, own: &str| {
+        let mut command = Command::new(&program);
+        command.env("KV_CERT", files.pki.path(own)).env("KV_CERT_KEY", files.pki.path("alice.key"));
+        run(command.args(["cert", "check"]).arg(files.pki.path(file)).args(key)).0
+    };
+    assert_eq!(check("bob.crt", None, "alice.crt"), Some(0), "the key is that of another file");
+    assert_eq!(check("bob.crt", None, "bob.crt"), Some(3));
+    assert_eq!(check("bob.crt", Some(files.flag("key", "alice.key")), "alice.crt"), Some(3));
+    let join = format!("kv-server --join {} ", cluster.raft_address(1));
+    assert!(cli(&["member", "add"]).1.starts_with(&join));
+}
+
+#[test]
+fn a_node_that_joins_through_a_client_port_is_told_to_use_the_raft_address() {
+    let files = Files::new();
+    let cluster = files.start(1, &[]);
+    for flags in [files.flags(), Vec::new()] {
+        let (mut newcomer, mut command) = (Cluster::unstarted(1), server());
+        command.args(flags).args(["--join", &cluster.client_address(1)]);
+        command.args(["--bind", &newcomer.raft_address(1), "--data-dir"]).arg(newcomer.data(1));
+        let log = newcomer.folder().join("said");
+        command.stderr(fs::File::create(&log).unwrap());
+        newcomer.spawn_as(1, command);
+        let said = || fs::read_to_string(&log).unwrap();
+        wait_for("the advice", || said().contains("Raft address").then_some(()));
+    }
+}
+
+#[test]
+fn a_saved_login_needs_its_certificate_and_its_protection_and_children_inherit_the_user() {
+    let Some(program) = kv_cli() else { return };
+    let files = Files::new();
+    files.pki.issue(ROOT, &files.ca);
+    let cluster = files.start(1, &["--tls=accept"]);
+    let address = [cluster.client_address(1)];
+    let mut root = Client::with_config(&address, files.config(ROOT)).unwrap();
+    enable_authentication(&mut root);
+    root.add_user("ann", Some("secret".to_owned().into())).unwrap();
+    grant_root(&mut root, "ann");
+    files.pki.write("password", "secret");
+    let cli = |certificate: Option<&str>, words: &str| {
+        let mut command = crate::cli::command(&program, &address);
+        command.env("XDG_STATE_HOME", cluster.folder()).current_dir(files.pki.path(""));
+        if let Some(name) = certificate {
+            command.args(format!("--cacert ca.crt --cert {name}.crt --key {name}.key").split(' '));
+        }
+        let (_, out, error) = run(command.args(words.split(' ')));
+        out + &error
+    };
+    let in_child = format!(
+        "--user ann --password-file password lock name -- env -C / {} auth status",
+        program.display()
+    );
+    for (certificate, words, said) in [
+        (Some("bob"), &*in_child, "you are ann"),
+        (Some("bob"), "login ann --password-file password", "logged in as ann"),
+        (Some("./bob"), "auth status", "you are ann"),
+        (Some(ROOT), "auth status", "you are root"),
+        (Some("bob"), "--insecure-skip-tls-verify auth status", "you are not logged in"),
+        (None, "auth status", "you are not logged in"),
+    ] {
+        let output = cli(certificate, words);
+        assert!(output.contains(said), "{certificate:?} {words}: {output}");
+    }
+}
+
+#[test]
+fn status_and_doctor_tell_a_node_that_is_cut_off_from_one_that_rejects_the_client() {
+    let Some(program) = kv_cli() else { return };
+    let files = Files::new();
+    let mut cluster = Cluster::unstarted(3);
+    // Node 3 has a certificate of the wrong authority, so the leader is one of the others.
+    for (id, peer) in [(1, "/peer."), (2, "/peer."), (3, "/alice.")] {
+        files.pki.issue(&format!("server{id}"), &files.ca);
+        let own = |flag: &String| {
+            flag.replace("/peer.", peer).replace("/server.", &format!("/server{id}."))
+        };
+        let flags: Vec<_> = files.flags().iter().map(own).collect();
+        cluster.restart_with(id, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    let addresses = [1, 2, 3].map(|id| cluster.client_address(id));
+    let cli = |name| {
+        let tls = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
+        let tls = tls.map(|(flag, file)| files.flag(flag, file));
+        run(crate::cli::command(&program, &addresses).args(tls).arg(name))
+    };
+    wait_for("the findings", || {
+        let (code, out, _) = cli("doctor");
+        let found = ["node 3: it has no leader", "node 1: it cannot connect to node 3\n"];
+        (code == Some(3) && found.iter().all(|it| out.contains(it))).then_some(())
+    });
+
+    // The leader's client port gets a certificate of the wrong authority.
+    let client = Client::with_config(&addresses, files.config("alice")).unwrap();
+    let leader = wait_for("a leader", || client.status(&addresses[0]).ok()?.reply.node.leader);
+    let leader = usize::try_from(leader).unwrap();
+    for end in ["crt", "key"] {
+        files.pki.write(&format!("server{leader}.{end}"), files.pki.read(&format!("peer.{end}")));
+    }
+    wait_for("a status without the leader", || {
+        let (code, out, _) = cli("status");
+        (code == Some(0) && out.contains("2 of 3 nodes up; node ")).then_some(())
+    });
 }
 
 #[test]
