@@ -1,7 +1,7 @@
 //! The property to test: a decoder either rejects its input, or encoding the result returns the
 //! same bytes.
 
-use kv_proto::{AnyRequest, AnyResponse, ClientHello, ServerHello, Write};
+use kv_proto::{ClientHello, RpcRequest, RpcResponse, ServerHello, Write};
 use wire::frame::HEADER_BYTES;
 
 /// Decodes a body and encodes it again. Returns `None` if the body is rejected.
@@ -11,8 +11,8 @@ pub(crate) type Decoder = fn(kind: u8, body: &[u8]) -> Option<Vec<u8>>;
 pub(crate) fn decode(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
     let mut frame = Vec::new();
     match kind % 5 {
-        0 => AnyRequest::decode(body).ok()?.write(&mut frame).ok()?,
-        1 => AnyResponse::decode(body).ok()?.write(&mut frame).ok()?,
+        0 => RpcRequest::decode(body).ok()?.write(&mut frame).ok()?,
+        1 => RpcResponse::decode(body).ok()?.write(&mut frame).ok()?,
         2 => ClientHello::decode(body).ok()?.write(&mut frame).ok()?,
         3 => {
             let (hello, timeline) = ServerHello::decode_with_timeline(body).ok()?;
