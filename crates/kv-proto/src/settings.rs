@@ -299,6 +299,16 @@ mod tests {
     }
 
     #[test]
+    fn a_value_that_cannot_be_proposed_still_loads() {
+        let change: SettingsChange = [(Setting::MaxLeases, Some(0))].into_iter().collect();
+        assert!(change.check().is_err());
+        let mut settings = ClusterSettings::default();
+        settings.apply(&change);
+        let loaded = ClusterSettings::decode(&settings.encode().unwrap()).unwrap();
+        assert_eq!(loaded.get(Setting::MaxLeases), Some(0));
+    }
+
+    #[test]
     fn a_setting_without_a_value_has_that_of_the_flags() {
         let flags: ClusterSettings =
             [(Setting::KeepTime, 1), (Setting::KeepRevisions, 2)].into_iter().collect();
