@@ -47,6 +47,9 @@ fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
 
     // A node that is removed exits, and the other two go on.
     let removed = endpoints.rsplit(',').next().unwrap();
+    // Without any entry, it could not tell its removal from not having been added yet.
+    let applied = || Some(client.status(removed).ok()?.reply.node.applied_index);
+    wait_for("its first entry", || applied().filter(|index| *index > 0));
     wait_for("the removal", || {
         let _ = client.change_members(MemberCommand::Remove { id: 3 });
         TcpStream::connect(removed).err()
