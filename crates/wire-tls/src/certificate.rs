@@ -16,6 +16,7 @@ use crate::der::{
 
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const ORGANIZATION: &[u8] = &[0x55, 4, 10];
+const ORGANIZATIONAL_UNIT: &[u8] = &[0x55, 4, 11];
 const KEY_USAGE: &[u8] = &[0x55, 29, 15];
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 29, 17];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
@@ -188,6 +189,10 @@ impl Name<'_> {
     /// Of several Common Names the last one counts, as in etcd.
     pub(crate) fn common_name(self) -> Option<String> {
         self.last(COMMON_NAME)
+    }
+
+    pub(crate) fn unit(self) -> Option<String> {
+        self.last(ORGANIZATIONAL_UNIT)
     }
 
     fn last(self, oid: &[u8]) -> Option<String> {

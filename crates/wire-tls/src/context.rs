@@ -25,6 +25,8 @@ pub(crate) struct Context {
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) versions: Vec<&'static SupportedProtocolVersion>,
     current: Mutex<Current>,
+    /// `None` if the identity exists only in memory.
+    files: Mutex<Option<Files>>,
     /// The connections whose other side has a verified certificate.
     streams: Mutex<Vec<Weak<Stream>>>,
 }
@@ -43,14 +45,15 @@ impl Context {
     /// Reads the files, and starts the thread that reloads them. It ends with the context.
     pub(crate) fn load(options: Options) -> Result<Arc<Self>, Error> {
         let provider = options.provider()?;
-        let mut files = Files::load(&options, &provider)?;
+        let files = Files::load(&options, &provider)?;
         let context = Self::new(options, provider, files.current())?;
+        *lock(&context.files) = Some(files);
         let weak = Arc::downgrade(&context);
         let reload = move || {
             loop {
                 thread::sleep(RELOAD_PAUSE);
                 let Some(context) = weak.upgrade() else { return };
-                context.reload(&mut files);
+                context.reload();
             }
         };
         let started = thread::Builder::new().name("tls-reload".into()).spawn(reload);
@@ -67,16 +70,19 @@ impl Context {
             trust::server_name(host)?;
         }
         let (versions, options) = (options.versions()?, Arc::new(options));
-        let (current, streams) = (Mutex::new(current), Mutex::default());
-        Ok(Arc::new(Self { options, provider, versions, current, streams }))
+        let (current, (files, streams)) = (Mutex::new(current), Default::default());
+        Ok(Arc::new(Self { options, provider, versions, current, files, streams }))
     }
 
     pub(crate) fn current(&self) -> Current {
         lock(&self.current).clone()
     }
 
-    fn reload(&self, files: &mut Files) {
-        let has_new_trust = files.reload();
+    pub(crate) fn reload(&self) {
+        let mut files = lock(&self.files);
+        let Some(files) = files.as_mut() else { return };
+        let level = if self.options.reloads_quietly { log::Level::Debug } else { log::Level::Info };
+        let has_new_trust = files.reload(level);
         let current = files.current();
         *lock(&self.current) = current.clone();
         let mut streams = lock(&self.streams);
@@ -144,17 +150,17 @@ impl Files {
     }
 
     /// Returns true if the authorities or the revocation lists have changed.
-    fn reload(&mut self) -> bool {
+    fn reload(&mut self, level: log::Level) -> bool {
         let provider = &self.provider;
         for pair in self.identities.iter_mut().flatten() {
-            pair.reload(false, |it| identity::parse(&it[0], &it[1], provider));
+            pair.reload(level, false, |it| identity::parse(&it[0], &it[1], provider));
         }
         let Some(authorities) = &mut self.authorities else { return false };
-        let mut has_changed = authorities.reload(false, |it| Authorities::parse(&it[0]));
+        let mut has_changed = authorities.reload(level, false, |it| Authorities::parse(&it[0]));
         if let Some(revocations) = &mut self.revocations {
             let before = Arc::clone(&revocations.value);
             // A list may have arrived before its authority.
-            has_changed |= revocations.reload(has_changed, |it| {
+            has_changed |= revocations.reload(level, has_changed, |it| {
                 Revocations::parse(&it[0], &authorities.value.certificates(), &before, provider)
             });
         }

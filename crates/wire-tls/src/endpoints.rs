@@ -55,6 +55,7 @@ impl ClientTls {
         timeout: Duration,
     ) -> io::Result<Arc<Stream>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let host = self.0.options.server_name.as_deref().unwrap_or(host);
         Handshake::of_client(&self.0, socket, trust::server_name(host)?)?.complete(timeout)
     }
 }
@@ -92,6 +93,9 @@ impl ServerTls {
         if has_names && options.trusted_ca_file.is_none() {
             return Err(Error("allowed names need a trusted CA file: specify one".into()));
         }
+        if has_names && options.certificate_is_optional {
+            return Err(Error("allowed names need a certificate from every client".into()));
+        }
         Context::load(options).map(Self)
     }
 
@@ -106,7 +110,12 @@ impl ServerTls {
 
     /// Returns true if every client needs a certificate.
     pub fn requires_certificates(&self) -> bool {
-        self.0.options.trusted_ca_file.is_some()
+        self.0.options.trusted_ca_file.is_some() && !self.0.options.certificate_is_optional
+    }
+
+    /// Reads the files now, instead of within a second.
+    pub fn reload(&self) {
+        self.0.reload();
     }
 
     /// Returns when the first of this side's certificates expires, in seconds since 1970.
@@ -125,6 +134,7 @@ impl ServerTls {
     /// Returns why a client that connects to `host` would reject this server's certificate,
     /// although it trusts the issuer.
     pub fn problem_at(&self, host: &str) -> Option<String> {
+        let host = self.0.options.server_name.as_deref().unwrap_or(host);
         let identity = self.0.current().identity?;
         let leaf = identity.cert.first()?;
         let is_covered = trust::server_name(host).is_ok_and(|it| trust::is_valid_for(leaf, &it));
@@ -161,7 +171,10 @@ impl PeerTls {
     /// If there is no identity or no trusted CA file, a file cannot be used, or the options
     /// contradict each other.
     pub fn load(options: Options) -> Result<Self, Error> {
-        if options.trusted_ca_file.is_none() || options.insecure_skip_verify {
+        if options.trusted_ca_file.is_none()
+            || options.insecure_skip_verify
+            || options.certificate_is_optional
+        {
             let why = "peers always verify each other: specify a trusted CA file";
             return Err(Error(why.into()));
         }

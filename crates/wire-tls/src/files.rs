@@ -129,6 +129,7 @@ impl<T> Loaded<T> {
     /// `retry`, files that were invalid are parsed again, because what they depend on has changed.
     pub(crate) fn reload(
         &mut self,
+        level: log::Level,
         retry: bool,
         parse: impl FnOnce(&[Contents]) -> Result<T, Error>,
     ) -> bool {
@@ -144,7 +145,7 @@ impl<T> Loaded<T> {
         self.files = files;
         match parse(&self.files) {
             Ok(value) => {
-                self.files.iter().for_each(|it| log::info!("reloaded {}", it.path.display()));
+                self.files.iter().for_each(|it| log::log!(level, "reloaded {}", it.path.display()));
                 (self.value, self.problem) = (Arc::new(value), None);
             }
             Err(why) => self.problem = Some((why, false)),

@@ -18,6 +18,8 @@ pub struct Inspection {
     pub common_name: Option<String>,
     /// The issuer's Common Name.
     pub issuer: Option<String>,
+    /// The serial number, in hexadecimal.
+    pub serial: String,
     /// The host names and IP addresses for which it is valid.
     pub hosts: Vec<String>,
     /// The end of its validity, as in RFC 3339.
@@ -69,6 +71,12 @@ pub fn inspect(
     Ok(Inspection {
         common_name: certificate.subject.common_name(),
         issuer: certificate.issuer.common_name(),
+        serial: certificate
+            .serial
+            .iter()
+            .map(|it| format!("{it:02x}"))
+            .collect::<Vec<_>>()
+            .concat(),
         not_after: certificate.not_after.to_string(),
         is_authority: certificate.is_authority(),
         server_problem: problem(Purpose::Server).or(host_problem(leaf, &hosts, host)?),

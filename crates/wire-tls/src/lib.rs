@@ -29,11 +29,14 @@
 //! - `trust` decides whether a chain is accepted, with `revocation`; `verifier` connects it to
 //!   rustls, and `explain` has the sentences. `inspect` checks a file without a connection.
 //! - `handshake` opens a connection, and `stream` carries its bytes.
+//! - `authority` issues certificates, with the feature of that name.
 //!
 //! # What it does not do
 //!
 //! It has no OCSP, fetches no revocation lists, ignores their expiry, and reads no encrypted keys.
 
+#[cfg(feature = "authority")]
+mod authority;
 mod certificate;
 mod context;
 mod der;
@@ -50,6 +53,8 @@ mod stream;
 mod trust;
 mod verifier;
 
+#[cfg(feature = "authority")]
+pub use authority::{Authority, Subject};
 pub use endpoints::{ClientTls, PeerTls, ServerTls};
 pub use error::Error;
 pub use handshake::{Handshake, begins_handshake};

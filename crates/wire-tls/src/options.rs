@@ -28,8 +28,14 @@ pub struct Options {
     pub allowed_common_names: Vec<String>,
     /// If not empty, a connecting side must have a certificate for one of these hosts.
     pub allowed_hostnames: Vec<String>,
+    /// Lets a server with trusted authorities accept clients that present no certificate.
+    pub certificate_is_optional: bool,
+    /// The host for which a client verifies every server, instead of the one that it connects to.
+    pub server_name: Option<String>,
     /// Lets a client accept any certificate, so that anyone on the network can pose as the server.
     pub insecure_skip_verify: bool,
+    /// Logs reloads only at the debug level, for files that the program writes itself.
+    pub reloads_quietly: bool,
     /// The oldest version of TLS. The default is 1.2.
     pub min_version: Option<Version>,
     /// The newest version of TLS. The default is 1.3.

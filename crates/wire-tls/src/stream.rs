@@ -23,7 +23,7 @@ use rustls::pki_types::UnixTime;
 use rustls::sign::CertifiedKey;
 use wire::transport::Transport;
 
-use crate::certificate::{Certificate, Purpose};
+use crate::certificate::{Certificate, Name, Purpose};
 use crate::trust::Trust;
 use crate::{Error, explain, lock};
 
@@ -80,9 +80,18 @@ impl Stream {
 
     /// Returns the Common Name in the other side's certificate, if that was verified and has one.
     pub fn peer_common_name(&self) -> Option<String> {
+        self.of_peer(|subject| subject.common_name())
+    }
+
+    /// Returns the Organizational Unit in the same way.
+    pub fn peer_unit(&self) -> Option<String> {
+        self.of_peer(|subject| subject.unit())
+    }
+
+    fn of_peer(&self, field: fn(&Name<'_>) -> Option<String>) -> Option<String> {
         self.verified_at?;
         let session = lock(&self.session);
-        Certificate::parse(session.peer_certificates()?.first()?)?.subject.common_name()
+        field(&Certificate::parse(session.peer_certificates()?.first()?)?.subject)
     }
 
     /// Closes the connection if `trust` would have rejected its handshake.

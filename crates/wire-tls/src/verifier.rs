@@ -106,9 +106,12 @@ impl ServerCertVerifier for Verifier {
 }
 
 impl ClientCertVerifier for Verifier {
-    /// A certificate is required whenever it is requested.
     fn offer_client_auth(&self) -> bool {
         self.trust.is_some()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.offer_client_auth() && !self.options.certificate_is_optional
     }
 
     /// With hints, Go's clients would withhold a certificate from another authority, and the log
