@@ -204,6 +204,9 @@ pub(crate) enum HandshakeError {
     NotOurs(String),
     /// One side has rejected the other's certificate, or its lack of TLS.
     Tls(String),
+    /// The owner has served the connection.
+    #[cfg(feature = "tls")]
+    Diverted,
 }
 
 /// Returns whether `address` is valid in a handshake: short, and without characters that
@@ -539,6 +542,8 @@ impl fmt::Display for HandshakeError {
             Self::Closed => write!(f, "it closed the connection during the handshake"),
             Self::TooSlow(timeout) => write!(f, "the handshake timed out after {timeout:?}"),
             Self::Tls(why) => f.write_str(why),
+            #[cfg(feature = "tls")]
+            Self::Diverted => write!(f, "it does not speak the Raft protocol"),
             Self::NotOurs(what) => write!(f, "it does not speak the Raft protocol: {what}"),
         }
     }

@@ -87,6 +87,8 @@ fn start_reader(
     let started = thread::Builder::new().name("raft-net-in".into()).spawn(move || {
         match theirs.security.accept(stream, MAX_TLS_TIMEOUT) {
             Ok(stream) => serve(&theirs, connection_id, &stream, remote),
+            #[cfg(feature = "tls")]
+            Err(HandshakeError::Diverted) => {}
             Err(error) => report_stranger(&theirs, remote, &error),
         }
         theirs.inbound_connections.remove(connection_id);

@@ -20,6 +20,22 @@ pub(crate) const MAX_TLS_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Security {
     #[cfg(feature = "tls")]
     tls: Option<(PeerTls, Step)>,
+    #[cfg(feature = "tls")]
+    diversion: Option<Arc<Diversion>>,
+}
+
+/// The first bytes of the connections that the owner serves, and its handler.
+#[cfg(feature = "tls")]
+struct Diversion([u8; 2], std::panic::AssertUnwindSafe<Box<Handler>>);
+
+#[cfg(feature = "tls")]
+type Handler = dyn Fn(Arc<TcpStream>) + Send + Sync;
+
+#[cfg(feature = "tls")]
+impl std::fmt::Debug for Diversion {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Diversion").field(&self.0).finish_non_exhaustive()
+    }
 }
 
 #[cfg(not(feature = "tls"))]
@@ -53,7 +69,22 @@ impl Security {
 
     /// Uses TLS as far as `step` says, so that a running cluster can adopt it node by node.
     pub fn moving_to_tls(tls: PeerTls, step: Step) -> Self {
-        Self { tls: Some((tls, step)) }
+        Self { tls: Some((tls, step)), diversion: None }
+    }
+
+    /// With TLS, passes a connection that begins with `first_bytes` to `handler`, unread and
+    /// unauthenticated. This lets a node without a certificate ask for one. The second byte must be
+    /// above 4, which no other connection has.
+    ///
+    /// The handler runs on the connection's thread, and counts as a handshake in progress.
+    #[must_use]
+    pub fn diverting(
+        self,
+        first_bytes: [u8; 2],
+        handler: impl Fn(Arc<TcpStream>) + Send + Sync + 'static,
+    ) -> Self {
+        let diversion = Diversion(first_bytes, std::panic::AssertUnwindSafe(Box::new(handler)));
+        Self { diversion: Some(Arc::new(diversion)), ..self }
     }
 
     /// Returns true if this node connects to others with TLS.
@@ -103,6 +134,10 @@ impl Security {
         }
         if wire_tls::begins_handshake(&first) {
             return Ok(tls.server().accept(socket)?.complete(left())?);
+        }
+        if let Some(Diversion(_, handler)) = self.diversion.as_deref().filter(|it| it.0 == first) {
+            (handler.0)(socket);
+            return Err(HandshakeError::Diverted);
         }
         if *step != Step::Require {
             return Ok(socket);
