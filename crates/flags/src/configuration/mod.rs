@@ -258,6 +258,10 @@ impl fmt::Display for Configuration {
             let mut line = if origin.is_none() { "# ".to_owned() } else { String::new() };
             match &*values {
                 [] => write!(line, "{name} =")?,
+                // This output ends up in bug reports.
+                _ if option.get_value_names().is_some_and(|names| names == ["TOKEN"]) => {
+                    line = format!("# {name} = <secret>");
+                }
                 values => {
                     let values: Vec<_> = values.iter().map(|it| it.to_string_lossy()).collect();
                     write!(line, "{name} = {}", toml_value(&option, &values.join(",")))?;
