@@ -67,6 +67,7 @@ pub mod deadline;
 pub mod endpoints;
 pub mod error;
 mod keeper;
+mod keyring;
 pub mod kv;
 pub mod lease;
 pub mod pages;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kv_proto::RpcResponse;
+use kv_proto::auth::CertifiedUser;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use wire::transport::Transport;
 
@@ -50,8 +51,8 @@ pub(crate) enum Event {
 #[derive(Debug)]
 pub(crate) struct Arrival {
     pub(crate) stream: Arc<dyn Transport>,
-    /// With `--client-cert-auth`, the Common Name of the client's verified certificate.
-    pub(crate) certificate_name: Option<Arc<str>>,
+    /// With `--client-cert-auth` or `--secure`, the user in the client's verified certificate.
+    pub(crate) certified: Option<Arc<CertifiedUser>>,
     pub(crate) version: HttpVersion,
     pub(crate) first_bytes: Vec<u8>,
     pub(crate) counted: Counted,
@@ -103,14 +104,14 @@ impl Connections {
     pub fn accept_transport(
         &self,
         stream: Arc<dyn Transport>,
-        certificate_name: Option<Arc<str>>,
+        certified: Option<Arc<CertifiedUser>>,
         version: HttpVersion,
         first_bytes: Vec<u8>,
     ) {
         self.open.fetch_add(1, Ordering::Relaxed);
         let counted = Counted(Arc::clone(&self.open));
         // The queue is closed when the gateway stops; then this drops the connection.
-        let arrival = Arrival { stream, certificate_name, version, first_bytes, counted };
+        let arrival = Arrival { stream, certified, version, first_bytes, counted };
         let _ = self.queue.send(Event::Arrived(arrival));
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, ClusterSettings, Principal, RpcError, RpcRequest, Setting, Welcome};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -124,8 +125,8 @@ pub type Audited<'a> = (&'static str, Option<&'a [u8]>);
 pub enum Credential<'a> {
     /// A token from a login.
     Token(&'a [u8]),
-    /// The Common Name of a verified client certificate.
-    Certificate(&'a str),
+    /// The user in a verified client certificate.
+    Certificate(&'a CertifiedUser),
 }
 
 impl fmt::Debug for Credential<'_> {

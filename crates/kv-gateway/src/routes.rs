@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
+use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
 use serde_json::json;
 
@@ -30,7 +31,7 @@ pub(crate) struct Routes<N: Node> {
     origins: Arc<Origins>,
     started_at: SystemTime,
     /// The user of requests without a token.
-    certificate_name: Option<Arc<str>>,
+    certified: Option<Arc<CertifiedUser>>,
 }
 
 impl<N: Node> Service for Routes<N> {
@@ -70,23 +71,22 @@ impl<N: Node> Routes<N> {
             etcd,
             origins: Arc::new(Origins { names, allowed }),
             started_at: SystemTime::now(),
-            certificate_name: None,
+            certified: None,
         }
     }
 
     /// Returns the routes of one connection.
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
         let etcd = Arc::new(self.etcd.for_caller(caller));
-        Self { etcd, origins: Arc::clone(&self.origins), certificate_name: None, ..*self }
+        Self { etcd, origins: Arc::clone(&self.origins), certified: None, ..*self }
     }
 
     /// Returns the routes of a client's connection.
     pub(crate) fn for_arrival(&self, caller: Caller, arrival: &Arrival) -> Self {
         let mut etcd = self.etcd.for_caller(caller);
         etcd.is_encrypted = arrival.stream.is_encrypted();
-        let (origins, certificate_name) =
-            (Arc::clone(&self.origins), arrival.certificate_name.clone());
-        Self { etcd: Arc::new(etcd), origins, certificate_name, ..*self }
+        let (origins, certified) = (Arc::clone(&self.origins), arrival.certified.clone());
+        Self { etcd: Arc::new(etcd), origins, certified, ..*self }
     }
 
     pub(crate) fn etcd(&self) -> &Arc<Etcd<N>> {
@@ -134,7 +134,7 @@ impl<N: Node> Routes<N> {
 
     /// Returns etcd's API for the sender of a request with this token.
     async fn sender(&self, token: Option<HeaderValue>) -> Arc<Etcd<N>> {
-        self.etcd.for_sender(token.as_ref(), self.certificate_name.as_deref()).await
+        self.etcd.for_sender(token.as_ref(), self.certified.as_deref()).await
     }
 
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {

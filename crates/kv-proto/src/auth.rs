@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::{AuditPage, AuditQuery};
 use crate::caller::Principal;
+use crate::keyring::{KeyringCall, KeyringCommand, KeyringReply};
 use crate::span::{TO_THE_END, prefix_end};
 
 /// The feature level from which a cluster has users.
@@ -112,6 +113,8 @@ pub enum AuthCommand {
     ProvideTokenKey(Secret),
     /// Sets the password of `root`, even if it had none. Only a node may issue this.
     ResetRoot { hash: Secret },
+    /// Changes the certificate authorities or the join tokens.
+    Keyring(KeyringCommand),
 }
 
 impl AuthCommand {
@@ -174,6 +177,8 @@ pub enum AuthCall {
     Role(String),
     /// Searches the audit log of the node.
     Audit(AuditQuery),
+    /// Asks about the certificate authorities, or has them sign.
+    Keyring(KeyringCall),
 }
 
 /// What a client logs in with. The order of the variants and fields is the wire format.
@@ -195,6 +200,23 @@ impl Credentials {
     /// Creates credentials from a user name and a password.
     pub fn password(user: impl Into<String>, password: impl Into<Secret>) -> Self {
         Self::Password { user: user.into(), password: password.into() }
+    }
+}
+
+/// The user that a verified client certificate names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertifiedUser {
+    /// The Common Name.
+    pub name: String,
+    /// The number that the user must have, if the cluster has issued the certificate itself.
+    pub id: Option<u32>,
+}
+
+impl CertifiedUser {
+    /// Creates it from its fields.
+    pub fn new(name: impl Into<String>, id: Option<u32>) -> Self {
+        Self { name: name.into(), id }
     }
 }
 
@@ -226,6 +248,8 @@ pub enum AuthReply {
     Permissions(Vec<Permission>),
     /// A part of the audit log.
     Audit(AuditPage),
+    /// The reply of the certificate authorities.
+    Keyring(KeyringReply),
 }
 
 /// Defines [`AuthError`] with its messages, and the list of all its values.
@@ -271,6 +295,10 @@ errors! {
     PasswordTooLong => "the password is longer than 72 bytes",
     InvalidHash => "the password hash is not a bcrypt hash with a cost from 4 to 14",
     TooMany => "users and roles would take more than 512 KiB: delete some, or use prefixes",
+    NoAuthority => "this cluster does not issue certificates: that needs 'kv-server --secure'",
+    InvalidJoinToken => "the join token is unknown, has expired or was used: create a new one",
+    Unconfirmed => "some members have not confirmed the last step: see 'kv-cli cert status'",
+    TooManyRevoked => "the authority has revoked 4096 certificates: rotate it",
 }
 
 impl std::error::Error for AuthError {}

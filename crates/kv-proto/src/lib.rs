@@ -9,7 +9,7 @@
 //! | [`range`], [`span`], [`watch`] | reads and watches, and the keys that they select |
 //! | [`write_id`], [`retry`] | exactly-once writes, and the retry policy of every client |
 //! | [`admin`], [`members`], [`settings`] | cluster administration |
-//! | [`auth`] | users, roles and permissions |
+//! | [`auth`], [`keyring`] | users, roles and permissions; certificate authorities |
 //! | [`log_command`] | what the Raft log holds |
 //! | [`ids`], [`limits`], [`exit`] | revisions and lease IDs, size limits, exit codes |
 //!
@@ -33,6 +33,7 @@ pub mod exit;
 pub mod hello;
 pub mod ids;
 pub mod import;
+pub mod keyring;
 pub mod lease;
 pub mod limits;
 pub mod log_command;

@@ -16,6 +16,7 @@
 //! * `gateway` connects `kv-gateway` (HTTP and etcd's API) to the node.
 //! * `startup` opens the data directory and restores the node's state.
 //! * `state` owns the store: the apply thread, the readers and backups.
+//! * `secure` issues certificates, and admits nodes with a join token.
 //! * `auth` checks passwords and tokens.
 //! * `clients` serves the native protocol, for clients and for other nodes.
 //! * `audit` records who changed what, and finds those records again.
@@ -51,6 +52,7 @@ mod maintenance;
 pub mod offline;
 mod output;
 mod replica;
+mod secure;
 mod server;
 mod snapshots;
 mod startup;

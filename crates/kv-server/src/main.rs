@@ -166,7 +166,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
 fn serve(settings: &Settings, signals: SignalThread) -> Outcome {
     let server = Server::start(settings)?;
     signals.control(&server);
-    print_addresses(&server, settings.node_id);
+    print_addresses(&server, settings);
     // Has no effect without a service manager that waits for it.
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
         log::warn!("cannot notify the service manager that this node is ready: {error}");
@@ -177,14 +177,18 @@ fn serve(settings: &Settings, signals: SignalThread) -> Outcome {
 }
 
 /// Prints the addresses of the node to standard output.
-fn print_addresses(server: &Server, node: u64) {
+fn print_addresses(server: &Server, settings: &Settings) {
+    let node = settings.node_id;
+    let connection = match settings.credentials() {
+        Some(dir) => format!("--credentials {}", dir.display()),
+        None => format!("--endpoints {}", server.advertised_address()),
+    };
     console::print(&format_args!(
         "kv-server: node {node} ready: raft {}, clients {}\n\
-         connect with: kv-cli --endpoints {}\n\
+         connect with: kv-cli {connection}\n\
          data: {}",
         server.raft_address(),
         Address::from(server.client_address()),
-        server.advertised_address(),
         server.data(),
     ));
 }

@@ -90,7 +90,12 @@ pub(crate) enum Action {
     },
     /// Diagnose cluster, clock and disk problems
     Doctor,
-    /// Check TLS certificates
+    /// Create a token with which one node can join a secure cluster within an hour
+    ///
+    /// Start the node with 'kv-server --join RAFT_ADDRESS --join-token TOKEN'. A node that replaces
+    /// a member, or has lost its data directory, needs a token too.
+    JoinToken,
+    /// Issue, revoke, rotate and check TLS certificates
     Cert {
         /// The action.
         #[command(subcommand)]
@@ -165,6 +170,33 @@ pub(crate) enum CertAction {
     /// exit code is 3 if it is unfit for the use in --as. Without --as or --host, one use that it
     /// is fit for is enough.
     Check(CertCheckArgs),
+    /// Issue a certificate for a user of a secure cluster, valid for a year
+    ///
+    /// This writes a directory for --credentials, with the files ca.crt, client.pem (the
+    /// certificate and its key) and endpoints. Earlier certificates of the user stay valid.
+    Client {
+        /// The name of the user
+        name: String,
+        /// The directory to write [default: ./NAME]
+        #[arg(long, value_name = "DIR")]
+        out: Option<PathBuf>,
+    },
+    /// Revoke a user's certificate, and close its connections
+    Revoke {
+        /// Its serial number, its file, or its directory of credentials
+        certificate: PathBuf,
+    },
+    /// Replace the authorities of a secure cluster, for example after removing a member
+    ///
+    /// Afterwards the cluster trusts the old and the new authority. Give every client new
+    /// credentials, and run this command again with --finish.
+    Rotate {
+        /// Drop the old authority, and invalidate all its certificates and all login tokens
+        #[arg(long)]
+        finish: bool,
+    },
+    /// Show the authorities of a secure cluster, and the next step of a rotation or a move to TLS
+    Status,
 }
 
 /// Arguments of `cert check`.

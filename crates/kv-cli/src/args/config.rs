@@ -43,6 +43,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
         found.generate(kind, &mut io::stdout()).map_err(Failure::Output)?;
         process::exit(0);
     }
+    args.open_credentials();
     Ok(args)
 }
 

@@ -92,6 +92,14 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// Completes the options from the directory of `--credentials`.
+    fn open_credentials(&mut self) {
+        let listed = self.tls.open_credentials();
+        if self.cluster.is_none() && self.endpoints.is_none() {
+            self.endpoints = listed;
+        }
+    }
+
     /// Returns the client addresses that the flags specify.
     pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
         // The scheme has its effect in `config`.

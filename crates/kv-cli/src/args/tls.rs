@@ -1,4 +1,4 @@
-//! The flags for TLS, which are etcdctl's.
+//! The flags for TLS, which are etcdctl's apart from `--credentials`.
 
 use std::ffi::OsString;
 use std::fs;
@@ -8,8 +8,18 @@ use kv_client::tls::{ClientTls, KeyFiles, Options};
 
 use crate::args::selection::COMMON;
 
+/// The files in a directory of credentials.
+pub(crate) const CA_FILE: &str = "ca.crt";
+pub(crate) const IDENTITY_FILE: &str = "client.pem";
+pub(crate) const ENDPOINTS_FILE: &str = "endpoints";
+
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct TlsArgs {
+    /// Connect to a secure cluster with this directory, from 'kv-server --secure' or 'kv-cli cert
+    /// client'. It has the defaults for --endpoints, --cacert and --cert
+    #[arg(long, value_name = "DIR", global = true, help_heading = COMMON)]
+    credentials: Option<PathBuf>,
+
     /// Use TLS, and trust these authorities [default for https:// endpoints: those of the system]
     #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
     pub(crate) cacert: Option<PathBuf>,
@@ -29,6 +39,15 @@ pub(crate) struct TlsArgs {
 }
 
 impl TlsArgs {
+    /// Takes the files that no option names from `--credentials`. Returns the endpoints there.
+    pub(crate) fn open_credentials(&mut self) -> Option<String> {
+        let dir = self.credentials.as_ref()?;
+        self.cacert.get_or_insert_with(|| dir.join(CA_FILE));
+        // A user with a password needs only the authority.
+        self.cert = self.cert.take().or(Some(dir.join(IDENTITY_FILE)).filter(|it| it.exists()));
+        Some(fs::read_to_string(dir.join(ENDPOINTS_FILE)).ok()?.trim().to_owned())
+    }
+
     /// Returns whether to use TLS with the addresses in `list`.
     pub(crate) fn is_used(&self, list: &str) -> Result<bool, String> {
         let is_given =

@@ -1,23 +1,44 @@
-//! `cert check`: says whether servers and clients can use a certificate, without a connection.
+//! `cert`, and its subcommand `check`, which says without a connection whether servers and clients
+//! can use a certificate.
 
 use std::io::{self, Write};
 
+use kv_client::Client;
 use kv_client::tls::{self, Inspection};
 use serde_json::json;
 
+use super::keyring;
 use crate::args::commands::{CertAction, CertCheckArgs, CertUse};
 use crate::args::tls::TlsArgs;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
-/// Runs `cert`. Fails if the certificate is unfit for the requested use, or for every use.
+/// Runs a subcommand.
 pub(crate) fn run(
     action: &CertAction,
+    files: &TlsArgs,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let report = match action {
+        CertAction::Check(args) => return check(args, files, format, out),
+        CertAction::Client { name, out } => keyring::client(name, out.as_deref(), client),
+        CertAction::Revoke { certificate } => keyring::revoke(certificate, client),
+        CertAction::Rotate { finish: false } => keyring::rotate(client),
+        CertAction::Rotate { finish: true } => keyring::finish_rotation(files, client),
+        CertAction::Status => keyring::status(client),
+    };
+    report?.print(format, out)
+}
+
+/// Fails if the certificate is unfit for the requested use, or for every use.
+fn check(
+    CertCheckArgs { file, host, usage }: &CertCheckArgs,
     files: &TlsArgs,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let CertAction::Check(CertCheckArgs { file, host, usage }) = action;
     let (key, authorities) = (files.cert_key.as_deref(), files.cacert.as_deref());
     let found = tls::inspect(file, key, authorities, host.as_deref());
     let found = found.map_err(|why| Failure::Usage(why.to_string()))?;
@@ -39,6 +60,7 @@ fn print(found: &Inspection, format: Format, out: &mut impl Write) -> io::Result
         let report = json!({
             "common_name": common_name,
             "issuer": issuer,
+            "serial": found.serial,
             "hosts": hosts,
             "not_after": not_after,
             "is_authority": is_authority,
@@ -51,6 +73,7 @@ fn print(found: &Inspection, format: Format, out: &mut impl Write) -> io::Result
     for (name, value, otherwise) in [
         ("common name", common_name, "none"),
         ("issuer", issuer, "no common name"),
+        ("serial", &Some(found.serial.clone()), ""),
         ("hosts", &hosts, "none"),
         ("valid until", &Some(not_after.clone()), ""),
         ("as a server", &found.server_problem, "ok"),

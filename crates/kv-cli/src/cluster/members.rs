@@ -93,7 +93,12 @@ fn advise(
     let is_earlier_release = health.is_some_and(|it| it.reply.is_none());
     let contact = best.map_or("HOST:PORT", |row| contact(&row.member, is_earlier_release));
     let contact = escape::for_shell(contact.as_bytes());
-    let command = format!("kv-server --join {contact}{flags} --data-dir DIR --bind HOST:PORT");
+    let is_secure = client.config().tls.is_some()
+        && client.keyring_status().is_ok_and(|it| !it.authorities.is_empty());
+    let token = is_secure.then(|| client.join_token()).transpose()?;
+    let token = token.map(|it| format!(" --join-token {}", it.expose())).unwrap_or_default();
+    let command =
+        format!("kv-server --join {contact}{token}{flags} --data-dir DIR --bind HOST:PORT");
     written(match format {
         Format::Text | Format::Table => writeln!(out, "{command}"),
         Format::Json => output::json(out, &json!({ "command": command })),

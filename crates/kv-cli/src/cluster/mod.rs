@@ -3,6 +3,7 @@
 pub(crate) mod certificate;
 pub(crate) mod doctor;
 mod health;
+pub(crate) mod keyring;
 pub(crate) mod leader;
 pub(crate) mod members;
 mod metrics;

@@ -8,12 +8,14 @@ use kv_client::kv_proto::{Compact, Consistency, Revision};
 use kv_client::{BackupOptions, Client, Config, Kv};
 
 use crate::args::auth::LoginArgs;
-use crate::args::commands::{Action, CompactArgs, Overrides, SnapshotAction};
+use crate::args::commands::{Action, CertAction, CompactArgs, Overrides, SnapshotAction};
 use crate::args::tls::TlsArgs;
 use crate::args::{Args, Environment};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
-use crate::cluster::{certificate, doctor, leader, members, refresh, settings, status, trace};
+use crate::cluster::{
+    certificate, doctor, keyring, leader, members, refresh, settings, status, trace,
+};
 use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
 use crate::input::Input;
@@ -39,7 +41,11 @@ impl Session {
         // helpers of `lock` do not connect either.
         let is_offline = matches!(
             args.action,
-            Some(Action::Cert { .. } | Action::Supervise { .. } | Action::RunWithParent { .. })
+            Some(
+                Action::Cert { action: CertAction::Check(_) }
+                    | Action::Supervise { .. }
+                    | Action::RunWithParent { .. }
+            )
         );
         let mut config = if is_offline { Config::default() } else { args.config()? };
         let endpoints = args.endpoints()?;
@@ -134,7 +140,10 @@ impl Session {
                 Err(supervisor::run_with_parent(parent, &command))
             }
             Action::Doctor => doctor::run(client, format, &mut out),
-            Action::Cert { action } => certificate::run(&action, &self.tls, format, &mut out),
+            Action::Cert { action } => {
+                certificate::run(&action, &self.tls, client, format, &mut out)
+            }
+            Action::JoinToken => keyring::join_token(client)?.print(format, &mut out),
             Action::Status { watch: false } => status::run(&mut self.client, self.format, &mut out),
             Action::Status { watch: true } => refresh::every_second(&mut out, |out| {
                 status::run(&mut self.client, self.format, out)

@@ -10,7 +10,8 @@ use base64::prelude::BASE64_STANDARD;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use kv_proto::auth::{
-    self, AuthCall, AuthCommand as Change, AuthError, AuthReply, Credentials, Right, Secret,
+    self, AuthCall, AuthCommand as Change, AuthError, AuthReply, CertifiedUser, Credentials, Right,
+    Secret,
 };
 use kv_proto::{AdminReply, ClusterCommand, Principal, Rpc, RpcError, RpcReply};
 
@@ -65,13 +66,13 @@ impl<N: Node> Etcd<N> {
     pub(crate) async fn for_sender(
         self: &Arc<Self>,
         token: Option<&HeaderValue>,
-        certificate_name: Option<&str>,
+        certified: Option<&CertifiedUser>,
     ) -> Arc<Self> {
         let token = token.map(HeaderValue::as_bytes);
         let token = token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token));
-        let (credential, unknown) = match (token, certificate_name) {
+        let (credential, unknown) = match (token, certified) {
             (Some(token), _) => (Credential::Token(token), Principal::Invalid),
-            (None, Some(name)) => (Credential::Certificate(name), Principal::Anonymous),
+            (None, Some(user)) => (Credential::Certificate(user), Principal::Anonymous),
             (None, None) => return Arc::clone(self),
         };
         let mut principal = self.calls.node().identify(credential);

@@ -144,7 +144,14 @@ impl From<AuthError> for Status {
             E::RoleNotGranted => (State, "role is not granted to the user"),
             E::PermissionNotGranted => (State, "permission is not granted to the role"),
             E::EmptyRoleName => (Invalid, "role name is empty"),
-            E::NameTooLong | E::PasswordTooLong | E::InvalidHash | E::TooMany => {
+            E::NameTooLong
+            | E::PasswordTooLong
+            | E::InvalidHash
+            | E::TooMany
+            | E::NoAuthority
+            | E::InvalidJoinToken
+            | E::Unconfirmed
+            | E::TooManyRevoked => {
                 return Self::with_text(Invalid, format!("etcdserver: {error}"));
             }
         };

@@ -24,7 +24,7 @@ use std::time::{Duration, SystemTime};
 
 use handoff::Sender;
 use kv_gateway::Action;
-use kv_proto::auth::{AuthCall, AuthError, Credentials, MAX_NAME_BYTES};
+use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES};
 use kv_proto::{
     AdminCall, Caller, ClusterCommand, Command, Forward, Limits, LogCommand, MemberCommand, Origin,
     Part, Principal, Rpc, RpcError, RpcRequest, Source, Write, WriteId,
@@ -372,6 +372,12 @@ fn operator_call(context: &Context<'_>, command: ClusterCommand) -> Result<Call,
     let mut bytes = context.begin_command(0);
     if let ClusterCommand::Auth(change) = &command {
         change.validate()?;
+        // Also without authentication: a forged step could cut the members off from each other.
+        if matches!(change, AuthCommand::Keyring(it) if it.is_for_nodes())
+            && context.principal != Principal::Node
+        {
+            return Err(RpcError::NotPermitted);
+        }
         // The audit log begins with the command that adds the first user.
         if !context.logs_origins() {
             context.origin().enclose(&mut bytes);

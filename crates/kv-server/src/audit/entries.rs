@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kv_proto::audit::AuditRecord;
 use kv_proto::auth::{AuthCommand, Right};
+use kv_proto::keyring::KeyringCommand;
 use kv_proto::{
     ClusterCommand, Command, LeaseCommand, LogCommand, MemberCommand, Origin, RpcError, RpcReply,
     SettingsChange, Source, Write,
@@ -254,5 +255,18 @@ fn describe_auth(command: &AuthCommand) -> Option<(&'static str, String)> {
         }
         AuthCommand::ResetRoot { .. } => ("root-reset", "through a data directory".to_owned()),
         AuthCommand::ProvideTokenKey(_) => return None,
+        AuthCommand::Keyring(change) => match change {
+            KeyringCommand::AddJoinToken(_) => ("join-token", "created".to_owned()),
+            KeyringCommand::UseJoinToken { .. } => ("join-token", "used".to_owned()),
+            KeyringCommand::Revoke { serial } => ("cert-revoke", format!("{serial:016x}")),
+            KeyringCommand::Rotate => ("cert-rotate", "begin".to_owned()),
+            KeyringCommand::FinishRotation => ("cert-rotate", "finish".to_owned()),
+            // Several nodes may propose one, and only the first has an effect.
+            KeyringCommand::Found { .. }
+            | KeyringCommand::Provide { .. }
+            | KeyringCommand::Publish { .. }
+            | KeyringCommand::Confirm { .. }
+            | KeyringCommand::Advance { .. } => return None,
+        },
     })
 }

@@ -65,6 +65,17 @@ impl AuditLog {
         self.note(Kind::Administration, client, record);
     }
 
+    /// Records that a certificate was issued to a user.
+    pub(crate) fn issued(&self, client: Client<'_>, user: &str, serial: u64) {
+        let (action, detail) =
+            ("cert-client".into(), Some(format!("{serial:016x} to {user}").into()));
+        self.note(
+            Kind::Administration,
+            client,
+            AuditRecord { action, detail, ..AuditRecord::default() },
+        );
+    }
+
     /// Records that an operation has failed, if the reason is a missing login or permission.
     #[cold]
     pub(crate) fn denied(

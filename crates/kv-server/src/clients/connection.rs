@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_gateway::HttpVersion;
-use kv_proto::auth::{AuthCall, AuthReply};
+use kv_proto::auth::{AuthCall, AuthReply, CertifiedUser};
 use kv_proto::{
     AdminReply, Caller, ClientHello, Header, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, Part,
     Principal, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
@@ -51,8 +51,8 @@ const ENVELOPE_BYTES: usize = 4 << 10;
 pub(super) struct Connection {
     id: usize,
     pub(super) caller: Caller,
-    /// With `--client-cert-auth`, the Common Name of the client's verified certificate.
-    pub(super) certificate_name: Option<Arc<str>>,
+    /// With `--client-cert-auth` or `--secure`, the user in the client's verified certificate.
+    pub(super) certified: Option<Arc<CertifiedUser>>,
     stream: Arc<dyn Transport>,
     peer: SocketAddr,
     reader: FrameReader,
@@ -122,7 +122,7 @@ impl Connection {
     pub(super) fn new(
         id: usize,
         caller: Caller,
-        Opened { stream, peer, certificate_name }: Opened,
+        Opened { stream, peer, certified }: Opened,
         max_owed_bytes: usize,
         counters: Arc<ClientCounters>,
         timeline: KnownTimeline,
@@ -130,7 +130,7 @@ impl Connection {
         Self {
             id,
             caller,
-            certificate_name,
+            certified,
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
@@ -282,21 +282,20 @@ impl Connection {
                 Err(error) => return self.fail(error),
             };
             let id = request.id;
-            if let Some(name) = &self.certificate_name {
+            if let Some(certified) = &self.certified {
                 // A login replaces the certificate, also if it fails. Until then the name is looked
                 // up each time, because its user may be added or deleted while the client stays.
                 let is_login = match &request.call {
                     Rpc::Auth(call) => matches!(**call, AuthCall::Login(_)),
                     _ => false,
                 };
-                let user = auth.user(name).filter(|_| !is_login);
-                self.caller =
-                    self.caller.identified_as(user.map_or(Principal::Anonymous, |it| it.0));
-                self.certificate_name.take_if(|_| is_login);
+                let user = auth.certified(certified).filter(|_| !is_login);
+                self.caller = self.caller.identified_as(user.unwrap_or_default());
+                self.certified.take_if(|_| is_login);
             }
             let operation = Operation::Rpc(self.id as u64, request);
             let mut admitted = admit(self.caller, operation, &welcome.limits, auth);
-            if self.certificate_name.is_some()
+            if self.certified.is_some()
                 && self.caller.principal() == Principal::Anonymous
                 && auth.is_enabled()
             {
@@ -404,7 +403,7 @@ impl Connection {
     /// Returns true if a reply says that the client is no user, but the node has found the user of
     /// its certificate since the request arrived.
     fn was_misidentified(&self, reply: &Reply, auth: &SharedAuth) -> bool {
-        let Some(name) = &self.certificate_name else { return false };
+        let Some(certified) = &self.certified else { return false };
         let is_nobody = match &reply.result {
             Ok((_, RpcReply::Admin(reply))) => {
                 matches!(**reply, AdminReply::Auth(AuthReply::Status { user: None, .. }))
@@ -412,7 +411,8 @@ impl Connection {
             Ok(_) => false,
             Err(error) => error.needs_login(),
         };
-        is_nobody && auth.get().user(name).is_some_and(|it| it.0 != reply.request_id.principal)
+        is_nobody
+            && auth.get().certified(certified).is_some_and(|it| it != reply.request_id.principal)
     }
 
     /// Adds an answer to a watch.

@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
+use kv_proto::auth::CertifiedUser;
 use kv_proto::{RpcError, ServerHello};
 use log::{debug, error};
 use mio::unix::SourceFd;
@@ -56,8 +57,8 @@ pub(crate) const REQUIRES_TLS: &str =
 pub(super) struct Opened {
     pub(super) stream: Arc<dyn Transport>,
     pub(super) peer: SocketAddr,
-    /// With `--client-cert-auth`, the Common Name of its verified certificate.
-    pub(super) certificate_name: Option<Arc<str>>,
+    /// With `--client-cert-auth` or `--secure`, the user in its verified certificate.
+    pub(super) certified: Option<Arc<CertifiedUser>>,
 }
 
 /// Counts a connection from its arrival here until it is taken back or closed.
@@ -243,16 +244,23 @@ impl HandshakeThread {
     fn hand_back(&self, pending: Pending) -> io::Result<()> {
         let Pending { socket, peer, stage, counted, .. } = pending;
         self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()))?;
-        let (stream, name): (Arc<dyn Transport>, _) = match stage {
+        // Until this node has applied the founding, its state would give everyone full access.
+        if self.tls.is_automatic
+            && !self.tls.accepts_plaintext
+            && self.replies.auth.get().keyring().authorities.is_empty()
+        {
+            return Err(io::Error::other("this node does not have the state of its cluster yet"));
+        }
+        let (stream, user): (Arc<dyn Transport>, _) = match stage {
             Stage::Tls(handshake) => {
                 let stream = handshake.into_stream()?;
-                let name = stream.peer_common_name().filter(|_| self.tls.names_users);
-                (stream, name)
+                let user = self.tls.user_of(&stream);
+                (stream, user)
             }
             Stage::Silent if self.tls.accepts_plaintext => (socket, None),
             Stage::Silent | Stage::Rejected(_) => return Ok(()),
         };
-        let opened = Opened { stream, peer, certificate_name: name.map(Arc::from) };
+        let opened = Opened { stream, peer, certified: user.map(Arc::new) };
         // An error means that the node is shutting down.
         let _ = self.done.send((opened, counted));
         self.replies.wake();

@@ -525,7 +525,7 @@ impl Server {
 
     fn accept_client(&mut self, socket: TcpStream, peer: SocketAddr) {
         let Some(handshakes) = &self.handshakes else {
-            let opened = Opened { stream: Arc::new(socket), peer, certificate_name: None };
+            let opened = Opened { stream: Arc::new(socket), peer, certified: None };
             return self.accept(Caller::Client(peer, Principal::Anonymous), opened);
         };
         let count = self.native_clients() + self.elsewhere.http.open() + handshakes.count();
@@ -551,7 +551,7 @@ impl Server {
         while let Some((caller, stream)) = self.nodes.next_arrival() {
             let socket = stream.socket();
             match socket.set_nonblocking(true).and_then(|()| socket.peer_addr()) {
-                Ok(peer) => self.accept(caller, Opened { stream, peer, certificate_name: None }),
+                Ok(peer) => self.accept(caller, Opened { stream, peer, certified: None }),
                 Err(error) => debug!("{caller:?} disconnected before it was accepted: {error}"),
             }
         }
@@ -632,10 +632,10 @@ impl Server {
     /// Gives a connection to the thread that serves HTTP.
     fn hand_over(&mut self, id: usize, version: HttpVersion) {
         let Some(connection) = self.remove(id) else { return };
-        let name = connection.certificate_name.clone();
+        let user = connection.certified.clone();
         match connection.hand_over(self.poll.registry()) {
             Ok((stream, first_bytes)) => {
-                self.elsewhere.http.accept_transport(stream, name, version, first_bytes);
+                self.elsewhere.http.accept_transport(stream, user, version, first_bytes);
             }
             Err(error) => debug!("closing an HTTP connection: {error}"),
         }

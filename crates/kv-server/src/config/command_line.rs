@@ -139,6 +139,10 @@ pub struct DemoOptions {
     #[arg(long, value_name = "MODE", value_enum, default_value_t)]
     pub timing_mode: TimingMode,
 
+    /// Use TLS and authentication; the prompt acts as root
+    #[arg(long)]
+    pub secure: bool,
+
     /// Run only one node of a demo, with these flags
     #[arg(last = true, hide = true)]
     pub node: Vec<OsString>,

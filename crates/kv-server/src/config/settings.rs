@@ -15,7 +15,7 @@ use raft_node::replica::LogRetention;
 use super::members::Members;
 use super::options::{Arrived, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
-use super::tls::TlsSettings;
+use super::tls::{CREDENTIALS_DIR, TlsSettings};
 
 /// The settings of a node. Their values do not contradict each other.
 #[derive(Clone, Debug)]
@@ -79,6 +79,12 @@ impl Settings {
     /// Returns the address at which the other nodes reach this one. Its host may be unspecified.
     pub(crate) fn own_address(&self) -> Address {
         self.members.address(self.node_id).cloned().unwrap_or_else(|| self.raft_bind.into())
+    }
+
+    /// Returns the directory with the credentials of `root`, if the node keeps them.
+    pub fn credentials(&self) -> Option<PathBuf> {
+        let is_kept = self.tls.automatic().is_ok_and(|it| it.is_some());
+        (is_kept && self.tls.do_all_serve_clients()).then(|| self.data_dir.join(CREDENTIALS_DIR))
     }
 
     /// Returns the path of the state file.

@@ -1,4 +1,4 @@
-//! The flags for TLS, which are etcd's, and the certificates that they name.
+//! The flags for TLS, which are etcd's apart from `--secure`, and the certificates that they name.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -8,8 +8,38 @@ use std::sync::{Arc, OnceLock};
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args};
+use kv_proto::auth::{CertifiedUser, Secret};
 use raft_net_tcp::Security;
-use wire_tls::{KeyFiles, Options, PeerTls, ServerTls, Step, Version};
+use wire_tls::{KeyFiles, Options, PeerTls, ServerTls, Step, Stream, Version};
+
+/// The directory with the keyring and the certificates of `--secure`, in the data directory.
+pub(crate) const TLS_DIR: &str = "tls";
+
+/// The directory beside it, with the credentials of `root`.
+pub(crate) const CREDENTIALS_DIR: &str = "credentials";
+
+/// The files in [`TLS_DIR`].
+pub(crate) mod automatic_files {
+    pub(crate) const NODE: &str = "node.pem";
+    pub(crate) const NODE_CA: &str = "node-ca.crt";
+    pub(crate) const SERVER: &str = "server.pem";
+    pub(crate) const CLIENT_CA: &str = "client-ca.crt";
+    pub(crate) const CLIENT_CRL: &str = "client.crl";
+}
+
+/// The host in the certificate of every Raft port of `--secure`. The authority signs for nothing
+/// else, and the Raft handshake checks which node it is, so nodes may move freely.
+pub(crate) const NODE_HOST: &str = "node.quorate.invalid";
+
+/// The flags that `--secure` replaces.
+const CERTIFICATE_FLAGS: [&str; 6] = [
+    "cert_file",
+    "trusted_ca_file",
+    "client_cert_auth",
+    "auto_tls",
+    "peer_cert_file",
+    "peer_auto_tls",
+];
 
 /// Lets a flag be written alone, or with `=true` or `=false` as for etcd.
 trait Switch {
@@ -30,6 +60,20 @@ impl Switch for Arg {
 #[command(next_help_heading = "TLS (files are PEM, and are reloaded when they change)")]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct TlsOptions {
+    /// Use TLS on both ports with certificates that the cluster issues and renews itself, and
+    /// require authentication. The credentials of root are written to DATA_DIR/credentials
+    #[arg(long, conflicts_with_all = CERTIFICATE_FLAGS)]
+    secure: bool,
+
+    /// Join or rejoin a secure cluster with this token from 'kv-cli join-token'. Implies --secure,
+    /// and is ignored once the node has its certificates
+    #[arg(long, value_name = "TOKEN", conflicts_with_all = CERTIFICATE_FLAGS)]
+    join_token: Option<Secret>,
+
+    /// With --secure: further names under which clients reach this node, such as a load balancer's
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', value_parser = host)]
+    cert_host: Vec<String>,
+
     /// Serve clients over TLS with this certificate, followed by any intermediate ones
     #[arg(long, value_name = "FILE", requires = "key_file")]
     cert_file: Option<PathBuf>,
@@ -144,22 +188,49 @@ pub(crate) struct TlsSettings {
     pub(crate) step: Step,
 }
 
+/// What `--secure` needs besides the certificates.
+#[derive(Clone, Debug)]
+pub(crate) struct Automatic {
+    /// This node makes its authority that of the cluster, and enables authentication.
+    pub(crate) founds: bool,
+    /// The names of `--cert-host`.
+    pub(crate) hosts: Vec<String>,
+    /// The Raft port's certificate, for callers that have none yet.
+    pub(crate) enrolment_tls: ServerTls,
+}
+
 #[derive(Clone, Debug)]
 enum ClientCertificate {
     None,
     Loaded(ServerTls),
     /// It is in the data directory, so it is loaded when the node has that.
     SelfSigned(Box<Options>),
+    /// `--secure`, before the node has looked into its data directory.
+    Unprepared,
+    /// The node writes it when it knows its addresses.
+    Automatic(Box<Options>, Automatic),
 }
 
 /// The TLS of the client port.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they follow from flags")]
 pub struct ClientPortTls {
     pub(crate) server: ServerTls,
     /// The Common Name of a certificate is a user.
     pub(crate) names_users: bool,
     pub(crate) accepts_plaintext: bool,
     pub(crate) is_self_signed: bool,
+    /// The cluster issues the certificates.
+    pub(crate) is_automatic: bool,
+}
+
+impl ClientPortTls {
+    /// Returns the user that the certificate of a client names.
+    pub(crate) fn user_of(&self, stream: &Stream) -> Option<CertifiedUser> {
+        let name = stream.peer_common_name().filter(|_| self.names_users)?;
+        let id = if self.is_automatic { Some(stream.peer_unit()?.parse().ok()?) } else { None };
+        Some(CertifiedUser::new(name, id))
+    }
 }
 
 impl TlsOptions {
@@ -168,7 +239,10 @@ impl TlsOptions {
         let load = || {
             let (clients, peers) = (self.load_clients()?, self.load_peers()?);
             if self.tls.is_some() && peers.is_none() && matches!(clients, ClientCertificate::None) {
-                return Err("--tls needs certificates: add --cert-file or --peer-cert-file".into());
+                return Err(
+                    "--tls needs certificates: add --secure, --cert-file or --peer-cert-file"
+                        .into(),
+                );
             }
             let admits_any_peer_name =
                 self.peer_cert_allowed_cn.is_empty() && self.peer_cert_allowed_hostname.is_empty();
@@ -176,6 +250,66 @@ impl TlsOptions {
             Ok(TlsSettings { clients, names_users, peers, admits_any_peer_name, step })
         };
         self.loaded.get_or_init(load).clone()
+    }
+
+    pub(crate) fn is_secure(&self) -> bool {
+        self.secure || self.join_token.is_some()
+    }
+
+    /// Does what `--secure` does.
+    pub(crate) fn set_secure(&mut self) {
+        (self.secure, self.loaded) = (true, Arc::default());
+    }
+
+    pub(crate) fn join_token(&self) -> Option<&Secret> {
+        self.join_token.as_ref()
+    }
+
+    /// Returns true if a flag asks for other certificates than those of `--secure`.
+    pub(crate) fn names_certificates(&self) -> bool {
+        let files = [&self.cert_file, &self.trusted_ca_file, &self.peer_cert_file];
+        files.iter().any(|it| it.is_some()) || self.auto_tls || self.peer_auto_tls
+    }
+
+    /// Uses the certificates of `--secure` from now on. Those of the Raft port must exist.
+    pub(crate) fn use_automatic(
+        &mut self,
+        data_dir: &Path,
+        step: Step,
+        founds: bool,
+    ) -> Result<(), String> {
+        let file = |name| data_dir.join(TLS_DIR).join(name);
+        let (mut peers, mut clients) = (self.common(), self.for_clients());
+        (peers.reloads_quietly, clients.reloads_quietly) = (true, true);
+        peers.identity =
+            Some(KeyFiles::new(file(automatic_files::NODE), file(automatic_files::NODE)));
+        let failed = |why| format!("cannot use TLS between nodes: {why}");
+        let enrolment_tls = ServerTls::load(peers.clone()).map_err(failed)?;
+        peers.trusted_ca_file = Some(file(automatic_files::NODE_CA));
+        peers.server_name = Some(NODE_HOST.into());
+        let server = file(automatic_files::SERVER);
+        clients.identity = Some(KeyFiles::new(&server, &server));
+        clients.trusted_ca_file = Some(file(automatic_files::CLIENT_CA));
+        clients.crl_file = Some(file(automatic_files::CLIENT_CRL));
+        // A password will do too.
+        clients.certificate_is_optional = true;
+        let automatic = Automatic { founds, hosts: self.cert_host.clone(), enrolment_tls };
+        let settings = TlsSettings {
+            clients: ClientCertificate::Automatic(Box::new(clients), automatic),
+            names_users: true,
+            peers: Some(PeerTls::load(peers).map_err(failed)?),
+            admits_any_peer_name: true,
+            step,
+        };
+        self.loaded = Arc::new(Ok(settings).into());
+        Ok(())
+    }
+
+    fn for_clients(&self) -> Options {
+        let mut options = self.common();
+        // The first bytes tell the protocols apart, but gRPC's clients insist on an agreement.
+        options.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        options
     }
 
     fn common(&self) -> Options {
@@ -186,6 +320,9 @@ impl TlsOptions {
     }
 
     fn load_clients(&self) -> Result<ClientCertificate, String> {
+        if self.is_secure() {
+            return Ok(ClientCertificate::Unprepared);
+        }
         if self.client_cert_auth && self.trusted_ca_file.is_none() {
             return Err(
                 "--client-cert-auth needs --trusted-ca-file, which says who may issue the \
@@ -193,13 +330,11 @@ impl TlsOptions {
                     .into(),
             );
         }
-        let mut options = self.common();
+        let mut options = self.for_clients();
         options.identity = key_files(self.cert_file.as_ref(), self.key_file.as_ref());
         options.trusted_ca_file.clone_from(&self.trusted_ca_file);
         options.crl_file.clone_from(&self.client_crl_file);
         options.allowed_hostnames = words(&self.client_cert_allowed_hostname);
-        // The first bytes tell the protocols apart, but gRPC's clients insist on an agreement.
-        options.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         match (&options.identity, self.auto_tls, &self.trusted_ca_file) {
             (Some(_), ..) => load_server(options).map(ClientCertificate::Loaded),
             (None, true, _) => Ok(ClientCertificate::SelfSigned(Box::new(options))),
@@ -249,6 +384,26 @@ impl TlsSettings {
         !matches!(self.clients, ClientCertificate::None)
     }
 
+    /// Returns true if clients can use TLS with every member, as far as this node can tell.
+    pub(crate) fn do_all_serve_clients(&self) -> bool {
+        match self.clients {
+            ClientCertificate::None => false,
+            // The common authority appears only at the end of the second step.
+            ClientCertificate::Automatic(..) => self.step == Step::Require,
+            // At the first step, other members may have no certificate yet.
+            _ => self.step != Step::Accept,
+        }
+    }
+
+    /// Returns the settings of `--secure`, if the node has that.
+    pub(crate) fn automatic(&self) -> Result<Option<&Automatic>, String> {
+        match &self.clients {
+            ClientCertificate::Unprepared => Err(UNPREPARED.into()),
+            ClientCertificate::Automatic(_, automatic) => Ok(Some(automatic)),
+            _ => Ok(None),
+        }
+    }
+
     /// Returns the TLS of the client port. With `--auto-tls`, the first call creates a certificate
     /// for `host` where etcd keeps its own, so that clients can go on trusting that file.
     pub(crate) fn client_port(
@@ -259,6 +414,8 @@ impl TlsSettings {
         let (server, is_self_signed) = match &self.clients {
             ClientCertificate::None => return Ok(None),
             ClientCertificate::Loaded(server) => (server.clone(), false),
+            ClientCertificate::Unprepared => return Err(UNPREPARED.into()),
+            ClientCertificate::Automatic(options, _) => (load_server((**options).clone())?, false),
             ClientCertificate::SelfSigned(options) => {
                 let (dir, mut options) = (data_dir.join("fixtures/client"), (**options).clone());
                 let files = KeyFiles::new(dir.join("cert.pem"), dir.join("key.pem"));
@@ -272,8 +429,30 @@ impl TlsSettings {
             }
         };
         let (names_users, accepts_plaintext) = (self.names_users, self.step != Step::Require);
-        Ok(Some(ClientPortTls { server, names_users, accepts_plaintext, is_self_signed }))
+        let is_automatic = self.automatic()?.is_some();
+        Ok(Some(ClientPortTls {
+            server,
+            names_users,
+            accepts_plaintext,
+            is_self_signed,
+            is_automatic,
+        }))
     }
+}
+
+const UNPREPARED: &str = "--secure needs options that have passed through `arrive`";
+
+/// Parses a name for a certificate: a host name, which may begin with `*.`, or an IP address.
+fn host(text: &str) -> Result<String, String> {
+    let text = text.trim().trim_matches(['[', ']']);
+    let is_label = |label: &str| {
+        !label.is_empty() && label.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it))
+    };
+    let is_name = text.strip_prefix("*.").unwrap_or(text).split('.').all(is_label);
+    if is_name || text.parse::<std::net::IpAddr>().is_ok() {
+        return Ok(text.to_owned());
+    }
+    Err("expected a host name or an IP address, without a port".into())
 }
 
 fn load_server(options: Options) -> Result<ServerTls, String> {

@@ -93,10 +93,9 @@ impl Node for GatewayEntrance {
                 let ttl_millis = self.limit(Setting::AuthTokenTtl);
                 self.tokens.identify(&auth, token, Tokens::now(), ttl_millis)
             }
-            Credential::Certificate(name) => match auth.user(name) {
-                Some((principal, _)) => Some(principal),
-                None => (!auth.is_enabled()).then_some(Principal::Anonymous),
-            },
+            Credential::Certificate(user) => {
+                auth.certified(user).or((!auth.is_enabled()).then_some(Principal::Anonymous))
+            }
         }
     }
 

@@ -27,6 +27,7 @@ use super::{OfflineError, files};
 use crate::config::STATE_FILE;
 use crate::config::{Members, RecoverOptions};
 use crate::log_messages;
+use crate::secure::copy_keyring;
 use crate::timeline::{self, Bump};
 
 /// The directory in which the new node is created. An incomplete one is created again.
@@ -208,6 +209,8 @@ impl<'a> Survivor<'a> {
         let node = self.identity.node_id.get();
         let cluster_id = origin.cluster_id(&members, "");
         origin.create_log(&partial, node, &members, cluster_id)?;
+        // Without its keyring, a secure node would start in plaintext.
+        copy_keyring(self.dir, &partial).map_err(OfflineError::Refused)?;
         FileDisk::create(partial.join(OLD))?;
         files::sync(&partial)?;
         files::rename(&partial, &self.dir.join(RECOVERING))?;

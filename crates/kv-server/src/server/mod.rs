@@ -13,7 +13,6 @@ use kv_proto::{Caller, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError
 use log::warn;
 use raft_core::NodeId;
 use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
-use wire_tls::Step;
 
 pub use self::signals::SignalThread;
 use crate::admission::inspect;
@@ -28,6 +27,7 @@ use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
 use crate::output::console;
 use crate::replica::{Event, Notice, Replica, RequestId};
+use crate::secure::{Agent, AgentThread};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
     Ports, Recovery, StartError, descriptors, directory, discovery, listen_to_peers,
@@ -48,6 +48,7 @@ pub struct Server {
     watches: Watches,
     maintenance: MaintenanceThread,
     _revision_time: Recorder,
+    _certificates: Option<AgentThread>,
     advertised_address: String,
     data: String,
 }
@@ -94,7 +95,7 @@ impl Server {
         let metrics_listener = settings.metrics_bind.map(listen_to_probes).transpose()?;
         let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
             recover(settings)?;
-        let (tls, protection) = secure_ports(settings)?;
+        let (tls, protection, agent) = secure_ports(settings)?;
         let data = describe(&settings.data_dir, &replica);
         let timing = LoopTiming {
             idle_wait: settings.timing.event_loop_delay,
@@ -138,7 +139,7 @@ impl Server {
             settings: in_force.clone(),
             peers: peers.clone(),
         };
-        let (discovery, pins) = (discovery(settings, &store), store.pins().clone());
+        let (discovery, pins) = (discovery(settings, &store, agent.as_ref()), store.pins().clone());
         let parts = Parts {
             replica,
             clock,
@@ -188,16 +189,17 @@ impl Server {
             GatewayEntrance { timeout, limits, events, calls, auth, audit, tokens, parts, pins };
         let gateway =
             Gateway::start(http_arrivals, entrance, gateway_settings(settings, cluster_id))?;
-        let events = engine.events().clone();
-        let maintenance = start_maintenance(settings, own_calls, news, events, watches.clone())?;
-        let recorder = start_recorder(settings, engine.events().clone())?;
+        let events = engine.events();
+        let maintenance = start_maintenance(settings, &own_calls, news, events, &watches)?;
+        let certificates = agent.map(|it| it.start(own_calls, events, clients.replies().auth));
         Ok(Self {
+            _revision_time: start_recorder(settings, events.clone())?,
+            _certificates: certificates.transpose()?,
             engine,
             clients,
             gateway,
             watches,
             maintenance,
-            _revision_time: recorder,
             advertised_address: endpoint(settings),
             data,
         })
@@ -268,21 +270,27 @@ fn endpoint(settings: &Settings) -> String {
     format!("{scheme}{}", settings.client_address)
 }
 
-/// Returns the TLS of the client port, and warns of whatever leaves a port unprotected.
-fn secure_ports(settings: &Settings) -> Result<(Option<ClientPortTls>, Ports), StartError> {
+/// Returns the TLS of the client port, and warns of whatever leaves a port unprotected. With
+/// `--secure`, it also returns what keeps the certificates current.
+fn secure_ports(
+    settings: &Settings,
+) -> Result<(Option<ClientPortTls>, Ports, Option<Agent>), StartError> {
+    let mut agent = Agent::new(settings).map_err(StartError::Certificate)?;
     let tls = settings.tls.client_port(&settings.data_dir, settings.client_address.host());
-    let tls = tls.map_err(StartError::SelfSigned)?;
+    let tls = tls.map_err(StartError::Certificate)?;
+    if let Some((agent, tls)) = agent.as_mut().zip(tls.as_ref()) {
+        agent.manage(&tls.server);
+    }
     let ports = Ports::examine(settings, tls.as_ref());
     ports.warnings.iter().for_each(|warning| warn!("{warning}"));
-    Ok((tls, ports))
+    Ok((tls, ports, agent))
 }
 
 fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Settings {
     kv_gateway::Settings {
         names: vec![settings.client_address.host().to_owned()],
         allowed_origins: settings.allowed_origins.clone(),
-        // At the first step, other members may have no certificate yet.
-        clients_use_tls: settings.tls.serves_clients() && settings.tls.step != Step::Accept,
+        clients_use_tls: settings.tls.do_all_serve_clients(),
         peers_use_tls: settings.tls.security().dials_tls(),
         cluster_id,
         node_id: settings.node_id,
@@ -383,11 +391,12 @@ fn connect_nodes(
 
 fn start_maintenance(
     settings: &Settings,
-    calls: NodeCalls,
+    calls: &NodeCalls,
     news: NodeNews,
-    events: Sender<Event>,
-    watches: Watches,
+    events: &Sender<Event>,
+    watches: &Watches,
 ) -> io::Result<MaintenanceThread> {
+    let (calls, events, watches) = (calls.clone(), events.clone(), watches.clone());
     let maintenance = Maintenance {
         node_id: settings.node_id,
         calls,

@@ -18,6 +18,8 @@ use std::thread;
 use std::time::Duration;
 
 use addresses::Address;
+use kv_proto::auth::AuthCommand;
+use kv_proto::keyring::KeyringCommand;
 use kv_proto::{ClusterCommand, LogCommand};
 use log::{debug, warn};
 use raft_core::NodeId;
@@ -30,6 +32,7 @@ use super::{etcd_directory, join, rejoin};
 use crate::cluster::own_address::{is_anywhere, local_ip};
 use crate::config::{JOINED_FILE, Members, NodeOptions, STATE_FILE, Settings};
 use crate::output::console;
+use crate::secure::{self, Prepared};
 
 /// The pause before a member is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -44,6 +47,9 @@ pub fn arrive(mut options: NodeOptions) -> Result<NodeOptions, ArrivalError> {
     options.arrived.restarts_itself = true;
     let dir = options.member.data_dir.clone();
     etcd_directory::reject(&dir)?;
+    if secure::prepare(&mut options)? == Prepared::Starts {
+        return Ok(options);
+    }
     let superseded = Superseded::find(&dir)?;
     if let Some(superseded) = &superseded
         && !superseded.discard_unless_written(&dir.join(STATE_FILE), is_of_client)?
@@ -181,6 +187,9 @@ fn is_of_client(command: &[u8]) -> bool {
             ClusterCommand::RaiseFeatureLevel(_)
                 | ClusterCommand::NameTimeline { .. }
                 | ClusterCommand::Tick { .. }
+                | ClusterCommand::Auth(AuthCommand::Keyring(
+                    KeyringCommand::Publish { .. } | KeyringCommand::Confirm { .. }
+                ))
         ))
     )
 }

@@ -9,6 +9,7 @@ use raft_storage::{FileDisk, Log};
 
 use super::start_error::StartError;
 use crate::config::Settings;
+use crate::secure::Agent;
 use crate::snapshots::position;
 
 /// Opens the port for the other nodes.
@@ -43,12 +44,15 @@ pub(crate) fn network_config(
 }
 
 /// Returns what the flags and the state say about where the members are.
-pub(crate) fn discovery(settings: &Settings, store: &Store) -> Discovery {
+pub(crate) fn discovery(settings: &Settings, store: &Store, agent: Option<&Agent>) -> Discovery {
     let listed = settings.arrived.listed.as_ref().unwrap_or(&settings.members).iter();
     let others = listed.filter(|(id, _)| *id != settings.node_id);
     let mut discovery = Discovery::default();
     discovery.address = settings.own_address().to_string();
     discovery.security = settings.tls.security();
+    if let Some(agent) = agent {
+        discovery.security = agent.enrolling(discovery.security);
+    }
     discovery.hints = others.map(|(id, address)| (NodeId::new(id), address.to_string())).collect();
     discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
     discovery.applied = position(store.position());

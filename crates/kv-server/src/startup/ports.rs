@@ -79,13 +79,14 @@ const STILL_MOVING: &str = "it still accepts plaintext; finish the move with --t
 fn client_weakness(tls: Option<&ClientPortTls>) -> Option<&'static str> {
     match tls {
         None => Some(
-            "anyone on the network can read and change its traffic; add --cert-file and \
-             --key-file, and --trusted-ca-file to admit only clients with a certificate",
+            "anyone on the network can read and change its traffic; use --secure, or add \
+             --cert-file and --key-file, and --trusted-ca-file to admit only clients with a \
+             certificate",
         ),
         Some(tls) if tls.accepts_plaintext => Some(STILL_MOVING),
         Some(tls) if tls.is_self_signed => Some(
             "no authority vouches for the certificate of --auto-tls, so clients cannot tell this \
-             node from an impostor; use --cert-file and --key-file",
+             node from an impostor; use --secure, or --cert-file and --key-file",
         ),
         Some(_) => None,
     }
@@ -96,8 +97,8 @@ fn peer_weakness(tls: Option<&ServerTls>, step: Step) -> Option<&'static str> {
         Some(_) if step != Step::Require => Some(STILL_MOVING),
         Some(tls) if tls.requires_certificates() => None,
         _ => Some(
-            "anyone who reaches it can act as a node, and read and change all data; add \
-             --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+            "anyone who reaches it can act as a node, and read and change all data; use --secure, \
+             or add --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
         ),
     }
 }

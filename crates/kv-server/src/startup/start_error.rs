@@ -32,8 +32,8 @@ pub enum StartError {
         /// The error of the system.
         source: io::Error,
     },
-    /// The certificate of `--auto-tls` cannot be used, for this reason.
-    SelfSigned(String),
+    /// A certificate of `--auto-tls` or `--secure` cannot be used, for this reason.
+    Certificate(String),
     /// The data directory cannot be used.
     Open(OpenError),
     /// The log is damaged.
@@ -155,7 +155,7 @@ impl fmt::Display for StartError {
                 f,
                 "cannot listen for probes on {address}: {source}; choose another --metrics-bind"
             ),
-            Self::SelfSigned(why) => f.write_str(why),
+            Self::Certificate(why) => f.write_str(why),
             Self::Open(OpenError::DamagedMeta { file, rule }) => write!(
                 f,
                 "{file} is damaged ({rule}), so the owner of this log is unknown. {REPLACE}"

@@ -11,6 +11,7 @@ use handoff::Sender;
 use kv_gateway::etcd::RaisedAlarms;
 use kv_proto::admin::{Health, Membership, Trace};
 use kv_proto::auth::{AuthCall, AuthReply};
+use kv_proto::keyring::{KeyringCall, KeyringReply};
 use kv_proto::{
     AdminCall, AdminReply, BackupRequest, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting,
 };
@@ -230,6 +231,10 @@ impl KvBackend {
             let reply = |it| (header, RpcReply::Admin(Box::new(AdminReply::Auth(it))));
             Reply { request_id, result: result.map(reply) }
         };
+        let holder = match &call {
+            AuthCall::Keyring(KeyringCall::Issue(user)) => Some(user.clone()),
+            _ => None,
+        };
         match calls.answer(call) {
             Ok(Step::Slow(task)) => {
                 self.passwords.submit(Job { request_id, header, deadline, task });
@@ -241,7 +246,13 @@ impl KvBackend {
                 };
                 self.audit.search(query, respond);
             }
-            Ok(Step::Done(reply)) => self.batch.push(response(Ok(reply))),
+            Ok(Step::Done(reply)) => {
+                if let (Some(user), AuthReply::Keyring(KeyringReply::Issued(it))) = (holder, &reply)
+                {
+                    self.replies.audit.issued(self.client(request_id), &user, it.serial);
+                }
+                self.batch.push(response(Ok(reply)));
+            }
             Err(error) => self.batch.push(response(Err(error))),
         }
     }

@@ -8,6 +8,7 @@ use kv_proto::{Principal, RpcError};
 use kv_store::Auth;
 
 use crate::auth::{Task, Tokens};
+use crate::secure::calls;
 
 /// What a request about users is answered from.
 pub(super) struct AuthCalls<'a> {
@@ -43,6 +44,7 @@ impl AuthCalls<'_> {
             AuthCall::User(name) => AuthReply::Names(auth.roles_of(&name)?),
             AuthCall::Roles => AuthReply::Names(auth.roles()),
             AuthCall::Role(name) => AuthReply::Permissions(auth.permissions_of(&name)?),
+            AuthCall::Keyring(call) => AuthReply::Keyring(calls::respond(auth, call)?),
         }))
     }
 

@@ -49,6 +49,7 @@ mod repeats;
 mod resources;
 mod restore;
 mod rights;
+mod secure;
 mod semantics;
 mod settings;
 mod snapshots;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kv_proto::auth::{AuthCommand, AuthError, Secret};
+use kv_proto::keyring::Keyring;
 use kv_proto::{
     KeyValue, LogCommand, OperationReply, Principal, RpcError, RpcReply, TransactionReply, WriteId,
 };
@@ -13,7 +14,7 @@ use crate::error::Failure;
 use crate::store::Store;
 use crate::tables::outcomes::Known;
 use crate::tables::timed::TableChange;
-use crate::tables::{AUTH, TOKEN_KEY};
+use crate::tables::{AUTH, KEYRING, TOKEN_KEY};
 
 /// The maximum size of the table. Every commit of the state file writes all of it.
 const MAX_TABLE_BYTES: usize = 512 << 10;
@@ -28,13 +29,17 @@ impl Store {
     pub(crate) fn load_auth(&mut self) -> Option<()> {
         let key = str::from_utf8(self.tables.get(TOKEN_KEY)).ok()?;
         let key = (!key.is_empty()).then(|| Secret::from(key));
-        self.auth = Arc::new(Auth::new(Table::decode(self.tables.get(AUTH))?, key));
+        let keyring = Keyring::decode(self.tables.get(KEYRING))?;
+        self.auth = Arc::new(Auth::new(Table::decode(self.tables.get(AUTH))?, key, keyring));
         // Within the entry, so that a watch sees the change before any later event.
         self.shared_auth.set(Arc::clone(&self.auth));
         Some(())
     }
 
     pub(super) fn change_auth(&mut self, command: &AuthCommand) -> Result<(), RpcError> {
+        if let AuthCommand::Keyring(change) = command {
+            return self.change_keyring(change);
+        }
         let mut table = self.auth.table().after(command)?;
         let mut key = self.auth.token_key().filter(|_| table.is_enabled).cloned();
         if let AuthCommand::ProvideTokenKey(provided) = command

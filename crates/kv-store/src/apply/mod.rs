@@ -1,8 +1,8 @@
 //! Applies commands: what each of them does to the store.
 //!
 //! `execute` checks a command again, although its proposer has checked it: a replica must not
-//! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster` and
-//! `auth` have the other commands. `lease` has the leases, and the ticks that end them;
+//! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster`, `auth`
+//! and `keyring` have the other commands. `lease` has the leases, and the ticks that end them;
 //! `identified` applies a write once, however many copies of it come. Every change of a key goes
 //! through `Store::change`, and every change of the clock, the leases and the outcomes through
 //! `Store::change_table`.
@@ -12,6 +12,7 @@ mod cluster;
 mod compact;
 mod identified;
 mod import;
+mod keyring;
 mod kv;
 mod lease;
 mod transaction;

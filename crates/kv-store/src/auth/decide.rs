@@ -102,12 +102,13 @@ fn is_open_to_all(need: Need<'_>) -> bool {
 
 /// Whoever knows the token key stays root after losing that role.
 fn is_for_nodes(need: Need<'_>) -> bool {
-    matches!(
-        need,
-        Need::Command(LogCommand::Cluster(ClusterCommand::Auth(
-            AuthCommand::ProvideTokenKey(_) | AuthCommand::ResetRoot { .. }
-        )))
-    )
+    let Need::Command(LogCommand::Cluster(ClusterCommand::Auth(command))) = need else {
+        return false;
+    };
+    match command {
+        AuthCommand::Keyring(change) => change.is_for_nodes(),
+        _ => matches!(command, AuthCommand::ProvideTokenKey(_) | AuthCommand::ResetRoot { .. }),
+    }
 }
 
 /// Decides for a user without the role `root`.
@@ -148,7 +149,9 @@ impl Judge<'_> {
             Need::Root
             | Need::Command(_)
             | Need::Lease(_)
-            | Need::Auth(AuthCall::Hash(_) | AuthCall::Users | AuthCall::Roles) => false,
+            | Need::Auth(
+                AuthCall::Hash(_) | AuthCall::Users | AuthCall::Roles | AuthCall::Keyring(_),
+            ) => false,
         }
     }
 

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use kv_proto::Principal;
-use kv_proto::auth::{AuthError, Permission, ROOT, Right, Secret};
+use kv_proto::auth::{AuthError, CertifiedUser, Permission, ROOT, Right, Secret};
+use kv_proto::keyring::Keyring;
 
 pub use self::decide::Need;
 use self::ranges::Ranges;
@@ -23,6 +24,8 @@ pub struct Auth {
     table: Table,
     /// Signs tokens. It is in neither the digest nor a backup.
     token_key: Option<Secret>,
+    /// Signs certificates, and is kept out of them too.
+    keyring: Keyring,
     /// Derived from the table, by the numbers of the users.
     rights: BTreeMap<u32, Rights>,
 }
@@ -38,7 +41,7 @@ struct Rights {
 }
 
 impl Auth {
-    pub(crate) fn new(table: Table, token_key: Option<Secret>) -> Self {
+    pub(crate) fn new(table: Table, token_key: Option<Secret>, keyring: Keyring) -> Self {
         let rights = table.users.iter().map(|(name, user)| {
             let permissions = user.roles.iter().filter_map(|role| table.roles.get(role)).flatten();
             let except = |right| permissions.clone().filter(|it| it.right != right).collect();
@@ -51,7 +54,7 @@ impl Auth {
             };
             (user.id, rights)
         });
-        Self { rights: rights.collect(), table, token_key }
+        Self { rights: rights.collect(), table, token_key, keyring }
     }
 
     pub(crate) fn table(&self) -> &Table {
@@ -79,6 +82,17 @@ impl Auth {
     /// Returns the key that signs tokens. After enabling or a restore, the leader provides one.
     pub fn token_key(&self) -> Option<&Secret> {
         self.token_key.as_ref()
+    }
+
+    /// Returns the certificate authorities.
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    /// Returns the user that a certificate stands for, if it exists.
+    pub fn certified(&self, certified: &CertifiedUser) -> Option<Principal> {
+        let (user, _) = self.user(&certified.name)?;
+        certified.id.is_none_or(|id| user.user_id() == Some(id)).then_some(user)
     }
 
     /// Returns a user, and the hash of its password if it has one.

@@ -109,7 +109,7 @@ impl Table {
                 let place = find(granted, key, range_end);
                 granted.remove(place.map_err(|_| AuthError::PermissionNotGranted)?);
             }
-            C::ProvideTokenKey(_) => {}
+            C::ProvideTokenKey(_) | C::Keyring(_) => {}
         }
         Ok(())
     }

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kv_proto::Revision;
+use kv_proto::keyring::Keyring;
 use redb::{ReadOnlyTable, ReadableTableMetadata};
 
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
 use crate::auth::{Auth, Table};
 use crate::error::StoreError;
 use crate::tables::revision_time::RevisionTime;
-use crate::tables::{AUTH, MEMBERS, REVISION_TIME, TOKEN_KEY};
+use crate::tables::{AUTH, KEYRING, MEMBERS, REVISION_TIME, TOKEN_KEY};
 use crate::value_log::{
     Block, FileView, GarbageBitmap, GarbageBitmaps, Position, Queue, RECORDS, SEGMENT_RECORDS,
     State, StateFile, ValueLog, bad_block, journal_row,
@@ -152,10 +153,14 @@ impl Snapshot {
         self.state.tables.get(MEMBERS)
     }
 
-    /// The users and roles at that position, without the key for tokens.
+    /// The users and roles at that position, without any keys.
     pub(super) fn auth(&self) -> Result<Auth, StoreError> {
         let table = Table::decode(self.state.tables.get(AUTH));
-        Ok(Auth::new(table.ok_or_else(|| self.damaged("its users cannot be read"))?, None))
+        Ok(Auth::new(
+            table.ok_or_else(|| self.damaged("its users cannot be read"))?,
+            None,
+            Keyring::default(),
+        ))
     }
 
     /// Dates a backup. Call this before the first piece is made.
@@ -168,10 +173,11 @@ impl Snapshot {
         }
     }
 
-    /// Leaves out the key that signs tokens, with which the reader of a backup could become root.
-    /// Call this before the first piece is made.
+    /// Leaves out the keys that sign tokens and certificates, with which the reader of a backup
+    /// could become root. Call this before the first piece is made.
     pub fn remove_secrets(&mut self) {
         self.state.tables.set(TOKEN_KEY, Vec::new());
+        self.state.tables.set(KEYRING, Vec::new());
     }
 
     /// The progress, as the part that is done and the total. Only for people: the unit has no

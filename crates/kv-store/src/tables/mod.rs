@@ -14,6 +14,7 @@
 //! | 3 | `kv_proto::ClusterSettings`: settings that all nodes follow | 3 |
 //! | 4 | users and roles: see `auth` | 5 |
 //! | 5 | the key that signs tokens; in neither the digest nor a backup | 5 |
+//! | 6 | `kv_proto::keyring::Keyring`; in neither the digest nor a backup | 5 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //!
 //! Invariants:
@@ -60,6 +61,9 @@ pub(crate) const AUTH: TableId = TableId(4);
 
 /// The key that signs tokens.
 pub(crate) const TOKEN_KEY: TableId = TableId(5);
+
+/// See [`Keyring`](kv_proto::keyring::Keyring).
+pub(crate) const KEYRING: TableId = TableId(6);
 
 /// See [`revision_time`].
 pub(crate) const REVISION_TIME: TableId = TableId(64);

@@ -1,0 +1,59 @@
+//! The certificates of a cluster that issues its own, as `kv-server --secure` does.
+
+use kv_proto::auth::{AuthCall, AuthCommand, AuthReply, Secret};
+use kv_proto::keyring::{
+    KeyringCall, KeyringCommand, KeyringReply, KeyringStatus, UserCertificate,
+};
+use kv_proto::{AdminReply, Rpc, RpcReply};
+
+use crate::answer::Answer;
+use crate::client::Client;
+use crate::error::Error;
+
+/// These calls need the role `root`. Each returns an [`Error`] if its request fails.
+#[expect(clippy::missing_errors_doc, reason = "stated once for all")]
+impl Client {
+    /// Returns the authorities of the cluster, and how far a change of them has come.
+    pub fn keyring_status(&mut self) -> Result<KeyringStatus, Error> {
+        self.ask_keyring(KeyringCall::Status, |reply| match keyring(reply)? {
+            KeyringReply::Status(status) => Some(status),
+            _ => None,
+        })
+    }
+
+    /// Creates a token that admits one node within an hour.
+    pub fn join_token(&mut self) -> Result<Secret, Error> {
+        let (token, hash) =
+            self.ask_keyring(KeyringCall::NewJoinToken, |reply| match keyring(reply)? {
+                KeyringReply::JoinToken(token, hash) => Some((token, hash)),
+                _ => None,
+            })?;
+        self.change_keyring(KeyringCommand::AddJoinToken(hash)).map(|_| token)
+    }
+
+    /// Issues a certificate for a user, which is valid for a year.
+    pub fn issue_certificate(&mut self, user: &str) -> Result<UserCertificate, Error> {
+        self.ask_keyring(KeyringCall::Issue(user.into()), |reply| match keyring(reply)? {
+            KeyringReply::Issued(certificate) => Some(certificate),
+            _ => None,
+        })
+    }
+
+    /// Revokes a certificate, or begins or finishes a rotation of the authorities.
+    pub fn change_keyring(&mut self, change: KeyringCommand) -> Result<Answer<()>, Error> {
+        self.change_auth(AuthCommand::Keyring(change))
+    }
+
+    fn ask_keyring<T>(
+        &mut self,
+        call: KeyringCall,
+        unpack: fn(RpcReply) -> Option<T>,
+    ) -> Result<T, Error> {
+        self.call(&Rpc::Auth(Box::new(AuthCall::Keyring(call))), unpack).map(|it| it.reply)
+    }
+}
+
+fn keyring(reply: RpcReply) -> Option<KeyringReply> {
+    let RpcReply::Admin(reply) = reply else { return None };
+    if let AdminReply::Auth(AuthReply::Keyring(reply)) = *reply { Some(reply) } else { None }
+}

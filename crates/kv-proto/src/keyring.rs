@@ -1,0 +1,378 @@
+//! [`Keyring`]: the certificate authorities of a cluster that issues its own certificates.
+//!
+//! The keyring is replicated, and changes by [`KeyringCommand`]s. Whenever all nodes must know
+//! something before any of them acts on it, the keyring waits in a [`Stage`] until every member has
+//! confirmed it:
+//!
+//! ```text
+//!        a plaintext cluster moves                   a rotation
+//! Unused --> Collecting --> Collected --> Issuing <-- Trusted <-- Trusting <-- Requested
+//!    |                                       |                                     ^
+//!    +------- a new cluster ------------> Settled ---------------------------------+
+//! ```
+//!
+//! Invariants:
+//! 1. A node signs only with an authority that every member trusts.
+//! 2. No private key enters the log before every member connects with TLS.
+//! 3. A repeated or outdated command changes nothing.
+//!
+//! What it does not do: it parses no certificate, reads no clock, and does not know the members.
+//! The nodes decide when all of them have confirmed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use wire::codec;
+
+use crate::auth::{AuthError, Secret};
+
+/// How long a join token is valid, in seconds.
+pub const JOIN_TOKEN_SECONDS: u64 = 3600;
+
+/// The maximum number of join tokens. One more displaces the oldest.
+const MAX_JOIN_TOKENS: usize = 256;
+
+/// The maximum number of certificates that one authority can revoke.
+const MAX_REVOKED: usize = 4096;
+
+/// The authorities of a cluster, and its join tokens. The order of the fields is the format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Keyring {
+    /// What the cluster is doing with its authorities.
+    pub stage: Stage,
+    /// Rises whenever the members must confirm again.
+    pub epoch: u64,
+    /// The members that have confirmed this epoch.
+    pub confirmed: BTreeSet<u64>,
+    /// Oldest first. There are two during a rotation.
+    pub authorities: Vec<Authority>,
+    /// During a move from plaintext: the certificate of each node's own authority, in PEM.
+    pub provisional: BTreeMap<u64, String>,
+    /// Oldest first.
+    tokens: Vec<(TokenHash, Option<[u8; 16]>)>,
+}
+
+/// A stage in the life of a keyring. The order of the variants is the format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Stage {
+    /// The cluster issues no certificates.
+    #[default]
+    Unused,
+    /// Members publish their provisional authorities, and confirm that they trust all of them.
+    Collecting,
+    /// Members confirm that they connect with TLS.
+    Collected,
+    /// Members confirm that their certificates come from the newest authority.
+    Issuing,
+    /// There is one authority. Members confirm that they trust no other.
+    Settled,
+    /// A node is about to create a new authority.
+    Requested,
+    /// Members confirm that they trust the new authority too.
+    Trusting,
+    /// Users get certificates from the new authority, and members confirm that root has one. It
+    /// lasts until an operator finishes the rotation.
+    Trusted,
+}
+
+/// A pair of authorities. The order of the fields is the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct Authority {
+    /// A random word, with which the names of both certificates end.
+    pub id: String,
+    /// The certificate and the key that sign for the Raft port, in PEM.
+    pub nodes: (String, Secret),
+    /// Those that sign for the client port and for users.
+    pub clients: (String, Secret),
+    /// The serial numbers of users' certificates that were revoked.
+    pub revoked: BTreeSet<u64>,
+}
+
+/// What the cluster stores of a join token. The order of the fields is the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct TokenHash {
+    /// The SHA-256 hash of its secret.
+    pub hash: [u8; 32],
+    /// When it expires, in seconds since 1970.
+    pub expires_at: u64,
+}
+
+/// A change of the keyring. The order of the variants and fields is the wire format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum KeyringCommand {
+    /// Makes a [new join token](KeyringCall::NewJoinToken) valid.
+    AddJoinToken(TokenHash),
+    /// Revokes a user's certificate.
+    Revoke { serial: u64 },
+    /// Begins a rotation, unless one is in progress.
+    Rotate,
+    /// Lets the nodes change to the new authority, and drop the old one.
+    FinishRotation,
+    /// Gives a join token to the first node that presents it, which has chosen a random `holder`.
+    UseJoinToken { hash: [u8; 32], holder: [u8; 16] },
+    /// Adds or replaces the provisional authority of a node.
+    Publish { node: u64, certificate: String },
+    /// A member has done what the stage of this epoch requires.
+    Confirm { node: u64, epoch: u64 },
+    /// All members have confirmed this epoch.
+    Advance { epoch: u64 },
+    /// Sets the first authority, and adds the user `root` with this hash unless it exists.
+    Found { authority: Box<Authority>, root_hash: Secret, enables_auth: bool },
+    /// Adds the authority that a rotation has requested in this epoch.
+    Provide { epoch: u64, authority: Box<Authority> },
+}
+
+impl KeyringCommand {
+    /// Returns true if only a node may issue it.
+    pub fn is_for_nodes(&self) -> bool {
+        !matches!(
+            self,
+            Self::AddJoinToken(_) | Self::Revoke { .. } | Self::Rotate | Self::FinishRotation
+        )
+    }
+}
+
+impl Keyring {
+    /// Returns the ids of the authorities, oldest first.
+    pub fn authority_ids(&self) -> Vec<String> {
+        self.authorities.iter().map(|it| it.id.clone()).collect()
+    }
+
+    /// Returns the authority that signs the certificates of nodes, for both of their ports.
+    pub fn signer_of_nodes(&self) -> Option<&Authority> {
+        match self.stage {
+            Stage::Trusting | Stage::Trusted => self.authorities.first(),
+            _ => self.authorities.last(),
+        }
+    }
+
+    /// Returns the authority that signs the certificates of users.
+    pub fn signer_of_users(&self) -> Option<&Authority> {
+        match self.stage {
+            Stage::Trusting => self.authorities.first(),
+            _ => self.authorities.last(),
+        }
+    }
+
+    /// Returns the join token with this hash. It may have expired, or have been used.
+    pub fn join_token(&self, hash: &[u8; 32]) -> Option<TokenHash> {
+        self.tokens.iter().map(|(token, _)| *token).find(|token| token.hash == *hash)
+    }
+
+    /// Returns the keyring after a command.
+    ///
+    /// # Errors
+    ///
+    /// If an operator's command does not fit the stage, or a join token cannot be used.
+    pub fn after(&self, command: &KeyringCommand) -> Result<Self, AuthError> {
+        use KeyringCommand as C;
+        let (mut next, is_founded) = (self.clone(), !self.authorities.is_empty());
+        match (command, self.stage) {
+            _ if !is_founded && !command.is_for_nodes() => return Err(AuthError::NoAuthority),
+            (C::AddJoinToken(token), _) => next.add_token(*token),
+            (C::Revoke { serial }, _) => {
+                for authority in &mut next.authorities {
+                    authority.revoked.insert(*serial);
+                }
+                // A full old authority must not keep the new one from revoking.
+                if next.authorities.last().is_some_and(|it| it.revoked.len() > MAX_REVOKED) {
+                    return Err(AuthError::TooManyRevoked);
+                }
+            }
+            (C::Rotate, Stage::Settled) => next.enter(Stage::Requested),
+            (C::FinishRotation, Stage::Trusted) => {
+                // They name the old authority, which no node will present any more.
+                next.tokens.clear();
+                next.enter(Stage::Issuing);
+            }
+            (C::Rotate, Stage::Issuing)
+            | (C::FinishRotation, Stage::Requested | Stage::Trusting) => {
+                return Err(AuthError::Unconfirmed);
+            }
+            (C::UseJoinToken { hash, holder }, _) => {
+                let found = next.tokens.iter_mut().find(|(token, _)| token.hash == *hash);
+                if found.is_none_or(|(_, first)| first.get_or_insert(*holder) != holder) {
+                    return Err(AuthError::InvalidJoinToken);
+                }
+            }
+            (C::Publish { node, certificate }, stage)
+                if !is_founded && self.provisional.get(node) != Some(certificate) =>
+            {
+                next.provisional.insert(*node, certificate.clone());
+                next.enter(if stage == Stage::Unused { Stage::Collecting } else { stage });
+            }
+            (C::Confirm { node, epoch }, _) if *epoch == self.epoch => {
+                next.confirmed.insert(*node);
+            }
+            (C::Advance { epoch }, _) if *epoch == self.epoch => next.advance(),
+            (C::Found { authority, .. }, stage) if !is_founded => {
+                next.authorities.push((**authority).clone());
+                next.enter(if stage == Stage::Unused { Stage::Settled } else { Stage::Issuing });
+            }
+            (C::Provide { epoch, authority }, Stage::Requested) if *epoch == self.epoch => {
+                next.authorities.push((**authority).clone());
+                next.enter(Stage::Trusting);
+            }
+            _ => {}
+        }
+        Ok(next)
+    }
+
+    fn add_token(&mut self, token: TokenHash) {
+        if self.join_token(&token.hash).is_some() {
+            return;
+        }
+        // The new token tells the time.
+        let now = token.expires_at.saturating_sub(JOIN_TOKEN_SECONDS);
+        self.tokens.retain(|(it, _)| it.expires_at > now);
+        self.tokens.push((token, None));
+        self.tokens.drain(..self.tokens.len().saturating_sub(MAX_JOIN_TOKENS));
+    }
+
+    fn advance(&mut self) {
+        match self.stage {
+            Stage::Collecting => self.enter(Stage::Collected),
+            Stage::Trusting => self.enter(Stage::Trusted),
+            Stage::Issuing => {
+                self.authorities.drain(..self.authorities.len().saturating_sub(1));
+                self.provisional.clear();
+                self.enter(Stage::Settled);
+            }
+            _ => {}
+        }
+    }
+
+    fn enter(&mut self, stage: Stage) {
+        (self.stage, self.epoch) = (stage, self.epoch + 1);
+        self.confirmed.clear();
+    }
+
+    /// Encodes it for the state of a store. An unused keyring has no bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        if *self != Self::default() {
+            // Only lengths that no keyring reaches cannot be encoded.
+            let _ = codec::encode(&mut bytes, self);
+        }
+        bytes
+    }
+
+    /// Decodes it. Returns `None` if the bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() { Some(Self::default()) } else { codec::decode_all(bytes).ok() }
+    }
+}
+
+/// A request about certificates that changes nothing. The order of the variants is the wire format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub enum KeyringCall {
+    /// Asks for the stage.
+    Status,
+    /// Creates a join token, which is valid once it was [added](KeyringCommand::AddJoinToken).
+    NewJoinToken,
+    /// Issues a certificate for this user.
+    Issue(String),
+}
+
+/// The reply to a [`KeyringCall`]. The order of the variants and fields is the wire format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum KeyringReply {
+    /// The public part of the keyring.
+    Status(KeyringStatus),
+    /// The token, and what the cluster stores of it.
+    JoinToken(Secret, TokenHash),
+    /// A certificate for a user.
+    Issued(UserCertificate),
+}
+
+/// The public part of a keyring. The order of the fields is the wire format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct KeyringStatus {
+    /// What the cluster is doing with its authorities.
+    pub stage: Stage,
+    /// The [ids](Authority::id) of the authorities, oldest first.
+    pub authorities: Vec<String>,
+    /// The members that have done what the stage requires.
+    pub confirmed: BTreeSet<u64>,
+    /// The serial numbers of the revoked certificates.
+    pub revoked: BTreeSet<u64>,
+}
+
+/// Everything that a user needs to connect. The order of the fields is the wire format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct UserCertificate {
+    /// The certificate and its private key, in PEM.
+    pub identity: Secret,
+    /// The authorities that vouch for the nodes, in PEM.
+    pub authorities: String,
+    /// The serial number, by which it can be revoked.
+    pub serial: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::KeyringCommand as C;
+    use super::*;
+
+    fn authority(id: &str) -> Box<Authority> {
+        let (nodes, clients, revoked) = Default::default();
+        Box::new(Authority { id: id.into(), nodes, clients, revoked })
+    }
+
+    fn found(id: &str) -> C {
+        C::Found { authority: authority(id), root_hash: Secret::default(), enables_auth: true }
+    }
+
+    fn signers(keyring: &Keyring) -> [&str; 2] {
+        [keyring.signer_of_nodes(), keyring.signer_of_users()].map(|it| &*it.unwrap().id)
+    }
+
+    #[test]
+    fn a_rotation_signs_only_with_what_all_trust_and_ignores_repeated_commands() {
+        let mut keyring = Keyring::default();
+        assert_eq!(keyring.after(&C::Rotate), Err(AuthError::NoAuthority));
+        let steps = [
+            (found("old"), ["old", "old"]),
+            (C::Rotate, ["old", "old"]),
+            (C::Provide { epoch: 2, authority: authority("new") }, ["old", "old"]),
+            (C::Advance { epoch: 3 }, ["old", "new"]),
+            (C::FinishRotation, ["new", "new"]),
+            (C::Advance { epoch: 5 }, ["new", "new"]),
+        ];
+        for (command, expected) in steps {
+            keyring = keyring.after(&command).unwrap();
+            assert_eq!(signers(&keyring), expected, "after {command:?}");
+            for ignored in [command, found("other"), C::Confirm { node: 1, epoch: 0 }] {
+                assert_eq!(keyring.after(&ignored).as_ref(), Ok(&keyring), "{ignored:?}");
+            }
+            let is_early = matches!(keyring.stage, Stage::Requested | Stage::Trusting);
+            assert_eq!(keyring.after(&C::FinishRotation).is_err(), is_early);
+        }
+        assert_eq!((keyring.stage, keyring.authorities.len()), (Stage::Settled, 1));
+        assert_eq!(Keyring::decode(&keyring.encode()), Some(keyring));
+    }
+
+    #[test]
+    fn a_join_token_belongs_to_its_first_holder_and_expired_ones_are_dropped() {
+        let add = |byte, expires_at| C::AddJoinToken(TokenHash { hash: [byte; 32], expires_at });
+        let take = |holder| C::UseJoinToken { hash: [1; 32], holder: [holder; 16] };
+        let mut keyring = Keyring::default().after(&found("a")).unwrap();
+        assert_eq!(keyring.after(&take(7)), Err(AuthError::InvalidJoinToken));
+        for command in [add(1, 5000), take(7), take(7), add(1, 5000), add(2, 8599)] {
+            keyring = keyring.after(&command).unwrap();
+        }
+        assert_eq!(keyring.after(&take(8)), Err(AuthError::InvalidJoinToken));
+        assert!(keyring.join_token(&[1; 32]).is_some());
+        assert_eq!(keyring.after(&add(3, 8600)).unwrap().join_token(&[1; 32]), None);
+    }
+}

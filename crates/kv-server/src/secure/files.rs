@@ -1,0 +1,128 @@
+//! [`Files`]: writes the certificates of a node, and root's credentials, into its data directory.
+//!
+//! All of them follow from the keyring, and are made anew at each start. So none is ever read back,
+//! and none needs to survive a crash.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use kv_proto::auth::ROOT;
+use kv_proto::keyring::Authority;
+
+use super::issue;
+use super::saved::{Saved, write_private};
+use crate::config::{CREDENTIALS_DIR, TLS_DIR, automatic_files as names};
+
+/// What the files depend on besides the keyring.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Facts {
+    /// The names under which clients reach this node.
+    pub(super) hosts: BTreeSet<String>,
+    /// The number of the user `root`.
+    pub(super) root_id: Option<u32>,
+    /// The client addresses of the members.
+    pub(super) endpoints: Vec<String>,
+}
+
+/// The files of one data directory.
+#[derive(Debug)]
+pub(super) struct Files {
+    data_dir: PathBuf,
+    /// What they were made from, and when.
+    written: Option<(Saved, Facts, u64)>,
+}
+
+impl Files {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        Self { data_dir: data_dir.into(), written: None }
+    }
+
+    /// Writes the files unless they are up to date. Returns true if it did.
+    pub(super) fn update(
+        &mut self,
+        saved: &Saved,
+        facts: &Facts,
+        now: u64,
+    ) -> Result<bool, String> {
+        if let Some((before, known, at)) = &self.written
+            && (gist(before), known) == (gist(saved), facts)
+            && !issue::is_due(*at, now)
+        {
+            return Ok(false);
+        }
+        for (path, text) in contents(saved, facts, now).map_err(|why| why.to_string())? {
+            write_private(&self.data_dir.join(path), text.as_bytes(), false)?;
+        }
+        self.written = Some((saved.clone(), facts.clone(), now));
+        Ok(true)
+    }
+}
+
+/// Returns the parts of a keyring that the files show. Join tokens and confirmations are not.
+fn gist(saved: &Saved) -> impl PartialEq + '_ {
+    let keyring = &saved.keyring;
+    (&keyring.authorities, &keyring.provisional, saved.signer(), keyring.signer_of_users())
+}
+
+/// Returns the files in the order for writing them: trust comes before what needs it.
+fn contents(
+    saved: &Saved,
+    facts: &Facts,
+    now: u64,
+) -> Result<Vec<(PathBuf, String)>, wire_tls::Error> {
+    let Some(signer) = saved.signer() else { return Ok(Vec::new()) };
+    let all: Vec<&Authority> = saved.keyring.authorities.iter().chain(&saved.own).collect();
+    let of_nodes = all.iter().map(|it| &it.nodes.0).chain(saved.keyring.provisional.values());
+    let lists = all.iter().map(|it| issue::revocation_list(it));
+    let hosts: Vec<_> = facts.hosts.iter().cloned().collect();
+    let (tls, credentials) = (Path::new(TLS_DIR), Path::new(CREDENTIALS_DIR));
+    let mut files = vec![
+        (tls.join(names::NODE_CA), of_nodes.map(String::as_str).collect()),
+        (tls.join(names::CLIENT_CA), all.iter().map(|it| &*it.clients.0).collect()),
+        (tls.join(names::CLIENT_CRL), lists.collect::<Result<_, _>>()?),
+        (tls.join(names::NODE), issue::for_raft_port(signer, now)?),
+    ];
+    // Early in a start, the node does not know its addresses yet.
+    if !hosts.is_empty() {
+        files.push((tls.join(names::SERVER), issue::for_client_port(signer, &hosts, now)?));
+    }
+    if let Some(id) = facts.root_id
+        && let Some(root) = issue::for_user(&saved.keyring, (ROOT, id), now)?
+    {
+        let endpoints: Vec<_> = facts.endpoints.iter().map(|it| format!("https://{it}")).collect();
+        files.extend([
+            (credentials.join("endpoints"), endpoints.join(",") + "\n"),
+            (credentials.join("ca.crt"), root.authorities),
+            (credentials.join("client.pem"), root.identity.expose().to_owned()),
+        ]);
+    }
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_are_renewed_when_old_after_a_move_and_when_the_clock_is_set_back() {
+        const DAY: u64 = 86_400;
+        // 2030-01-01.
+        const START: u64 = 1_893_456_000;
+        let dir = tempfile::tempdir().unwrap();
+        let saved = Saved { own: Some(issue::authority(START).unwrap()), ..Saved::default() };
+        let mut files = Files::new(dir.path());
+        let mut update = |host: &str, now| {
+            let facts = Facts { hosts: [host.into()].into(), ..Facts::default() };
+            let is_new = files.update(&saved, &facts, now).unwrap();
+            let server = dir.path().join(TLS_DIR).join(names::SERVER);
+            let found = wire_tls::inspect(&server, None, None, None).unwrap();
+            assert_eq!(found.hosts, [host]);
+            is_new.then(|| found.not_after[..10].to_owned())
+        };
+        assert_eq!(update("a.test", START).as_deref(), Some("2030-04-01"));
+        assert_eq!(update("a.test", START + 59 * DAY), None);
+        assert_eq!(update("a.test", START + 60 * DAY).as_deref(), Some("2030-05-31"));
+        assert_eq!(update("b.test", START + 61 * DAY).as_deref(), Some("2030-06-01"));
+        assert_eq!(update("b.test", START).as_deref(), Some("2030-04-01"));
+    }
+}

@@ -1,0 +1,27 @@
+//! `--secure`: a cluster that issues its own certificates.
+//!
+//! The authorities, with their private keys, are in the replicated
+//! [`Keyring`](kv_proto::keyring::Keyring). So every node issues its own certificates, and needs no
+//! other node to renew them. It keeps a copy of the keyring in a file, because it must connect to
+//! the others before its state is up to date.
+//!
+//! Reading order: `issue` makes authorities and certificates. `saved` is the copy of the keyring,
+//! and `files` writes the certificates that follow from it, where `wire-tls` reads them. `prepare`
+//! obtains the first copy when a node starts, if necessary through the protocol in `enrol`, with a
+//! `join_token`. `agent` is the thread that follows the keyring, and `calls` responds to operators.
+//!
+//! What it does not do: it does not protect members from each other. Each of them can issue any
+//! certificate, so a node's certificate says only that its holder is a member.
+
+mod agent;
+pub(crate) mod calls;
+mod enrol;
+mod files;
+mod issue;
+mod join_token;
+mod prepare;
+mod saved;
+
+pub(crate) use self::agent::{Agent, AgentThread};
+pub(crate) use self::prepare::{Prepared, prepare};
+pub(crate) use self::saved::copy_keyring;

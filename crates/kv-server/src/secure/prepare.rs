@@ -1,0 +1,186 @@
+//! Gives a starting node the certificate for its Raft port, before it talks to another node.
+//!
+//! | the node has | it uses |
+//! | --- | --- |
+//! | the cluster's keyring in its data directory | that |
+//! | `--join-token` | the keyring that a member sends |
+//! | no other members | a new authority, with which it founds the cluster |
+//! | `--tls accept` | a provisional authority, for a move from plaintext |
+
+use std::io::Read;
+use std::net::TcpListener;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use addresses::Address;
+use kv_proto::keyring::Keyring;
+use log::warn;
+use raft_net_tcp::PEERS_FILE;
+use raft_storage::{FileDisk, META_FILE};
+use wire_tls::Step;
+
+use super::enrol::{self, Failure};
+use super::files::{Facts, Files};
+use super::issue;
+use super::join_token::JoinToken;
+use super::saved::{Saved, keyring_file};
+use crate::config::{JOINED_FILE, Members, NODE_HOST, NodeOptions, Settings};
+
+/// The pause between two attempts to use a join token.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a node waits before it logs why, and between two such lines.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+const REMINDER_PAUSE: Duration = Duration::from_secs(30);
+
+/// How a node continues its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Prepared {
+    /// It looks for its place in the cluster.
+    Continues,
+    /// There is nothing to look for: it founds a cluster, or its flags will be rejected.
+    Starts,
+}
+
+/// Completes the TLS options of a node that is secure, or is to become so. With a join token, it
+/// waits until a member responds.
+pub(crate) fn prepare(options: &mut NodeOptions) -> Result<Prepared, String> {
+    let dir = options.member.data_dir.clone();
+    if !options.tls.is_secure() && !keyring_file(&dir).exists() {
+        return Ok(Prepared::Continues);
+    }
+    if options.tls.names_certificates() {
+        return Err(format!(
+            "{} belongs to a node that issues its own certificates: remove the certificate flags",
+            dir.display()
+        ));
+    }
+    options.tls.set_secure();
+    let Ok(flags) = options.tls.load() else { return Ok(Prepared::Starts) };
+    let before = Saved::read(&dir)?;
+    let (mut saved, mut step, mut prepared) = (before.clone(), flags.step, Prepared::Continues);
+    if let Some(token) = options.tls.join_token().filter(|_| !saved.is_founded()) {
+        saved = Saved { keyring: fetch(options, &token.expose().parse()?)?, ..Saved::default() };
+    }
+    let founds = !saved.is_founded()
+        && step == Step::Require
+        && saved.keyring.provisional.is_empty()
+        && !has_others(options);
+    if saved.is_founded() {
+        // The log holds private keys by now.
+        step = if step == Step::Accept { Step::Dial } else { step };
+    } else if founds && !dir.join(META_FILE).exists() && !options.rejoin {
+        let Ok(settings) = Settings::try_from(options.clone()) else { return Ok(Prepared::Starts) };
+        reject_former_member(&settings)?;
+        prepared = Prepared::Starts;
+    } else if !founds {
+        check_step(&saved, step, dir.join(META_FILE).exists())?;
+    }
+    if saved.signer().is_none() {
+        saved.own = Some(issue::authority(issue::now())?);
+    }
+    if saved != before {
+        saved.write(&dir)?;
+    }
+    // A node must start on a full disk too, with the files of its last run.
+    if let Err(why) = Files::new(&dir).update(&saved, &Facts::default(), issue::now()) {
+        warn!("{why}");
+    }
+    options.tls.use_automatic(&dir, step, founds)?;
+    Ok(prepared)
+}
+
+/// Returns true if the node has, or had, other members.
+fn has_others(options: &NodeOptions) -> bool {
+    let dir = &options.member.data_dir;
+    let stored = || {
+        let identity = raft_storage::identity(&FileDisk::existing(dir).ok()?).ok()??;
+        identity.description.parse::<Members>().ok()
+    };
+    let mut lists = options.member.cluster.clone().into_iter().chain(stored());
+    !options.join.is_empty()
+        || [PEERS_FILE, JOINED_FILE].iter().any(|name| dir.join(name).exists())
+        || lists.any(|members| members.iter().count() > 1)
+}
+
+/// Rejects a step of the move from plaintext for which the cluster is not ready. The node would
+/// otherwise be cut off from the others.
+fn check_step(saved: &Saved, step: Step, has_log: bool) -> Result<(), String> {
+    let until = |step| format!("start it with --secure --tls {step}, and see 'kv-cli cert status'");
+    Err(match step {
+        Step::Accept => return Ok(()),
+        Step::Dial if saved.knows_everyone => return Ok(()),
+        _ if saved.knows_everyone => {
+            format!("not every member connects with TLS yet: {}", until("dial"))
+        }
+        _ if has_log => format!(
+            "this node and the other members have not exchanged certificates yet: {}",
+            until("accept")
+        ),
+        _ => "only one node founds a secure cluster, without --cluster or --join; any other node \
+              needs --join and a --join-token from 'kv-cli join-token'"
+            .into(),
+    })
+}
+
+/// Obtains the keyring from a member.
+fn fetch(options: &NodeOptions, token: &JoinToken) -> Result<Keyring, String> {
+    let listed = options.member.cluster.iter().flat_map(Members::iter);
+    let others = listed.filter(|(id, _)| *id != options.member.node_id.id).map(|(_, it)| it);
+    let contacts: Vec<&Address> = options.join.iter().chain(others).collect();
+    if contacts.is_empty() {
+        return Err("--join-token needs the Raft address of a member: add --join".into());
+    }
+    let mut remind_at = Instant::now() + QUIET_TIME;
+    loop {
+        let mut obstacles = Vec::new();
+        for contact in &contacts {
+            match enrol::request(contact, token, &options.member.data_dir) {
+                Ok(keyring) => return Ok(keyring),
+                Err(Failure::Temporary(why)) => obstacles.push(format!("{contact}: {why}")),
+                Err(Failure::Final(why)) => {
+                    return Err(format!("this node cannot join the cluster at {contact}: {why}"));
+                }
+            }
+        }
+        if Instant::now() >= remind_at {
+            warn!("waiting to join the cluster: {}", obstacles.join("; "));
+            remind_at = Instant::now() + REMINDER_PAUSE;
+        }
+        thread::sleep(PAUSE);
+    }
+}
+
+/// Fails if a member of a secure cluster is calling this node's address. A founder that has lost
+/// its data directory would otherwise found a second cluster. It has lost its certificate too, so
+/// all it can see of the caller is the host name in the TLS handshake.
+fn reject_former_member(settings: &Settings) -> Result<(), String> {
+    let redial = raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
+    // A port that is in use is reported when the node starts.
+    let Ok(listener) = TcpListener::bind(settings.raft_bind) else { return Ok(()) };
+    listener.set_nonblocking(true).map_err(|why| why.to_string())?;
+    let end = Instant::now() + 3 * redial;
+    while Instant::now() < end {
+        let Ok((mut socket, caller)) = listener.accept() else {
+            thread::sleep(Duration::from_millis(10));
+            continue;
+        };
+        let (mut hello, mut buffer) = (Vec::<u8>::new(), [0; 4096]);
+        let _ = socket.set_nonblocking(false).and_then(|()| socket.set_read_timeout(Some(redial)));
+        while Instant::now() < end
+            && hello.len() < buffer.len()
+            && let Ok(count @ 1..) = socket.read(&mut buffer)
+        {
+            hello.extend(&buffer[..count]);
+            if hello.windows(NODE_HOST.len()).any(|it| it == NODE_HOST.as_bytes()) {
+                return Err(format!(
+                    "{} is empty, but a node at {} expects a member here: to rejoin its cluster, \
+                     add --join and a --join-token from 'kv-cli join-token'",
+                    settings.data_dir.display(),
+                    caller.ip()
+                ));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! [`Saved`]: the node's copy of the keyring, in the file `tls/keyring`.
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use kv_proto::keyring::{Authority, Keyring};
+use wire::codec;
+use wire::frame::{FrameReader, write_frame};
+
+use crate::config::TLS_DIR;
+
+/// The first bytes of the file. One frame follows.
+const MAGIC: &[u8] = b"KVKEYS01";
+
+/// What a node knows of the authorities before it has connected to another one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Saved {
+    pub(super) keyring: Keyring,
+    /// The node's provisional authority, until the cluster has one.
+    pub(super) own: Option<Authority>,
+    /// The keyring has the provisional authority of every member.
+    pub(super) knows_everyone: bool,
+}
+
+/// Returns the path of the file. A node that has it is secure, whatever its flags say.
+pub(super) fn keyring_file(data_dir: &Path) -> PathBuf {
+    data_dir.join(TLS_DIR).join("keyring")
+}
+
+/// Gives the keyring of one data directory, if it has one, to another.
+pub(crate) fn copy_keyring(from: &Path, to: &Path) -> Result<(), String> {
+    let saved = Saved::read(from)?;
+    if saved == Saved::default() { Ok(()) } else { saved.write(to) }
+}
+
+impl Saved {
+    /// Returns the authority that signs the certificates of this node.
+    pub(super) fn signer(&self) -> Option<&Authority> {
+        self.keyring.signer_of_nodes().or(self.own.as_ref())
+    }
+
+    pub(super) fn is_founded(&self) -> bool {
+        !self.keyring.authorities.is_empty()
+    }
+
+    /// Reads the file. Without one, the node knows nothing.
+    pub(super) fn read(data_dir: &Path) -> Result<Self, String> {
+        let path = keyring_file(data_dir);
+        match fs::read(&path) {
+            Ok(bytes) => Self::decode(&bytes).ok_or_else(|| {
+                format!(
+                    "{} is damaged: copy it from another node, or remove it and start this node \
+                     with --join-token",
+                    path.display()
+                )
+            }),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(format!("cannot read {}: {error}", path.display())),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut rest, mut frames) = (bytes.strip_prefix(MAGIC)?, FrameReader::new(bytes.len()));
+        while frames.fill(&mut rest).ok()? > 0 {}
+        let (keyring, own, knows_everyone) = codec::decode_all(frames.next_frame().ok()??).ok()?;
+        Some(Self { keyring, own, knows_everyone })
+    }
+
+    /// Replaces the file durably.
+    pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
+        let mut bytes = MAGIC.to_vec();
+        let fields = (&self.keyring, &self.own, self.knows_everyone);
+        write_frame(&mut bytes, &fields, &[]).map_err(|why| why.to_string())?;
+        write_private(&keyring_file(data_dir), &bytes, true)
+    }
+}
+
+/// Replaces a file in one step. Only the owner can read it, or enter its directory.
+pub(super) fn write_private(path: &Path, bytes: &[u8], is_durable: bool) -> Result<(), String> {
+    let (dir, partial) = (durable_fs::parent(path), path.with_extension("partial"));
+    let write = || -> io::Result<()> {
+        fs::create_dir_all(durable_fs::parent(dir))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let mut options = OpenOptions::new();
+        let mut file =
+            options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+        file.write_all(bytes)?;
+        if !is_durable {
+            return fs::rename(&partial, path);
+        }
+        file.sync_all()?;
+        durable_fs::rename(&partial, path)?;
+        durable_fs::sync_name(dir)
+    };
+    write().map_err(|why| format!("cannot write {}: {why}", path.display()))
+}

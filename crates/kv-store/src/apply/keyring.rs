@@ -1,0 +1,37 @@
+//! Changes of the certificate authorities, and what they mean for users and tokens.
+
+use kv_proto::RpcError;
+use kv_proto::auth::{AuthCommand, ROOT};
+use kv_proto::keyring::{KeyringCommand, Stage};
+
+use crate::store::Store;
+use crate::tables::{KEYRING, TOKEN_KEY};
+
+impl Store {
+    pub(super) fn change_keyring(&mut self, command: &KeyringCommand) -> Result<(), RpcError> {
+        let before = self.auth.keyring();
+        let keyring = before.after(command)?;
+        if keyring == *before {
+            return Ok(());
+        }
+        let has_dropped = (before.stage, keyring.stage) == (Stage::Issuing, Stage::Settled);
+        // In the same entry, so that no client finds a secure cluster without authentication.
+        if let KeyringCommand::Found { root_hash, enables_auth, .. } = command {
+            if self.auth.user(ROOT).is_none() {
+                let hash = Some(root_hash.clone());
+                self.change_auth(&AuthCommand::AddUser { name: ROOT.into(), hash })?;
+            }
+            self.change_auth(&AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() })?;
+            if *enables_auth {
+                self.change_auth(&AuthCommand::Enable)?;
+            }
+        }
+        // Whoever knew the old authority, or could read the plaintext, knows this key too.
+        if has_dropped {
+            self.set_table(TOKEN_KEY, Vec::new());
+        }
+        self.set_table(KEYRING, keyring.encode());
+        self.load_auth();
+        Ok(())
+    }
+}
