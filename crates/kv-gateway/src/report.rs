@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_proto::MemberRecords;
+use kv_proto::{MemberProfiles, MemberRecords};
 
 /// The numbers of a node at one moment. Counters begin at zero with the process.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,6 +17,8 @@ pub struct Report {
     pub peers: Vec<PeerReport>,
     /// The members that were added, removed or moved.
     pub members: Arc<MemberRecords>,
+    /// The names and URLs that members have announced.
+    pub profiles: MemberProfiles,
     /// Connections to this node that it refused, because they came from no member.
     pub peer_connections_refused: u64,
     /// The log on disk.

@@ -38,6 +38,7 @@ pub mod lease;
 pub mod limits;
 pub mod log_command;
 pub mod members;
+pub mod profile;
 pub mod range;
 pub mod reply;
 pub mod request;
@@ -66,6 +67,7 @@ pub use lease::{LeaseCommand, LeaseQuery, LeaseReply};
 pub use limits::Limits;
 pub use log_command::{ClusterCommand, FEATURE_LEVEL, LogCommand, LogCommandError, TIMELINE_LEVEL};
 pub use members::{MemberCommand, MemberRecord, MemberRecords, NewMember, Wanted};
+pub use profile::{MemberProfile, MemberProfiles};
 pub use range::{Consistency, Direction, Range, RangeOptions, SortBy};
 pub use reply::{
     BackupPiece, Bytes, CompactReply, DeleteReply, Difference, DigestsReply, DiskState, Header,

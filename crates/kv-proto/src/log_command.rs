@@ -30,6 +30,7 @@ use crate::command::Command;
 use crate::error::Error;
 use crate::ids::Revision;
 use crate::members::MemberCommand;
+use crate::profile::MemberProfile;
 use crate::settings::SettingsChange;
 use crate::write::Write;
 use crate::write_id::{WRITE_ID_LEVEL, WriteId};
@@ -113,6 +114,8 @@ pub enum ClusterCommand {
     },
     /// A change of users or roles, issued by an operator.
     Auth(AuthCommand),
+    /// Sets the profile of the member with this ID.
+    Describe(u64, Box<MemberProfile>),
 }
 
 /// The kind of command in an envelope. The order of the variants and fields is the wire format.
@@ -142,6 +145,7 @@ enum Kind {
     Auth(AuthCommand),
     /// An origin follows, and then a command.
     Principal,
+    Describe(u64, Box<MemberProfile>),
 }
 
 /// The reason why a log command cannot be applied.
@@ -221,6 +225,9 @@ impl<'a> LogCommand<'a> {
                 ClusterCommand::NameTimeline { id, is_founding }
             }
             (Kind::Auth(command), []) if level >= AUTH_LEVEL => ClusterCommand::Auth(command),
+            (Kind::Describe(id, profile), []) if level >= AUTH_LEVEL => {
+                ClusterCommand::Describe(id, profile)
+            }
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
             }
@@ -330,7 +337,7 @@ impl ClusterCommand {
             Self::RaiseFeatureLevel(_) | Self::BeginTimeline { .. } | Self::Members(_) => 1,
             Self::Tick { .. } | Self::Settings(_) => 3,
             Self::NameTimeline { .. } => TIMELINE_LEVEL,
-            Self::Auth(_) => AUTH_LEVEL,
+            Self::Auth(_) | Self::Describe(..) => AUTH_LEVEL,
         }
     }
 
@@ -348,6 +355,7 @@ impl ClusterCommand {
             Self::Tick { millis } => Kind::Tick { millis },
             Self::NameTimeline { id, is_founding } => Kind::NameTimeline { id, is_founding },
             Self::Auth(command) => Kind::Auth(command),
+            Self::Describe(id, profile) => Kind::Describe(id, profile),
         };
         put_envelope(self.feature_level(), &kind, out)
     }

@@ -12,6 +12,7 @@
 //! adds the key-value store. Each module imports only the modules listed after it.
 //!
 //! * [`demo`] runs a cluster in one process.
+//! * [`etcd_mode`] translates etcd's flags.
 //! * `server` starts and stops all parts of a node, and handles signals.
 //! * `gateway` connects `kv-gateway` (HTTP and etcd's API) to the node.
 //! * `startup` opens the data directory and restores the node's state.
@@ -46,6 +47,7 @@ mod clients;
 mod cluster;
 mod config;
 pub mod demo;
+pub mod etcd_mode;
 mod gateway;
 mod log_messages;
 mod maintenance;

@@ -11,6 +11,7 @@ use addresses::Address;
 use env_logger::Target;
 use flags::{Configuration, ConfigurationError};
 use kv_server::console::{self, print_error};
+use kv_server::etcd_mode::{self, Start, Translation};
 use kv_server::{
     Command, LogCommand, NodeOptions, Options, Server, Settings, SignalThread, SnapshotCommand,
     demo, logging, offline,
@@ -24,7 +25,19 @@ const USAGE: u8 = 2;
 const FAILURE: u8 = 1;
 
 fn main() -> ExitCode {
-    let (options, configuration) = match Options::load(env::args_os(), env::vars_os()) {
+    let Translation { arguments, notes, is_quiet } =
+        match etcd_mode::prepare(env::args_os().collect(), env::vars_os()) {
+            Ok(Start::Node(translation)) => translation,
+            Ok(Start::Print(text)) => {
+                console::print(&text);
+                return ExitCode::SUCCESS;
+            }
+            Err(why) => {
+                print_error(&why);
+                return ExitCode::from(USAGE);
+            }
+        };
+    let (options, mut configuration) = match Options::load(arguments, env::vars_os()) {
         Ok(found) => found,
         Err(ConfigurationError::Flags(error)) => error.exit(),
         Err(ConfigurationError::Elsewhere(why)) => {
@@ -32,6 +45,7 @@ fn main() -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
+    configuration.warnings.extend(notes);
     let (format, is_verbose) = (options.node.log_format, options.node.verbose);
     if options.configuration.print_config {
         console::print(&configuration.to_string().trim_end());
@@ -58,6 +72,9 @@ fn main() -> ExitCode {
     }
     std::panic::set_hook(Box::new(report_panic));
     logging::start(format, is_verbose, Target::Pipe(console::log_target()));
+    if is_quiet {
+        logging::set_quiet();
+    }
     warn_of(&configuration);
     // First, because a node may wait for the others for a long time.
     let signals = match SignalThread::start(configuration.clone()) {
@@ -130,6 +147,10 @@ fn offline(command: Command) -> ExitCode {
         Command::Log { command: LogCommand::Verify { dir } } => offline::log::verify(&dir, out),
         Command::Snapshot { command: SnapshotCommand::Verify { file } } => {
             offline::snapshot::verify(&file, out)
+        }
+        Command::Etcd => {
+            print_error(&"etcd must be the first argument");
+            return ExitCode::from(USAGE);
         }
         Command::ResetRootPassword { dir } => offline::reset_root::run(&dir, out),
         Command::Restore(options) => offline::restore::run(options, out),

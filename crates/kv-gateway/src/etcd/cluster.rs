@@ -7,7 +7,8 @@
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    ClusterCommand, MemberCommand, MemberRecord, NewMember, Rpc, RpcError, StatusReply, Wanted,
+    ClusterCommand, MemberCommand, MemberProfile, MemberRecord, NewMember, Rpc, RpcError,
+    StatusReply, Wanted,
 };
 
 use super::Etcd;
@@ -62,6 +63,7 @@ impl<N: Node> Etcd<N> {
                 Err(error) => return Err(error.into()),
             }
         }
+        self.keep_urls(id, request.peer_urls).await?;
         self.wait_until(|report| follows_as_learner(report, id) || is_connected(report, id))
             .await?;
         let (header, members) = self.members().await?;
@@ -111,6 +113,8 @@ impl<N: Node> Etcd<N> {
             return Err(URL_EXISTS);
         }
         let (raft_address, client_address) = (address.clone(), String::new());
+        // First, because the move may cut this node off.
+        self.keep_urls(id, peer_urls.clone()).await?;
         self.change_members(MemberCommand::Move { id, raft_address, client_address }).await?;
         // If this is the node that moves, the leader may not reach it any more.
         if id != self.member_id {
@@ -118,7 +122,7 @@ impl<N: Node> Etcd<N> {
         }
         let (header, mut members) = self.members().await?;
         for member in members.iter_mut().filter(|member| member.id == id) {
-            member.peer_urls = vec![url(&address, self.shared.settings.peers_use_tls)];
+            member.peer_urls.clone_from(&peer_urls);
         }
         Ok(MemberUpdateResponse { header: Some(header), members })
     }
@@ -138,6 +142,24 @@ impl<N: Node> Etcd<N> {
         self.calls.confirm().await?;
         let (header, members) = self.members().await?;
         Ok(MemberPromoteResponse { header: Some(header), members })
+    }
+
+    /// Records the peer URLs of a member, unless its address is all there is to them.
+    async fn keep_urls(&self, id: u64, peer_urls: Vec<String>) -> Result<()> {
+        let known = self.node.report().await?.profiles.0.remove(&id);
+        if known.is_none() && peer_urls.len() == 1 {
+            return Ok(());
+        }
+        let MemberProfile { name, client_urls, .. } = known.unwrap_or_default();
+        let (profile, mut bytes) = (MemberProfile::new(name, peer_urls, client_urls), Vec::new());
+        ClusterCommand::Describe(id, Box::new(profile))
+            .encode(&mut bytes)
+            .map_err(RpcError::from)?;
+        match self.calls.call(&Rpc::Write(&bytes)).await {
+            // While an older release is a member, only the first URL is listed.
+            Ok(_) | Err(RpcError::LevelMissing(_)) => Ok(self.calls.confirm().await.map(drop)?),
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn change_members(&self, command: MemberCommand) -> std::result::Result<(), RpcError> {
@@ -177,23 +199,25 @@ impl<N: Node> Etcd<N> {
     /// Returns the members, with a header that has no revision: etcd's has none here.
     async fn members(&self) -> Result<(ResponseHeader, Vec<messages::Member>)> {
         let (header, StatusReply { members, .. }) = self.calls.status().await?;
-        let records = self.node.report().await?.members;
+        let Report { members: records, mut profiles, .. } = self.node.report().await?;
         let Settings { clients_use_tls, peers_use_tls, .. } = self.shared.settings;
         // While the ports serve both, a client must not be led from TLS back to plaintext.
         let clients_use_tls = clients_use_tls || self.is_encrypted;
         let members = members.into_iter().map(|member| {
             let record = records.0.get(&member.id);
             let is_announced = record.is_some_and(MemberRecord::is_announced);
+            let profile = profiles.0.remove(&member.id).unwrap_or_default();
+            let client_urls =
+                member.client_address.map(|it| urls(&it, clients_use_tls, profile.client_urls));
             messages::Member {
                 id: member.id,
-                // Clients take a member without a name for one that has not started.
-                name: if is_announced { String::new() } else { format!("node{}", member.id) },
-                peer_urls: vec![url(&member.raft_address, peers_use_tls)],
-                client_urls: member
-                    .client_address
-                    .iter()
-                    .map(|it| url(it, clients_use_tls))
-                    .collect(),
+                name: match profile.name {
+                    // Clients take a member without a name for one that has not started.
+                    name if is_announced || !name.is_empty() => name,
+                    _ => format!("node{}", member.id),
+                },
+                peer_urls: urls(&member.raft_address, peers_use_tls, profile.peer_urls),
+                client_urls: client_urls.unwrap_or_default(),
                 is_learner: record
                     .is_some_and(|it| it.wanted == Wanted::Member(NewMember::Learner)),
             }
@@ -224,9 +248,18 @@ fn url(address: &str, uses_tls: bool) -> String {
     format!("{}://{address}", if uses_tls { "https" } else { "http" })
 }
 
-/// Returns the address in the only URL of a member.
+/// Returns the URLs that a member has announced, unless it has moved since.
+fn urls(address: &str, uses_tls: bool, announced: Vec<String>) -> Vec<String> {
+    let is_at_address = |url: &String| {
+        let given = url.split_once("://").map_or("", |(_, rest)| rest.trim_end_matches('/'));
+        given.eq_ignore_ascii_case(address)
+    };
+    if announced.iter().any(is_at_address) { announced } else { vec![url(address, uses_tls)] }
+}
+
+/// Returns the address in the first URL of a member. Nodes connect only to that one.
 fn address(urls: &[String], uses_tls: bool) -> Result<String> {
-    let [url] = urls else { return Err(BAD_URLS) };
+    let [url, ..] = urls else { return Err(BAD_URLS) };
     let secure = url.strip_prefix("https://").filter(|_| uses_tls);
     let address = secure.or(url.strip_prefix("http://")).unwrap_or(url).trim_end_matches('/');
     let (host, port) = address.rsplit_once(':').ok_or(BAD_URLS)?;
@@ -239,14 +272,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_have_one_url_with_a_port() {
+    fn members_have_a_url_with_a_port() {
         let address = |urls: &[&str]| {
             address(&urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>(), false)
         };
         assert_eq!(super::address(&["https://a:1".into()], true), Ok("a:1".to_owned()));
         assert_eq!(address(&["http://10.0.0.4:8080"]), Ok("10.0.0.4:8080".to_owned()));
         assert_eq!(address(&["http://[::1]:8080/"]), Ok("[::1]:8080".to_owned()));
-        for wrong in [&[][..], &["http://a:1", "http://b:1"], &["https://a:1"], &["http://a"]] {
+        for wrong in [&[][..], &["https://a:1"], &["http://a"]] {
             assert_eq!(address(wrong), Err(BAD_URLS), "{wrong:?}");
         }
     }

@@ -73,7 +73,7 @@ pub(crate) use self::json::method as json_method;
 
 /// The version of etcd whose API the node follows. Clients compare it with the version that they
 /// need, and expect numbers.
-pub(crate) const VERSION: &str = "3.7.4";
+pub const VERSION: &str = "3.7.4";
 
 /// The same for the cluster: without the last part, as etcd has it.
 pub(crate) const CLUSTER_VERSION: &str = "3.7.0";

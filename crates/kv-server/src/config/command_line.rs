@@ -62,6 +62,11 @@ impl Options {
 pub enum Command {
     /// Start a temporary three-node cluster with sample keys, and open a prompt
     Demo(DemoOptions),
+    /// Run a node with etcd's flags, variables and configuration file
+    ///
+    /// A link to this program that is called etcd does the same. See 'kv-server etcd --help'.
+    // Only for the help: `etcd_mode` takes the command line before it is parsed.
+    Etcd,
     /// Inspect the Raft log of a stopped node
     Log {
         /// The action.

@@ -4,6 +4,7 @@
 //! turns the flags into [`Settings`], whose values do not contradict each other. `members` parses
 //! `--cluster`, `origins` `--allow-origin`, `timing` has the presets, and `tls` the certificates.
 
+mod announcement;
 mod command_line;
 mod members;
 mod node_id;
@@ -13,8 +14,9 @@ mod settings;
 mod timing;
 mod tls;
 
+pub(crate) use announcement::Announcement;
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
-pub(crate) use command_line::{DemoOptions, RecoverOptions, RestoreOptions};
+pub(crate) use command_line::{DemoOptions, RecoverOptions, RestoreOptions, RevisionOptions};
 pub use members::Members;
 pub(crate) use members::cluster_id_of;
 pub(crate) use node_id::host_name;

@@ -9,6 +9,7 @@ use flags::{Size, whole};
 use kv_proto::{ClusterSettings, Setting};
 use raft_node::replica::LogRetention;
 
+use super::announcement::AnnouncementOptions;
 use super::members::Members;
 use super::node_id::NodeIdFlag;
 use super::origins::Origins;
@@ -42,8 +43,8 @@ pub struct NodeOptions {
 
     /// Also serve /metrics, /health, /livez and /readyz on this address, without TLS and without
     /// the API, for probes that have no certificate
-    #[arg(long, value_name = "HOST:PORT")]
-    pub metrics_bind: Option<Address>,
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    pub metrics_bind: Vec<Address>,
 
     /// Allow web pages from these origins, such as `https://admin.example`, to use the JSON API
     /// (CORS). Other origins are rejected
@@ -75,6 +76,10 @@ pub struct NodeOptions {
     #[arg(long, value_name = "ID", requires = "join", conflicts_with = "learner")]
     #[arg(value_parser = whole(1..=u64::MAX))]
     pub replace: Option<u64>,
+
+    /// What the node tells its cluster.
+    #[command(flatten)]
+    pub announcement: AnnouncementOptions,
 
     /// The certificates.
     #[command(flatten)]

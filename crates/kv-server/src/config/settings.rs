@@ -12,6 +12,7 @@ use kv_proto::ClusterSettings;
 use raft_core::ClusterConfig;
 use raft_node::replica::LogRetention;
 
+use super::announcement::Announcement;
 use super::members::Members;
 use super::options::{Arrived, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
@@ -36,8 +37,10 @@ pub struct Settings {
     pub more_client_binds: Vec<SocketAddr>,
     /// The address that clients are given for this node.
     pub client_address: Address,
-    /// The address at which to serve only metrics and health checks.
-    pub metrics_bind: Option<SocketAddr>,
+    /// The addresses at which to serve only metrics and health checks.
+    pub metrics_bind: Vec<SocketAddr>,
+    /// What the node tells its cluster.
+    pub(crate) announcement: Announcement,
     /// The TLS of both ports.
     pub(crate) tls: TlsSettings,
     /// Other origins whose web pages may use this node.
@@ -162,10 +165,9 @@ impl TryFrom<NodeOptions> for Settings {
             client_bind: resolve("--client-bind", &client_bind)?,
             more_client_binds: more_client_binds(&options.client_bind, &bind)?,
             client_address,
-            metrics_bind: options
-                .metrics_bind
-                .map(|it| resolve("--metrics-bind", &it))
-                .transpose()?,
+            metrics_bind: (options.metrics_bind.iter().map(|it| resolve("--metrics-bind", it)))
+                .collect::<Result<_, _>>()?,
+            announcement: options.announcement.into(),
             tls: options.tls.load().map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             members,

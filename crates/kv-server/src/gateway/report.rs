@@ -108,6 +108,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     let NodeStatus { raft, counters, disk, .. } = &replica.status;
     report.node_id = raft.id.get();
     report.members = Arc::clone(&replica.members);
+    report.profiles = store.member_profiles();
     report.raft = RaftReport {
         is_leader: raft.role == RoleKind::Leader,
         is_learner: !raft.cluster.voters.contains(&raft.id),

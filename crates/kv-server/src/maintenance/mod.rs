@@ -9,11 +9,13 @@
 //!   reports the difference in the node's status, and stops serving clients if the state is
 //!   corrupt.
 //! * A node whose flags have changed proposes their values as settings of the cluster.
+//! * A node announces its name once after each start (`announce`).
 //! * A node passes on a new password for root from its data directory.
 //! * A node without a leader asks the others whether the members have changed.
 //! * The leader removes revisions older than `--keep-time` (`revision_ages`), with a command in the
 //!   log.
 
+mod announce;
 mod compare;
 mod digest_history;
 mod revision_ages;
@@ -43,6 +45,7 @@ use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::own_address::OwnAddress;
 use crate::cluster::peers::Peers;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
+use crate::config::Announcement;
 use crate::log_messages;
 use crate::output::console;
 
@@ -73,6 +76,8 @@ pub(crate) struct Maintenance {
     pub(crate) client_delay: Duration,
     /// The data directory, which records the flags.
     pub(crate) data_dir: PathBuf,
+    /// What the node tells the cluster at every start.
+    pub(crate) announcement: Announcement,
     /// What the cluster must learn of this node, and the node of the cluster.
     pub(crate) news: NodeNews,
 }
@@ -114,6 +119,11 @@ impl Maintenance {
     ) -> io::Result<MaintenanceThread> {
         let (until_dropped, stop) = bounded(0);
         let (reloaded_flags, flags) = unbounded();
+        announce::start(
+            self.announcement.clone(),
+            (self.node_id, self.calls.clone()),
+            stop.clone(),
+        )?;
         // The thread is not joined, because a stop must not wait for a late answer of another node.
         std::thread::Builder::new()
             .name("maintenance".into())

@@ -216,6 +216,7 @@ impl KvApplication {
                 Feature::Settings
             }
             Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) => Feature::Users,
+            Ok(LogCommand::Cluster(ClusterCommand::Describe(..))) => Feature::Other,
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
             _ => Feature::Transactions,
         };

@@ -92,7 +92,8 @@ impl Server {
         let raft_listener = listen_to_peers(settings.raft_bind)?;
         let client_binds = [&settings.client_bind].into_iter().chain(&settings.more_client_binds);
         let listeners = client_binds.copied().map(listen).collect::<Result<_, _>>()?;
-        let metrics_listener = settings.metrics_bind.map(listen_to_probes).transpose()?;
+        let probes = settings.metrics_bind.iter().copied().map(listen_to_probes);
+        let probes = probes.collect::<Result<Vec<_>, _>>()?;
         let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
             recover(settings)?;
         let (tls, protection, agent) = secure_ports(settings)?;
@@ -108,7 +109,7 @@ impl Server {
         let events = senders.inside.clone();
         let to_loop = events.clone();
         let (http, http_arrivals) = kv_gateway::connections();
-        if let Some(listener) = metrics_listener {
+        for listener in probes {
             http.serve_metrics(listener);
         }
         let in_force = SettingsInForce::new(&settings.flags);
@@ -402,6 +403,7 @@ fn start_maintenance(
         calls,
         client_delay: settings.timing.client_delay,
         data_dir: settings.data_dir.clone(),
+        announcement: settings.announcement.clone(),
         news,
     };
     let node = settings.node_id;

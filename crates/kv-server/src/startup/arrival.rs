@@ -179,7 +179,7 @@ pub(super) fn list(members: impl Iterator<Item = (u64, String)>) -> Result<Membe
     members.map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(",").parse()
 }
 
-/// Returns false for the commands that a leader proposes by itself.
+/// Returns false for the commands that a node proposes by itself.
 fn is_of_client(command: &[u8]) -> bool {
     !matches!(
         LogCommand::decode(command),
@@ -190,6 +190,7 @@ fn is_of_client(command: &[u8]) -> bool {
                 | ClusterCommand::Auth(AuthCommand::Keyring(
                     KeyringCommand::Publish { .. } | KeyringCommand::Confirm { .. }
                 ))
+                | ClusterCommand::Describe(..)
         ))
     )
 }
@@ -220,7 +221,10 @@ pub(crate) fn restart_if_superseded(dir: &Path, own: NodeId) {
     );
     console::finish();
     // Like a crash, this leaves no thread that could still respond to a client or a peer.
-    let error = std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();
+    let mut arguments = std::env::args_os();
+    // The name decides how the flags are read.
+    let name = arguments.next().unwrap_or_default();
+    let error = std::process::Command::new(program).arg0(name).args(arguments).exec();
     warn!("cannot restart: {error}");
 }
 

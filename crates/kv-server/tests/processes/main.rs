@@ -14,6 +14,7 @@ mod demo;
 mod divergence;
 mod emptied;
 mod etcd;
+mod etcd_mode;
 mod failing_disk;
 mod faults;
 mod forwarding;

@@ -1,10 +1,11 @@
 //! Commands about the cluster itself.
 
-use kv_proto::{ClusterCommand, FEATURE_LEVEL};
+use kv_proto::{ClusterCommand, FEATURE_LEVEL, MemberProfile, MemberProfiles, RpcError};
 
 use crate::error::{Failure, StoreError};
 use crate::mvcc::retention::HISTORY_LEVEL;
 use crate::store::Store;
+use crate::tables::PROFILES;
 use crate::tables::cluster::{ClusterState, Timeline};
 
 impl Store {
@@ -43,9 +44,26 @@ impl Store {
             ClusterCommand::Tick { millis } => self.tick(millis),
             ClusterCommand::Settings(change) => self.change_settings(&change)?,
             ClusterCommand::Auth(command) => self.change_auth(&command)?,
+            ClusterCommand::Describe(id, profile) => self.describe(id, *profile)?,
             // The timeline was named before.
             _ => {}
         }
+        Ok(())
+    }
+
+    /// The names and URLs of the members that have announced them.
+    pub fn member_profiles(&self) -> MemberProfiles {
+        // Only an entry writes this table, so it is valid.
+        MemberProfiles::decode(self.tables.get(PROFILES)).unwrap_or_default()
+    }
+
+    fn describe(&mut self, id: u64, profile: MemberProfile) -> Result<(), RpcError> {
+        let mut profiles = self.member_profiles();
+        profiles.0.insert(id, profile);
+        profiles.0.retain(|id, _| !self.member_records.is_removed(*id));
+        let bytes = profiles.encode()?;
+        self.digest.bytes(&bytes);
+        self.set_table(PROFILES, bytes);
         Ok(())
     }
 }

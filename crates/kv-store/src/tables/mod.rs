@@ -15,6 +15,7 @@
 //! | 4 | users and roles: see `auth` | 5 |
 //! | 5 | the key that signs tokens; in neither the digest nor a backup | 5 |
 //! | 6 | `kv_proto::keyring::Keyring`; in neither the digest nor a backup | 5 |
+//! | 7 | `kv_proto::MemberProfiles`: names and URLs of members | 5 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //!
 //! Invariants:
@@ -65,6 +66,9 @@ pub(crate) const TOKEN_KEY: TableId = TableId(5);
 /// See [`Keyring`](kv_proto::keyring::Keyring).
 pub(crate) const KEYRING: TableId = TableId(6);
 
+/// See [`MemberProfiles`](kv_proto::MemberProfiles).
+pub(crate) const PROFILES: TableId = TableId(7);
+
 /// See [`revision_time`].
 pub(crate) const REVISION_TIME: TableId = TableId(64);
 
@@ -106,6 +110,7 @@ impl Tables {
     pub(crate) fn begin_cluster(&mut self) {
         self.set(MEMBERS, Vec::new());
         self.set(MEMBER_RECORDS, Vec::new());
+        self.set(PROFILES, Vec::new());
         self.set(REVISION_TIME, Vec::new());
         self.set(TOKEN_KEY, Vec::new());
         let before = self.cluster().unwrap_or_default();

@@ -1,0 +1,57 @@
+//! [`Announcement`]: what a node tells its cluster after each start.
+
+use clap::Args;
+use flags::{Size, whole};
+use kv_proto::settings::Unit;
+use kv_proto::{MemberProfile, Setting, SettingsChange};
+
+/// The flags that end up in the replicated state.
+#[derive(Clone, Debug, Args)]
+pub struct AnnouncementOptions {
+    /// This node's name in the member list of etcd's API [default: nodeID]
+    #[arg(long)]
+    name: Option<String>,
+
+    /// This node's client URLs in that list [default: from --client-advertise]
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "name", hide = true)]
+    client_urls: Vec<String>,
+
+    /// This node's peer URLs in that list [default: from --advertise]
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "name", hide = true)]
+    peer_urls: Vec<String>,
+
+    /// Change a setting of the cluster at every start, as 'kv-cli config set' does
+    #[arg(long, value_name = "NAME=VALUE", value_delimiter = ',', value_parser = setting)]
+    set: Vec<(Setting, u64)>,
+}
+
+/// The values of [`AnnouncementOptions`].
+#[derive(Clone, Debug)]
+pub(crate) struct Announcement {
+    pub(crate) profile: Option<MemberProfile>,
+    pub(crate) settings: SettingsChange,
+}
+
+impl From<AnnouncementOptions> for Announcement {
+    fn from(
+        AnnouncementOptions { name, client_urls, peer_urls, set }: AnnouncementOptions,
+    ) -> Self {
+        Self {
+            profile: name.map(|name| MemberProfile::new(name, peer_urls, client_urls)),
+            settings: set.into_iter().map(|(setting, value)| (setting, Some(value))).collect(),
+        }
+    }
+}
+
+fn setting(text: &str) -> Result<(Setting, u64), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, as in max-txn-ops=256")?;
+    let setting = name.parse::<Setting>()?;
+    let value = match (value.parse(), setting.unit()) {
+        (Ok(number), _) => number,
+        _ if value == "unlimited" => u64::MAX,
+        (_, Unit::Millis) => flags::duration(value)?.as_millis().try_into().unwrap_or(u64::MAX),
+        (_, Unit::Bytes) => value.parse::<Size>()?.0,
+        _ => whole(0..=u64::MAX)(value)?,
+    };
+    setting.check(value).map(|()| (setting, value))
+}

@@ -1,0 +1,132 @@
+//! The flags of etcd 3.4 to 3.7, and what becomes of each. A name that ends with `?` is a switch:
+//! it takes a value only after `=`.
+
+/// What becomes of a flag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// `translate` looks at it.
+    Translated,
+    /// The node has the same flag. It counts if the URLs of this flag begin with `https://`.
+    Tls(&'static str),
+    /// It is accepted, and has no effect for this reason.
+    Ignored(&'static str),
+    /// It is rejected with this reason, unless its value turns it off.
+    Rejected(&'static str),
+}
+
+use Fate::{Ignored, Rejected, Tls, Translated};
+
+/// The names are separated by spaces.
+const FLAGS: &[(Fate, &str)] = &[
+    (
+        Translated,
+        "name data-dir config-file listen-client-urls listen-client-http-urls \
+         advertise-client-urls listen-peer-urls initial-advertise-peer-urls listen-metrics-urls \
+         initial-cluster initial-cluster-state force-new-cluster? heartbeat-interval \
+         election-timeout auto-compaction-mode auto-compaction-retention quota-backend-bytes \
+         max-txn-ops max-request-bytes max-concurrent-streams auth-token auth-token-ttl cors \
+         tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
+         print-config? check-config?",
+    ),
+    (
+        Tls("listen-client-urls"),
+        "cert-file key-file trusted-ca-file client-cert-auth? client-crl-file \
+         client-cert-allowed-hostname auto-tls? client-cert-file client-key-file",
+    ),
+    (
+        Tls("listen-peer-urls"),
+        "peer-cert-file peer-key-file peer-trusted-ca-file peer-client-cert-auth? peer-crl-file \
+         peer-cert-allowed-cn peer-cert-allowed-hostname peer-auto-tls? peer-client-cert-file \
+         peer-client-key-file peer-skip-client-san-verification?",
+    ),
+    (
+        Ignored("the storage engine differs from etcd's"),
+        "snapshot-count snapshot-catchup-entries max-snapshots max-wals memory-mlock? \
+         backend-bbolt-freelist-type backend-batch-interval backend-batch-limit \
+         compaction-batch-limit compaction-sleep-interval bootstrap-defrag-threshold-megabytes",
+    ),
+    (Ignored("every write is synced"), "unsafe-no-fsync?"),
+    (
+        Ignored("the check is always on"),
+        "strict-reconfig-check? pre-vote? corrupt-check-time compact-hash-check-time",
+    ),
+    (Ignored("a new cluster gets a random id"), "initial-cluster-token"),
+    (Ignored("watches report progress every five seconds"), "watch-progress-notify-interval"),
+    (Ignored("JSON is always served"), "enable-grpc-gateway?"),
+    (Ignored("passwords are hashed with cost 10"), "bcrypt-cost"),
+    (
+        Ignored("the log goes to standard error"),
+        "logger log-output log-outputs log-package-levels enable-log-rotation? \
+         log-rotation-config-json warning-apply-duration warning-unary-request-duration",
+    ),
+    (
+        Ignored("there is nothing to configure"),
+        "feature-gates metrics enable-pprof? initial-election-tick-advance? max-learners \
+         grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout \
+         socket-reuse-port? socket-reuse-address? raft-read-timeout raft-write-timeout \
+         self-signed-cert-validity downgrade-check-time v2-deprecation \
+         enable-distributed-tracing? distributed-tracing-address distributed-tracing-service-name \
+         distributed-tracing-instance-id distributed-tracing-sampling-rate discovery-fallback \
+         discovery-proxy discovery-srv-name discovery-dial-timeout discovery-request-timeout \
+         discovery-keepalive-time discovery-keepalive-timeout discovery-insecure-transport? \
+         discovery-insecure-skip-tls-verify? discovery-cert discovery-key discovery-cacert \
+         discovery-user discovery-password proxy-failure-wait proxy-refresh-interval \
+         proxy-dial-timeout proxy-write-timeout proxy-read-timeout",
+    ),
+    (
+        Rejected("discovery is not supported; list the members in --initial-cluster"),
+        "discovery discovery-srv discovery-token discovery-endpoints",
+    ),
+    (Rejected("the log is always in the data directory"), "wal-dir"),
+    (Rejected("etcd's API v2 is not supported"), "enable-v2? proxy"),
+    (Rejected("the Host header is not checked; require TLS instead"), "host-whitelist"),
+];
+
+/// A flag, without its dashes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Flag {
+    pub(super) name: &'static str,
+    pub(super) is_switch: bool,
+    pub(super) fate: Fate,
+}
+
+pub(super) fn all() -> impl Iterator<Item = Flag> {
+    FLAGS.iter().flat_map(|&(fate, names)| {
+        let flag = move |name: &'static str| Flag {
+            name: name.trim_end_matches('?'),
+            is_switch: name.ends_with('?'),
+            fate,
+        };
+        names.split(' ').map(flag)
+    })
+}
+
+/// Also finds a flag by the name that it had while it was experimental.
+pub(super) fn find(name: &str) -> Option<Flag> {
+    let name = if name == "h" { "help" } else { name.trim_start_matches("experimental-") };
+    all().find(|flag| flag.name == name)
+}
+
+pub(super) fn help() -> String {
+    let list = |is_wanted: fn(Fate) -> bool| {
+        let (mut text, mut column) = (String::new(), usize::MAX / 2);
+        for Flag { name, .. } in all().filter(|flag| is_wanted(flag.fate)) {
+            if column + name.len() > 96 {
+                text.push_str("\n ");
+                column = 1;
+            }
+            text.extend([" --", name]);
+            column += name.len() + 3;
+        }
+        text
+    };
+    format!(
+        "Run a node of Quorate with the flags, ETCD_* variables and configuration file of etcd\n\n\
+         Usage: kv-server etcd [FLAGS], or etcd [FLAGS] through a link with that name\n\n\
+         --print-config shows the native options that they stand for.\n\n\
+         Supported:{}\n\nRejected:{}\n\n\
+         etcd's other flags are accepted, and the log says that they have no effect.",
+        list(|fate| matches!(fate, Translated | Tls(_))),
+        list(|fate| matches!(fate, Rejected(_))),
+    )
+}

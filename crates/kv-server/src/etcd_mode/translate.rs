@@ -1,0 +1,541 @@
+//! Writes the native flags that etcd's flags stand for.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use addresses::Address;
+use kv_proto::Setting;
+use raft_storage::LogIdentity;
+
+use super::Translation;
+use super::catalogue::{self, Fate};
+use super::given::Given;
+use crate::cluster::own_address::is_anywhere;
+use crate::config::Members;
+
+/// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
+const MAX_REQUEST_BYTES: u64 = 3 << 19;
+
+/// `stored` is the identity in the data directory, if that has one.
+pub(super) fn translate(
+    given: &Given,
+    stored: Option<&LogIdentity>,
+) -> Result<Translation, String> {
+    let out = Translation {
+        arguments: vec!["kv-server".into()],
+        notes: given.unknown.clone(),
+        is_quiet: false,
+    };
+    let mut translator = Translator { given, out };
+    translator.flag("name", given.name());
+    translator.flag("data-dir", given.data_dir().display());
+    translator.clients()?;
+    translator.peers(stored)?;
+    translator.by_fate()?;
+    translator.timing()?;
+    translator.history()?;
+    translator.limits()?;
+    translator.tokens()?;
+    translator.logging()?;
+    Ok(translator.out)
+}
+
+/// A URL of etcd: a scheme, a host and a port.
+#[derive(Clone, Debug)]
+struct Url {
+    text: String,
+    is_tls: bool,
+    address: Address,
+}
+
+impl Url {
+    fn parse(flag: &str, text: &str) -> Result<Self, String> {
+        let wrong = |why: &dyn Display| format!("--{flag} has {text:?}: {why}");
+        let (is_tls, address) = match text.split_once("://") {
+            Some(("http", address)) => (false, address),
+            Some(("https", address)) => (true, address),
+            Some(("unix" | "unixs", _)) => return Err(wrong(&"Unix sockets are not supported")),
+            _ => return Err(wrong(&"expected http://HOST:PORT or https://HOST:PORT")),
+        };
+        let address = address.trim_end_matches('/');
+        let address = if address.starts_with(':') { &format!("0.0.0.0{address}") } else { address };
+        Ok(Self { text: text.into(), is_tls, address: address.parse().map_err(|why| wrong(&why))? })
+    }
+
+    /// Returns the address to listen on. For `localhost`, Go chooses IPv4.
+    fn bind(&self) -> String {
+        match self.address.host() {
+            "localhost" => format!("127.0.0.1:{}", self.address.port()),
+            _ => self.address.to_string(),
+        }
+    }
+
+    /// Returns the URL to advertise for a listener if no other is given.
+    fn reachable(&self) -> Result<Self, String> {
+        if !is_anywhere(&self.address) {
+            return Ok(self.clone());
+        }
+        let scheme = if self.is_tls { "https" } else { "http" };
+        Self::parse("", &format!("{scheme}://localhost:{}", self.address.port()))
+    }
+}
+
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn joined<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
+}
+
+struct Translator<'a> {
+    given: &'a Given,
+    out: Translation,
+}
+
+impl Translator<'_> {
+    fn flag(&mut self, name: &str, value: impl Display) {
+        self.out.arguments.push(format!("--{name}={value}").into());
+    }
+
+    fn note(&mut self, name: &str, what: &str) {
+        self.out.notes.push(format!("--{name} {what}"));
+    }
+
+    fn urls(&self, flag: &str) -> Result<Vec<Url>, String> {
+        items(self.given.get(flag).unwrap_or_default()).map(|it| Url::parse(flag, it)).collect()
+    }
+
+    /// Returns the URLs to listen on: at least one.
+    fn listeners(&self, flag: &str) -> Result<Vec<Url>, String> {
+        let (urls, port) = (self.urls(flag)?, if flag.contains("peer") { 2380 } else { 2379 });
+        if urls.is_empty() {
+            return Ok(vec![Url::parse(flag, &format!("http://localhost:{port}"))?]);
+        }
+        Ok(urls)
+    }
+
+    /// Fails unless all URLs have one scheme, for which there is a certificate.
+    fn check_scheme(&self, side: &str, urls: &[&[Url]]) -> Result<(), String> {
+        let (all, prefix) = (urls.concat(), if side == "peer" { "peer-" } else { "" });
+        if let Some(other) = all.iter().find(|url| url.is_tls != all[0].is_tls) {
+            return Err(format!(
+                "the {side} URLs {} and {} have different schemes, which is not supported: use \
+                 one for all of them, and --listen-metrics-urls for probes without TLS",
+                all[0].text, other.text
+            ));
+        }
+        let has_certificate = self.given.get(&format!("{prefix}cert-file")).is_some()
+            || self.given.is_on(&format!("{prefix}auto-tls"));
+        if all[0].is_tls && !has_certificate {
+            let url = &all[0].text;
+            return Err(format!("{url} needs --{prefix}cert-file and --{prefix}key-file"));
+        }
+        Ok(())
+    }
+
+    /// Returns a number, unless it is 0: that selects the default in etcd.
+    fn number(&self, flag: &str) -> Result<Option<u64>, String> {
+        let Some(text) = self.given.get(flag) else { return Ok(None) };
+        let number =
+            text.parse().map_err(|_| format!("--{flag} is {text:?}: expected a number"))?;
+        Ok(Some(number).filter(|number| *number > 0))
+    }
+
+    fn set(&mut self, flag: &str, setting: Setting, value: u64) -> Result<(), String> {
+        setting.check(value).map_err(|why| format!("--{flag} cannot be honoured: {why}"))?;
+        self.flag("set", format!("{setting}={value}"));
+        Ok(())
+    }
+
+    fn clients(&mut self) -> Result<(), String> {
+        let mut listeners = self.listeners("listen-client-urls")?;
+        listeners.extend(self.urls("listen-client-http-urls")?);
+        let mut advertised = self.urls("advertise-client-urls")?;
+        if advertised.is_empty() {
+            advertised.push(listeners[0].reachable()?);
+        }
+        // A proxy in front of the node may add TLS, so the advertised scheme is free.
+        self.check_scheme("client", &[&listeners])?;
+        self.bind_all("client-bind", &listeners);
+        self.flag("client-advertise", &advertised[0].address);
+        self.flag("client-urls", joined(advertised.iter().map(|url| &url.text)));
+        let probes = self.urls("listen-metrics-urls")?;
+        if let Some(url) = probes.iter().find(|url| url.is_tls) {
+            return Err(format!(
+                "--listen-metrics-urls has {}, but that port has no TLS: write http://, or read \
+                 /metrics from a client URL",
+                url.text
+            ));
+        }
+        self.bind_all("metrics-bind", &probes);
+        match self.given.get("cors") {
+            Some("*") => self.note("cors", "has no effect with *: list the origins to allow"),
+            Some(origins) => self.flag("allow-origin", joined(items(origins))),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// etcd may listen both on all addresses and on one of them, or twice on the same.
+    fn bind_all(&mut self, flag: &str, urls: &[Url]) {
+        let mut binds = Vec::new();
+        for url in urls {
+            let covers = |other: &Url| {
+                is_anywhere(&other.address)
+                    && other.address.port() == url.address.port()
+                    && other.bind().starts_with('[') == url.bind().starts_with('[')
+            };
+            let bind = urls.iter().find(|other| covers(other)).unwrap_or(url).bind();
+            if !binds.contains(&bind) {
+                self.flag(flag, &bind);
+                binds.push(bind);
+            }
+        }
+    }
+
+    /// Returns the members in the order of their names, which every member must agree on.
+    fn initial_cluster(&self) -> Result<BTreeMap<String, Vec<Url>>, String> {
+        let mut members = BTreeMap::<_, Vec<_>>::new();
+        for item in items(self.given.get("initial-cluster").unwrap_or_default()) {
+            let wrong = || format!("--initial-cluster has {item:?}: expected NAME=URL");
+            let (name, url) = item.split_once('=').ok_or_else(wrong)?;
+            members.entry(name.to_owned()).or_default().push(Url::parse("initial-cluster", url)?);
+        }
+        Ok(members)
+    }
+
+    fn peers(&mut self, stored: Option<&LogIdentity>) -> Result<(), String> {
+        let (listeners, name) = (self.listeners("listen-peer-urls")?, self.given.name());
+        let mut members = self.initial_cluster()?;
+        let mut own = self.urls("initial-advertise-peer-urls")?;
+        if own.is_empty() {
+            own = members.get(name).cloned().unwrap_or_default();
+        }
+        if own.is_empty() {
+            let known = stored.and_then(|it| {
+                it.description.parse::<Members>().ok()?.address(it.node_id.get()).cloned()
+            });
+            let scheme = if listeners[0].is_tls { "https" } else { "http" };
+            let known = known.map(|address| Url::parse("", &format!("{scheme}://{address}")));
+            own.push(known.unwrap_or_else(|| listeners[0].reachable())?);
+        }
+        self.check_scheme("peer", &[&listeners, &own])?;
+        // The others connect to the first URL in the list of members.
+        let listed = members.get(name).and_then(|urls| urls.first()).map(|url| &url.address);
+        let advertised = own.iter().find(|url| Some(&url.address) == listed).unwrap_or(&own[0]);
+        let is_reached = |url: &&Url| is_anywhere(&url.address) || url.bind() == advertised.bind();
+        let is_remote = |url: &&Url| !url.bind().starts_with("127.");
+        let listener =
+            listeners.iter().find(is_reached).or_else(|| listeners.iter().find(is_remote));
+        let listener = listener.unwrap_or(&listeners[0]);
+        if listeners.len() > 1 {
+            self.note("listen-peer-urls", &format!("has several; only {} is used", listener.text));
+        }
+        self.flag("bind", listener.bind());
+        self.flag("advertise", &advertised.address);
+        self.flag("peer-urls", joined(own.iter().map(|url| &url.text)));
+        // As in etcd, the other flags that begin with `initial` count only at the first start.
+        if let Some(stored) = stored {
+            self.flag("node-id", stored.node_id.get());
+            self.flag("cluster-id", format!("{:x}", stored.cluster_id));
+            return Ok(());
+        }
+        if members.is_empty() {
+            members.insert(name.to_owned(), own.clone());
+        }
+        self.first_start(&members, advertised)
+    }
+
+    fn first_start(
+        &mut self,
+        members: &BTreeMap<String, Vec<Url>>,
+        own: &Url,
+    ) -> Result<(), String> {
+        let name = self.given.name();
+        let Some(position) = members.keys().position(|other| other == name) else {
+            let names = joined(members.keys());
+            return Err(format!("--name {name} is not in --initial-cluster, which has {names}"));
+        };
+        let address = |(_, urls): (_, &Vec<Url>)| urls[0].address.clone();
+        match self.given.get("initial-cluster-state").unwrap_or("new") {
+            "new" if members[name][0].address != own.address => Err(format!(
+                "--initial-advertise-peer-urls has {}, but --initial-cluster has {} for {name}: \
+                 use the same URL in both",
+                own.text, members[name][0].text
+            )),
+            "new" => {
+                self.flag("node-id", position + 1);
+                self.flag("cluster", joined(members.iter().map(address)));
+                Ok(())
+            }
+            "existing" if members.len() > 1 => {
+                self.flag("join", joined(members.iter().filter(|it| it.0 != name).map(address)));
+                Ok(())
+            }
+            "existing" => Err("--initial-cluster-state is existing, and the data directory is \
+                               empty: list the other members in --initial-cluster"
+                .into()),
+            other => Err(format!("--initial-cluster-state is {other:?}: expected new or existing")),
+        }
+    }
+
+    fn by_fate(&mut self) -> Result<(), String> {
+        let has_tls = |flag| self.given.get(flag).is_some_and(|urls| urls.contains("https://"));
+        for flag in catalogue::all() {
+            let (name, Some(value)) = (flag.name, self.given.get(flag.name)) else { continue };
+            match flag.fate {
+                Fate::Translated => {}
+                Fate::Tls(urls) if has_tls(urls) => self.flag(name, value),
+                Fate::Tls(_) | Fate::Rejected(_) if matches!(value, "false" | "off" | "*") => {}
+                Fate::Tls(urls) => {
+                    self.note(name, &format!("has no effect: --{urls} is not https"));
+                }
+                Fate::Ignored(why) => self.note(name, &format!("has no effect: {why}")),
+                Fate::Rejected(why) => return Err(format!("--{name} cannot be honoured: {why}")),
+            }
+        }
+        for name in ["tls-min-version", "tls-max-version", "cipher-suites"] {
+            if let Some(value) = self.given.get(name) {
+                self.flag(name, joined(items(value)));
+            }
+        }
+        let actions =
+            ["print-config", "check-config"].into_iter().filter(|it| self.given.is_on(it));
+        self.out.arguments.extend(actions.map(|name| format!("--{name}").into()));
+        Ok(())
+    }
+
+    fn timing(&mut self) -> Result<(), String> {
+        let heartbeat = self.number("heartbeat-interval")?.unwrap_or(100);
+        let election = self.number("election-timeout")?.unwrap_or(1000);
+        if election / 5 < heartbeat {
+            return Err(format!(
+                "--election-timeout {election} must be at least five times --heartbeat-interval \
+                 {heartbeat}"
+            ));
+        }
+        self.flag("heartbeat-interval", format!("{heartbeat}ms"));
+        // etcd chooses each timeout from this range.
+        self.flag("election-timeout-min", format!("{election}ms"));
+        self.flag("election-timeout-max", format!("{}ms", election.saturating_mul(2)));
+        Ok(())
+    }
+
+    fn history(&mut self) -> Result<(), String> {
+        const RETENTION: &str = "auto-compaction-retention";
+        const QUOTA: &str = "quota-backend-bytes";
+        let retention = self.given.get(RETENTION).unwrap_or("0");
+        match self.given.get("auto-compaction-mode").unwrap_or("periodic") {
+            "periodic" => {
+                let unit = if retention.parse::<u64>().is_ok() { "h" } else { "" };
+                let time = format!("{retention}{unit}");
+                flags::duration(&time)
+                    .map_err(|why| format!("--{RETENTION} is {retention:?}: {why}"))?;
+                self.flag("keep-time", time);
+            }
+            "revision" => {
+                self.flag("keep-time", "0h");
+                if let Some(revisions) = self.number(RETENTION)? {
+                    self.flag("keep-revisions", revisions);
+                }
+            }
+            other => {
+                return Err(format!(
+                    "--auto-compaction-mode is {other:?}: expected periodic or revision"
+                ));
+            }
+        }
+        // A negative quota is none.
+        let has_none = self.given.get(QUOTA).is_some_and(|quota| quota.starts_with('-'));
+        if let Some(bytes) = if has_none { Some(u64::MAX) } else { self.number(QUOTA)? } {
+            self.set(QUOTA, Setting::KeepSize, bytes.max(1 << 20))?;
+            self.note(
+                QUOTA,
+                "limits only the history: the oldest is compacted, and no write fails",
+            );
+        }
+        Ok(())
+    }
+
+    fn limits(&mut self) -> Result<(), String> {
+        match self.number("max-request-bytes")? {
+            Some(bytes) if bytes > MAX_REQUEST_BYTES => {
+                return Err(format!(
+                    "--max-request-bytes {bytes} cannot be honoured: the limit is \
+                     {MAX_REQUEST_BYTES}; remove the flag if no request is larger"
+                ));
+            }
+            Some(..MAX_REQUEST_BYTES) => {
+                self.note("max-request-bytes", "has no effect: the limit is 1.5 MiB");
+            }
+            _ => {}
+        }
+        if let Some(count) = self.number("max-txn-ops")? {
+            self.set("max-txn-ops", Setting::MaxTxnOps, count)?;
+        }
+        // etcd's default is the largest number, which stands for no wish.
+        match self.number("max-concurrent-streams")?.filter(|count| *count < u32::MAX.into()) {
+            Some(count) => self.set("max-concurrent-streams", Setting::MaxStreams, count),
+            None => Ok(()),
+        }
+    }
+
+    fn tokens(&mut self) -> Result<(), String> {
+        let mut millis = self.number("auth-token-ttl")?.map(|seconds| seconds.saturating_mul(1000));
+        let options: Vec<_> = items(self.given.get("auth-token").unwrap_or("simple")).collect();
+        let option = |name| options.iter().find_map(|it| it.strip_prefix(name));
+        match options.first() {
+            Some(&"simple") => {}
+            Some(&"jwt") if option("priv-key=").is_some() => {
+                self.note("auth-token", "selects JWT, but clients get this store's own tokens");
+                if let Some(ttl) = option("ttl=") {
+                    let ttl =
+                        flags::duration(ttl).map_err(|why| format!("--auth-token: ttl: {why}"))?;
+                    millis = ttl.as_millis().try_into().ok();
+                }
+            }
+            _ => {
+                return Err("--auth-token cannot be honoured: expected simple, or jwt with a \
+                            priv-key; tokens from another issuer are not supported"
+                    .into());
+            }
+        }
+        millis.map_or(Ok(()), |millis| self.set("auth-token-ttl", Setting::AuthTokenTtl, millis))
+    }
+
+    fn logging(&mut self) -> Result<(), String> {
+        let default = if self.given.is_on("debug") { "debug" } else { "info" };
+        match self.given.get("log-level").unwrap_or(default) {
+            "debug" => self.out.arguments.push("--verbose".into()),
+            "info" => {}
+            "warn" | "error" | "panic" | "fatal" => self.out.is_quiet = true,
+            other => return Err(format!("--log-level is {other:?}: expected debug, info or warn")),
+        }
+        match self.given.get("log-format").unwrap_or("json") {
+            "json" => self.flag("log-format", "json"),
+            "console" => {}
+            other => return Err(format!("--log-format is {other:?}: expected json or console")),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::config::{Options, Settings};
+
+    fn with_variables(flags: &str, variables: &[(&str, &str)]) -> Result<Translation, String> {
+        let flags: Vec<OsString> = flags.split_whitespace().map(Into::into).collect();
+        let variables = variables.iter().map(|(name, value)| (name.into(), value.into()));
+        translate(&Given::read(&flags, variables)?, None)
+    }
+
+    fn words(flags: &str) -> String {
+        let words = with_variables(flags, &[]).unwrap().arguments;
+        words.join(" ".as_ref()).into_string().unwrap() + " "
+    }
+
+    fn settings(translation: Translation) -> Settings {
+        Settings::try_from(Options::load(translation.arguments, []).unwrap().0.node).unwrap()
+    }
+
+    #[test]
+    fn without_flags_the_node_has_the_defaults_of_etcd() {
+        let node = settings(with_variables("", &[]).unwrap());
+        assert_eq!(node.client_bind.to_string(), "127.0.0.1:2379");
+        assert_eq!(node.members.to_string(), "1=localhost:2380");
+        assert_eq!(node.data_dir.to_str(), Some("default.etcd"));
+        assert_eq!(node.timing.election_timeout_min, Duration::from_secs(1));
+        assert_eq!((node.flags.get(Setting::KeepTime), node.keep_revisions), (Some(0), None));
+    }
+
+    #[test]
+    fn flags_are_read_as_go_reads_them_and_override_variables() {
+        let flags = "-name=b --listen-client-urls http://:1,http://127.0.0.1:1 -enable-pprof \
+                     --auto-compaction-retention=8 --experimental-initial-corrupt-check=true";
+        let variables = [
+            ("ETCD_NAME", "overridden"),
+            ("ETCD_INITIAL_CLUSTER", "c=http://c:3,b=http://b:2,a=http://a:1,"),
+            ("ETCD_ENABLE_V2", "false"),
+            ("ETCD_PROXY", "off"),
+            ("ETCD_VERSION", "v3.7"),
+            ("ETCD_DISCOVERY", ""),
+        ];
+        let translation = with_variables(flags, &variables).unwrap();
+        assert_eq!(translation.notes.len(), 3, "{:?}", translation.notes);
+        let node = settings(translation);
+        assert_eq!((node.node_id, &*node.members.to_string()), (2, "1=a:1,2=b:2,3=c:3"));
+        assert_eq!(
+            (&*node.client_bind.to_string(), node.more_client_binds.len()),
+            ("0.0.0.0:1", 0)
+        );
+        assert_eq!(node.flags.get(Setting::KeepTime), Some(8 * 3_600_000));
+    }
+
+    #[test]
+    fn a_file_replaces_flags_and_variables() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let content = "\u{feff}name: 'n'\r\nwal-dir:\r\nheartbeat-interval: 500\r\n\
+            election-timeout: 5000\r\nlisten-peer-urls: https://127.0.0.1:2,https://10.0.0.1:2\r\n\
+            initial-advertise-peer-urls: https://10.0.0.1:2\r\nlog-outputs: [stderr]\r\n\
+            socket-options:\r\n  reuse-address: true\r\nclient-transport-security:\r\n  \
+            auto-tls: false\r\npeer-transport-security:\r\n  cert-file: c\r\n  \
+            client-cert-auth: true\r\n  allowed-cn:\r\n  - a\r\n  - b\r\n";
+        std::fs::write(&file, content).unwrap();
+        let words = words(&format!("--data-dir=other --config-file {}", file.path().display()));
+        for word in [
+            "--data-dir=n.etcd ",
+            "--bind=10.0.0.1:2 ",
+            "--election-timeout-max=10000ms ",
+            "--peer-cert-file=c ",
+            "--peer-cert-allowed-cn=a,b ",
+        ] {
+            assert!(words.contains(word), "{word}in {words}");
+        }
+    }
+
+    #[test]
+    fn limits_become_settings_and_a_newcomer_joins_through_its_peers() {
+        let flags = "--max-txn-ops 500 --auth-token jwt,priv-key=k,ttl=10m --auto-compaction-mode \
+                     revision --auto-compaction-retention 7";
+        let node = settings(with_variables(flags, &[]).unwrap());
+        let wanted = [(Setting::MaxTxnOps, Some(500)), (Setting::AuthTokenTtl, Some(600_000))];
+        assert_eq!(node.announcement.settings, wanted.into_iter().collect());
+        assert_eq!(node.keep_revisions, Some(7));
+        let joins = "--name b --initial-cluster a=http://a:1,b=http://b:1 \
+                     --initial-cluster-state existing";
+        assert!(words(joins).contains("--advertise=b:1 --peer-urls=http://b:1 --join=a:1 "));
+    }
+
+    #[test]
+    fn what_cannot_be_honoured_is_rejected_by_name() {
+        for (flags, cause) in [
+            ("--frobnicate", "--frobnicate"),
+            ("--name", "--name needs a value"),
+            ("--auto-tls true", "after '='"),
+            ("--auto-tls=maybe", "true or false"),
+            ("--discovery-srv example.org", "--discovery-srv cannot"),
+            ("--enable-v2", "--enable-v2 cannot"),
+            ("--max-request-bytes 10485760", "--max-request-bytes 10485760 cannot"),
+            ("--max-txn-ops 100000", "--max-txn-ops cannot"),
+            ("--auth-token jwt,pub-key=k", "--auth-token cannot"),
+            ("--listen-client-urls unix://a:1", "Unix sockets"),
+            ("--listen-client-urls a:1", "expected http://"),
+            ("--listen-client-urls https://a:1", "--cert-file"),
+            ("--auto-tls --listen-client-urls https://a:1,http://b:1", "different schemes"),
+            ("--initial-cluster a=http://a:1", "--name default is not in"),
+            ("--initial-cluster-state existing", "list the other members"),
+            ("--heartbeat-interval 300", "five times"),
+            ("--auto-compaction-retention soon", "\"soon\""),
+            ("--config-file /no/such", "/no/such"),
+        ] {
+            let said = with_variables(flags, &[]).expect_err(flags);
+            assert!(said.contains(cause), "{flags}: {said}");
+        }
+    }
+}

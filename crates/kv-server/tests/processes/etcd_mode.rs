@@ -1,0 +1,160 @@
+//! Nodes that are started as etcd.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use kv_client::Kv;
+use kv_gateway::etcd::messages::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse,
+};
+use kv_proto::Setting;
+use tempfile::TempDir;
+
+use crate::etcd::client::Client;
+use crate::http::get;
+use crate::node::{free_ports, run, server, wait_for};
+
+/// The places of three members: `a`, `b` and `c`.
+struct Site {
+    folder: TempDir,
+    ports: Vec<u16>,
+}
+
+/// It is killed when it is dropped.
+struct Running(Child, PathBuf);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+        if std::thread::panicking() {
+            eprintln!("{}", fs::read_to_string(&self.1).unwrap_or_default());
+        }
+    }
+}
+
+impl Running {
+    fn ready(self) -> Self {
+        let said = || fs::read_to_string(&self.1).unwrap();
+        wait_for("the start", || said().contains("ready to serve client requests").then_some(()));
+        self
+    }
+}
+
+impl Site {
+    fn new() -> Self {
+        let folder = TempDir::new().unwrap();
+        symlink(server().get_program(), folder.path().join("etcd")).unwrap();
+        Self { folder, ports: free_ports(9) }
+    }
+
+    /// `kind` is 0 for peers, 1 for clients and 2 for probes.
+    fn address(&self, name: char, kind: usize) -> String {
+        format!("localhost:{}", self.ports[(name as usize - 'a' as usize) * 3 + kind])
+    }
+
+    fn url(&self, name: char, kind: usize) -> String {
+        format!("http://{}", self.address(name, kind))
+    }
+
+    fn start(&self, name: char, cluster: &str, more: &[&str]) -> Running {
+        let mut command = Command::new(self.folder.path().join("etcd"));
+        let cluster = cluster.chars().map(|it| format!("{it}={}", self.url(it, 0)));
+        let cluster = cluster.collect::<Vec<_>>().join(",");
+        command.current_dir(&self.folder).env("ETCD_NAME", name.to_string());
+        command.args(["-listen-peer-urls", &self.url(name, 0), "--initial-cluster", &cluster]);
+        command.arg(format!("--listen-client-urls={}", self.url(name, 1)));
+        command
+            .arg(format!("--advertise-client-urls={},http://{name}.example:1", self.url(name, 1)));
+        command.args(["--listen-metrics-urls", &self.url(name, 2), "--snapshot-count=10000"]);
+        command.args(["--heartbeat-interval=50", "--election-timeout=250"]).args(more);
+        let log = self.folder.path().join(format!("{name}.log"));
+        command.stdout(Stdio::null()).stderr(File::create(&log).unwrap());
+        Running(command.spawn().unwrap(), log)
+    }
+
+    fn members(&self, at: char) -> Vec<Member> {
+        let mut client = Client::connect(&self.address(at, 1)).unwrap();
+        let list = MemberListRequest { linearizable: true };
+        let list = wait_for("the members", || {
+            client.call::<MemberListResponse>("/etcdserverpb.Cluster/MemberList", &list).ok()
+        });
+        list.members
+    }
+
+    fn kv(&self, at: char) -> Kv {
+        Kv::with_config(
+            [self.address(at, 1)],
+            kv_client::Config::default().with_timeout(crate::node::TIMEOUT),
+        )
+        .unwrap()
+    }
+}
+
+#[test]
+fn a_cluster_grows_as_kubeadm_grows_it_and_lists_its_members_as_given() {
+    let site = Site::new();
+    let first = site.start('b', "b", &["--max-txn-ops=200"]).ready();
+    site.kv('b').put("k", "v").unwrap();
+    assert_eq!(get(&site.address('b', 2), "/readyz").0, 200);
+    let mut client = Client::connect(&site.address('b', 1)).unwrap();
+    let peer_urls = vec![site.url('a', 0), "http://spare.example:1".into()];
+    let add = MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: true };
+    let added: MemberAddResponse = client.call("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
+    let added = added.member.unwrap();
+    assert_eq!((&*added.name, &added.peer_urls), ("", &peer_urls));
+    let existing = ["--initial-cluster-state=existing"];
+    let second = site.start('a', "ab", &existing).ready();
+    assert!(site.members('a')[1].is_learner);
+    wait_for("the promotion", || {
+        let promote = MemberPromoteRequest { id: added.id };
+        client.call::<MemberPromoteResponse>("/etcdserverpb.Cluster/MemberPromote", &promote).ok()
+    });
+    drop((first, second));
+
+    // The flags of the first start are outdated by now.
+    let nodes = [site.start('b', "b", &[]), site.start('a', "ab", &existing)];
+    let _nodes = nodes.map(Running::ready);
+    let members = site.members('a');
+    assert_eq!(members.len(), 2);
+    for (member, name) in members.into_iter().zip(['b', 'a']) {
+        assert_eq!((member.name, member.is_learner), (name.to_string(), false));
+        assert_eq!(member.peer_urls, [site.url(name, 0)]);
+        assert_eq!(member.client_urls, [site.url(name, 1), format!("http://{name}.example:1")]);
+    }
+    assert_eq!(&*site.kv('a').get("k").unwrap().unwrap().value, b"v");
+    let [set, _] = site.kv('a').with(kv_client::Client::settings).unwrap().reply;
+    assert_eq!(set.get(Setting::MaxTxnOps), Some(200));
+}
+
+#[test]
+fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
+    let site = Site::new();
+    let nodes =
+        [('a', "abc"), ('b', "cba"), ('c', "bca")].map(|(name, all)| site.start(name, all, &[]));
+    let [a, b, c] = nodes.map(Running::ready);
+    site.kv('a').put("k", "v").unwrap();
+    drop(b);
+    fs::remove_dir_all(site.folder.path().join("b.etcd")).unwrap();
+    let b = site.start('b', "abc", &[]).ready();
+    let names = |at| site.members(at).into_iter().map(|it| it.name).collect::<Vec<_>>();
+    assert_eq!(names('b'), ["a", "b", "c"]);
+    drop((a, b, c));
+    for flags in [&["--force-new-cluster"][..], &[]] {
+        let _b = site.start('b', "abc", flags).ready();
+        assert_eq!(names('b'), ["b"]);
+        assert_eq!(&*site.kv('b').get("k").unwrap().unwrap().value, b"v");
+    }
+}
+
+#[test]
+fn the_version_and_the_native_options_are_printed_without_a_start() {
+    let etcd = |flags: &[&str]| run(server().arg("etcd").args(flags));
+    assert!(etcd(&["--version"]).1.starts_with("etcd Version: 3.7."));
+    let (code, printed, _) = etcd(&["--print-config", "-auto-compaction-retention", "8"]);
+    assert!(code == Some(0) && printed.contains("keep-time = \"8h\""), "{printed}");
+    let (code, _, said) = etcd(&["--wal-dir=/elsewhere"]);
+    assert!(code == Some(2) && said.contains("--wal-dir"), "{said}");
+}
