@@ -1,7 +1,7 @@
 //! The property to test: a decoder either rejects its input, or encoding the result returns the
-//! same bytes.
+//! same bytes. For errors and replies to operators, other bytes with the same meaning will do.
 
-use kv_proto::{ClientHello, RpcRequest, RpcResponse, ServerHello, Write};
+use kv_proto::{ClientHello, RpcReply, RpcRequest, RpcResponse, ServerHello, Write};
 use wire::frame::HEADER_BYTES;
 
 /// Decodes a body and encodes it again. Returns `None` if the body is rejected.
@@ -12,7 +12,20 @@ pub(crate) fn decode(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
     let mut frame = Vec::new();
     match kind % 5 {
         0 => RpcRequest::decode(body).ok()?.write(&mut frame).ok()?,
-        1 => RpcResponse::decode(body).ok()?.write(&mut frame).ok()?,
+        1 => {
+            let response = RpcResponse::decode(body).ok()?;
+            response.write(&mut frame).ok()?;
+            // The error of an earlier release is read as its typed form, and the maps in replies to
+            // operators are sorted.
+            let has_one_form = matches!(&response, RpcResponse::Done { reply, .. }
+                if !matches!(reply, RpcReply::Admin(_)));
+            let is_equivalent = !has_one_form
+                && RpcResponse::decode(&frame[HEADER_BYTES..]) == Ok(response)
+                && RpcResponse::decode(body.split_last()?.1).is_err();
+            if is_equivalent {
+                return Some(body.to_vec());
+            }
+        }
         2 => ClientHello::decode(body).ok()?.write(&mut frame).ok()?,
         3 => {
             let (hello, timeline) = ServerHello::decode_with_timeline(body).ok()?;
