@@ -13,6 +13,7 @@ use clap::{Args, ValueEnum};
 use flags::whole;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use crate::cli::Cli;
 use crate::failure::{Context, Failure};
 use crate::members::{MAX_NODES, Members};
 use crate::process::{Node, NodeSpec, Output};
@@ -23,6 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time for the nodes to finish their requests and stop, before they are killed.
 const STOP_GRACE: Duration = Duration::from_secs(10);
+
+/// The directory with root's credentials, in the data directory of a secure node.
+const CREDENTIALS: &str = "credentials";
 
 /// Options of `cargo xtask cluster`.
 #[derive(Args, Debug)]
@@ -35,7 +39,11 @@ pub struct Options {
     pub base_port: u16,
     /// Directory for the nodes' data; it is reused on the next run
     #[arg(long, default_value = "./kv-data/cluster", value_parser = flags::directory())]
+    #[arg(default_value_if("secure", "true", "./kv-data/secure-cluster"))]
     pub data_dir: PathBuf,
+    /// Use TLS and authentication: the first node founds the cluster, and the others join it
+    #[arg(long)]
+    pub secure: bool,
     /// Timing preset; debug and demo also turn on --verbose
     #[arg(long, value_enum, default_value_t = TimingMode::Fast)]
     pub timing_mode: TimingMode,
@@ -81,7 +89,10 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     let programs = workspace::build_programs(profile)?;
     let interrupted = Interrupt::listen()?;
     let mut nodes = Vec::new();
-    for spec in specs(options, &members, &programs) {
+    for mut spec in specs(options, &members, &programs) {
+        if options.secure {
+            secure(&mut spec, nodes.first(), &programs)?;
+        }
         let output = Output::Lines(Arc::new(prefixed(spec.member.id)));
         let node = Node::start(&spec, &output)?;
         nodes.push(Running { spec, node });
@@ -89,6 +100,26 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     say(&introduction(options, &members, &programs, &nodes));
     watch(&mut nodes, &interrupted)?;
     stop(nodes, &interrupted)
+}
+
+/// Adds the flags of a secure node. A new one gets a token from the founder, once the node before
+/// it has joined: the order decides their ids.
+fn secure(
+    spec: &mut NodeSpec,
+    founder: Option<&Running>,
+    programs: &Programs,
+) -> Result<(), Failure> {
+    spec.flags.push("--secure".into());
+    let Some(Running { spec: founder, .. }) = founder else { return Ok(()) };
+    spec.flags.extend(["--join".into(), founder.member.raft.to_string()]);
+    if !spec.data_dir.join("tls/keyring").exists() {
+        let root =
+            Cli::new(&programs.cli).with("--credentials", founder.data_dir.join(CREDENTIALS));
+        let earlier = usize::from(spec.member.id) - 1;
+        root.wait_for("-o json member list", |list| list.matches("\"voter\"").count() >= earlier)?;
+        spec.flags.extend(["--join-token".into(), root.run("join-token")?]);
+    }
+    Ok(())
 }
 
 /// A node, with everything that is needed to start it again.
@@ -111,6 +142,7 @@ fn specs<'a>(
         program: programs.server.clone(),
         member,
         members: members.clone(),
+        is_listed: !options.secure,
         data_dir: options.data_dir.join(format!("n{}", member.id)),
         flags: flags.clone(),
         log_filter: None,
@@ -204,7 +236,12 @@ fn introduction(
         let (raft, client) = (spec.member.raft, spec.member.client);
         let _ = writeln!(text, "  {id:<5} {raft:<16} {client:<16} {}", node.pid());
     }
-    let _ = write!(text, "\nIn another terminal:\n{}\n", examples(members, &programs.cli));
+    let examples = if options.secure {
+        secure_examples(members, &programs.cli, &options.data_dir.join("n1").join(CREDENTIALS))
+    } else {
+        examples(members, &programs.cli)
+    };
+    let _ = write!(text, "\nIn another terminal:\n{examples}\n");
     if !options.release {
         text += "This build is for trying things out. To measure performance, add --release.\n";
     }
@@ -221,6 +258,18 @@ fn examples(members: &Members, cli: &Path) -> String {
          curl http://{}/health\n",
         cli.display(),
         clients[0]
+    )
+}
+
+/// Returns the same for a secure cluster, with the credentials in `dir`.
+fn secure_examples(members: &Members, cli: &Path, dir: &Path) -> String {
+    let (cli, dir, address) = (shortened(cli), dir.display(), &members.client_addresses()[0]);
+    let files = format!("--cacert {dir}/ca.crt --cert {dir}/client.pem --key {dir}/client.pem");
+    format!(
+        "  {} --credentials {dir} put colour green\n  \
+         etcdctl --endpoints {address} {files} get colour\n  \
+         curl --cacert {dir}/ca.crt https://{address}/health\n",
+        cli.display()
     )
 }
 
@@ -260,7 +309,15 @@ mod tests {
 
     fn options(timing_mode: TimingMode) -> Options {
         let data_dir = "data".into();
-        Options { nodes: 3, base_port: 8080, data_dir, timing_mode, verbose: false, release: false }
+        Options {
+            nodes: 3,
+            base_port: 8080,
+            data_dir,
+            secure: false,
+            timing_mode,
+            verbose: false,
+            release: false,
+        }
     }
 
     fn flags_of(options: &Options) -> Vec<Vec<String>> {

@@ -182,6 +182,7 @@ fn try_out(server: &Path, cli: &Path) -> Result<(), Failure> {
         data_dir: folder.path().join("data"),
         flags: Vec::new(),
         log_filter: None,
+        is_listed: true,
         is_shielded: false,
     };
     let _node = Node::start(&spec, &Output::File(folder.path().join("log")))?;

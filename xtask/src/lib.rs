@@ -6,6 +6,7 @@
 //! cargo xtask cluster   runs a cluster of real processes on this machine
 //! cargo xtask torture   kills nodes of such a cluster during writes: no acknowledged write is lost
 //! cargo xtask upgrade   upgrades a cluster of the released version node by node during writes
+//! cargo xtask secure    moves such a cluster to TLS and users, and rotates its authority
 //! cargo xtask sim       simulates whole clusters with all kinds of faults, one per seed
 //! cargo xtask model     checks every state that a small cluster can reach
 //! cargo xtask etcd      runs etcd's own clients and tools against real nodes
@@ -23,6 +24,7 @@
 
 pub mod bench;
 pub mod ci;
+mod cli;
 pub mod cluster;
 pub mod etcd;
 pub mod failure;

@@ -47,6 +47,8 @@ enum Task {
     },
     /// Test a rolling upgrade from each released version, under write load
     Upgrade(torture::upgrade::Options),
+    /// Upgrade a released cluster, secure it and rotate its authority, under write load
+    Secure,
     /// Run etcd's own clients and tools against real nodes (needs Go and protoc)
     Etcd {
         /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
@@ -98,6 +100,7 @@ fn run(task: Task) -> Result<(), Failure> {
             let new = workspace::build_programs(Profile::Test)?.server;
             options.releases().try_for_each(|release| torture::upgrade::run(release, &new))
         }
+        Task::Secure => torture::secure::run(&workspace::build_programs(Profile::Test)?),
         Task::Etcd { arguments } => etcd::run(&arguments),
         Task::Bench { part: None, options } => bench::cluster::run(&options),
         Task::Bench { part: Some(Bench::Core(options)), .. } => bench::core::run(&options),

@@ -33,6 +33,8 @@ pub struct NodeSpec {
     pub member: Member,
     /// All members of the cluster.
     pub members: Members,
+    /// Whether the node gets them as `--cluster`. The members of a secure cluster join one by one.
+    pub is_listed: bool,
     /// The data directory, created if it does not exist.
     pub data_dir: PathBuf,
     /// Additional flags, such as `--timing-mode demo`.
@@ -53,7 +55,8 @@ impl NodeSpec {
             ("--cluster", self.members.cluster_flag()),
             ("--data-dir", self.data_dir.display().to_string()),
         ];
-        let named = named.into_iter().flat_map(|(name, value)| [name.to_owned(), value]);
+        let named = named.into_iter().filter(|(name, _)| *name != "--cluster" || self.is_listed);
+        let named = named.flat_map(|(name, value)| [name.to_owned(), value]);
         named.chain(self.flags.iter().cloned()).collect()
     }
 }
@@ -290,6 +293,7 @@ mod tests {
             data_dir: folder.join("n1"),
             flags: vec!["-v".into()],
             log_filter: None,
+            is_listed: true,
             is_shielded: true,
         }
     }

@@ -25,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Fleet {
     /// The program of each node.
     programs: BTreeMap<u16, PathBuf>,
+    /// The additional flags of each node.
+    flags: BTreeMap<u16, Vec<String>>,
     folder: PathBuf,
     members: Members,
     running: BTreeMap<u16, Node>,
@@ -42,6 +44,7 @@ impl Fleet {
         let client = writers::client(&members.client_addresses(), TIMEOUT)?;
         let mut fleet = Self {
             programs: members.iter().map(|member| (member.id, program.into())).collect(),
+            flags: BTreeMap::new(),
             folder: folder.into(),
             members,
             running: BTreeMap::new(),
@@ -100,8 +103,9 @@ impl Fleet {
             program: self.programs.get(&member.id).cloned().unwrap_or_default(),
             member,
             members: self.members.clone(),
+            is_listed: true,
             data_dir: self.folder.join(format!("n{}", member.id)),
-            flags: Vec::new(),
+            flags: self.flags.get(&member.id).cloned().unwrap_or_default(),
             // Logs elections and connections: little output, and enough to explain a failure.
             log_filter: Some("info"),
             is_shielded: false,
@@ -118,6 +122,17 @@ impl Fleet {
         self.programs.insert(id, program.into());
         self.start_all()?;
         self.wait_until_caught_up(id)
+    }
+
+    /// Stops this node cleanly, and starts it again with these flags. Does not wait for it.
+    ///
+    /// # Errors
+    ///
+    /// If it does not stop in time, or cannot be started.
+    pub(super) fn restart_with(&mut self, id: u16, flags: &[&str]) -> Result<(), Failure> {
+        self.stop(id)?;
+        self.flags.insert(id, flags.iter().map(|flag| (*flag).to_owned()).collect());
+        self.start_all()
     }
 
     fn stop(&mut self, id: u16) -> Result<(), Failure> {

@@ -22,6 +22,7 @@ mod features;
 mod fleet;
 mod ledger;
 mod rejections;
+pub mod secure;
 pub mod upgrade;
 mod writers;
 

@@ -62,7 +62,7 @@ pub fn run(release: &Release, new: &Path) -> Result<(), Failure> {
 }
 
 /// Returns a part of a node's log message when the cluster has reached this feature level.
-fn reached(level: u32) -> String {
+pub(super) fn reached(level: u32) -> String {
     format!("has feature level {level}")
 }
 

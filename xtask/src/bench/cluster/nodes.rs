@@ -47,6 +47,7 @@ impl Nodes {
                 data_dir: folder.join(format!("n{}", member.id)),
                 flags: flags.iter().map(ToString::to_string).collect(),
                 log_filter: Some("warn"),
+                is_listed: true,
                 is_shielded: false,
             };
             processes.push(Node::start(&spec, &Output::File(folder.join("log")))?);
