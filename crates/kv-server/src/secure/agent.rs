@@ -24,7 +24,7 @@ use wire_tls::{ServerTls, Step};
 
 use super::enrol::{self, Failure, GREETING, Holder};
 use super::files::{Facts, Files};
-use super::saved::Saved;
+use super::saved::{Saved, keyring_file};
 use super::{issue, join_token};
 use crate::admission::inspect;
 use crate::auth::{hash, random_key};
@@ -85,7 +85,17 @@ struct Node {
 
 impl Agent {
     /// Issues the certificate for the client port. Returns `None` unless the node is secure.
-    pub(crate) fn new(settings: &Settings) -> Result<Option<Self>, String> {
+    pub(crate) fn new(settings: &Settings, stored: &Keyring) -> Result<Option<Self>, String> {
+        // In plaintext, this node would hand the keys in its state to anyone who asks.
+        if !stored.authorities.is_empty()
+            && (settings.tls.automatic()?.is_none() || settings.tls.step == Step::Accept)
+        {
+            return Err(format!(
+                "this node belongs to a secure cluster, but {} is missing: copy it from another \
+                 node, or add --join and a --join-token; a cluster of one needs only --secure",
+                keyring_file(&settings.data_dir).display()
+            ));
+        }
         let Some(Automatic { founds, hosts, enrolment_tls }) = settings.tls.automatic()? else {
             return Ok(None);
         };

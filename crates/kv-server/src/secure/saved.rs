@@ -1,8 +1,8 @@
 //! [`Saved`]: the node's copy of the keyring, in the file `tls/keyring`.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use kv_proto::keyring::{Authority, Keyring};
@@ -83,6 +83,8 @@ pub(super) fn write_private(path: &Path, bytes: &[u8], is_durable: bool) -> Resu
     let write = || -> io::Result<()> {
         fs::create_dir_all(durable_fs::parent(dir))?;
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        // An operator who copies a keyring has created the directory.
+        fs::set_permissions(dir, Permissions::from_mode(0o700))?;
         let mut options = OpenOptions::new();
         let mut file =
             options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;

@@ -96,7 +96,7 @@ impl Server {
         let probes = probes.collect::<Result<Vec<_>, _>>()?;
         let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
             recover(settings)?;
-        let (tls, protection, agent) = secure_ports(settings)?;
+        let (tls, protection, agent) = secure_ports(settings, &store)?;
         let data = describe(&settings.data_dir, &replica);
         let timing = LoopTiming {
             idle_wait: settings.timing.event_loop_delay,
@@ -275,8 +275,10 @@ fn endpoint(settings: &Settings) -> String {
 /// `--secure`, it also returns what keeps the certificates current.
 fn secure_ports(
     settings: &Settings,
+    store: &kv_store::Store,
 ) -> Result<(Option<ClientPortTls>, Ports, Option<Agent>), StartError> {
-    let mut agent = Agent::new(settings).map_err(StartError::Certificate)?;
+    let mut agent =
+        Agent::new(settings, store.auth().keyring()).map_err(StartError::Certificate)?;
     let tls = settings.tls.client_port(&settings.data_dir, settings.client_address.host());
     let tls = tls.map_err(StartError::Certificate)?;
     if let Some((agent, tls)) = agent.as_mut().zip(tls.as_ref()) {

@@ -261,10 +261,29 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
     let authority = |id: usize| fs::read(dirs[id - 1].join("ca.crt")).unwrap();
     assert_ne!(authority(1), authority(2));
 
+    // With a copy of the keyring, the old credentials work in a restored cluster.
+    let mut copy = Cluster::unstarted(2).with_flags(&["--verbose"]);
+    for id in 1..=2 {
+        assert_eq!(crate::restore::restore(&copy, id, &file).0, Some(0));
+        fs::create_dir(copy.data(id).join("tls")).unwrap();
+        fs::copy(cluster.data(1).join("tls/keyring"), copy.data(id).join("tls/keyring")).unwrap();
+    }
+    copy.start_all();
+    let old = config(&dirs[0], Some(&dirs[0].join("client.pem")));
+    wait_for("the restored cluster", || read(&copy, &old).ok());
+
     let before = authority(1);
     let recovered = run(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data(1)));
     assert_eq!(recovered.0, Some(0), "{recovered:?}");
     cluster.restart_as(1, node(&cluster, 1, &[]));
+    assert!(root(&cluster, 1).get(b"key").unwrap().reply.is_some());
+    assert_eq!(authority(1), before);
+
+    // The state has the keyring too, and must not be served in plaintext.
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.data(1).join("tls")).unwrap();
+    assert!(refused(&mut node(&cluster, 1, &[])).1.contains("belongs to a secure cluster"));
+    cluster.restart_as(1, node(&cluster, 1, &["--secure"]));
     assert!(root(&cluster, 1).get(b"key").unwrap().reply.is_some());
     assert_eq!(authority(1), before);
 }
