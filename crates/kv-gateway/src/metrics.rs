@@ -246,7 +246,7 @@ impl Page<'_> {
             let values = ports.iter().filter_map(|it| Some(([("port", it.name)], value(it)?)));
             self.labelled(Gauge, name, help, values)
         };
-        let help = "Whether the port is reachable beyond loopback without verified TLS";
+        let help = "Whether the port is open beyond loopback: without verified TLS, or to anyone";
         gauge("kv_port_unprotected", help, |it| Some(it.is_unprotected.into()))?;
         let help = "When the certificate of the port expires, since the Unix epoch";
         gauge("kv_tls_expiry_timestamp_seconds", help, |it| it.expires_at_unix_seconds)?;

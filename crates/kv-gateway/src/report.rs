@@ -42,8 +42,11 @@ pub struct Report {
 pub struct PortReport {
     /// `client` or `raft`.
     pub name: &'static str,
-    /// It listens beyond loopback, and does not require TLS with a certificate from an authority.
+    /// It listens beyond loopback, and does not require TLS with a certificate from an authority,
+    /// or admits anyone.
     pub is_unprotected: bool,
+    /// It listens beyond loopback, and admits anyone unless authentication is enabled.
+    pub relies_on_login: bool,
     /// With TLS: when its certificate expires.
     pub expires_at_unix_seconds: Option<u64>,
     /// With TLS: whether a file has changed, and cannot be used.

@@ -41,10 +41,10 @@ const NEARLY_REACHED: f64 = 0.9;
 /// A certificate that expires sooner must be renewed. Automatic renewal usually comes earlier.
 const RENEWAL_DAYS: f64 = 7.0;
 
-/// The ports of a node, each with the flags that protect it.
+/// The ports of a node, each with the way to protect it.
 const PORTS: [(&str, &str); 2] = [
-    ("client", "--cert-file, --key-file and --trusted-ca-file"),
-    ("raft", "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file"),
+    ("client", "require TLS (--secure or --cert-file), and a login or --trusted-ca-file"),
+    ("raft", "require TLS (--secure, or --peer-cert-file and --peer-trusted-ca-file)"),
 ];
 
 /// What a node tells besides its status.
@@ -308,16 +308,16 @@ fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Findi
     }
 }
 
-/// Finds ports that the network reaches without TLS. That may be intended, so it is no failure.
+/// Finds ports that the network reaches without protection. That may be intended, so it is no failure.
 fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
     let ports = details.iter().flat_map(|node| PORTS.map(|port| (node, port)));
-    let warning = |(node, (port, flags)): (&Details, _)| {
+    let warning = |(node, (port, remedy)): (&Details, _)| {
         let is_unprotected = of_port(node.metrics.as_ref()?, "kv_port_unprotected", port)? > 0.0;
         is_unprotected.then(|| {
             Finding::new(
                 Some(node.id),
-                format!("warning: the {port} port is open to the network without verified TLS"),
-                format!("unless the network is trusted, require TLS with {flags}"),
+                format!("warning: the {port} port is open to anyone on the network"),
+                format!("unless the network is trusted, {remedy}"),
             )
         })
     };
@@ -419,7 +419,7 @@ mod tests {
         let nodes = [Details { metrics: Some(Metrics::parse(page)), ..Details::default() }];
         let problems =
             |found: Vec<Finding>| found.into_iter().map(|it| it.problem).collect::<Vec<_>>();
-        let open = "warning: the raft port is open to the network without verified TLS";
+        let open = "warning: the raft port is open to anyone on the network";
         assert_eq!(problems(unprotected_ports(&nodes)), [open]);
         let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, true, &nodes);
         assert_eq!(problems(found), ["the certificate of the client port expires in 2.0 days"]);

@@ -108,6 +108,9 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     let NodeStatus { raft, counters, disk, .. } = &replica.status;
     report.node_id = raft.id.get();
     report.members = Arc::clone(&replica.members);
+    for port in &mut report.ports {
+        port.is_unprotected |= port.relies_on_login && !store.auth().is_enabled();
+    }
     report.profiles = store.member_profiles();
     report.raft = RaftReport {
         is_leader: raft.role == RoleKind::Leader,

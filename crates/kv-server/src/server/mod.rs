@@ -286,6 +286,11 @@ fn secure_ports(
     }
     let ports = Ports::examine(settings, tls.as_ref());
     ports.warnings.iter().for_each(|warning| warn!("{warning}"));
+    // With `--secure`, a new node has no users yet, but serves nobody until it has.
+    let is_open = !store.auth().is_enabled() && (agent.is_none() || store.auth().changes() > 0);
+    if let Some(warning) = ports.without_login().filter(|_| is_open) {
+        warn!("{warning}");
+    }
     Ok((tls, ports, agent))
 }
 

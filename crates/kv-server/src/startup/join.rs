@@ -122,6 +122,8 @@ fn explain(error: &ConnectionError, dials_tls: bool) -> String {
         "it is a client port with TLS: give --join the member's Raft address".into()
     } else if dials_tls {
         format!("with TLS, this must be a Raft address, not a client address; if it is: {why}")
+    } else if why.contains("requires TLS") {
+        format!("{why}, or a --join-token if the cluster runs with --secure")
     } else {
         why
     }

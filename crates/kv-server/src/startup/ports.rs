@@ -22,6 +22,7 @@ struct Port {
     name: &'static str,
     tls: Option<ServerTls>,
     is_unprotected: bool,
+    relies_on_login: bool,
 }
 
 impl Ports {
@@ -35,7 +36,9 @@ impl Ports {
                 warnings.extend(
                     found.map(|(at, why)| format!("the {name} port {at} is unprotected: {why}")),
                 );
-                Port { name, tls: tls.cloned(), is_unprotected: found.is_some() }
+                let admits_anyone = tls.is_some_and(|tls| !tls.requires_certificates());
+                let relies_on_login = exposed.is_some() && weakness.is_none() && admits_anyone;
+                Port { name, tls: tls.cloned(), is_unprotected: found.is_some(), relies_on_login }
             };
         let client_binds = [&[settings.client_bind][..], &settings.more_client_binds].concat();
         let all = [
@@ -63,10 +66,19 @@ impl Ports {
         Self { all, warnings }
     }
 
+    /// Returns the warning for a node whose cluster has authentication disabled, if it needs one.
+    pub(crate) fn without_login(&self) -> Option<&'static str> {
+        self.all.iter().any(|port| port.relies_on_login).then_some(
+            "the client port is unprotected: TLS encrypts it, but anyone who reaches it has full \
+             access; run 'kv-cli auth enable', or require certificates with --trusted-ca-file",
+        )
+    }
+
     pub(crate) fn report(&self) -> Vec<PortReport> {
         let report = |port: &Port| PortReport {
             name: port.name,
             is_unprotected: port.is_unprotected,
+            relies_on_login: port.relies_on_login,
             expires_at_unix_seconds: port.tls.as_ref().and_then(ServerTls::expires_at_unix_seconds),
             has_invalid_files: port.tls.as_ref().map(ServerTls::has_invalid_files),
         };
@@ -125,5 +137,20 @@ mod tests {
         assert_eq!(unprotected("--client-bind 127.0.0.1:1,192.0.2.1:1"), ["client"]);
         let self_signed = "--bind 192.0.2.1:8080 --client-bind 127.0.0.1:1 --peer-auto-tls";
         assert_eq!(unprotected(self_signed), ["raft"]);
+    }
+
+    #[test]
+    fn a_port_that_only_encrypts_relies_on_a_login() {
+        let dir = tempfile::tempdir().unwrap();
+        let relies_on_login = |bind: &str| {
+            let options = Options::parse_from(["kv-server", "--auto-tls", "--client-bind", bind]);
+            let settings = Settings::try_from(options.node).unwrap();
+            let tls = settings.tls.client_port(dir.path(), "localhost").unwrap().unwrap();
+            let ports =
+                Ports::examine(&settings, Some(&ClientPortTls { is_self_signed: false, ..tls }));
+            assert_eq!(ports.without_login().is_some(), ports.report()[0].relies_on_login);
+            ports.without_login().is_some()
+        };
+        assert!(relies_on_login("192.0.2.1:1") && !relies_on_login("127.0.0.1:1"));
     }
 }
