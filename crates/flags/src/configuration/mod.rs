@@ -259,7 +259,7 @@ impl fmt::Display for Configuration {
             match &*values {
                 [] => write!(line, "{name} =")?,
                 // This output ends up in bug reports.
-                _ if option.get_value_names().is_some_and(|names| names == ["TOKEN"]) => {
+                values if is_secret(&option, values) => {
                     line = format!("# {name} = <secret>");
                 }
                 values => {
@@ -332,6 +332,13 @@ fn settable(program: &Command, subcommand: Option<&str>) -> Vec<Arg> {
     };
     let has = |option: &&Arg| options.iter().any(|it| it.get_long() == option.get_long());
     subcommand.get_arguments().filter(is_settable).filter(has).cloned().collect()
+}
+
+/// Returns true for a token, and for a user that is written as `NAME:PASSWORD`.
+fn is_secret(option: &Arg, values: &[&OsStr]) -> bool {
+    let has_password = values.iter().any(|value| value.as_encoded_bytes().contains(&b':'));
+    option.get_value_names().is_some_and(|names| names == ["TOKEN"])
+        || name(option) == "user" && has_password
 }
 
 fn name(option: &Arg) -> &str {

@@ -400,6 +400,7 @@ fn the_command_line_sets_users_up_and_remembers_a_login() {
         ("--user root:r user list", "", 0, "ann\tapp\nroot\troot\n"),
         ("--user root:r user passwd ann", "b\n", 0, "new password"),
         ("get app/k", "", 6, "log in again"),
+        ("--user root:r --print-config", "", 0, "# user = <secret>"),
         ("logout", "", 0, "logged out"),
         ("auth status", "", 0, "you are not logged in"),
     ] {
