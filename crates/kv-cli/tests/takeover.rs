@@ -155,6 +155,10 @@ fn users_passwords_and_permissions_are_imported_and_in_force() {
     };
     assert!(import(&[]).err.contains("add --etcd-user"));
     assert!(import(&["--etcd-user", "ann:secret"]).err.contains("the role root"));
+    run(&next, &["role", "add", "app"]);
+    run(&next, &["role", "grant", "app", "write", "a"]);
+    assert!(import(&["--etcd-user", "root:toor"]).err.contains("the role app exists already"));
+    run(&next, &["role", "revoke", "app", "a"]);
     assert_eq!(import(&["--etcd-user", "root:toor"]).code, 0);
     assert_eq!(run(&next, &["--user", "root:toor", "user", "list"]).out, users.out);
     assert_eq!(run(&next, &["--user", "ann:secret", "get", "a"]).out, "1\n");

@@ -308,7 +308,7 @@ fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Findi
     }
 }
 
-/// Finds ports that the network reaches without protection. That may be intended, so it is no failure.
+/// Finds ports that the network reaches unprotected. That may be intended, so it is no failure.
 fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
     let ports = details.iter().flat_map(|node| PORTS.map(|port| (node, port)));
     let warning = |(node, (port, remedy)): (&Details, _)| {

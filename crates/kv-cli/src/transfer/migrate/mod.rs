@@ -81,7 +81,7 @@ pub(crate) fn run(
         }
     };
     // A user that cannot be imported is named before anything is written.
-    Users::plan(&source.auth()?)?;
+    Users::plan(&source.auth()?)?.check(client)?;
     let mut takeover = Takeover::begin(client)?;
     let users = match takeover.run(&mut *source, args) {
         Ok(users) => users,

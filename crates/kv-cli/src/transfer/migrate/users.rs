@@ -52,6 +52,29 @@ impl Users {
         Ok(Self { changes, is_enabled: auth.is_enabled })
     }
 
+    /// Fails if the cluster cannot have users, or if one of its roles would give them more rights.
+    pub(super) fn check(&self, client: &mut Client) -> Result<(), Failure> {
+        if self.changes.is_empty() {
+            return Ok(());
+        }
+        for role in client.roles()?.into_iter().filter(|role| role != ROOT) {
+            if !self.changes.contains(&AuthCommand::AddRole { name: role.clone() }) {
+                continue;
+            }
+            let grant =
+                |permission| AuthCommand::GrantPermission { role: role.clone(), permission };
+            let mut grants = client.permissions_of(&role)?.into_iter().map(grant);
+            if grants.any(|grant| !self.changes.contains(&grant)) {
+                return Err(Failure::Usage(format!(
+                    "the role {} exists already, with permissions that it lacks in etcd: delete \
+                     it first",
+                    escape::abridged(role.as_bytes())
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Creates the users and roles. Those of an interrupted import may exist already.
     pub(super) fn create(&self, client: &mut Client) -> Result<(), Failure> {
         for change in &self.changes {
