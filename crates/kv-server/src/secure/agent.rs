@@ -92,7 +92,8 @@ impl Agent {
         {
             return Err(format!(
                 "this node belongs to a secure cluster, but {} is missing: copy it from another \
-                 node, or add --join and a --join-token; a cluster of one needs only --secure",
+                 node; a cluster of one needs only --secure, after 'kv-server recover' if it once \
+                 had other members",
                 keyring_file(&settings.data_dir).display()
             ));
         }

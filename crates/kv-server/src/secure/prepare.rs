@@ -60,6 +60,14 @@ pub(crate) fn prepare(options: &mut NodeOptions) -> Result<Prepared, String> {
     let before = Saved::read(&dir)?;
     let (mut saved, mut step, mut prepared) = (before.clone(), flags.step, Prepared::Continues);
     if let Some(token) = options.tls.join_token().filter(|_| !saved.is_founded()) {
+        // It would resume its own cluster, and give that the keys of another.
+        if dir.join(META_FILE).exists() {
+            return Err(format!(
+                "{} has data already, so this node cannot join with a token: use an empty data \
+                 directory",
+                dir.display()
+            ));
+        }
         saved = Saved { keyring: fetch(options, &token.expose().parse()?)?, ..Saved::default() };
     }
     let founds = !saved.is_founded()

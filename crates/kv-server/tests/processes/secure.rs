@@ -371,3 +371,14 @@ fn a_secure_demo_has_three_members_and_a_prompt_for_root() {
     let (code, out, said) = run(demo.stdin(fs::File::open(script).unwrap()));
     assert!(code == Some(0) && out.contains("you are root\nhello"), "{out}{said}");
 }
+
+#[test]
+fn a_directory_of_another_cluster_does_not_get_the_authorities() {
+    let mut cluster = found(2);
+    cluster.restart_as(2, node(&cluster, 2, &[]));
+    cluster.stop(2);
+    let token = wait_for("a token", || root(&cluster, 1).join_token().ok());
+    let (_, said) = refused(&mut joiner(&cluster, 2, 1, token.expose()));
+    assert!(said.contains("use an empty data directory"), "{said}");
+    assert!(!cluster.data(2).join("tls/keyring").exists());
+}
