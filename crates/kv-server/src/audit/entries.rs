@@ -138,7 +138,15 @@ fn follow(buffer: &mut Buffer, store: &Store) {
     let timeline = store.cluster().timeline.id();
     buffer.is_active = timeline.is_some() && store.auth().changes() > 0;
     if buffer.is_active && timeline != buffer.timeline {
-        (buffer.timeline, buffer.recorded_index) = (timeline, 0);
+        let before = std::mem::replace(&mut buffer.timeline, timeline);
+        buffer.recorded_index = 0;
+        if let Some(before) = before.filter(|_| buffer.has_room()) {
+            let detail = format!("earlier records are in audit/*-{before:016x}.jsonl");
+            buffer.push(&AuditRecord {
+                detail: Some(detail.into()),
+                ..buffer.local_record("recover")
+            });
+        }
     }
 }
 

@@ -25,10 +25,12 @@ enum Kind {
     FailedLogin,
     Denial,
     Administration,
+    /// Has no budget: its serial number may be needed to revoke it.
+    Certificate,
 }
 
 /// By [`Kind`]: the action of the record that counts the events beyond the budget.
-const ACTIONS: [&str; 4] = ["login", "login-failed", "denied", "administration"];
+const ACTIONS: [&str; 5] = ["login", "login-failed", "denied", "administration", "cert-client"];
 
 /// Who has caused an event.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +72,7 @@ impl AuditLog {
         let (action, detail) =
             ("cert-client".into(), Some(format!("{serial:016x} to {user}").into()));
         self.note(
-            Kind::Administration,
+            Kind::Certificate,
             client,
             AuditRecord { action, detail, ..AuditRecord::default() },
         );
@@ -127,7 +129,7 @@ impl AuditLog {
                 return;
             }
             buffer.budgets.began_at.get_or_insert_with(Instant::now);
-            buffer.budgets.used[kind as usize] += 1;
+            buffer.budgets.used[kind as usize] += u64::from(!matches!(kind, Kind::Certificate));
             if buffer.budgets.used[kind as usize] > EVENTS_PER_PERIOD {
                 return;
             }
