@@ -248,11 +248,11 @@ fn url(address: &str, uses_tls: bool) -> String {
     format!("{}://{address}", if uses_tls { "https" } else { "http" })
 }
 
-/// Returns the URLs that a member has announced, unless it has moved since.
+/// Returns the URLs that a member has announced, unless it has moved since, or they lack its TLS.
 fn urls(address: &str, uses_tls: bool, announced: Vec<String>) -> Vec<String> {
     let is_at_address = |url: &String| {
         let given = url.split_once("://").map_or("", |(_, rest)| rest.trim_end_matches('/'));
-        given.eq_ignore_ascii_case(address)
+        given.eq_ignore_ascii_case(address) && !(uses_tls && url.starts_with("http://"))
     };
     if announced.iter().any(is_at_address) { announced } else { vec![url(address, uses_tls)] }
 }

@@ -13,12 +13,13 @@ use std::io;
 use std::path::Path;
 
 use kv_proto::FEATURE_LEVEL;
+use raft_net_tcp::PEERS_FILE;
 use raft_node::{Rejoin, Superseded};
 use raft_storage::{FileDisk, LogIdentity, META_FILE};
 
 use self::given::Given;
 use self::translate::translate;
-use crate::config::{RecoverOptions, RevisionOptions};
+use crate::config::{JOINED_FILE, Options, RecoverOptions, RevisionOptions, Settings};
 use crate::offline::recover;
 
 /// What the process does.
@@ -68,13 +69,23 @@ pub fn prepare(
     }
     let data_dir = given.data_dir();
     let stored = stored_identity(&data_dir);
-    // Before the recovery too, so that a wrong flag changes nothing.
     let translation = translate(&given, stored.as_ref())?;
     let is_dry_run = given.is_on("print-config") || given.is_on("check-config");
-    let has_data = stored.is_some() || recover::is_unfinished(&data_dir);
-    if !given.is_on("force-new-cluster") || is_dry_run || !has_data {
+    // A restart with the flag must not recover the same node again and again.
+    let has_others = stored.is_some_and(|stored| {
+        stored.description.contains(',')
+            || [PEERS_FILE, JOINED_FILE].iter().any(|name| data_dir.join(name).exists())
+    });
+    let is_needed = has_others || recover::is_unfinished(&data_dir);
+    if !given.is_on("force-new-cluster") || is_dry_run || !is_needed {
         return Ok(Start::Node(translation));
     }
+    // A wrong flag must change nothing.
+    let Ok((options, _)) = Options::load(translation.arguments.clone(), []) else {
+        // The start reports it.
+        return Ok(Start::Node(translation));
+    };
+    Settings::try_from(options.node).map_err(|why| why.to_string())?;
     let revision = RevisionOptions { bump_revision: None };
     let options = RecoverOptions { data_dir, yes: true, revision };
     recover::run(&options, &mut io::empty(), &mut io::stderr())

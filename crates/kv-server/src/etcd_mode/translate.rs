@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::fs;
 
 use addresses::Address;
 use kv_proto::Setting;
@@ -179,14 +180,17 @@ impl Translator<'_> {
 
     /// etcd may listen both on all addresses and on one of them, or twice on the same.
     fn bind_all(&mut self, flag: &str, urls: &[Url]) {
+        // In Go, either wildcard covers IPv4 and IPv6. Here `[::]` does, if the kernel agrees.
+        let is_dual = fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|it| it == b"0\n");
         let mut binds = Vec::new();
         for url in urls {
-            let covers = |other: &Url| {
-                is_anywhere(&other.address)
-                    && other.address.port() == url.address.port()
-                    && other.bind().starts_with('[') == url.bind().starts_with('[')
+            let port = url.address.port();
+            let covers = |other: &Url| is_anywhere(&other.address) && other.address.port() == port;
+            let bind = match (urls.iter().any(covers), is_dual) {
+                (true, true) => format!("[::]:{port}"),
+                (true, false) => format!("0.0.0.0:{port}"),
+                (false, _) => url.bind(),
             };
-            let bind = urls.iter().find(|other| covers(other)).unwrap_or(url).bind();
             if !binds.contains(&bind) {
                 self.flag(flag, &bind);
                 binds.push(bind);
@@ -216,6 +220,7 @@ impl Translator<'_> {
             let known = stored.and_then(|it| {
                 it.description.parse::<Members>().ok()?.address(it.node_id.get()).cloned()
             });
+            let known = known.filter(|known| known.port() == listeners[0].address.port());
             let scheme = if listeners[0].is_tls { "https" } else { "http" };
             let known = known.map(|address| Url::parse("", &format!("{scheme}://{address}")));
             own.push(known.unwrap_or_else(|| listeners[0].reachable())?);
@@ -470,10 +475,7 @@ mod tests {
         assert_eq!(translation.notes.len(), 3, "{:?}", translation.notes);
         let node = settings(translation);
         assert_eq!((node.node_id, &*node.members.to_string()), (2, "1=a:1,2=b:2,3=c:3"));
-        assert_eq!(
-            (&*node.client_bind.to_string(), node.more_client_binds.len()),
-            ("0.0.0.0:1", 0)
-        );
+        assert!(node.client_bind.ip().is_unspecified() && node.more_client_binds.is_empty());
         assert_eq!(node.flags.get(Setting::KeepTime), Some(8 * 3_600_000));
     }
 

@@ -142,9 +142,16 @@ fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
     let names = |at| site.members(at).into_iter().map(|it| it.name).collect::<Vec<_>>();
     assert_eq!(names('b'), ["a", "b", "c"]);
     drop((a, b, c));
-    for flags in [&["--force-new-cluster"][..], &[]] {
+    let recoveries = || {
+        let files = fs::read_dir(site.folder.path().join("b.etcd")).unwrap().map(Result::unwrap);
+        files.filter(|it| it.file_name().to_string_lossy().starts_with("before-recovery")).count()
+    };
+    let force = "--force-new-cluster";
+    assert!(!site.start('b', "abc", &[force, "--tls-min-version=9"]).0.wait().unwrap().success());
+    assert_eq!(recoveries(), 0);
+    for flags in [&[force][..], &[force], &[]] {
         let _b = site.start('b', "abc", flags).ready();
-        assert_eq!(names('b'), ["b"]);
+        assert_eq!((names('b'), recoveries()), (vec!["b".to_owned()], 1));
         assert_eq!(&*site.kv('b').get("k").unwrap().unwrap().value, b"v");
     }
 }
