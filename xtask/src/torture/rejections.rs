@@ -5,8 +5,8 @@
 use std::fmt::Debug;
 
 use kv_client::kv_proto::{
-    self, Compare, LeaseCommand, LeaseId, Operation, Operator, Put, Range, Revision, Setting,
-    Target, Transaction,
+    self, Compare, LeaseCommand, LeaseId, LimitKind, Operation, Operator, Put, Range, Revision,
+    RpcError, Setting, Target, Transaction,
 };
 use kv_client::{Kv, Options};
 
@@ -23,7 +23,7 @@ const OF_ETCD: [(&str, &str, &str); 4] = [
     ("kv/put", r#"{"key":"bWlzc2luZw==","ignore_value":true}"#, "key not found"),
     ("kv/put", r#"{"key":"bWlzc2luZw==","lease":"424242"}"#, "lease not found"),
     ("lease/revoke", r#"{"ID":"424242"}"#, "lease not found"),
-    ("lease/grant", r#"{"TTL":"600"}"#, "above the limit of 1"),
+    ("lease/grant", r#"{"TTL":"600"}"#, "the limit of 1"),
 ];
 
 /// Sends the writes to each of these client addresses.
@@ -60,15 +60,23 @@ fn natively(kv: &Kv) -> Tried {
         kv.transaction(&Transaction::new(compare, then))
     };
     let loads = Compare::new(LARGE, Operator::Less, Target::Value(b"w"));
-    rejected(writing(vec![loads; 129], vec![]), "129 comparisons")?;
-    rejected(writing(vec![loads; 128], vec![]), "bytes of values")?;
-    rejected(writing(vec![], vec![Range::key(LARGE).into(); 8]), "more than fits")?;
+    exceeds(writing(vec![loads; 129], vec![]), LimitKind::TxnComparisons)?;
+    exceeds(writing(vec![loads; 128], vec![]), LimitKind::TxnLoadedBytes)?;
+    exceeds(writing(vec![], vec![Range::key(LARGE).into(); 8]), LimitKind::TxnReplyBytes)?;
     let mut future = Range::key(LARGE);
     future.options.revision = Some(Revision::new(1 << 60));
     rejected(writing(vec![], vec![future.into()]), &(1_u64 << 60).to_string())?;
     let lease = LeaseId::new(424_242);
     let unknown = kv_proto::Error::LeaseNotFound { lease };
     rejected(kv.change_leases(&LeaseCommand::Revoke { id: lease }), &unknown.to_string())
+}
+
+/// An older leader sends a sentence and a newer one a code. The client reads both alike.
+fn exceeds<T: Debug>(result: Result<T, kv_client::Error>, expected: LimitKind) -> Tried {
+    match result.as_ref().err().and_then(kv_client::Error::rpc_error) {
+        Some(RpcError::LimitExceeded { limit, .. }) if limit == expected => Ok(()),
+        _ => Err(format!("expected the limit {expected:?}, found {result:?}").into()),
+    }
 }
 
 fn rejected<T: Debug>(result: Result<T, impl ToString>, words: &str) -> Tried {
