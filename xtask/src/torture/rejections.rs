@@ -73,9 +73,9 @@ fn natively(kv: &Kv) -> Tried {
 
 /// An older leader sends a sentence and a newer one a code. The client reads both alike.
 fn exceeds<T: Debug>(result: Result<T, kv_client::Error>, expected: LimitKind) -> Tried {
-    match result.as_ref().err().and_then(kv_client::Error::rpc_error) {
-        Some(RpcError::LimitExceeded { limit, .. }) if limit == expected => Ok(()),
-        _ => Err(format!("expected the limit {expected:?}, found {result:?}").into()),
+    match result.map_err(|error| error.rpc_error().ok_or(error)) {
+        Err(Ok(RpcError::LimitExceeded { limit, .. })) if limit == expected => Ok(()),
+        other => Err(format!("expected the limit {expected:?}, found {other:?}").into()),
     }
 }
 
