@@ -254,8 +254,9 @@ fn rejected_clients_learn_why_and_a_revoked_one_is_disconnected() {
     wait_for("the revocation", || of_bob.call(Rpc::Status, &deadline).err());
     assert!(failure(&address, &files.config("bob")).contains("as revoked"));
 
-    let (_, metrics) = get(&probes, "/metrics");
-    assert!(metrics.contains("kv_client_handshakes_rejected_total 4\n"), "{metrics}");
+    // The client gets its alert before the node counts the rejection.
+    let has_all = |metrics: &String| metrics.contains("kv_client_handshakes_rejected_total 4\n");
+    let metrics = wait_for("four rejections", || Some(get(&probes, "/metrics").1).filter(has_all));
     assert!(metrics.contains("kv_tls_expiry_timestamp_seconds{port=\"raft\"}"), "{metrics}");
     assert_eq!([get(&probes, "/livez").0, get(&probes, "/v3/kv/range").0], [200, 404]);
 }
