@@ -92,7 +92,7 @@ impl<N: Node> Dispatcher<N> {
                     let _ = waiting.send(response.into_result());
                 }
             }
-            // This task runs after those that were just woken, which count large responses anew.
+            // This task runs after those that were just woken, which count large responses again.
             tokio::spawn(async move { drop(held) });
         }
     }

@@ -1,7 +1,7 @@
 //! [`ResponseMemory`]: the memory of large responses that clients have not read, on all protocols.
 //!
 //! This only counts. The node enforces the limit where it knows the size of a response before it
-//! loads the values: a large read waits there until memory is free. So that the wait ends, whoever
+//! loads the values: a large read waits there until memory is free. To end the wait, code that
 //! holds memory for a client that does not read gives it up while the memory is
 //! [contended](ResponseMemory::is_contended).
 

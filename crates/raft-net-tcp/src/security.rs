@@ -61,7 +61,7 @@ impl Security {
 
 #[cfg(feature = "tls")]
 impl Security {
-    /// Uses only TLS. Whoever has a certificate that `tls` accepts may act as any node, so its
+    /// Uses only TLS. Anyone with a certificate that `tls` accepts may act as any node, so its
     /// authority should sign no other certificates, or names should be required.
     pub fn tls(tls: PeerTls) -> Self {
         Self::moving_to_tls(tls, Step::Require)

@@ -110,7 +110,7 @@ impl Stream {
             log::warn!("closing the connection with {peer}: {why}");
         }
         self.distrust.get_or_init(|| Error(why));
-        // This wakes whoever waits for the socket. It fails only if the connection has ended.
+        // This wakes any thread blocked on the socket. It fails only if the connection has ended.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 

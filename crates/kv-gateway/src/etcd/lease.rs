@@ -279,7 +279,7 @@ async fn renew_batch<N: Node>(calls: Calls<N>, mut renewals: Vec<Renewal>) {
         Ok((header, LeaseReply::Renewed { ttl_millis })) => Ok((header, ttl_millis)),
         Ok(_) => Err(unexpected()),
         // One forbidden lease must not cost the same user its others. The halves find it, apart
-        // from the next batch, which would otherwise wait for whoever provokes this.
+        // from the next batch, which would otherwise wait for the client that causes this.
         Err(RpcError::NotPermitted) if renewals.len() > 1 => {
             for half in [renewals.split_off(renewals.len() / 2), renewals] {
                 spawn_batch(calls.for_caller(calls.caller), half);

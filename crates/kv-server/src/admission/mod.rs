@@ -368,7 +368,7 @@ fn write_call(
     Ok(context.propose(Need::Write(write), command))
 }
 
-/// Encodes an operator's command anew. The caller's own bytes could name any principal.
+/// Re-encodes an operator's command. The caller's own bytes could name any principal.
 #[inline(never)]
 fn operator_call(context: &Context<'_>, command: ClusterCommand) -> Result<Call, RpcError> {
     let mut bytes = context.begin_command(0);

@@ -13,7 +13,7 @@ use kv_proto::audit::{AuditCursor, AuditRecord};
 const FILES: u64 = 8;
 const MAX_FILE_BYTES: u64 = 32 << 20;
 
-/// How much is read at once. It is longer than any line.
+/// The size of one read. It is longer than any line.
 const SLICE_BYTES: u64 = 2 << 20;
 
 /// The directory, and the file that is being appended to.

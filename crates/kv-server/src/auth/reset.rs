@@ -1,6 +1,6 @@
 //! The way back in for an operator who has lost root's password.
 //!
-//! Whoever may write a node's data directory is trusted anyway. `kv-server reset-root-password`
+//! Anyone who may write a node's data directory is trusted anyway. `kv-server reset-root-password`
 //! leaves a hash there, and the running node sends it through the log like any other change, so
 //! that the replicas stay equal.
 

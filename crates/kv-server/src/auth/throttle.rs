@@ -78,7 +78,7 @@ impl<T> Throttle<T> {
         }
     }
 
-    /// Queues a login, or returns it if there is no room.
+    /// Queues a login, or returns it if the queue is full.
     pub(super) fn push(&mut self, source: Source, name: &str, login: T) -> Result<(), T> {
         let of_source = self.waiting.get(&source).map_or(0, VecDeque::len);
         // A few flooding addresses must not take the room of all others.

@@ -1,6 +1,6 @@
 //! [`Files`]: writes the certificates of a node, and root's credentials, into its data directory.
 //!
-//! All of them follow from the keyring, and are made anew at each start. So none is ever read back,
+//! All of them follow from the keyring, and are recreated at each start. So none is ever read back,
 //! and none needs to survive a crash.
 
 use std::collections::BTreeSet;

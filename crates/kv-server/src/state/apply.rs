@@ -482,7 +482,7 @@ impl Backend for KvBackend {
             Query::Auth(call) => {
                 self.auth(request_id, self.state_machine.header(term), deadline, *call);
             }
-            // The node has the permission now. Every client retries this error at once.
+            // The node has the permission now. Every client retries this error immediately.
             Query::Denied(_) => {
                 self.batch.push(Reply { request_id, result: Err(RpcError::Overwritten) });
             }

@@ -26,7 +26,7 @@ impl Store {
                 self.change_auth(&AuthCommand::Enable)?;
             }
         }
-        // Whoever knew the old authority, or could read the plaintext, knows this key too.
+        // Anyone who knew the old authority, or could read the plaintext, knows this key too.
         if has_dropped {
             self.set_table(TOKEN_KEY, Vec::new());
         }

@@ -100,7 +100,7 @@ fn is_open_to_all(need: Need<'_>) -> bool {
     )
 }
 
-/// Whoever knows the token key stays root after losing that role.
+/// A user who knows the token key stays root after losing that role.
 fn is_for_nodes(need: Need<'_>) -> bool {
     let Need::Command(LogCommand::Cluster(ClusterCommand::Auth(command))) = need else {
         return false;
