@@ -1,6 +1,7 @@
 //! Handing committed entries to the state machine (paper §5.3, "applied"), each once and in order.
 //!
-//! Mostly they are in memory. After a start, or a long wait for the disk, they are read back first.
+//! Mostly they are in memory. After a start, or a long wait for the disk or the state machine, they
+//! are read back first.
 
 use alloc::vec::Vec;
 
@@ -34,7 +35,7 @@ impl Raft {
     }
 
     pub(crate) fn apply_committed(&mut self, out: &mut Vec<Action>) {
-        if self.installing.is_some() {
+        if !self.takes_entries() {
             // What has to be read back after that, is seen then.
             return self.apply_read.forget_retry();
         }
@@ -52,6 +53,11 @@ impl Raft {
             }
         }
         self.apply_read.forget_retry();
+    }
+
+    /// Whether the state machine can be passed entries now.
+    pub(crate) fn takes_entries(&self) -> bool {
+        self.installing.is_none() && !self.is_apply_paused
     }
 
     pub(crate) fn apply_entries(&mut self, entries: Entries, out: &mut Vec<Action>) {

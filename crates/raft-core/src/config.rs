@@ -69,8 +69,8 @@ pub struct Limits {
     /// [`Busy`](crate::Rejection::Busy). Default: 65,536.
     pub max_pending_reads: usize,
     /// How much of the log's tail is cached for lagging followers. Entries that are not yet durable
-    /// or not yet passed to the state machine are always kept; of those that no follower needs, at
-    /// most the last 64 KiB are. Default: 8 MiB.
+    /// or not yet committed are always kept; of those that neither a follower nor the state machine
+    /// needs, at most the last 64 KiB are. Default: 8 MiB.
     pub max_cached_bytes: usize,
 }
 

@@ -52,6 +52,8 @@ pub struct Raft {
     pub(crate) writes: Writes,
     /// Entries to be applied are being read back, or are to be asked for again at that time.
     pub(crate) apply_read: ApplyRead,
+    /// The driver takes no entries for the state machine at the moment.
+    pub(crate) is_apply_paused: bool,
     /// The followers for which entries are being read back. It outlives the role, because a read
     /// does.
     pub(crate) reading_for: BTreeSet<NodeId>,
@@ -151,6 +153,7 @@ impl Raft {
             held: Held::default(),
             writes: Writes { is_hard_state_new: true, ..Writes::default() },
             apply_read: ApplyRead::Idle,
+            is_apply_paused: false,
             reading_for: BTreeSet::new(),
             announced,
             has_role_changed: false,
@@ -214,6 +217,23 @@ impl Raft {
             ApplyRead::Idle | ApplyRead::UnderWay => None,
         };
         [retry, self.transfer_deadline()].into_iter().flatten().fold(role, Time::min)
+    }
+
+    /// Returns the configuration.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Changes [`Config::campaign_delay`], which may change the [deadline](Self::deadline).
+    pub fn set_campaign_delay(&mut self, delay: Duration) {
+        self.config.campaign_delay = delay;
+    }
+
+    /// Pauses or resumes [`Action::Apply`], as backpressure from a slow state machine. Meanwhile
+    /// entries are replicated and committed as usual, and reads wait. Entries that exceed the cache
+    /// are read back later. After resuming, any input continues, such as [`Input::Wake`].
+    pub fn pause_apply(&mut self, is_paused: bool) {
+        self.is_apply_paused = is_paused;
     }
 
     /// Returns the membership according to the latest configuration in the log.
@@ -376,7 +396,7 @@ impl Raft {
             ReadPurpose::Apply => {
                 self.apply_read = ApplyRead::Idle;
                 let is_next = is_usable && read.entries[0].at.index == self.applying.next();
-                if is_next && self.installing.is_none() {
+                if is_next && self.takes_entries() {
                     self.apply_entries(read.entries.ending_before(self.appliable().next()), out);
                 } else if self.log.first_cached() > self.applying.next() {
                     // A disk that fails would fail again at once.
@@ -409,7 +429,7 @@ impl Raft {
     }
 
     /// Forgets the entries that nobody here needs any more, but for a few; and beyond the limit,
-    /// also those that a follower lacks.
+    /// also those that a follower lacks, or that wait for the state machine.
     fn trim_cache(&mut self) {
         let limit_bytes = self.config.limits.max_cached_bytes;
         let retained_bytes = RETAINED_CACHE_BYTES.min(limit_bytes);
@@ -423,7 +443,7 @@ impl Raft {
             self.log.evict(target_bytes, needed_after);
         }
         if self.log.cached_bytes() > limit_bytes {
-            self.log.evict(limit_bytes, self.applying);
+            self.log.evict(limit_bytes, self.commit);
         }
     }
 

@@ -152,6 +152,11 @@ impl Raft {
     pub fn commit(&self) -> Index {
         self.commit
     }
+
+    /// Returns the last index passed to the state machine.
+    pub fn handed_out(&self) -> Index {
+        self.applying
+    }
 }
 
 impl Raft {
