@@ -1,7 +1,9 @@
 //! The apply thread: owns the [`Backend`], and carries out its work in order.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -22,10 +24,16 @@ const STORED_STEP: u64 = 1024;
 /// How long the thread must be idle before the loop is notified of fewer.
 const STORED_PAUSE: Duration = Duration::from_millis(500);
 
+/// The maximum number of work items, and size of entries, between two flushes. The queue of a busy
+/// node is never empty, but it must respond, and report what is stored, or its log is never cut.
+const ROUND_ITEMS: usize = 4096;
+const ROUND_BYTES: u64 = 4 << 20;
+
 /// A handle to the apply thread.
 #[derive(Debug)]
 pub(crate) struct Applier<B: Backend> {
     queue: Sender<ApplyWork<B::Application>>,
+    applied_bytes: Arc<AtomicU64>,
     thread: JoinHandle<()>,
 }
 
@@ -49,16 +57,29 @@ impl<B: Backend> Applier<B> {
     pub(crate) fn start(backend: B, surroundings: Surroundings<B>) -> io::Result<Self> {
         let (queue, work) = unbounded();
         let reports = Reports::new(backend.version());
-        let worker = Worker { backend, reports, surroundings, unreported: None };
+        let applied_bytes = Arc::new(AtomicU64::new(0));
+        let worker = Worker {
+            backend,
+            reports,
+            surroundings,
+            unreported: None,
+            applied_bytes: Arc::clone(&applied_bytes),
+            snapshot_requests: Vec::new(),
+        };
         let thread =
             std::thread::Builder::new().name("apply".into()).spawn(move || worker.run(&work))?;
-        Ok(Self { queue, thread })
+        Ok(Self { queue, applied_bytes, thread })
     }
 
-    /// Adds work to the queue. The queue needs no bound of its own: the number of waiting requests
-    /// and of uncommitted entries is bounded, and the log is read in one step at a time.
+    /// Returns the total size of the entries that the thread has applied.
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        self.applied_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Adds work to the queue. The queue needs no bound of its own: the replica limits the entries
+    /// in it, and the program its waiting requests.
     pub(crate) fn submit(&self, work: ApplyWork<B::Application>) {
-        // The thread ends only after this sender is gone.
+        // An error means that the node has halted.
         let _ = self.queue.send(work);
     }
 
@@ -77,23 +98,43 @@ struct Worker<B: Backend> {
     surroundings: Surroundings<B>,
     /// The last applied entry, if the network does not know it yet.
     unreported: Option<Position>,
+    applied_bytes: Arc<AtomicU64>,
+    /// The requests for which the backend is preparing a snapshot.
+    snapshot_requests: Vec<SendSnapshot>,
 }
 
 impl<B: Backend> Worker<B> {
     fn run(mut self, work: &Receiver<ApplyWork<B::Application>>) {
-        let _guard = HaltOnPanic(self.surroundings.problems.clone());
-        while let Some(first) = self.next(work) {
-            self.execute(first);
-            for next in work.try_iter() {
-                self.execute(next);
-                if self.backend.must_flush() {
-                    self.flush();
-                }
-            }
-            self.flush();
-            self.report_stored(if self.backend.is_storing() { STORED_STEP } else { 1 });
+        let Ok(served) = catch_unwind(AssertUnwindSafe(|| self.serve(work))) else {
+            // The state may be half changed, and every later response could be wrong.
+            let problem = Problem::StateFailed("the state machine panicked".to_owned());
+            return self.surroundings.problems.halt(&problem);
+        };
+        if let Err(problem) = served {
+            self.surroundings.problems.halt(&problem);
         }
         self.backend.stop();
+    }
+
+    /// Carries out work until the queue is closed, or the node has halted.
+    fn serve(&mut self, work: &Receiver<ApplyWork<B::Application>>) -> Result<(), Problem> {
+        while let Some(first) = self.next(work)? {
+            let round_end = self.applied_bytes.load(Ordering::Relaxed) + ROUND_BYTES;
+            for next in std::iter::once(first).chain(work.try_iter()).take(ROUND_ITEMS) {
+                if self.surroundings.problems.fatal().is_some() {
+                    return Ok(());
+                }
+                self.execute(next)?;
+                if self.backend.must_flush()
+                    || self.applied_bytes.load(Ordering::Relaxed) >= round_end
+                {
+                    break;
+                }
+            }
+            self.flush()?;
+            self.report_stored(if self.backend.is_storing() { STORED_STEP } else { 1 });
+        }
+        Ok(())
     }
 
     /// Waits for work. Returns `None` if the queue is closed. While idle, checks the state and
@@ -101,33 +142,33 @@ impl<B: Backend> Worker<B> {
     fn next(
         &mut self,
         work: &Receiver<ApplyWork<B::Application>>,
-    ) -> Option<ApplyWork<B::Application>> {
+    ) -> Result<Option<ApplyWork<B::Application>>, Problem> {
         loop {
             let is_storing = self.backend.is_storing();
             let pause = if is_storing { STORED_PAUSE } else { self.backend.next_check_in() };
             match work.recv_timeout(pause) {
-                Ok(next) => return Some(next),
+                Ok(next) => return Ok(Some(next)),
                 Err(RecvTimeoutError::Timeout) => {
-                    let checked = self.backend.check();
-                    self.surroundings.problems.or_halt(checked);
+                    self.backend.check()?;
+                    self.send_snapshots()?;
                     self.report_stored(1);
                 }
-                Err(RecvTimeoutError::Disconnected) => return None,
+                Err(RecvTimeoutError::Disconnected) => return Ok(None),
             }
         }
     }
 
-    fn flush(&mut self) {
+    fn flush(&mut self) -> Result<(), Problem> {
         // First, so that no client or notice of the backend is ahead of the loop.
         if let Some(version) = self.reports.changed_version(self.backend.version()) {
             self.notify(Event::ClusterChanged(version));
         }
-        let flushed = self.backend.flush();
-        self.surroundings.problems.or_halt(flushed);
+        self.backend.flush()?;
         // Only now has the backend reported the members up to there.
         if let Some(applied) = self.unreported.take() {
             self.surroundings.progress.note_applied(applied);
         }
+        self.send_snapshots()
     }
 
     fn report_stored(&mut self, step: u64) {
@@ -141,67 +182,76 @@ impl<B: Backend> Worker<B> {
         let _ = self.surroundings.events.send(event);
     }
 
-    fn execute(&mut self, work: ApplyWork<B::Application>) {
-        let done = match work {
+    fn execute(&mut self, work: ApplyWork<B::Application>) -> Result<(), Problem> {
+        match work {
             ApplyWork::Entries { entries, waiters } => {
                 self.unreported = entries.last_position().or(self.unreported);
-                self.backend.apply(&entries, waiters)
+                self.backend.apply(&entries, waiters)?;
+                self.applied_bytes.fetch_add(entries.size_bytes() as u64, Ordering::Relaxed);
             }
-            ApplyWork::Query(query) => self.backend.query(query),
-            ApplyWork::ReadLog(read) => {
-                (self.surroundings.read_log)(read);
-                Ok(())
-            }
+            ApplyWork::Query(query) => self.backend.query(query)?,
+            ApplyWork::ReadLog(read) => (self.surroundings.read_log)(read),
             ApplyWork::SendSnapshot(request) => {
-                self.send_snapshot(&request);
-                Ok(())
+                self.snapshot_requests.push(request);
+                self.send_snapshots()?;
             }
             ApplyWork::CancelSnapshots => {
                 self.surroundings.snapshots.cancel_all();
-                Ok(())
+                for SendSnapshot { to, .. } in std::mem::take(&mut self.snapshot_requests) {
+                    self.notify(Event::SnapshotSent { to, arrived: None });
+                }
             }
-            ApplyWork::InstallSnapshot(snapshot) => return self.install(&snapshot),
-        };
-        self.surroundings.problems.or_halt(done);
+            ApplyWork::InstallSnapshot(snapshot) => self.install(&snapshot)?,
+        }
+        Ok(())
     }
 
-    fn send_snapshot(&mut self, request: &SendSnapshot) {
-        match self.backend.snapshot(request) {
-            Ok((snapshot, source)) => {
-                self.surroundings.snapshots.send(request.message(snapshot), source);
+    /// Sends the requested snapshots that are ready.
+    fn send_snapshots(&mut self) -> Result<(), Problem> {
+        if self.snapshot_requests.is_empty() {
+            return Ok(());
+        }
+        for request in std::mem::take(&mut self.snapshot_requests) {
+            if !self.backend.prepare_snapshot(&request)? {
+                self.snapshot_requests.push(request);
+                continue;
             }
-            Err(why) => {
-                error!("cannot send a snapshot to {}: {why}", request.to);
-                self.notify(Event::SnapshotSent { to: request.to, arrived: None });
+            match self.backend.snapshot(&request) {
+                Ok((snapshot, source)) => {
+                    self.surroundings.snapshots.send(request.message(snapshot), source);
+                }
+                Err(why) => {
+                    error!("cannot send a snapshot to {}: {why}", request.to);
+                    self.notify(Event::SnapshotSent { to: request.to, arrived: None });
+                }
             }
         }
+        Ok(())
     }
 
     /// Replaces the state with the snapshot that has arrived.
-    fn install(&mut self, snapshot: &Snapshot) {
+    fn install(&mut self, snapshot: &Snapshot) -> Result<(), Problem> {
         let at = snapshot.at;
         let Some((complete, outcome)) = self.surroundings.receiver.take_arrived(at) else {
             error!("cannot install the snapshot that ends at {at}: it was discarded");
-            return self.notify(Event::SnapshotInstalled(None));
+            self.notify(Event::SnapshotInstalled(None));
+            return Ok(());
         };
-        let installed = self.backend.install(complete);
-        self.surroundings.problems.or_halt(installed);
-        self.unreported = Some(at);
-        self.reports.replaced(self.backend.stored());
-        info!("this node has installed a snapshot up to {}", at.index);
-        self.notify(Event::SnapshotInstalled(Some(at.index)));
-        outcome.report(Ok(()));
-    }
-}
-
-/// Ends the process if the thread panics: the state may be half changed, and every later answer
-/// could be wrong.
-struct HaltOnPanic(ProblemHandler);
-
-impl Drop for HaltOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.0.halt(&Problem::StateFailed("the state machine panicked".to_owned()));
+        match self.backend.install(complete) {
+            Ok(()) => {
+                self.unreported = Some(at);
+                self.reports.replaced(self.backend.stored());
+                info!("this node has installed a snapshot up to {}", at.index);
+                self.notify(Event::SnapshotInstalled(Some(at.index)));
+                outcome.report(Ok(()));
+            }
+            Err(Problem::SnapshotRejected(why)) => {
+                self.notify(Event::SnapshotInstalled(None));
+                outcome.report(Err(format!("its state machine cannot restore it: {why}")));
+                self.surroundings.problems.report(&Problem::SnapshotRejected(why));
+            }
+            Err(problem) => return Err(problem),
         }
+        Ok(())
     }
 }

@@ -15,8 +15,8 @@ use crate::replica::{Application, ClusterVersion, PendingQuery};
 /// in memory, [`StateMachine`](crate::StateMachine) is simpler.
 ///
 /// A single thread calls all methods, in the order in which the event loop queued the work. This
-/// makes queries linearizable: a query is queued behind every entry that it must see. Any error
-/// terminates the process; nothing is lost, because the log has all entries.
+/// makes queries linearizable: a query is queued behind every entry that it must see. Any error is
+/// a fatal problem for the node; nothing is lost, because the log has all entries.
 pub trait Backend: Send + 'static {
     /// The part of the program that runs in the event loop.
     type Application: Application;
@@ -88,6 +88,17 @@ pub trait Backend: Send + 'static {
         ClusterVersion::default()
     }
 
+    /// Returns true if [`snapshot`](Self::snapshot) can serve this request now. A backend that
+    /// writes a snapshot in the background returns false, and is asked again after every
+    /// [`flush`](Self::flush) and [`check`](Self::check).
+    ///
+    /// # Errors
+    ///
+    /// If the state machine has failed permanently.
+    fn prepare_snapshot(&mut self, _request: &SendSnapshot) -> Result<bool, Problem> {
+        Ok(true)
+    }
+
     /// Returns a snapshot of the durable state for another node: its metadata and its pieces.
     ///
     /// # Errors
@@ -100,13 +111,15 @@ pub trait Backend: Send + 'static {
     ///
     /// # Errors
     ///
-    /// If the state machine has failed permanently.
+    /// If the state machine has failed permanently. [`Problem::SnapshotRejected`] if the state is
+    /// unchanged: then the node continues.
     fn install(
         &mut self,
         complete: <Self::SnapshotFiles as SnapshotFiles>::Complete,
     ) -> Result<(), Problem>;
 
-    /// Stops the backend's threads. No work remains, and all responses have been sent.
+    /// Stops the backend's threads. No work remains, and all responses have been sent, unless a
+    /// fatal problem has halted the node.
     fn stop(self)
     where
         Self: Sized,

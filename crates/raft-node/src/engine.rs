@@ -66,6 +66,7 @@ pub struct Engine<B: Backend> {
     raft_address: SocketAddr,
     meters: Meters,
     requests: Requests,
+    problems: ProblemHandler,
 }
 
 /// Metrics collected by a node's threads. Reading them never blocks those threads.
@@ -119,6 +120,10 @@ impl<B: Backend> Runtime<B::Application> for Threads<B> {
         Some(self.network.snapshots())
     }
 
+    fn applied_bytes(&self) -> Option<u64> {
+        Some(self.applier.applied_bytes())
+    }
+
     fn discard_snapshot(&self) {
         self.receiver.discard_arrived();
     }
@@ -163,8 +168,8 @@ impl<B: Backend> Runtime<B::Application> for Threads<B> {
     }
 }
 
-/// Queues work for the log thread. An error means that the log has failed; its thread then ends the
-/// process.
+/// Queues work for the log thread. An error means that the log has failed; its thread then halts
+/// the node.
 fn request(log: &Sender<LogRequest>, work: LogRequest) {
     let _ = log.send(work);
 }
@@ -199,6 +204,7 @@ impl<B: Backend> Engine<B> {
         backend: impl FnOnce(SnapshotSender, Arc<SyncTimes>) -> io::Result<B>,
     ) -> Result<Self, raft_net_tcp::StartError> {
         let Parts { replica, clock, log, peers, cluster, snapshot_files, fail, problems } = parts;
+        let problems = problems.for_new_node();
         let thread = |source| raft_net_tcp::StartError::Thread { source };
         // Threads that submit requests have their own senders. The inbox ends with the last one.
         let EventSenders { inside, clients: _, peers: from_peers } = senders;
@@ -246,12 +252,12 @@ impl<B: Backend> Engine<B> {
         let (progress, requests) = (network.progress(), network.requests());
         let threads =
             Threads { log, applier, network, progress, receiver, has_history, peers: known, fail };
-        let event_loop = EventLoop::new(replica, inbox, clock, threads, problems);
+        let event_loop = EventLoop::new(replica, inbox, clock, threads, problems.clone());
         let the_loop = std::thread::Builder::new()
             .name("loop".into())
             .spawn(move || event_loop.run())
             .map_err(thread)?;
-        Ok(Self { the_loop, inside, raft_address, meters, requests })
+        Ok(Self { the_loop, inside, raft_address, meters, requests, problems })
     }
 
     /// Returns the address on which the node listens for peers.
@@ -274,11 +280,12 @@ impl<B: Backend> Engine<B> {
         &self.inside
     }
 
-    /// Waits until [`Event::Stop`] has shut the node down. The event loop exits first, so that no
-    /// new work begins; then the log and state threads finish the accepted work. Late requests go
-    /// to `refuse`. `close` must drop every request sender, or this blocks forever.
+    /// Waits until [`Event::Stop`] has shut the node down, or a fatal problem has
+    /// [halted](ProblemHandler::without_exit) it. The event loop exits first, so that no new work
+    /// begins; then the log and state threads finish the accepted work. Late requests go to
+    /// `refuse`. `close` must drop every request sender, or this blocks forever.
     pub fn wait(self, close: impl FnOnce(), refuse: impl Fn(Vec<Request<B::Application>>)) {
-        let Self { the_loop, inside, .. } = self;
+        let Self { the_loop, inside, problems, .. } = self;
         let ended = the_loop.join();
         drop(inside);
         close();
@@ -292,6 +299,7 @@ impl<B: Backend> Engine<B> {
         if log.finish().is_none() {
             error!("the log thread panicked");
         }
+        problems.close();
     }
 }
 
@@ -307,10 +315,11 @@ fn start_log<A: Application>(
             LogEvent::Read(read) => inside.send(Event::LogRead(read)),
             LogEvent::Room(room) => inside.send(Event::LogRoom(room)),
             // The content of the log is unknown from here on.
-            LogEvent::Failed(failure) => match failure.missing_file() {
-                Some(file) => problems.halt(&Problem::FileMissing(file.to_owned())),
-                None => problems.halt(&Problem::LogFailed(failure)),
-            },
+            LogEvent::Failed(failure) => {
+                let missing = failure.missing_file().map(str::to_owned);
+                let problem = missing.map_or(Problem::LogFailed(failure), Problem::FileMissing);
+                return problems.halt(&problem);
+            }
         };
     };
     // The queue is unbounded, because the loop must not wait for the disk. Its input is bounded

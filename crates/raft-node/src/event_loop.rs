@@ -15,7 +15,7 @@ use crossbeam_channel::Receiver;
 use handoff::{Parker, Sender};
 use log::{Level, debug, info, log, warn};
 use pacing::LogThrottle;
-use raft_core::{DropReason, Event as TraceEvent, NodeId, Write};
+use raft_core::{Event as TraceEvent, NodeId, Write};
 
 use crate::clock::Clock;
 use crate::log_messages;
@@ -161,8 +161,9 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         }
     }
 
-    /// Runs until the replica stops. Returns the inbox, where client requests may still arrive
-    /// ([`Inbox::refuse_all`]), and the runtime, whose pending work the caller must finish.
+    /// Runs until the replica stops, or a fatal problem halts it. Returns the inbox, where client
+    /// requests may still arrive ([`Inbox::refuse_all`]), and the runtime, whose pending work the
+    /// caller must finish.
     pub fn run(mut self) -> (Inbox<A>, R) {
         let mut events = Vec::new();
         loop {
@@ -171,10 +172,18 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             for event in events.drain(..) {
                 self.replica.handle(now, event, &mut self.effects);
             }
+            if let Some(applied_bytes) = self.runtime.applied_bytes() {
+                self.replica.note_applied(now, applied_bytes, &mut self.effects);
+            }
             if now >= self.replica.deadline() {
                 self.replica.handle(now, Event::Wake, &mut self.effects);
             }
             self.replica.end_iteration(now, &mut self.effects);
+            if self.has_halted() {
+                let effects = std::mem::take(&mut self.effects);
+                self.runtime.fail(self.replica.abandon(now, effects));
+                return (self.inbox, self.runtime);
+            }
             if !self.carry_out() {
                 return (self.inbox, self.runtime);
             }
@@ -183,6 +192,15 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             }
             self.inbox.wait(self.clock.instant(self.replica.deadline()));
         }
+    }
+
+    /// Returns true if a fatal problem forbids the effects of this iteration.
+    fn has_halted(&self) -> bool {
+        if let Some(leader) = self.replica.contradicted_by() {
+            // Committed data is lost on some node, and every further response could be wrong.
+            self.problems.halt(&Problem::Contradiction { leader });
+        }
+        self.problems.fatal().is_some()
     }
 
     /// Reports the progress of the snapshots to the replica, and adapts them to the log's growth.
@@ -232,9 +250,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                     let level = if change.leader.is_some() { Level::Info } else { Level::Debug };
                     log!(level, "{} {}", self.own, log_messages::role(&change, self.own));
                 }
-                Effect::Trace(event) => {
-                    trace(self.own, &event, &mut self.warnings, &self.problems);
-                }
+                Effect::Trace(event) => trace(self.own, &event, &mut self.warnings),
                 Effect::Disk(notice) => warn!("{} {notice}", self.own),
                 Effect::SlowWrite(write) => warn!("{} {write}", self.own),
                 Effect::Stop => goes_on = false,
@@ -272,11 +288,7 @@ fn show_progress<A: Application>(own: NodeId, effect: &Effect<A>) {
 }
 
 /// Logs an event of the core. Warnings about messages of a faulty peer are throttled.
-fn trace(own: NodeId, event: &TraceEvent, warnings: &mut LogThrottle, problems: &ProblemHandler) {
-    if let TraceEvent::MessageDropped { from, reason: DropReason::ConflictsWithCommitted } = event {
-        // Committed data is lost on some node, and every further answer could be wrong.
-        problems.halt(&Problem::Contradiction { leader: *from });
-    }
+fn trace(own: NodeId, event: &TraceEvent, warnings: &mut LogThrottle) {
     let level = match event {
         TraceEvent::QuorumLost { .. } | TraceEvent::Recovered { .. } => Level::Warn,
         TraceEvent::MessageDropped { .. } if warnings.is_due((), Instant::now()) => Level::Warn,

@@ -15,6 +15,7 @@ mod admission;
 mod apply;
 mod arrival;
 mod backend;
+mod callbacks;
 mod clock;
 mod engine;
 mod event_loop;

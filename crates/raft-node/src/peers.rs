@@ -103,7 +103,7 @@ pub(crate) fn start<A: Application>(
     Ok(network)
 }
 
-/// Ends the process if the other nodes refuse its data directory.
+/// Halts the node if the other nodes refuse its data directory.
 #[derive(Clone)]
 struct AdmissionMonitor {
     dir: Option<PathBuf>,
@@ -123,25 +123,26 @@ impl AdmissionMonitor {
         }
     }
 
-    /// Ends the process, because `peer` shows that the data directory replaces a lost one.
-    fn give_way(&self, peer: NodeId, address: &str) -> ! {
-        // Held to the end: several peers may call at the same time, and write the marker.
-        let _state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(Err(error)) = self.dir.as_ref().map(|dir| Superseded::mark(dir, address)) {
-            log::error!("cannot mark the data directory as superseded: {error}");
-        }
-        self.problems.halt(&if self.has_history.load(Ordering::Relaxed) {
+    /// Halts the node, because `peer` shows that the data directory replaces a lost one.
+    fn give_way(&self, peer: NodeId, address: &str) {
+        let problem = if self.has_history.load(Ordering::Relaxed) {
             Problem::EarlierFounding { peer }
         } else {
             Problem::RefusedByMajority { peer }
-        })
+        };
+        // Several peers may call at the same time, and only one writes the marker.
+        self.problems.halt_after(&problem, || {
+            if let Some(Err(error)) = self.dir.as_ref().map(|dir| Superseded::mark(dir, address)) {
+                log::error!("cannot mark the data directory as superseded: {error}");
+            }
+        });
     }
 
     fn accepted(&self, peer: NodeId) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).0.accepted(peer);
     }
 
-    /// Ends the process if this node is still no member for most others after [`GRACE`]: a new
+    /// Halts the node if this node is still no member for most others after [`GRACE`]: a new
     /// member is not known everywhere at once.
     fn stop_later(&self, peer: NodeId, members: usize) {
         let (state, problems) = (Arc::clone(&self.state), self.problems.clone());
@@ -174,7 +175,7 @@ impl AdmissionMonitor {
         }
         if !has_history {
             // The directory is new, and replaces a lost one. Nothing is voted or acknowledged yet.
-            self.give_way(peer, "");
+            return self.give_way(peer, "");
         }
         // Only members count: a removed node has not heard of a directory that rejoined later.
         if !lock(&self.peers).contains(&peer) {

@@ -1,11 +1,13 @@
-//! [`Problem`]: what an operator has to know, and what ends the process.
+//! [`Problem`]: what an operator has to know, and what ends a node.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_storage::thread::LogFailure;
+
+use crate::callbacks;
 
 /// A condition that the operator must know about. It displays as a full sentence.
 #[derive(Clone, Debug)]
@@ -50,6 +52,9 @@ pub enum Problem {
         /// The other node.
         peer: NodeId,
     },
+    /// The state machine rejected a snapshot from the leader. Its state is unchanged, and the
+    /// leader sends a snapshot again.
+    SnapshotRejected(String),
     /// The round-trip time to a peer is so long that elections may never succeed.
     DistantPeer {
         /// The other node.
@@ -62,7 +67,7 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// Returns true if the process must exit, because any further response could be wrong.
+    /// Returns true if the node must stop immediately, because any further response could be wrong.
     pub fn is_fatal(&self) -> bool {
         match self {
             Self::Contradiction { .. }
@@ -72,9 +77,10 @@ impl Problem {
             | Self::RefusedByMajority { .. }
             | Self::EarlierFounding { .. }
             | Self::Removed { .. } => true,
-            Self::RefusedByOne { .. } | Self::OtherCluster { .. } | Self::DistantPeer { .. } => {
-                false
-            }
+            Self::RefusedByOne { .. }
+            | Self::OtherCluster { .. }
+            | Self::DistantPeer { .. }
+            | Self::SnapshotRejected(_) => false,
         }
     }
 }
@@ -113,6 +119,9 @@ impl fmt::Display for Problem {
             Self::OtherCluster { peer } => {
                 write!(f, "{peer} belongs to a different cluster than this new node")
             }
+            Self::SnapshotRejected(why) => {
+                write!(f, "cannot restore the leader's snapshot, and waiting for another: {why}")
+            }
             Self::DistantPeer { peer, round_trip, longest } => write!(
                 f,
                 "the round trip to {peer} takes up to {round_trip:?}, but this node's timeouts \
@@ -122,38 +131,90 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Reports problems to the operator, and terminates the process after a fatal one.
+impl std::error::Error for Problem {}
+
+/// Reports problems to the program, and decides whether a [fatal](Problem::is_fatal) one ends the
+/// process or only the node. One handler may serve several nodes.
 #[derive(Clone)]
-pub struct ProblemHandler(Arc<dyn Fn(&Problem) + Send + Sync>);
+pub struct ProblemHandler {
+    tell: Arc<dyn Fn(&Problem) + Send + Sync>,
+    exits: bool,
+    node: Arc<NodeState>,
+}
+
+/// How the node of a handler has ended.
+#[derive(Default)]
+struct NodeState {
+    /// Whether no fatal problem may be reported any more. It is locked while one is reported.
+    is_over: Mutex<bool>,
+    /// The problem that has halted the node, in a process that continues.
+    fatal: OnceLock<Problem>,
+}
 
 impl ProblemHandler {
-    /// Creates a handler that passes every problem to `tell`.
+    /// Creates a handler that passes every problem to `tell`, and exits the process with code 1
+    /// after a fatal one.
     pub fn new(tell: impl Fn(&Problem) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(tell))
+        Self { tell: Arc::new(tell), exits: true, node: Arc::default() }
     }
 
-    /// Reports a problem. Does not return if it is fatal.
+    /// Creates a handler that passes every problem to `tell`, and never exits the process. A fatal
+    /// problem halts the node as if it had crashed: it sends no further message, and fails its
+    /// requests. `tell` runs on one of the node's threads, and gets at most one fatal problem.
+    pub fn without_exit(tell: impl Fn(&Problem) + Send + Sync + 'static) -> Self {
+        Self { exits: false, ..Self::new(tell) }
+    }
+
+    /// Returns the handler for a node that starts.
+    pub(crate) fn for_new_node(&self) -> Self {
+        Self { node: Arc::default(), ..self.clone() }
+    }
+
+    /// Reports a problem, and halts the node if it is fatal.
     pub(crate) fn report(&self, problem: &Problem) {
-        (self.0)(problem);
         if problem.is_fatal() {
+            self.halt(problem);
+        } else {
+            callbacks::run(|| (self.tell)(problem));
+        }
+    }
+
+    /// Reports a fatal problem, and ends the process or the node. No message and no response may
+    /// leave the node after that, not even for a graceful shutdown.
+    pub(crate) fn halt(&self, problem: &Problem) {
+        self.halt_after(problem, || {});
+    }
+
+    /// Like [`halt`](Self::halt), but first calls `prepare`, unless the node has already ended.
+    pub(crate) fn halt_after(&self, problem: &Problem, prepare: impl FnOnce()) {
+        let mut is_over = self.node.is_over.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut *is_over, true) {
+            return;
+        }
+        prepare();
+        // Before an exit, the threads keep running: a node that stopped could end the process
+        // first, with another exit code.
+        if !self.exits {
+            self.node.fatal.get_or_init(|| problem.clone());
+        }
+        callbacks::run(|| (self.tell)(problem));
+        if self.exits {
             std::process::exit(1);
         }
     }
 
-    /// Reports a fatal problem, and ends the process. No message and no answer may leave it after
-    /// that, not even for an orderly stop.
-    pub(crate) fn halt(&self, problem: &Problem) -> ! {
-        (self.0)(problem);
-        std::process::exit(1)
+    /// Returns the problem that has halted the node. Its threads must then end.
+    pub(crate) fn fatal(&self) -> Option<&Problem> {
+        self.node.fatal.get()
     }
 
-    /// Returns the value, or ends the process.
-    pub(crate) fn or_halt<T>(&self, outcome: Result<T, Problem>) -> T {
-        outcome.unwrap_or_else(|problem| self.halt(&problem))
+    /// Ignores fatal problems from now on, because the node has stopped.
+    pub(crate) fn close(&self) {
+        *self.node.is_over.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 }
 
-/// Writes problems to the log of the process.
+/// Writes problems to the log of the process, and exits after a fatal one.
 impl Default for ProblemHandler {
     fn default() -> Self {
         Self::new(|problem| {

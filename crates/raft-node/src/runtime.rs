@@ -36,4 +36,9 @@ pub trait Runtime<A: Application>: Debug + Send {
     fn snapshot_sender(&self) -> Option<SnapshotSender> {
         None
     }
+    /// Returns the total size of the entries that the apply thread has applied, if it is known: see
+    /// [`Replica::note_applied`](crate::replica::Replica::note_applied).
+    fn applied_bytes(&self) -> Option<u64> {
+        None
+    }
 }

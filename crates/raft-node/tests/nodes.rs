@@ -470,3 +470,15 @@ fn nodes_with_tls_replicate_and_send_snapshots_to_an_emptied_one() {
         cluster.nodes[&2].read_local(|text| text.0.len()).unwrap() == length
     });
 }
+
+#[test]
+fn a_removed_node_halts_and_its_process_continues() {
+    let (sender, problems) = std::sync::mpsc::channel();
+    let handler = raft_node::ProblemHandler::without_exit(move |it| _ = sender.send(it.clone()));
+    let cluster = Cluster::start_with(3, |settings| settings.problems = handler.clone());
+    cluster.write_everywhere();
+    cluster.change(|leader| leader.transfer_leadership(Some(NodeId::new(1))));
+    cluster.change(|leader| leader.remove(NodeId::new(3)));
+    let fatal = problems.iter().find(raft_node::Problem::is_fatal).unwrap();
+    assert!(matches!(fatal, raft_node::Problem::Removed { .. }), "{fatal}");
+}

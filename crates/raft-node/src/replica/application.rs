@@ -3,7 +3,7 @@
 use std::fmt::{self, Debug};
 use std::time::Duration;
 
-use raft_core::{ClusterConfig, Command, ConfigChange, Index, NodeId, Rejection, Time};
+use raft_core::{ClusterConfig, Command, ConfigChange, Index, NodeId, Rejection, RoleChange, Time};
 
 use super::{Call, LogRetention, NodeStatus, Stage};
 
@@ -72,6 +72,9 @@ pub trait Application: Debug + Send + 'static {
     /// Called when this node becomes the leader of a new cluster: its log was empty at startup and
     /// holds no command yet. [`leads`](Self::leads) is called next.
     fn founds(&mut self) {}
+
+    /// Called when this node's role, its term or the known leader has changed.
+    fn role_changed(&mut self, _change: RoleChange) {}
 
     /// Called when this node becomes the leader.
     fn leads(&mut self) {}

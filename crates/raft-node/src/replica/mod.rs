@@ -20,13 +20,15 @@
 //!    [`Effect::Stop`] is returned.
 //! 6. A leader transfers leadership before it stops, if there is another voter.
 //!
-//! [`disk_health`] describes what changes with a full or a slow disk.
+//! [`disk_health`] describes what changes with a full or a slow disk, `apply_backlog` with a slow
+//! state machine, and `step_aside` on a node that should not lead.
 //!
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
 //! requests, and `member_change` membership changes; `transfer` transfers leadership; `application`
 //! has the program's own part. `log_retention` and `catch_up` decide how much of the log is kept.
 
 mod application;
+mod apply_backlog;
 mod catch_up;
 pub mod disk_health;
 mod event;
@@ -38,6 +40,7 @@ mod member_change;
 mod pending;
 mod requests;
 mod slow_writes;
+mod step_aside;
 mod trace;
 mod transfer;
 
@@ -45,11 +48,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_core::{
-    Action, Command, Counters, Entries, Event as TraceEvent, Index, Input, Message, NodeId,
-    Payload, Position, Raft, ReadPurpose, RoleChange, RoleKind, SendSnapshot, Ticket, Time,
+    Action, Command, Counters, DropReason, Entries, Event as TraceEvent, Index, Input, Message,
+    NodeId, Payload, Position, Raft, ReadPurpose, RoleChange, RoleKind, SendSnapshot, Ticket, Time,
 };
 
 pub use application::{Application, ClusterVersion, RequestError};
+use apply_backlog::ApplyBacklog;
+pub use apply_backlog::ApplyLimits;
 pub(crate) use catch_up::Pace;
 use catch_up::{Budget, CatchUp};
 use disk_health::DiskHealth;
@@ -64,6 +69,7 @@ pub use member_change::{MemberChange, check_majority_without, replacement};
 use pending::PendingRequests;
 pub use slow_writes::SlowWrite;
 use slow_writes::SlowWrites;
+use step_aside::StepAside;
 pub use trace::{Stage, StageEvent};
 use trace::{Traces, Waiting};
 use transfer::{Transfers, successor};
@@ -118,12 +124,18 @@ pub struct Replica<A: Application> {
     installs: bool,
     stop_by: Option<Time>,
     transfers: Transfers,
+    backlog: ApplyBacklog,
+    step_aside: StepAside,
+    /// The campaign delay with which the core was configured.
+    campaign_delay: Duration,
     first_read: Option<FirstRead<A>>,
     traces: Traces<A::Waiter, A::Query>,
     slow_writes: SlowWrites,
     disk: DiskHealth,
     /// `None` after the first event of an election.
     first_election: Option<FirstElection>,
+    /// The leader whose log conflicts with committed entries.
+    contradicted_by: Option<NodeId>,
     actions: Vec<Action>,
     counters: Counters,
 }
@@ -140,6 +152,7 @@ impl<A: Application> Replica<A> {
         let status = raft.status();
         Self {
             is_blank: status.last.index == Index::ZERO && !status.recovering,
+            campaign_delay: raft.config().campaign_delay,
             raft,
             application,
             pending: PendingRequests::default(),
@@ -154,11 +167,14 @@ impl<A: Application> Replica<A> {
             installs: false,
             stop_by: None,
             transfers: Transfers::default(),
+            backlog: ApplyBacklog::new(election_timeout_max),
+            step_aside: StepAside::default(),
             first_read: None,
             traces: Traces::new(election_timeout_max),
             slow_writes: SlowWrites::new(election_timeout_max),
             disk: DiskHealth::new(election_timeout_max, FullDiskBudget::default()),
             first_election: None,
+            contradicted_by: None,
             actions: Vec::new(),
             counters: Counters::default(),
         }
@@ -196,7 +212,7 @@ impl<A: Application> Replica<A> {
     pub fn handle(&mut self, now: Time, event: Event<A>, effects: &mut Vec<Effect<A>>) {
         match event {
             Event::Wake => self.on_wake(now, effects),
-            Event::Message(message) if self.disk.declines(now, &message) => {
+            Event::Message(message) if self.declines(now, &message) => {
                 self.decline_transfer(&message, effects);
             }
             Event::Message(message) => {
@@ -263,6 +279,9 @@ impl<A: Application> Replica<A> {
         }
         self.advance_first_read(now, effects);
         self.advance_transfers(now, effects);
+        if self.must_step_aside() {
+            self.step_aside(now, effects);
+        }
         if let Some(target) =
             self.disk.transfer_target(now, self.is_active_leader(), || self.raft.status())
         {
@@ -350,6 +369,36 @@ impl<A: Application> Replica<A> {
         }
     }
 
+    pub(crate) fn contradicted_by(&self) -> Option<NodeId> {
+        self.contradicted_by
+    }
+
+    /// Ends a node after a fatal problem. Returns a failure for every request, including those in
+    /// `effects`, which must not be carried out.
+    #[cold]
+    pub(crate) fn abandon(
+        &mut self,
+        now: Time,
+        mut effects: Vec<Effect<A>>,
+    ) -> Vec<(A::Waiter, A::Error)> {
+        self.give_up_all(now, &mut effects);
+        let mut failures = Vec::new();
+        for effect in effects {
+            match effect {
+                Effect::Fail(waiter, error) => failures.push((waiter, error)),
+                Effect::Apply(ApplyWork::Entries { waiters, .. }) => {
+                    let unknown = || self.application.explain(RequestError::LeadershipLost);
+                    failures.extend(waiters.into_iter().map(|(_, waiter)| (waiter, unknown())));
+                }
+                Effect::Apply(ApplyWork::Query(PendingQuery { waiter, .. })) => {
+                    failures.push((waiter, self.application.explain(RequestError::ShuttingDown)));
+                }
+                _ => {}
+            }
+        }
+        failures
+    }
+
     fn on_connected(&mut self, now: Time, peer: NodeId, client_address: Option<String>) {
         self.application.connected(peer, client_address);
         if let Some(election) = &mut self.first_election {
@@ -371,6 +420,7 @@ impl<A: Application> Replica<A> {
         self.step(now, Input::Wake, effects);
         if self.first_election.take_if(|election| election.is_due(now)).is_some()
             && !self.disk.is_full()
+            && !self.avoids_leadership()
         {
             self.step(now, Input::Campaign, effects);
         }
@@ -393,6 +443,7 @@ impl<A: Application> Replica<A> {
                     effects.push(Effect::Persist(write));
                 }
                 Action::Apply(entries) => {
+                    self.backlog.on_submit(now, &entries);
                     let waiters = self.take_waiters(&entries);
                     effects.push(Effect::Apply(ApplyWork::Entries { entries, waiters }));
                 }
@@ -419,8 +470,15 @@ impl<A: Application> Replica<A> {
                     effects.push(Effect::Apply(ApplyWork::InstallSnapshot(snapshot)));
                 }
                 Action::Trace(event) => {
-                    if let TraceEvent::DiskStalled { .. } = event {
-                        effects.push(Effect::Disk(self.disk.on_stalled(now)));
+                    match event {
+                        TraceEvent::DiskStalled { .. } => {
+                            effects.push(Effect::Disk(self.disk.on_stalled(now)));
+                        }
+                        TraceEvent::MessageDropped {
+                            from,
+                            reason: DropReason::ConflictsWithCommitted,
+                        } => self.contradicted_by = Some(from),
+                        _ => {}
                     }
                     effects.push(Effect::Trace(event));
                 }
@@ -540,6 +598,8 @@ impl<A: Application> Replica<A> {
         }
         self.was_leader = leads;
         self.transfers.on_role_changed();
+        self.step_aside.on_role_changed();
+        self.application.role_changed(change);
         self.first_read.iter_mut().for_each(FirstRead::on_role_changed);
         // From here on, election timeouts decide.
         self.first_election = None;

@@ -95,8 +95,9 @@ impl<W, Q> PendingRequests<W, Q> {
         self.waiting.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.waiting.len() >= MAX_WAITING
+    /// Returns true if no further request may wait, beside these and `others`.
+    pub(crate) fn is_full(&self, others: usize) -> bool {
+        self.waiting.len() + others >= MAX_WAITING
     }
 
     /// Returns the time at which [`PendingRequests::take_expired`] must be called next.

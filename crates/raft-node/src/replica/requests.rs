@@ -31,7 +31,7 @@ impl<A: Application> Replica<A> {
         let timeout = timeout.min(LONGEST_TIMEOUT);
         let refusal = if self.stop_by.is_some() {
             Err(self.application.explain(RequestError::ShuttingDown))
-        } else if self.pending.is_full() {
+        } else if self.pending.is_full(self.committed.len()) {
             Err(self.application.explain(RequestError::Busy))
         } else {
             let (raft, counters, disk) = (&self.raft, &self.counters, &self.disk);
@@ -45,6 +45,9 @@ impl<A: Application> Replica<A> {
             // write because another node leads.
             Call::Write(_) if self.was_leader && self.disk.is_full() => {
                 self.fail(waiter, RequestError::NoSpace, effects);
+            }
+            Call::Write(_) if self.was_leader && self.backlog.is_overloaded() => {
+                self.fail(waiter, RequestError::Busy, effects);
             }
             Call::Write(command) => {
                 let ticket = self.pending.add(waiter, now, timeout, RequestKind::Write);
@@ -133,6 +136,11 @@ impl<A: Application> Replica<A> {
         outcome: TicketOutcome,
         effects: &mut Vec<Effect<A>>,
     ) {
+        if matches!(outcome, TicketOutcome::Rejected(Rejection::TransferFailed { .. }))
+            && self.retry_transfer(now, ticket)
+        {
+            return;
+        }
         // A request that has timed out was answered and removed before.
         let Some(PendingRequest { waiter, kind, deadline, .. }) = self.pending.take(ticket) else {
             return;

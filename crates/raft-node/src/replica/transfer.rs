@@ -3,7 +3,8 @@
 //!
 //! 1. A requested transfer begins when its target responds and has caught up. Writes continue until
 //!    then. If that takes an election timeout, the request fails.
-//! 2. A target that does not want to lead declines, which ends the transfer.
+//! 2. A target that does not want to lead declines, which ends the transfer. If the request named
+//!    no target, the next voter is asked.
 //! 3. A leader that stops, or that its application wants replaced, tries one voter after the other.
 
 use raft_core::{
@@ -15,12 +16,16 @@ use super::{
 };
 
 /// A target responds if it was heard from within this fraction of the longest election timeout.
-const RESPONSIVE_PARTS: u32 = 4;
+pub(super) const RESPONSIVE_PARTS: u32 = 4;
 
 /// The transfers of this node.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
     requested: Option<Requested>,
+    /// The latest request that named no target, and the voters that were chosen for it.
+    untargeted: Option<(Ticket, Vec<NodeId>)>,
+    /// The latest transfer fails by its timeout at this time. An earlier failure is a refusal.
+    times_out_at: Time,
     /// The voters that this leader has asked without a request.
     asked: Vec<NodeId>,
     of_stop: StopTransfer,
@@ -83,10 +88,33 @@ impl<A: Application> Replica<A> {
             return self.on_resolved(now, ticket, outcome, effects);
         }
         let status = self.raft.status();
-        let to = to.or_else(|| successor(&status, &[])).unwrap_or(status.id);
-        let give_up_at = now + self.election_timeout_max;
-        self.transfers.requested =
-            Some(Requested { ticket, to, commit: status.commit, give_up_at });
+        let target = to.or_else(|| successor(&status, &[])).unwrap_or(status.id);
+        if to.is_none() && status.transfer_to.is_none() {
+            self.transfers.untargeted = Some((ticket, vec![target]));
+        }
+        self.await_target(now, ticket, target);
+    }
+
+    fn await_target(&mut self, now: Time, ticket: Ticket, to: NodeId) {
+        let (commit, give_up_at) = (self.raft.commit(), now + self.election_timeout_max);
+        self.transfers.requested = Some(Requested { ticket, to, commit, give_up_at });
+    }
+
+    /// Chooses the next target after one has declined, if the request named none. Returns false if
+    /// the request has failed.
+    #[cold]
+    pub(super) fn retry_transfer(&mut self, now: Time, ticket: Ticket) -> bool {
+        let Transfers { requested, untargeted, times_out_at, .. } = &mut self.transfers;
+        let Some((_, chosen)) = untargeted.as_mut().filter(|(it, _)| *it == ticket) else {
+            return false;
+        };
+        let may_retry = now < *times_out_at && requested.is_none();
+        let Some(next) = successor(&self.raft.status(), chosen).filter(|_| may_retry) else {
+            return false;
+        };
+        chosen.push(next);
+        self.await_target(now, ticket, next);
+        true
     }
 
     /// Begins the transfer that is due. Must follow the proposals of an iteration, which the core
@@ -141,7 +169,13 @@ impl<A: Application> Replica<A> {
         true
     }
 
-    fn transfer(&mut self, now: Time, ticket: Ticket, to: NodeId, effects: &mut Vec<Effect<A>>) {
+    pub(super) fn transfer(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        to: NodeId,
+        effects: &mut Vec<Effect<A>>,
+    ) {
         // The core waits until the target has the whole log, so this command is not lost.
         if self.was_leader
             && !self.disk.is_full()
@@ -149,7 +183,14 @@ impl<A: Application> Replica<A> {
         {
             self.step(now, Input::ProposeOne(OWN_COMMAND, command), effects);
         }
+        self.transfers.times_out_at = now + self.election_timeout_max;
         self.step(now, Input::TransferLeadership(ticket, to), effects);
+    }
+
+    /// Returns true if the message asks this node to take over, and it must not.
+    pub(super) fn declines(&self, now: Time, message: &Message) -> bool {
+        matches!(message.body, Body::TimeoutNow { .. })
+            && (self.disk.declines(now, message) || self.avoids_leadership())
     }
 
     /// Declines the leader's request to take over. The protocol has no message for that, so this
