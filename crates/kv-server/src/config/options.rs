@@ -19,6 +19,7 @@ use crate::output::logging::LogFormat;
 
 /// The flags of a node that serves.
 #[derive(Clone, Debug, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct NodeOptions {
     /// The identity of the node and its cluster.
     #[command(flatten)]
@@ -60,6 +61,11 @@ pub struct NodeOptions {
     /// because the other members detect the loss. Either way, all of them must be running
     #[arg(long)]
     pub rejoin: bool,
+
+    /// Vote and store the data, but leave leadership to the other members; for a small or distant
+    /// site. The node leads only until it has sent them entries that they lack
+    #[arg(long)]
+    pub never_lead: bool,
 
     /// Join an existing cluster through any of these Raft addresses, waiting until one responds.
     /// Without TLS and authentication, client addresses work too. The cluster assigns this node an

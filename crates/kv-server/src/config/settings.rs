@@ -55,6 +55,8 @@ pub struct Settings {
     pub timing: Timing,
     /// This node was a member and has lost its data directory.
     pub rejoins: bool,
+    /// This node leaves leadership to the other voters.
+    pub never_leads: bool,
     /// How much of the log is kept for slow nodes.
     pub log_retention: LogRetention,
     /// The size of a log segment.
@@ -178,6 +180,7 @@ impl TryFrom<NodeOptions> for Settings {
             flags,
             timing,
             rejoins: options.rejoin,
+            never_leads: options.never_lead,
             log_retention: LogRetention {
                 entries: options.log.log_keep_entries,
                 bytes: options.log.log_keep_size.0,

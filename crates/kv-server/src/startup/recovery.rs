@@ -88,6 +88,9 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     if !settings.timing.is_paced {
         replica = replica.electing_at_start(settings.timing.heartbeat_interval);
     }
+    if settings.never_leads {
+        replica = replica.never_leading();
+    }
     let cluster_id = options.cluster_id;
     let own_address = own_address(settings, &disk)?;
     Ok(Recovery { cluster_id, log, store, replica, clock: Clock::start(), own_address })
