@@ -210,8 +210,9 @@ pub(crate) fn respond(shared: &Shared, mut stream: &dyn Transport) -> io::Result
     stream.write_all(&handshake::encode(Protocol::newest(Purpose::Inquiry), &roster))
 }
 
-/// Listens for up to `timeout` for a node that connects to this one as its peer `own`. Returns that
-/// node's address, which is empty if its release does not send one. No connection is accepted.
+/// Listens for up to `timeout` for a node that connects to this one as its peer `own`, or as any
+/// peer if that is `None`. Returns that node's address, which is empty if its release does not send
+/// one. No connection is accepted.
 ///
 /// This is how a node that starts alone with an empty data directory learns that it is already a
 /// member of a cluster, and must not bootstrap another.
@@ -221,11 +222,11 @@ pub(crate) fn respond(shared: &Shared, mut stream: &dyn Transport) -> io::Result
 /// If the listener fails.
 pub fn await_caller(
     listener: &TcpListener,
-    own: NodeId,
+    own: impl Into<Option<NodeId>>,
     security: &Security,
     timeout: Duration,
 ) -> io::Result<Option<String>> {
-    let end = Instant::now() + timeout;
+    let (own, end) = (own.into(), Instant::now() + timeout);
     listener.set_nonblocking(true)?;
     let mut caller = None;
     while caller.is_none()
@@ -243,7 +244,7 @@ pub fn await_caller(
         let body = stream.and_then(|stream| handshake::read_frame(&*stream, &mut frames, patience));
         if let Ok((protocol, Ok(hello))) = body.and_then(|body| handshake::read_hello(&body))
             && protocol.purpose == Purpose::Messages
-            && hello.to == own.get()
+            && own.is_none_or(|own| hello.to == own.get())
         {
             caller = match hello.details {
                 // A node with an empty log is new itself, and waits to be added.

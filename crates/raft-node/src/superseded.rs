@@ -34,8 +34,12 @@ pub struct Superseded {
 }
 
 impl Superseded {
-    /// Marks `dir`, durably.
-    pub(crate) fn mark(dir: &Path, contact: &str) -> io::Result<()> {
+    /// Marks `dir`, durably. `contact` is the address of a member of the earlier cluster, or empty.
+    ///
+    /// # Errors
+    ///
+    /// If the marker cannot be written.
+    pub fn mark(dir: &Path, contact: &str) -> io::Result<()> {
         let mut file = File::create(dir.join(MARKER))?;
         writeln!(file, "{contact}")?;
         file.sync_all()?;

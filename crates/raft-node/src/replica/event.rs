@@ -180,6 +180,8 @@ pub struct NodeStatus {
     pub raft: Status,
     /// The core's counters since startup.
     pub counters: Counters,
+    /// The number of terms in which the node has known a leader since startup.
+    pub leaders_seen: u64,
     /// The state of the disk.
     pub disk: DiskState,
 }

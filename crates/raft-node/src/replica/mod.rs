@@ -138,6 +138,8 @@ pub struct Replica<A: Application> {
     contradicted_by: Option<NodeId>,
     actions: Vec<Action>,
     counters: Counters,
+    /// The number of terms with a known leader, and the last of them.
+    leaders_seen: (u64, u64),
 }
 
 impl<A: Application> Replica<A> {
@@ -177,6 +179,7 @@ impl<A: Application> Replica<A> {
             contradicted_by: None,
             actions: Vec::new(),
             counters: Counters::default(),
+            leaders_seen: (0, 0),
         }
     }
 
@@ -603,6 +606,10 @@ impl<A: Application> Replica<A> {
         self.first_read.iter_mut().for_each(FirstRead::on_role_changed);
         // From here on, election timeouts decide.
         self.first_election = None;
+        let (count, term) = self.leaders_seen;
+        if change.leader.is_some() && change.term.get() > term {
+            self.leaders_seen = (count + 1, change.term.get());
+        }
         effects.push(Effect::RoleChanged(change));
     }
 }

@@ -34,7 +34,8 @@ impl<A: Application> Replica<A> {
         } else if self.pending.is_full(self.committed.len()) {
             Err(self.application.explain(RequestError::Busy))
         } else {
-            let (raft, counters, disk) = (&self.raft, &self.counters, &self.disk);
+            let (raft, counters, disk) =
+                (&self.raft, (&self.counters, self.leaders_seen.0), &self.disk);
             self.application.check(&mut call, &|| status(raft, counters, disk, now))
         };
         if let Err(error) = refusal {
@@ -121,7 +122,8 @@ impl<A: Application> Replica<A> {
         deadline: Deadline,
         effects: &mut Vec<Effect<A>>,
     ) {
-        let (raft, counters, disk) = (&self.raft, &self.counters, &self.disk);
+        let (raft, counters, disk) =
+            (&self.raft, (&self.counters, self.leaders_seen.0), &self.disk);
         self.application.complete(&mut query, &|| status(raft, counters, disk, now));
         let term = raft.term().get();
         let query = PendingQuery { waiter, query, term, deadline };
@@ -175,6 +177,16 @@ impl<A: Application> Replica<A> {
     }
 }
 
-fn status(raft: &Raft, counters: &Counters, disk: &DiskHealth, now: Time) -> NodeStatus {
-    NodeStatus { raft: raft.status(), counters: counters.clone(), disk: disk.state(now) }
+fn status(
+    raft: &Raft,
+    (counters, leaders_seen): (&Counters, u64),
+    disk: &DiskHealth,
+    now: Time,
+) -> NodeStatus {
+    NodeStatus {
+        raft: raft.status(),
+        counters: counters.clone(),
+        leaders_seen,
+        disk: disk.state(now),
+    }
 }
