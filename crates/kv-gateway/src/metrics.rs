@@ -6,12 +6,16 @@
 
 use std::fmt;
 use std::iter::once;
+use std::sync::Arc;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet, prometheus_text};
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeLabelSet, EncodeMetric, NoLabelSet, prometheus_text,
+};
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram, Unknown};
 use prometheus_client::registry::Registry;
 
+use crate::etcd::{CODE_NAMES, Meters};
 use crate::process::Process;
 use crate::report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
@@ -21,9 +25,9 @@ use crate::report::{
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 
 /// Returns the whole page.
-pub(crate) fn encode(report: Report, process: Process) -> String {
+pub(crate) fn encode(report: Report, process: Process, meters: Arc<Meters>) -> String {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Numbers { report, process }));
+    registry.register_collector(Box::new(Numbers { report, process, meters }));
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = prometheus_text::encode(&mut text, &registry);
@@ -34,6 +38,7 @@ pub(crate) fn encode(report: Report, process: Process) -> String {
 struct Numbers {
     report: Report,
     process: Process,
+    meters: Arc<Meters>,
 }
 
 impl Collector for Numbers {
@@ -51,7 +56,8 @@ impl Collector for Numbers {
         for name in ["kv_store_commit_seconds", "etcd_disk_backend_commit_duration_seconds"] {
             page.histogram(name, help, once((None, commits)))?;
         }
-        page.clients(clients)?;
+        page.clients(clients, &self.meters)?;
+        page.calls(&self.meters)?;
         page.ports(&self.report.ports)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
@@ -95,10 +101,12 @@ impl Page<'_> {
             "Client writes on this node that failed or have an unknown outcome",
             raft.failed_proposals,
         )?;
+        let help = "Leader changes seen by the node, including changes to no leader";
+        self.counter(&["kv_raft_leader_changes"], help, raft.leader_changes)?;
         self.counter(
-            &["kv_raft_leader_changes", "etcd_server_leader_changes_seen"],
-            "Leader changes seen by the node",
-            raft.leader_changes,
+            &["kv_raft_leaders_seen", "etcd_server_leader_changes_seen"],
+            "Elected leaders seen by the node",
+            raft.leaders_seen,
         )?;
         self.counter(&["kv_raft_elections"], "Elections that the node started", raft.elections)?;
         let help = "Elections that the node won";
@@ -151,6 +159,11 @@ impl Page<'_> {
             "Messages dropped because the peer was unreachable or too slow",
             peers.iter().map(|peer| (peer, peer.failed_messages)),
         )?;
+        let help = "The round-trip time to the peer";
+        let times = peers.iter().map(|it| (Some(("peer", it.id.to_string())), &it.round_trips));
+        self.histogram("kv_peer_round_trip_seconds", help, times)?;
+        let times = peers.iter().map(|it| (Some(("To", format!("{:x}", it.id))), &it.round_trips));
+        self.histogram("etcd_network_peer_round_trip_time_seconds", help, times)?;
         let help = "Connections to the Raft port that the node refused";
         self.counter(&["kv_peer_connections_refused"], help, refused)
     }
@@ -189,6 +202,8 @@ impl Page<'_> {
             "The size of the state file",
             store.size_bytes,
         )?;
+        let help = "The part of the state file that is in use";
+        self.gauge(&["etcd_mvcc_db_total_size_in_use_in_bytes"], help, store.size_bytes)?;
         let help = "Whether the node rejects writes because its disk is full";
         self.gauge(&["kv_disk_full"], help, u64::from(store.is_disk_full))?;
         let help = "Whether the node's state diverges from the majority's";
@@ -203,7 +218,7 @@ impl Page<'_> {
         )
     }
 
-    fn clients(&mut self, clients: &ClientReport) -> fmt::Result {
+    fn clients(&mut self, clients: &ClientReport, meters: &Meters) -> fmt::Result {
         let connections = [("native", clients.connections), ("http", clients.http_connections)];
         self.labelled(
             Gauge,
@@ -220,18 +235,18 @@ impl Page<'_> {
         self.counter(
             &["kv_client_received_bytes", "etcd_network_client_grpc_received_bytes"],
             "Bytes received from clients",
-            clients.received_bytes,
+            clients.received_bytes + meters.received_bytes.get(),
         )?;
         self.counter(
             &["kv_client_sent_bytes", "etcd_network_client_grpc_sent_bytes"],
             "Bytes sent to clients",
-            clients.sent_bytes,
+            clients.sent_bytes + meters.sent_bytes.get(),
         )?;
         let requests = clients.requests.iter();
         self.histogram(
             "kv_request_seconds",
             "The latency of successful client requests",
-            requests.map(|it| (Some(("operation", it.operation)), &it.durations)),
+            requests.map(|it| (Some(("operation", it.operation.to_owned())), &it.durations)),
         )?;
         self.labelled(
             Counter,
@@ -239,6 +254,30 @@ impl Page<'_> {
             "Failed client requests",
             clients.failures.iter().map(|(reason, count)| ([("reason", *reason)], *count)),
         )
+    }
+
+    /// Writes the calls of etcd's API under the names that Go's gRPC servers use.
+    fn calls(&mut self, meters: &Meters) -> fmt::Result {
+        let started = meters.methods.iter().map(|it| (it.labels.clone(), it.started.get()));
+        self.labelled(Counter, "grpc_server_started", "Calls of etcd's API that began", started)?;
+        let handled = meters.methods.iter().flat_map(|method| {
+            // A rate misses the first errors unless their series exists before. Methods that no
+            // client uses would add 900 series that way.
+            let codes = if method.started.get() > 0 { CODE_NAMES.len() } else { 1 };
+            CODE_NAMES.iter().zip(&method.handled).take(codes).map(|(code, count)| {
+                let code = ("grpc_code", (*code).to_owned());
+                (once(code).chain(method.labels.clone()).collect::<Vec<_>>(), count.get())
+            })
+        });
+        self.labelled(Counter, "grpc_server_handled", "Calls of etcd's API that ended", handled)?;
+        let used = meters.methods.iter().filter(|method| method.started.get() > 0);
+        let mut timed = used.filter_map(|it| Some((&it.labels, it.seconds.as_ref()?))).peekable();
+        if timed.peek().is_none() {
+            return Ok(());
+        }
+        let (name, help) = ("grpc_server_handling_seconds", "The latency of calls of etcd's API");
+        let mut encoder = self.0.encode_descriptor(name, help, None, Histogram)?;
+        timed.try_for_each(|(labels, seconds)| seconds.encode(encoder.encode_family(labels)?))
     }
 
     fn ports(&mut self, ports: &[PortReport]) -> fmt::Result {
@@ -379,7 +418,7 @@ impl Page<'_> {
         &mut self,
         name: &str,
         help: &str,
-        values: impl Iterator<Item = (Option<(&'static str, &'static str)>, &'d Durations)>,
+        values: impl Iterator<Item = (Option<(&'static str, String)>, &'d Durations)>,
     ) -> fmt::Result {
         let mut values = values.peekable();
         if values.peek().is_none() {

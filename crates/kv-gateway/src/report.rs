@@ -76,6 +76,8 @@ pub struct RaftReport {
     pub failed_proposals: u64,
     /// How often another leader was known than before, or none.
     pub leader_changes: u64,
+    /// The terms in which a leader was known.
+    pub leaders_seen: u64,
     /// Elections that this node has begun.
     pub elections: u64,
     /// Elections that this node has won.
@@ -87,7 +89,7 @@ pub struct RaftReport {
 }
 
 /// Another member, as this node sees it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct PeerReport {
     /// Its id.
     pub id: u64,
@@ -103,6 +105,8 @@ pub struct PeerReport {
     pub received_bytes: u64,
     /// Messages to it that were dropped, because it was not reached or did not keep up.
     pub failed_messages: u64,
+    /// How long it took to respond to a greeting.
+    pub round_trips: Durations,
 }
 
 /// The log on disk.

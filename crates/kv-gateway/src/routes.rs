@@ -194,7 +194,11 @@ impl<N: Node> Routes<N> {
             Ok(report) => response(
                 StatusCode::OK,
                 metrics::CONTENT_TYPE,
-                metrics::encode(report, Process::now(self.started_at)),
+                metrics::encode(
+                    report,
+                    Process::now(self.started_at),
+                    Arc::clone(self.etcd.meters()),
+                ),
             ),
             Err(why) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         }

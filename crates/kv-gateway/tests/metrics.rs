@@ -12,8 +12,13 @@ fn durations() -> Durations {
 }
 
 fn report() -> Report {
-    let raft =
-        RaftReport { commit_index: 70, applied_index: 69, leader_changes: 3, ..healthy().raft };
+    let raft = RaftReport {
+        commit_index: 70,
+        applied_index: 69,
+        leader_changes: 3,
+        leaders_seen: 2,
+        ..healthy().raft
+    };
     let peer = |id, lag| PeerReport {
         is_learner: false,
         id,
@@ -22,6 +27,7 @@ fn report() -> Report {
         sent_bytes: 100 * id,
         received_bytes: 200 * id,
         failed_messages: id,
+        round_trips: durations(),
     };
     let operation = |operation| RequestReport { operation, durations: durations() };
     Report {
@@ -57,7 +63,8 @@ fn each_number_has_our_name_and_that_of_etcd() {
         ("etcd_server_proposals_committed_total", 70.0),
         ("etcd_server_proposals_applied_total", 69.0),
         ("kv_raft_leader_changes_total", 3.0),
-        ("etcd_server_leader_changes_seen_total", 3.0),
+        ("etcd_server_leader_changes_seen_total", 2.0),
+        ("etcd_network_peer_round_trip_time_seconds_count{To=\"11\"}", 6.0),
         ("kv_peer_lag_entries{peer=\"17\"}", 1000.0),
         ("kv_peer_sent_bytes_total{peer=\"17\"}", 1700.0),
         ("etcd_network_peer_sent_bytes_total{To=\"11\"}", 1700.0),

@@ -16,7 +16,6 @@ use kv_server::{
     Command, LogCommand, NodeOptions, Options, Server, Settings, SignalThread, SnapshotCommand,
     demo, logging, offline,
 };
-use sd_notify::NotifyState;
 
 /// The exit code for flags that contradict each other; clap uses the same one for unknown flags.
 const USAGE: u8 = 2;
@@ -188,10 +187,7 @@ fn serve(settings: &Settings, signals: SignalThread) -> Outcome {
     let server = Server::start(settings)?;
     signals.control(&server);
     print_addresses(&server, settings);
-    // Has no effect without a service manager that waits for it.
-    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        log::warn!("cannot notify the service manager that this node is ready: {error}");
-    }
+    server.follow_start(settings)?;
     let outcome = server.wait();
     signals.finish();
     Ok(outcome?)

@@ -13,6 +13,7 @@ use super::Etcd;
 use super::grpc::PREFIX_BYTES;
 use super::json;
 use super::lists::List;
+use super::meters::Metered;
 use super::status::{Code, Result, Status};
 use super::stream::{Answers, Format};
 use crate::body::Body;
@@ -60,8 +61,13 @@ impl Unary {
 
 impl<N: Node> Etcd<N> {
     /// Starts to send a response, and returns the body that it arrives in.
-    pub(super) fn deliver(self: &Arc<Self>, response: Large, format: Format) -> Body {
-        let (etcd, (answers, body)) = (Arc::clone(self), Answers::new(format));
+    pub(super) fn deliver(
+        self: &Arc<Self>,
+        response: Large,
+        format: Format,
+        metered: Metered,
+    ) -> Body {
+        let (etcd, (answers, body)) = (Arc::clone(self), Answers::new(format, self.meters()));
         tokio::spawn(async move {
             let sender = Sender { answers: &answers, memory: &etcd.shared.memory };
             let sent = async {
@@ -74,7 +80,7 @@ impl<N: Node> Etcd<N> {
                 result = sent => result,
                 () = answers.closed() => return,
             };
-            answers.end(result).await;
+            answers.end(metered.finish(result)).await;
         });
         body
     }

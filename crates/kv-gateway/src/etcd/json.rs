@@ -102,31 +102,43 @@ impl<N: Node> Etcd<N> {
         body: Incoming,
     ) -> Response<Body> {
         let answer = async {
-            let body = read_body(body).await?;
-            let limits = limits(headers)?;
-            let mut messages = parse(method, &body)?.into_iter();
-            if limits.needs_leader && !self.calls.has_leader().await {
-                return Err(NO_LEADER);
-            }
             let path = method.path();
+            let metered = self.meters().start(&path);
+            let admitted = async {
+                let body = read_body(body).await?;
+                let limits = limits(headers)?;
+                let messages = parse(method, &body)?.into_iter();
+                if limits.needs_leader && !self.calls.has_leader().await {
+                    return Err(NO_LEADER);
+                }
+                Ok((limits, messages))
+            };
+            let (limits, mut messages) = match admitted.await {
+                Ok(admitted) => admitted,
+                Err(status) => return metered.finish(Err(status)),
+            };
+            let format = Format::Json(method);
             if is_stream(&path) {
-                let (answers, body) = Answers::new(Format::Json(method));
-                self.spawn_stream(path, Requests::Json(messages), answers, limits);
+                let (answers, body) = Answers::new(format, self.meters());
+                let requests = Requests::json(messages, self.meters());
+                self.spawn_stream(path, requests, answers, limits, metered);
                 return Ok(body);
             }
             let call = self.call(&path, messages.next().unwrap_or_default());
             let answer = match limits.timeout {
                 Some(timeout) => {
-                    tokio::time::timeout(timeout, call).await.unwrap_or(Err(DEADLINE_EXCEEDED))?
+                    tokio::time::timeout(timeout, call).await.unwrap_or(Err(DEADLINE_EXCEEDED))
                 }
-                None => call.await?,
+                None => call.await,
             };
             let answer = match answer {
-                Unary::Small(answer) => answer,
-                Unary::Large(large) => return Ok(self.deliver(large, Format::Json(method))),
+                Ok(Unary::Small(answer)) => answer,
+                Ok(Unary::Large(large)) => return Ok(self.deliver(large, format, metered)),
+                Err(status) => return metered.finish(Err(status)),
             };
             let answer = object(&method.response.0, answer.get(PREFIX_BYTES..).unwrap_or_default());
-            Ok(Body::Whole(answer.into()))
+            self.meters().sent_bytes.inc_by(answer.len() as u64);
+            metered.finish(Ok(Body::Whole(answer.into())))
         };
         let (status, body) = match answer.await {
             Ok(body) => (StatusCode::OK, body),

@@ -8,7 +8,7 @@
 //!
 //! `grpc` and `json` are the two forms of a request. Both end in `Etcd::call`, or, for a method
 //! with many messages, in `Etcd::stream`. `from_json` converts requests, and `nested` decodes deep
-//! transactions. `delivery` and `lists` send large responses in pieces.
+//! transactions. `delivery` and `lists` send large responses in pieces. `meters` counts calls.
 //!
 //! `status` has the errors. Clients compare their texts, and the headers and revisions of answers
 //! decide what a client does next, so that both are exactly those of etcd.
@@ -30,6 +30,7 @@ mod lists;
 mod long_answers;
 mod maintenance;
 pub mod messages;
+mod meters;
 mod nested;
 mod queue;
 mod ranges;
@@ -55,6 +56,7 @@ use tokio::sync::Semaphore;
 use self::delivery::Unary;
 use self::lease::Renewals;
 use self::messages::ResponseHeader;
+use self::meters::Metered;
 use self::schema::SCHEMA;
 use self::status::{Code, NO_LEADER, Result, STOPPED, Status};
 use self::stream::{Answers, Format, Requests};
@@ -70,6 +72,7 @@ pub use self::alarms::RaisedAlarms;
 pub(crate) use self::auth::token;
 pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
 pub(crate) use self::json::method as json_method;
+pub(crate) use self::meters::{CODE_NAMES, Meters};
 
 /// The version of etcd whose API the node follows. Clients compare it with the version that they
 /// need, and expect numbers.
@@ -116,6 +119,7 @@ struct Shared {
     /// it counts against `memory` only when it is complete, or it could wait for itself.
     assembly: Semaphore,
     snapshots: Semaphore,
+    meters: Arc<Meters>,
 }
 
 impl<N: Node> Etcd<N> {
@@ -140,6 +144,7 @@ impl<N: Node> Etcd<N> {
                 memory,
                 assembly: Semaphore::new(1),
                 snapshots: Semaphore::new(snapshot::MAX_SNAPSHOTS),
+                meters: Arc::new(Meters::new()),
             }),
         }
     }
@@ -166,19 +171,25 @@ impl<N: Node> Etcd<N> {
         &self.drain
     }
 
+    pub(crate) fn meters(&self) -> &Arc<Meters> {
+        &self.shared.meters
+    }
+
     /// Answers a request of gRPC.
     pub(crate) async fn answer(self: &Arc<Self>, mut call: GrpcCall) -> Response<Body> {
+        let path = call.path.path();
+        let metered = self.meters().start(path);
         let limits = match call.limits {
             Ok(limits) => limits,
-            Err(status) => return grpc::answer(Err(status)),
+            Err(status) => return grpc::answer(metered.finish(Err(status))),
         };
-        let path = call.path.path();
         if limits.needs_leader && !self.calls.has_leader().await {
-            return grpc::answer(Err(NO_LEADER));
+            return grpc::answer(metered.finish(Err(NO_LEADER)));
         }
         if is_stream(path) {
-            let (answers, body) = Answers::new(Format::Grpc);
-            self.spawn_stream(path.to_owned(), Requests::Grpc(call.messages), answers, limits);
+            let (answers, body) = Answers::new(Format::Grpc, self.meters());
+            let requests = Requests::grpc(call.messages, self.meters());
+            self.spawn_stream(path.to_owned(), requests, answers, limits, metered);
             return grpc::respond(body);
         }
         let answer = pin!(async { self.call(path, call.messages.only().await?).await });
@@ -189,14 +200,18 @@ impl<N: Node> Etcd<N> {
             None => answer.await,
         };
         match answer {
-            Ok(Unary::Small(message)) => grpc::answer(Ok(message)),
-            Ok(Unary::Large(large)) => grpc::respond(self.deliver(large, Format::Grpc)),
-            Err(status) => grpc::answer(Err(status)),
+            Ok(Unary::Small(message)) => {
+                self.meters().sent_bytes.inc_by(message.len() as u64);
+                grpc::answer(metered.finish(Ok(message)))
+            }
+            Ok(Unary::Large(large)) => grpc::respond(self.deliver(large, Format::Grpc, metered)),
+            Err(status) => grpc::answer(metered.finish(Err(status))),
         }
     }
 
     /// Answers a method that has one request, which is encoded, and one answer.
     async fn call(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Unary> {
+        self.meters().received_bytes.inc_by(request.len() as u64);
         if self.needs_founding(path) {
             Box::pin(self.await_founding()).await?;
         }
@@ -271,6 +286,7 @@ impl<N: Node> Etcd<N> {
         requests: Requests,
         answers: Answers,
         limits: CallLimits,
+        metered: Metered,
     ) {
         let etcd = Arc::clone(self);
         tokio::spawn(async move {
@@ -280,7 +296,7 @@ impl<N: Node> Etcd<N> {
                 status = etcd.exceeded(limits) => Err(status),
                 () = etcd.drain.begun(), if is_endless(&path) => Err(STOPPED),
             };
-            answers.end(result).await;
+            answers.end(metered.finish(result)).await;
         });
     }
 

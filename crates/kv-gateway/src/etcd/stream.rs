@@ -1,11 +1,13 @@
 //! The two ends of a call with many messages, whether the client speaks gRPC or JSON.
 
 use hyper::body::{Bytes, Frame};
+use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::grpc::{self, Messages};
 use super::json;
+use super::meters::Meters;
 use super::schema::Method;
 use super::status::{Code, Result, Status};
 use crate::body::Body;
@@ -16,7 +18,13 @@ const MAX_WAITING: usize = 4;
 
 /// The messages of a client.
 #[derive(Debug)]
-pub(super) enum Requests {
+pub(super) struct Requests {
+    source: Source,
+    received_bytes: Counter,
+}
+
+#[derive(Debug)]
+enum Source {
     /// As they arrive.
     Grpc(Messages),
     /// All objects in the body of a request.
@@ -24,12 +32,21 @@ pub(super) enum Requests {
 }
 
 impl Requests {
+    pub(super) fn grpc(messages: Messages, meters: &Meters) -> Self {
+        Self { source: Source::Grpc(messages), received_bytes: meters.received_bytes.clone() }
+    }
+
+    pub(super) fn json(messages: std::vec::IntoIter<Bytes>, meters: &Meters) -> Self {
+        Self { source: Source::Json(messages), received_bytes: meters.received_bytes.clone() }
+    }
+
     /// Returns the next message, or `None` after the last one. Loses nothing if it is cancelled.
     pub(super) async fn next<M: Message + Default>(&mut self) -> Result<Option<M>> {
-        let message = match self {
-            Self::Grpc(messages) => messages.next().await?,
-            Self::Json(messages) => messages.next(),
+        let message = match &mut self.source {
+            Source::Grpc(messages) => messages.next().await?,
+            Source::Json(messages) => messages.next(),
         };
+        self.received_bytes.inc_by(message.as_ref().map_or(0, Bytes::len) as u64);
         message.map(grpc::decode).transpose()
     }
 
@@ -45,6 +62,7 @@ impl Requests {
 pub(super) struct Answers {
     frames: Sender<Box<Frame<Bytes>>>,
     format: Format,
+    sent_bytes: Counter,
 }
 
 /// How a client wants its answers.
@@ -69,9 +87,9 @@ impl AsRef<[u8]> for Counted {
 
 impl Answers {
     /// Creates the way to a client, and the body of the answer.
-    pub(super) fn new(format: Format) -> (Self, Body) {
+    pub(super) fn new(format: Format, meters: &Meters) -> (Self, Body) {
         let (frames, body): (_, Receiver<_>) = channel(MAX_WAITING);
-        (Self { frames, format }, Body::Stream(body))
+        (Self { frames, format, sent_bytes: meters.sent_bytes.clone() }, Body::Stream(body))
     }
 
     /// Sends a message. Waits as long as the client has not taken enough of the earlier ones.
@@ -96,6 +114,7 @@ impl Answers {
 
     /// Sends bytes that are in the client's format.
     pub(super) async fn send_encoded(&self, message: Bytes) -> Result<()> {
+        self.sent_bytes.inc_by(message.len() as u64);
         let sent = self.frames.send(Frame::data(message).into()).await;
         sent.map_err(|_| Status::new(Code::Cancelled, "context canceled"))
     }

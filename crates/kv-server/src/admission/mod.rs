@@ -173,6 +173,21 @@ pub(crate) fn inspect(
     }
 }
 
+/// Inspects the node for one of its own threads, and waits for the result. Returns `None` if the
+/// node cannot respond now.
+pub(crate) fn inspect_now<T: Send + 'static>(
+    events: &Sender<Event>,
+    is_linearizable: bool,
+    inspector: fn(&Inspection<'_>) -> T,
+) -> Option<T> {
+    /// Long enough for the round of heartbeats of the slowest timing preset.
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    let (sender, result) = crossbeam_channel::bounded(1);
+    let send = move |node: Inspection<'_>| _ = sender.try_send(inspector(&node));
+    inspect(Caller::Local, events, is_linearizable, TIMEOUT, send);
+    result.recv().ok()
+}
+
 fn access(operation: &Operation<'_>) -> Access {
     let call = match operation {
         Operation::Rpc(_, request) => &request.call,

@@ -4,4 +4,5 @@ pub(crate) mod known_timeline;
 pub(crate) mod node_calls;
 pub(crate) mod own_address;
 pub(crate) mod peers;
+pub(crate) mod round_trips;
 pub(crate) mod settings;

@@ -4,7 +4,7 @@
 //! id. Their client addresses are for clients: from here, such an address may lead nowhere, or to
 //! another cluster. It is used only for a member of an earlier release, which has no other way.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::bounded;
 use kv_client::{Answer, Connection, ConnectionError, Deadline};
@@ -14,6 +14,7 @@ use raft_core::NodeId;
 use raft_net_tcp::{Requests, RequestsError};
 
 use crate::cluster::known_timeline::KnownTimeline;
+use crate::cluster::round_trips::RoundTrips;
 
 /// The ways from this node to the members.
 #[derive(Clone, Debug)]
@@ -24,6 +25,7 @@ pub(crate) struct NodeCalls {
     pub(crate) network: Requests,
     /// Leads to the event loop of this node, and from there to the leader.
     pub(crate) relay: Relay,
+    pub(crate) round_trips: RoundTrips,
 }
 
 impl NodeCalls {
@@ -83,7 +85,14 @@ impl NodeCalls {
     ) -> Result<Connection, ConnectionError> {
         let unreachable = |why: String| Err(ConnectionError::Unreachable(why));
         let address = match self.network.connect(NodeId::new(id)) {
-            Ok(stream) => return Connection::over(stream, &Deadline::after(timeout)),
+            Ok(stream) => {
+                let greeted_at = Instant::now();
+                let connection = Connection::over(stream, &Deadline::after(timeout));
+                if matches!(connection, Ok(_) | Err(ConnectionError::TimedOut)) {
+                    self.round_trips.of(id).add(greeted_at.elapsed());
+                }
+                return connection;
+            }
             // A cluster with a timeline has no member of an earlier release.
             Err(RequestsError::Unsupported) if self.timeline.id().is_none() => client_address,
             Err(why) => return unreachable(why.to_string()),

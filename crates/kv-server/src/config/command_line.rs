@@ -12,6 +12,10 @@ use kv_proto::FEATURE_LEVEL;
 use super::options::{MemberOptions, NodeOptions};
 use super::timing::TimingMode;
 
+/// Replaces the default of `--data-dir`. Unlike `KV_DATA_DIR`, it yields to a configuration file,
+/// as a systemd unit should.
+const DEFAULT_DIR_VARIABLE: &str = "KV_DEFAULT_DATA_DIR";
+
 /// What `--version` prints after the name of the binary.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{} (Quorate, feature level {FEATURE_LEVEL})", env!("CARGO_PKG_VERSION"))
@@ -52,8 +56,15 @@ impl Options {
         arguments: impl IntoIterator<Item = OsString>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<(Self, Configuration), ConfigurationError> {
+        let variables: Vec<_> = variables.into_iter().collect();
+        let default_dir = variables.iter().find(|(name, _)| name == DEFAULT_DIR_VARIABLE).cloned();
         let found = Configuration::load(Self::command(), "KV_CONFIG", arguments, variables)?;
-        Ok((found.options()?, found))
+        let mut options: Self = found.options()?;
+        if let (Some((_, dir)), None) = (default_dir, found.origin("data-dir")) {
+            options.node.member.data_dir = dir.into();
+        }
+        options.node.join_unless_listed();
+        Ok((options, found))
     }
 }
 

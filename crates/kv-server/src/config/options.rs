@@ -125,9 +125,35 @@ pub(crate) struct Arrived {
     pub(crate) knows_members: bool,
     /// The process is this node alone, so it may replace itself with a new run.
     pub(crate) restarts_itself: bool,
+    /// The id comes from a host name, so the node may take another one if it was removed.
+    pub(crate) has_id_of_host: bool,
 }
 
 impl NodeOptions {
+    /// Makes a host whose number is beyond `--cluster` join through it. All pods of a StatefulSet
+    /// have one command line, and the list of founders must not grow with them.
+    pub(super) fn join_unless_listed(&mut self) {
+        let NodeIdFlag { id, is_of_host } = self.member.node_id;
+        let is_beyond = |members: &Members| members.iter().all(|(listed, _)| listed < id);
+        if is_of_host && self.member.cluster.as_ref().is_some_and(is_beyond) {
+            self.join_through_listed();
+        }
+    }
+
+    /// Turns `--cluster` into `--join`. The node keeps the address that the list gives it.
+    pub(crate) fn join_through_listed(&mut self) {
+        let Some(members) = self.member.cluster.take() else { return };
+        for (id, address) in members.iter() {
+            if id == self.member.node_id.id {
+                self.member.bind.get_or_insert_with(|| address.clone());
+                self.member.advertise = Some(address.clone());
+            } else if !self.join.contains(address) {
+                self.join.push(address.clone());
+            }
+        }
+        self.cluster_id = None;
+    }
+
     /// Returns the values that the flags give to the cluster's settings.
     pub(crate) fn cluster_settings(&self) -> ClusterSettings {
         let Self { history, log, .. } = self;

@@ -138,7 +138,7 @@ impl Node for GatewayEntrance {
 
     fn report(&self, caller: Caller, answer: Answer<Report>) {
         // The apply thread must not wait for the file system, so that part is collected here.
-        let partial = self.parts.collect();
+        let partial = self.parts.collect(&self.calls.round_trips);
         inspect(caller, &self.events, false, self.timeout, move |node| {
             answer.send(report::complete(partial.clone(), node));
         });

@@ -16,6 +16,7 @@ use raft_node::replica::{DiskState, NodeStatus};
 use raft_node::{Histogram, Meters};
 
 use crate::clients::{Bounds, ClientCounters};
+use crate::cluster::round_trips::RoundTrips;
 use crate::replica::Inspection;
 use crate::startup::Ports;
 use crate::watches::Watches;
@@ -35,8 +36,8 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     /// Returns a report that lacks what [`complete`] adds.
-    pub(super) fn collect(&self) -> Report {
-        let (peers, peer_connections_refused) = self.peers();
+    pub(super) fn collect(&self, round_trips: &RoundTrips) -> Report {
+        let (peers, peer_connections_refused) = self.peers(round_trips);
         Report {
             version: env!("CARGO_PKG_VERSION"),
             peers,
@@ -58,7 +59,7 @@ impl Reporter {
         }
     }
 
-    fn peers(&self) -> (Vec<PeerReport>, u64) {
+    fn peers(&self, round_trips: &RoundTrips) -> (Vec<PeerReport>, u64) {
         let stats = self.meters.network.stats();
         let peer = |(id, peer): (&NodeId, &PeerStats)| PeerReport {
             id: id.get(),
@@ -68,6 +69,7 @@ impl Reporter {
             sent_bytes: peer.sent_bytes,
             received_bytes: peer.received_bytes,
             failed_messages: peer.dropped_queue_full + peer.dropped_unreachable,
+            round_trips: durations(&round_trips.of(id.get())),
         };
         (stats.peers.iter().map(peer).collect(), stats.connections_refused)
     }
@@ -105,7 +107,7 @@ impl Reporter {
 /// Adds what the event loop and the store know.
 pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     let Inspection { replica, store, is_complete, commits } = node;
-    let NodeStatus { raft, counters, disk, .. } = &replica.status;
+    let NodeStatus { raft, counters, leaders_seen, disk, .. } = &replica.status;
     report.node_id = raft.id.get();
     report.members = Arc::clone(&replica.members);
     for port in &mut report.ports {
@@ -123,6 +125,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         pending_proposals: raft.pending_proposals as u64,
         failed_proposals: counters.overwritten + counters.unknown,
         leader_changes: counters.leader_changes,
+        leaders_seen: *leaders_seen,
         elections: counters.campaigns,
         elections_won: counters.elections_won,
         quorums_lost: counters.quorums_lost,

@@ -1,5 +1,6 @@
 //! Starts every part of a node, and shuts them down gracefully.
 
+mod notify;
 mod signals;
 
 use std::io;
@@ -20,6 +21,7 @@ use crate::auth::Tokens;
 use crate::clients::{Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Replies, Reply};
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::peers::Peers;
+use crate::cluster::round_trips::RoundTrips;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
 use crate::config::{ClientPortTls, Settings, Timing};
 use crate::gateway::{GatewayEntrance, Reporter, request_timeout};
@@ -30,7 +32,7 @@ use crate::replica::{Event, Notice, Replica, RequestId};
 use crate::secure::{Agent, AgentThread};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
-    Ports, Recovery, StartError, descriptors, directory, discovery, listen_to_peers,
+    Ports, Recovery, StartError, by_address, descriptors, directory, discovery, listen_to_peers,
     network_config, recover, rejoin, restart_if_superseded, store_options,
 };
 use crate::state::apply::{KvBackend, ServerParts};
@@ -204,6 +206,17 @@ impl Server {
             advertised_address: endpoint(settings),
             data,
         })
+    }
+
+    /// Starts what a node needs that is a process of its own: it keeps looking for its cluster
+    /// while its log is empty, and tells a service manager when it has caught up.
+    ///
+    /// # Errors
+    ///
+    /// If the system refuses a thread.
+    pub fn follow_start(&self, settings: &Settings) -> io::Result<()> {
+        by_address::keep_searching(settings, self.engine.events().clone())?;
+        notify::when_ready(self.engine.events().clone())
     }
 
     /// Returns the address at which it listens for the other nodes.
@@ -394,7 +407,7 @@ fn connect_nodes(
     network.accept(clients.serve_nodes(move |id| members.is_member(id)));
     let Header { node_id, cluster_id, .. } = identity;
     let (timeline, relay) = (clients.replies().timeline, http.relay().clone());
-    NodeCalls { node_id, cluster_id, timeline, network, relay }
+    NodeCalls { node_id, cluster_id, timeline, network, relay, round_trips: RoundTrips::default() }
 }
 
 fn start_maintenance(

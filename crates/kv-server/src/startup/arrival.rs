@@ -5,11 +5,13 @@
 //! | --- | --- |
 //! | has a log | `resume`s: the directory has the ids, and the flags only have addresses |
 //! | is empty, and a running member has met the node | `rejoin`s |
+//! | is empty, and a running cluster has other ids for its address | `join`s: see `by_address` |
 //! | is empty otherwise | `join`s with `--join`; without it, founds the cluster |
 //! | is [`Superseded`] | rejoins, unless clients have written to it |
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::fs;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::process::CommandExt;
@@ -27,6 +29,7 @@ use raft_net_tcp::PEERS_FILE;
 use raft_node::{Arrival, Rejoin, Superseded};
 use raft_storage::{FileDisk, LogIdentity, META_FILE};
 
+use super::by_address::{self, Found};
 use super::contact::View;
 use super::{etcd_directory, join, rejoin};
 use crate::cluster::own_address::{is_anywhere, local_ip};
@@ -45,6 +48,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// If the cluster rejects the node, or its data directory must not be used.
 pub fn arrive(mut options: NodeOptions) -> Result<NodeOptions, ArrivalError> {
     options.arrived.restarts_itself = true;
+    options.arrived.has_id_of_host = options.member.node_id.is_of_host;
     let dir = options.member.data_dir.clone();
     etcd_directory::reject(&dir)?;
     if secure::prepare(&mut options)? == Prepared::Starts {
@@ -74,13 +78,23 @@ pub fn arrive(mut options: NodeOptions) -> Result<NodeOptions, ArrivalError> {
     if settings.state_file().exists() {
         return Ok(options);
     }
+    let contact = superseded.as_ref().and_then(|it| it.contact.clone());
+    let found = by_address::search(&settings, contact.clone());
+    if let Found::OtherIds(contact) = found {
+        // Joining finds out by itself whether the member has lost a log.
+        superseded.map(|it| fs::remove_file(it.marker)).transpose()?;
+        options.join = vec![contact];
+        options.join_through_listed();
+        return join::join(&options);
+    }
     let mut arrival = rejoin::arrival(&settings);
     if options.cluster_id.is_none() {
         arrival.adopts_at = settings.members.address(settings.node_id).map(Address::to_string);
     }
-    arrival.contacts.extend(superseded.as_ref().and_then(|it| it.contact.clone()));
+    arrival.contacts.extend(contact);
     // So is a port that is in use.
-    let was_member = arrival.was_member(|| TcpListener::bind(settings.raft_bind)).unwrap_or(false);
+    let was_member = found != Found::Alone
+        && arrival.was_member(|| TcpListener::bind(settings.raft_bind)).unwrap_or(false);
     if was_member || options.rejoin || is_unfinished || superseded.is_some() {
         return returning(options, arrival);
     }
@@ -124,8 +138,15 @@ pub(super) fn returning(
 
 /// Returns the flags of a node that has a log. Flags never change its cluster or its founders.
 fn resume(mut options: NodeOptions, identity: &LogIdentity) -> Result<NodeOptions, ArrivalError> {
-    let (id, dir) = (identity.node_id.get(), &options.member.data_dir);
+    let (id, dir) = (identity.node_id.get(), options.member.data_dir.clone());
     let Ok(stored) = identity.description.parse::<Members>() else { return Ok(options) };
+    // A founder's host that was removed has joined again, at the same address with another id.
+    let named = options.member.node_id;
+    let listed = options.member.cluster.as_ref().and_then(|given| given.address(named.id));
+    let is_same_host = named.is_of_host && listed == stored.address(id);
+    if is_same_host && named.id != id && dir.join(JOINED_FILE).exists() {
+        options.join_through_listed();
+    }
     let given = options.member.cluster.clone();
     let has_joined = !options.join.is_empty() || dir.join(JOINED_FILE).exists();
     let is_founder_alone = !has_joined && stored.iter().count() == 1;

@@ -7,6 +7,7 @@
 //! `descriptors` limits the number of clients, and `ports` says how well they are protected.
 
 mod arrival;
+pub(crate) mod by_address;
 mod contact;
 pub(crate) mod descriptors;
 mod etcd_directory;

@@ -1,17 +1,15 @@
-//! `kv-server demo`, and what a service manager learns of a node.
+//! `kv-server demo`, and the files of a container.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
-use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use kv_client::{Client, Options};
 use kv_proto::MemberCommand;
 use tempfile::TempDir;
 
-use crate::node::{TIMEOUT, ready, run, server, single, terminate, wait_for};
+use crate::node::{TIMEOUT, run, server, wait_for};
 
 /// A prompt that prints its arguments and waits for the end of its input.
 const PROMPT: &str = "#!/bin/sh\necho \"prompt $*\"\ncat > /dev/null\nexit 3\n";
@@ -59,20 +57,6 @@ fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
     drop(demo.stdin.take());
     assert_eq!(demo.wait().unwrap().code(), Some(3), "the exit code of the prompt");
     assert_eq!(fs::read_dir(&data).unwrap().count(), 0);
-}
-
-#[test]
-fn a_service_manager_learns_that_a_node_is_ready() {
-    let folder = TempDir::new().unwrap();
-    let path = folder.path().join("notify");
-    let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    let (mut command, _) = single(&folder.path().join("data"));
-    let (mut node, _) = ready(command.env("NOTIFY_SOCKET", &path));
-    let mut message = [0; 100];
-    let length = socket.recv(&mut message).unwrap();
-    assert!(message[..length].starts_with(b"READY=1"));
-    assert_eq!(terminate(&mut node, "-TERM").code(), Some(0));
 }
 
 #[test]

@@ -4,7 +4,10 @@ use std::fs;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::node::{Cluster, refused, wait_for};
+use kv_proto::MemberCommand;
+
+use crate::http::get;
+use crate::node::{Cluster, free_ports, ready, refused, server, terminate, wait_for};
 use crate::snapshots::{assert_there, is_there, put_many, wait_until_equal};
 
 /// With these flags the nodes log their connections, which the tests wait for.
@@ -186,4 +189,62 @@ fn a_node_with_a_damaged_peers_file_does_not_start_and_prints_the_remedy() {
     cluster.restart(1);
     wait_until_equal(&cluster, 3);
     wait_for("the file to be made again", || file.exists().then_some(()));
+}
+
+/// The pods of a StatefulSet have one command line, however many there are.
+#[test]
+fn a_host_beyond_the_list_joins_restarts_and_rejoins_with_the_same_flags() {
+    let cluster = Cluster::start(2);
+    put_many(&cluster, 0, WRITES);
+    let [raft, clients] = [0, 1].map(|_| format!("127.0.0.1:{}", free_ports(1)[0]));
+    let dir = cluster.folder().join("kv-4");
+    for is_emptied in [false, true, false] {
+        let mut command = server();
+        command.args(["--node-id", "kv-4", "--cluster", &cluster.flag(), "--bind", &raft]);
+        let (mut node, _) = ready(
+            command.args(["--client-bind", &clients, "--data-dir"]).arg(&dir).stderr(Stdio::null()),
+        );
+        // A learner is not ready.
+        wait_for("its vote", || (get(&clients, "/readyz").0 == 200).then_some(()));
+        let members = cluster.client().status(&clients).unwrap().reply.members;
+        assert_eq!(members.iter().map(|it| it.id).collect::<Vec<_>>(), [1, 2, 5]);
+        assert!(terminate(&mut node, "-TERM").success());
+        if is_emptied {
+            fs::remove_dir_all(&dir).unwrap();
+        }
+    }
+}
+
+#[test]
+fn the_host_of_a_removed_founder_joins_with_another_id_and_keeps_it() {
+    let mut cluster = Cluster::start(3);
+    cluster.wait_for_features();
+    cluster.kill(1);
+    wait_for("the removal", || {
+        cluster.client().change_members(MemberCommand::Remove { id: 1 }).ok()
+    });
+    let (clients, dir) = (cluster.client_address(1), cluster.folder().join("kv-0"));
+    let ids = |address: &str| {
+        let members = cluster.client().status(address).ok()?.reply.members;
+        Some(members.iter().map(|it| it.id).collect::<Vec<_>>())
+    };
+    for id in [2, 3] {
+        wait_for("the end of node 1", || {
+            (ids(&cluster.client_address(id))? == [2, 3]).then_some(())
+        });
+    }
+    for _ in 0..2 {
+        let mut command = server();
+        command.args([
+            "--node-id",
+            "kv-0",
+            "--cluster",
+            &cluster.flag(),
+            "--client-bind",
+            &clients,
+        ]);
+        let (mut node, _) = ready(command.arg("--data-dir").arg(&dir).stderr(Stdio::null()));
+        wait_for("its place", || (ids(&clients)? == [2, 3, 1001]).then_some(()));
+        assert!(terminate(&mut node, "-TERM").success());
+    }
 }

@@ -156,6 +156,41 @@ fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
     }
 }
 
+/// The list of an installer has the members in another order than their ids, or only this one.
+#[test]
+fn an_emptied_member_that_was_added_later_rejoins_although_its_flags_call_it_a_founder() {
+    let site = Site::new();
+    let start_others = || ['b', 'c'].map(|name| site.start(name, "bc", &[])).map(Running::ready);
+    let others = start_others();
+    site.kv('b').put("k", "v").unwrap();
+    let mut added = site.start('a', "abc", &["--initial-cluster-state=existing"]).ready();
+    wait_for("its vote", || site.members('b').iter().all(|it| !it.is_learner).then_some(()));
+    let empty = |node: Running| {
+        drop(node);
+        fs::remove_dir_all(site.folder.path().join("a.etcd")).unwrap();
+    };
+    let assert_back = || {
+        let members: Vec<_> = site.members('a').into_iter().map(|it| (it.id, it.name)).collect();
+        assert_eq!(members, [(1, "b".into()), (2, "c".into()), (3, "a".into())]);
+        assert_eq!(&*site.kv('a').get("k").unwrap().unwrap().value, b"v");
+    };
+    empty(added);
+    added = site.start('a', "abc", &[]).ready();
+    assert_back();
+    empty(added);
+    // A slower heartbeat makes it listen longer for the others, on a machine that is busy.
+    added = site.start('a', "a", &["--heartbeat-interval=250", "--election-timeout=1250"]).ready();
+    assert_back();
+
+    // Now nobody can tell it at its start.
+    drop(others);
+    empty(added);
+    let added = site.start('a', "abc", &[]);
+    wait_for("its start", || Client::connect(&site.address('a', 1)).ok());
+    let _nodes = (start_others(), added.ready());
+    assert_back();
+}
+
 #[test]
 fn the_version_and_the_native_options_are_printed_without_a_start() {
     let etcd = |flags: &[&str]| run(server().arg("etcd").args(flags));

@@ -52,6 +52,7 @@ mod restore;
 mod rights;
 mod secure;
 mod semantics;
+mod service;
 mod settings;
 mod snapshots;
 mod stopping;

@@ -9,6 +9,7 @@ mod leases;
 mod long_reads;
 mod maintenance;
 mod members;
+mod metrics;
 mod queues;
 mod requests;
 mod stopping;

@@ -1,0 +1,128 @@
+//! [`Meters`]: counts the calls of etcd's API and their bytes, with gRPC and with JSON.
+//!
+//! A call costs a search in a short list, two readings of the clock and a few additions. Nothing is
+//! allocated.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+use super::schema::{Method, SCHEMA};
+use super::status::{Code, Result};
+
+/// The names of gRPC's status codes, in the order of their numbers.
+pub(crate) const CODE_NAMES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// These wait for another client, so their duration says nothing about the node.
+const WAITING_METHODS: [&str; 2] = ["Lock", "Campaign"];
+
+/// The counters of all methods.
+#[derive(Debug)]
+pub(crate) struct Meters {
+    /// In the order of the schema, which begins with the frequent ones.
+    pub(crate) methods: Vec<Arc<MethodMeters>>,
+    /// The size of the messages, without that of HTTP.
+    pub(crate) received_bytes: Counter,
+    pub(crate) sent_bytes: Counter,
+}
+
+/// The counters of one method.
+#[derive(Debug)]
+pub(crate) struct MethodMeters {
+    path: String,
+    pub(crate) labels: [(&'static str, String); 3],
+    pub(crate) started: Counter,
+    /// In the order of [`CODE_NAMES`].
+    pub(crate) handled: [Counter; CODE_NAMES.len()],
+    /// `None` for streams and [`WAITING_METHODS`].
+    pub(crate) seconds: Option<Histogram>,
+}
+
+impl Meters {
+    pub(super) fn new() -> Self {
+        Self {
+            methods: SCHEMA.methods.iter().map(MethodMeters::new).map(Arc::new).collect(),
+            received_bytes: Counter::default(),
+            sent_bytes: Counter::default(),
+        }
+    }
+
+    /// Counts the start of a call. Unknown paths are not counted: a client could invent any number.
+    pub(super) fn start(&self, path: &str) -> Metered {
+        let method = self.methods.iter().find(|method| method.path == path).cloned();
+        if let Some(method) = &method {
+            method.started.inc();
+        }
+        Metered { method, started_at: Instant::now(), code: Code::Cancelled as usize }
+    }
+}
+
+impl MethodMeters {
+    fn new(method: &Method) -> Self {
+        let kind = match (method.request.1, method.response.1) {
+            (false, false) => "unary",
+            (false, true) => "server_stream",
+            (true, false) => "client_stream",
+            (true, true) => "bidi_stream",
+        };
+        let is_timed = kind == "unary" && !WAITING_METHODS.contains(&method.name);
+        Self {
+            path: method.path(),
+            labels: [
+                ("grpc_method", method.name.to_owned()),
+                ("grpc_service", method.full_service()),
+                ("grpc_type", kind.to_owned()),
+            ],
+            started: Counter::default(),
+            handled: Default::default(),
+            // From 250 µs to 8 s, with the same limits as the node's other histograms.
+            seconds: is_timed.then(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16))),
+        }
+    }
+}
+
+/// A call in progress. If it is dropped without a result, its client has cancelled it.
+#[derive(Debug)]
+pub(super) struct Metered {
+    method: Option<Arc<MethodMeters>>,
+    started_at: Instant,
+    code: usize,
+}
+
+impl Metered {
+    /// Counts the end of the call.
+    pub(super) fn finish<T>(mut self, result: Result<T>) -> Result<T> {
+        self.code = result.as_ref().map_or_else(|status| status.code as usize, |_| 0);
+        result
+    }
+}
+
+impl Drop for Metered {
+    fn drop(&mut self) {
+        let Some(method) = &self.method else { return };
+        method.handled[self.code].inc();
+        if let Some(seconds) = &method.seconds {
+            seconds.observe(self.started_at.elapsed().as_secs_f64());
+        }
+    }
+}

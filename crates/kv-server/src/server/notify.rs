@@ -1,0 +1,60 @@
+//! Tells a service manager when the node is ready, with the protocol of `sd_notify(3)`.
+//!
+//! Ready means that the node has caught up and reaches a majority. Whoever restarts the nodes one
+//! after the other with `systemctl restart` then never takes two out of the cluster.
+
+use std::ffi::OsStr;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::{Duration, Instant};
+use std::{env, io, thread};
+
+use handoff::Sender;
+use log::warn;
+
+use crate::admission::inspect_now;
+use crate::replica::{Event, Inspection};
+
+const WAITING: &str = "STATUS=waiting for a majority of the members, and for their data\n";
+const READY: &str = "READY=1\nSTATUS=serving\n";
+
+/// How long a node waits before it says why. Usually, [`READY`] is the only message.
+const QUIET_TIME: Duration = Duration::from_secs(3);
+
+/// The pause between two checks.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Starts a thread that ends when the node is ready. Does nothing without a service manager.
+pub(super) fn when_ready(events: Sender<Event>) -> io::Result<()> {
+    let Some(socket) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let run = move || {
+        let mut explain_at = Some(Instant::now() + QUIET_TIME);
+        // A read that cannot succeed would count as a failed request, so it is tried last.
+        let is_ready = |is_linearizable| inspect_now(&events, is_linearizable, has_caught_up);
+        while is_ready(false) != Some(true) || is_ready(true) != Some(true) {
+            if explain_at.take_if(|at| *at <= Instant::now()).is_some() {
+                // If this fails, so does the next message, which reports it.
+                let _ = send(&socket, WAITING);
+            }
+            thread::sleep(PAUSE);
+        }
+        if let Err(error) = send(&socket, READY) {
+            warn!("cannot notify the service manager at {}: {error}", socket.display());
+        }
+    };
+    thread::Builder::new().name("notify".into()).spawn(run).map(drop)
+}
+
+fn has_caught_up(node: &Inspection<'_>) -> bool {
+    let raft = &node.replica.status.raft;
+    node.is_complete && !raft.recovering && raft.leader.is_some()
+}
+
+fn send(socket: &OsStr, message: &str) -> io::Result<()> {
+    let address = match socket.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(socket)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address).map(drop)
+}

@@ -1,0 +1,81 @@
+# For 'promtool test rules': every alert fires for the node "bad", and none for the node "good".
+
+rule_files: [alerts.yaml]
+
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="good"}', values: 1+0x60 }
+      - { series: 'up{job="quorate", instance="bad"}', values: 0+0x60 }
+      - { series: 'kv_build_info{job="quorate", instance="good"}', values: 1+0x60 }
+      - { series: 'kv_build_info{job="quorate", instance="bad"}', values: 1+0x60 }
+      - { series: 'kv_raft_has_leader{job="quorate", instance="good"}', values: 1+0x59 0 }
+      - { series: 'kv_raft_has_leader{job="quorate", instance="bad"}', values: 0+0x60 }
+      - { series: 'kv_peer_connected{job="quorate", instance="good", peer="2"}', values: 1+0x60 }
+      - { series: 'kv_peer_connected{job="quorate", instance="bad", peer="2"}', values: 0+0x60 }
+      - { series: 'kv_raft_leaders_seen_total{job="quorate", instance="good"}', values: 1+0x45 2 3 3+0x12 }
+      - { series: 'kv_raft_leaders_seen_total{job="quorate", instance="bad"}', values: 0+1x60 }
+      - { series: 'kv_peer_lag_entries{job="quorate", instance="good", peer="2"}', values: 50+0x60 }
+      - { series: 'kv_peer_lag_entries{job="quorate", instance="bad", peer="2"}', values: 20000+0x60 }
+      - { series: 'kv_log_sync_seconds_bucket{job="quorate", instance="good", le="0.008"}', values: 0+100x60 }
+      - { series: 'kv_log_sync_seconds_bucket{job="quorate", instance="bad", le="0.008"}', values: 0+0x60 }
+      - { series: 'kv_log_sync_seconds_bucket{job="quorate", instance="good", le="0.512"}', values: 0+100x60 }
+      - { series: 'kv_log_sync_seconds_bucket{job="quorate", instance="bad", le="0.512"}', values: 0+100x60 }
+      - { series: 'kv_log_sync_seconds_bucket{job="quorate", instance="good", le="+Inf"}', values: 0+100x60 }
+      - { series: 'kv_log_sync_seconds_bucket{job="quorate", instance="bad", le="+Inf"}', values: 0+100x60 }
+      - { series: 'kv_peer_round_trip_seconds_bucket{job="quorate", instance="good", peer="2", le="0.008"}', values: 0+100x60 }
+      - { series: 'kv_peer_round_trip_seconds_bucket{job="quorate", instance="bad", peer="2", le="0.008"}', values: 0+0x60 }
+      - { series: 'kv_peer_round_trip_seconds_bucket{job="quorate", instance="good", peer="2", le="0.512"}', values: 0+100x60 }
+      - { series: 'kv_peer_round_trip_seconds_bucket{job="quorate", instance="bad", peer="2", le="0.512"}', values: 0+100x60 }
+      - { series: 'kv_peer_round_trip_seconds_bucket{job="quorate", instance="good", peer="2", le="+Inf"}', values: 0+100x60 }
+      - { series: 'kv_peer_round_trip_seconds_bucket{job="quorate", instance="bad", peer="2", le="+Inf"}', values: 0+100x60 }
+      - { series: 'kv_request_seconds_bucket{job="quorate", instance="good", operation="put", le="0.008"}', values: 0+100x60 }
+      - { series: 'kv_request_seconds_bucket{job="quorate", instance="bad", operation="put", le="0.008"}', values: 0+0x60 }
+      - { series: 'kv_request_seconds_bucket{job="quorate", instance="good", operation="put", le="2.048"}', values: 0+100x60 }
+      - { series: 'kv_request_seconds_bucket{job="quorate", instance="bad", operation="put", le="2.048"}', values: 0+100x60 }
+      - { series: 'kv_request_seconds_bucket{job="quorate", instance="good", operation="put", le="+Inf"}', values: 0+100x60 }
+      - { series: 'kv_request_seconds_bucket{job="quorate", instance="bad", operation="put", le="+Inf"}', values: 0+100x60 }
+      - { series: 'grpc_server_handled_total{job="quorate", instance="good", grpc_type="unary", grpc_code="NotFound"}', values: 0+100x60 }
+      - { series: 'grpc_server_handled_total{job="quorate", instance="bad", grpc_type="unary", grpc_code="NotFound"}', values: 0+100x60 }
+      - { series: 'grpc_server_handled_total{job="quorate", instance="good", grpc_type="unary", grpc_code="Unavailable"}', values: 0+1x60 }
+      - { series: 'grpc_server_handled_total{job="quorate", instance="bad", grpc_type="unary", grpc_code="Unavailable"}', values: 0+10x60 }
+      - { series: 'kv_disk_full{job="quorate", instance="good"}', values: 0+0x60 }
+      - { series: 'kv_disk_full{job="quorate", instance="bad"}', values: 1+0x60 }
+      - { series: 'kv_disk_free_bytes{job="quorate", instance="good"}', values: 9000-1x60 }
+      - { series: 'kv_disk_free_bytes{job="quorate", instance="bad"}', values: 9000-100x60 }
+      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate", instance="good"}', values: 80+0x60 }
+      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate", instance="bad"}', values: 95+0x60 }
+      - { series: 'etcd_server_quota_backend_bytes{job="quorate", instance="good"}', values: 100+0x60 }
+      - { series: 'etcd_server_quota_backend_bytes{job="quorate", instance="bad"}', values: 100+0x60 }
+      - { series: 'kv_state_corrupt{job="quorate", instance="good"}', values: 0+0x60 }
+      - { series: 'kv_state_corrupt{job="quorate", instance="bad"}', values: 1+0x60 }
+      - { series: 'kv_client_connections{job="quorate", instance="good", protocol="http"}', values: 40+0x60 }
+      - { series: 'kv_client_connections{job="quorate", instance="bad", protocol="http"}', values: 50+0x60 }
+      - { series: 'kv_client_connections{job="quorate", instance="good", protocol="native"}', values: 40+0x60 }
+      - { series: 'kv_client_connections{job="quorate", instance="bad", protocol="native"}', values: 45+0x60 }
+      - { series: 'kv_client_connections_limit{job="quorate", instance="good"}', values: 100+0x60 }
+      - { series: 'kv_client_connections_limit{job="quorate", instance="bad"}', values: 100+0x60 }
+      - { series: 'kv_tls_expiry_timestamp_seconds{job="quorate", instance="good", port="client"}', values: 700000+0x60 }
+      - { series: 'kv_tls_expiry_timestamp_seconds{job="quorate", instance="bad", port="client"}', values: 500000+0x60 }
+      - { series: 'kv_tls_files_invalid{job="quorate", instance="good", port="client"}', values: 0+0x60 }
+      - { series: 'kv_tls_files_invalid{job="quorate", instance="bad", port="client"}', values: 1+0x60 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="QuorateNodeDown", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateNoLeader", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuoratePeerUnreachable", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateFrequentElections", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuoratePeerLagging", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateSlowDisk", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateSlowNetwork", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateSlowRequests", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateFailingCalls", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskFull", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskFillingUp", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateQuotaNearlyReached", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateStateCorrupt", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateConnectionsNearLimit", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateCertificateExpiring", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateTlsFilesInvalid", instance="bad"}', value: 1 }

@@ -1,0 +1,123 @@
+# Alerting rules for Prometheus. QuorateNodeDown expects "quorate" in the name of the job; the others
+# recognise a node by its metrics.
+
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateNodeDown
+        expr: up{job=~".*quorate.*"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped."
+          description: Check that the node runs, and read its log.
+      - alert: QuorateNoLeader
+        expr: kv_raft_has_leader == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has no leader."
+          description: It reaches no majority. Run kv-cli doctor.
+      - alert: QuoratePeerUnreachable
+        expr: kv_peer_connected == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}."
+          description: Start that node, repair the network, or replace the member.
+      - alert: QuorateFrequentElections
+        expr: increase(kv_raft_leaders_seen_total[15m]) >= 4
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has seen {{ $value | humanize }} leaders in 15 minutes."
+          description: A disk, the network or a CPU limit is too slow for the election timeout.
+      - alert: QuoratePeerLagging
+        expr: kv_peer_lag_entries > 10000
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.peer }} lacks {{ $value | humanize }} log entries."
+          description: Check its disk and its connection to the leader.
+      - alert: QuorateSlowDisk
+        expr: histogram_quantile(0.99, rate(kv_log_sync_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Log syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}."
+          description: Move the data directory to a faster disk, or one that nothing else uses.
+      - alert: QuorateSlowNetwork
+        expr: histogram_quantile(0.99, rate(kv_peer_round_trip_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The round trip from {{ $labels.instance }} to node {{ $labels.peer }} takes {{ $value | humanizeDuration }}."
+          description: Check the network and the load of both machines.
+      - alert: QuorateSlowRequests
+        expr: histogram_quantile(0.99, rate(kv_request_seconds_bucket{operation!="other"}[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A {{ $labels.operation }} on {{ $labels.instance }} takes {{ $value | humanizeDuration }}."
+          description: The log of the node names the stage that is slow.
+      - alert: QuorateFailingCalls
+        expr: |
+          sum without (grpc_code, grpc_method, grpc_service) (rate(grpc_server_handled_total{grpc_type="unary", grpc_code=~"Unknown|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
+            / sum without (grpc_code, grpc_method, grpc_service) (rate(grpc_server_handled_total{grpc_type="unary"}[5m]))
+            > 0.05
+          and on (job, instance) kv_build_info
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the calls of etcd's API on {{ $labels.instance }} fail."
+          description: The label grpc_code and kv_requests_failed_total show why.
+      - alert: QuorateDiskFull
+        expr: kv_disk_full == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full."
+          description: Free some space. The node continues by itself.
+      - alert: QuorateDiskFillingUp
+        expr: predict_linear(kv_disk_free_bytes[1h], 4 * 3600) < 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within four hours."
+          description: Enlarge the disk, or keep less history.
+      - alert: QuorateQuotaNearlyReached
+        expr: |
+          etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.9
+          and on (job, instance) kv_build_info
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
+          description: Compact the history, delete keys, or raise the quota.
+      - alert: QuorateStateCorrupt
+        expr: kv_state_corrupt == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The state of {{ $labels.instance }} differs from that of the majority."
+          description: Stop the node, move its data directory aside, and start it again.
+      - alert: QuorateConnectionsNearLimit
+        expr: sum without (protocol) (kv_client_connections) / kv_client_connections_limit > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its client connections."
+          description: Look for a client that leaks connections, or raise the limit on open files.
+      - alert: QuorateCertificateExpiring
+        expr: kv_tls_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.port }} certificate of {{ $labels.instance }} has less than a week left."
+          description: Replace the file. The node reloads it without a restart.
+      - alert: QuorateTlsFilesInvalid
+        expr: kv_tls_files_invalid == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A TLS file of the {{ $labels.port }} port of {{ $labels.instance }} is invalid."
+          description: The node still uses the previous contents, but its next start will fail.
