@@ -43,7 +43,7 @@ type Step = (&'static str, fn() -> Result<(), Failure>);
 const BESIDE_TESTS: [&str; 7] =
     ["install", "features", "mutations", "simulation", "docs", "instructions", "programs"];
 
-const STEPS: [Step; 14] = [
+const STEPS: [Step; 15] = [
     ("format", || succeed(&mut workspace::cargo(&["fmt", "--all", "--", "--check"]))),
     ("clippy", || {
         let mut clippy = workspace::cargo(&["clippy", "--workspace", "--all-targets", "--locked"]);
@@ -93,6 +93,7 @@ const STEPS: [Step; 14] = [
         let programs = workspace::build_programs(Profile::Test)?;
         torture::run(&programs.server, TORTURE)
     }),
+    ("packages", crate::deploy::run_briefly),
     ("upgrade", || {
         let programs = workspace::build_programs(Profile::Test)?;
         for_each_release(|release| torture::upgrade::run(release, &programs.server))

@@ -10,6 +10,8 @@
 //! cargo xtask sim       simulates whole clusters with all kinds of faults, one per seed
 //! cargo xtask model     checks every state that a small cluster can reach
 //! cargo xtask etcd      runs etcd's own clients and tools against real nodes
+//! cargo xtask dist      builds an archive, a Debian package and a container image
+//! cargo xtask deploy    installs them, and disrupts the pods of the Compose file and the chart
 //! cargo xtask bench     measures performance, next to other systems
 //! ```
 //!
@@ -26,6 +28,8 @@ pub mod bench;
 pub mod ci;
 mod cli;
 pub mod cluster;
+pub mod deploy;
+pub mod dist;
 pub mod etcd;
 pub mod failure;
 pub mod install;

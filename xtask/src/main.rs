@@ -7,7 +7,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
-use xtask::{bench, ci, cluster, etcd, model, sim, tidy, torture};
+use xtask::{bench, ci, cluster, deploy, dist, etcd, model, sim, tidy, torture};
 
 /// Development tasks for Quorate
 #[derive(Parser, Debug)]
@@ -55,6 +55,10 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Build an archive, a Debian package and a container image
+    Dist(dist::Options),
+    /// Test the packages, the Compose file, the chart and the alerts (needs root)
+    Deploy(deploy::Options),
     /// Benchmark a three-node cluster, or a single component
     #[command(args_conflicts_with_subcommands = true)]
     Bench {
@@ -102,6 +106,8 @@ fn run(task: Task) -> Result<(), Failure> {
         }
         Task::Secure => torture::secure::run(&workspace::build_programs(Profile::Test)?),
         Task::Etcd { arguments } => etcd::run(&arguments),
+        Task::Dist(options) => dist::run(&options),
+        Task::Deploy(options) => deploy::run(&options),
         Task::Bench { part: None, options } => bench::cluster::run(&options),
         Task::Bench { part: Some(Bench::Core(options)), .. } => bench::core::run(&options),
         Task::Bench { part: Some(Bench::Instructions(options)), .. } => {

@@ -1,0 +1,43 @@
+{{- /*
+Certificates for ten years, from one authority for clients and another for the nodes: whoever has a
+certificate from the second can act as a node. The keys of the authorities are discarded.
+*/}}
+{{- if .Values.tls.enabled }}
+{{- $name := include "quorate.name" . }}
+{{- $pods := printf "*.%s" (include "quorate.domain" .) }}
+{{- $service := printf "%s.%s" $name .Release.Namespace }}
+{{- $hosts := dict "client" list "peer" (list $pods) "server" (list $pods $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) "localhost") }}
+{{- $groups := list }}
+{{- if not .Values.tls.serverSecret }}{{ $groups = append $groups (list "server" "client") }}{{ end }}
+{{- if not .Values.tls.peerSecret }}{{ $groups = append $groups (list "peer") }}{{ end }}
+{{- range $kinds := $groups }}
+{{- /* An upgrade keeps the certificates of an authority, unless one of them was deleted. */}}
+{{- $data := dict }}
+{{- range $kinds }}
+{{- with lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" $name .) }}
+{{- $_ := set $data .metadata.name .data }}
+{{- end }}
+{{- end }}
+{{- if lt (len $data) (len $kinds) }}
+{{- $authority := genCA (printf "quorate-%s-ca" (first $kinds)) 3650 }}
+{{- range $kinds }}
+{{- $user := ternary "root" (printf "quorate-%s" .) (eq . "client") }}
+{{- $issued := genSignedCert $user (ternary (list "127.0.0.1") list (eq . "server")) (get $hosts .) 3650 $authority }}
+{{- $files := dict "tls.crt" (b64enc $issued.Cert) "tls.key" (b64enc $issued.Key) "ca.crt" (b64enc $authority.Cert) }}
+{{- $_ := set $data (printf "%s-%s" $name .) $files }}
+{{- end }}
+{{- end }}
+{{- range $secret, $files := $data }}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ $secret }}
+  labels:
+    {{- include "quorate.labels" $ | nindent 4 }}
+data:
+  {{- toYaml $files | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- end }}

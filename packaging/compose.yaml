@@ -1,0 +1,57 @@
+# Three Quorate nodes on one machine, for clients at 127.0.0.1:2379, :22379 and :32379:
+#
+#   docker compose -f compose.yaml up --wait
+#
+# The nodes take etcd's variables. They have neither TLS nor users, so their ports are published
+# only on loopback.
+
+name: quorate
+
+x-node: &node
+  image: ${QUORATE_IMAGE:-quorate:0.1.2}
+  restart: unless-stopped
+  read_only: true
+  cap_drop: [ALL]
+  healthcheck:
+    test: [CMD, kv-cli, status]
+    interval: 5s
+    timeout: 10s
+    start_period: 1m
+
+x-environment: &environment
+  ETCD_INITIAL_CLUSTER: kv1=http://kv1:2380,kv2=http://kv2:2380,kv3=http://kv3:2380
+  ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
+  ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
+  ETCD_DATA_DIR: /var/lib/etcd
+  ETCD_AUTO_COMPACTION_RETENTION: 24h
+
+services:
+  kv1:
+    <<: *node
+    environment:
+      <<: *environment
+      ETCD_NAME: kv1
+      ETCD_ADVERTISE_CLIENT_URLS: http://kv1:2379
+    ports: ["127.0.0.1:2379:2379"]
+    volumes: ["kv1:/var/lib/etcd"]
+  kv2:
+    <<: *node
+    environment:
+      <<: *environment
+      ETCD_NAME: kv2
+      ETCD_ADVERTISE_CLIENT_URLS: http://kv2:2379
+    ports: ["127.0.0.1:22379:2379"]
+    volumes: ["kv2:/var/lib/etcd"]
+  kv3:
+    <<: *node
+    environment:
+      <<: *environment
+      ETCD_NAME: kv3
+      ETCD_ADVERTISE_CLIENT_URLS: http://kv3:2379
+    ports: ["127.0.0.1:32379:2379"]
+    volumes: ["kv3:/var/lib/etcd"]
+
+volumes:
+  kv1:
+  kv2:
+  kv3:

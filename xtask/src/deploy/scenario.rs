@@ -1,0 +1,172 @@
+//! What happens to the pods. They are only stopped and started, always with the same command line.
+//! The one repair is the removal of a member when two have lost their volumes.
+
+use std::time::Instant;
+
+use rustix::process::Signal;
+
+use super::site::{Pod, Probe, Site};
+use crate::failure::Failure;
+
+/// Starts the image in the two ways in which etcd's is started: with its own command, and with a
+/// command line that finds `etcd` in the path.
+pub(super) fn as_etcd(site: &mut Site) -> Result<(), Failure> {
+    let words = |line: &str| line.split(' ').map(str::to_owned).collect();
+    let check = if site.has("etcdctl") { "etcdctl endpoint health" } else { "kv-cli status" };
+    let mut pod = Pod {
+        name: "etcd".into(),
+        volume: "/var/lib/etcd".into(),
+        readiness: Probe::Command(words(check)),
+        ..Pod::default()
+    };
+    let mut run = Run { site, keys: 0, address: 0 };
+    for command in [Vec::new(), words("etcd --data-dir=/var/lib/etcd/default.etcd")] {
+        pod.command = command;
+        run.start(&pod)?;
+        run.write(&pod)?;
+        run.verify(&[pod.clone()])?;
+        run.site.stop(&pod, Signal::TERM)?;
+    }
+    println!("the image serves with its own command and with 'etcd FLAGS', and passes '{check}'");
+    Ok(())
+}
+
+/// Disrupts the first pods, the `founders`, and then adds the others.
+pub(super) fn heal(site: &mut Site, all: &[Pod], founders: usize) -> Result<(), Failure> {
+    let (pods, further) = all.split_at(founders);
+    let mut run = Run { site, keys: 0, address: 0 };
+    run.step("the pods found a cluster", pods, |run| run.start_all(pods))?;
+    for (is_emptied, signal) in [(false, Signal::TERM), (true, Signal::KILL)] {
+        for (at, pod) in pods.iter().enumerate() {
+            let volume = if is_emptied { " and an empty volume" } else { "" };
+            run.step(&format!("{} returns with a new address{volume}", pod.name), pods, |run| {
+                run.site.stop(pod, signal)?;
+                if is_emptied {
+                    run.site.empty_volume(pod)?;
+                }
+                // This needs the vote of the pod that returned last.
+                run.write(&pods[(at + 1) % founders])?;
+                run.start(pod)
+            })?;
+        }
+    }
+    run.step("all return with new addresses", pods, |run| {
+        run.kill_all(pods)?;
+        run.start_all(pods)
+    })?;
+    run.step("all return with each other's addresses", pods, |run| {
+        run.kill_all(pods)?;
+        run.address -= u8::try_from(founders).unwrap_or(0);
+        pods.iter().cycle().skip(1).take(founders).try_for_each(|pod| run.start(pod))
+    })?;
+    run.step("the first pod returns empty, and before the others", pods, |run| {
+        emptied_first(run, pods)
+    })?;
+    let Some(last) = further.last() else { return Ok(()) };
+    run.step("further pods join", all, |run| run.start_all(further))?;
+    for pod in [last, &pods[0]] {
+        run.step(&format!("{} returns to them with an empty volume", pod.name), all, |run| {
+            run.site.stop(pod, Signal::KILL)?;
+            run.site.empty_volume(pod)?;
+            run.start(pod)
+        })?;
+    }
+    run.step("two lose their volumes, and one of their members is removed", all, |run| {
+        run.kill_all(&pods[..2])?;
+        pods[..2].iter().try_for_each(|pod| run.site.empty_volume(pod))?;
+        run.site.wait("the removal", |site| site.exec(last, "kv-cli member remove 1"))?;
+        run.start_all(&pods[..2])
+    })?;
+    run.step("all of them return with new addresses", all, |run| {
+        run.kill_all(all)?;
+        run.start_all(all)
+    })
+}
+
+/// The first pod loses a write that only it and the second one have. It must neither found a second
+/// cluster, nor form a majority with the third pod, which lacks that write.
+fn emptied_first(run: &mut Run<'_>, pods: &[Pod]) -> Result<(), Failure> {
+    let [first, second, third] = pods else { return Err(Failure::new("expected three pods")) };
+    run.site.stop(third, Signal::KILL)?;
+    run.write(first)?;
+    run.kill_all(pods)?;
+    run.site.empty_volume(first)?;
+    let waits = |site: &Site| site.said(&first.name).matches("is waiting to rejoin").count();
+    let waits_before = waits(run.site);
+    let rejects_writes = |site: &Site, pod| match site.exec(pod, "kv-cli --timeout 5s put no no") {
+        Ok(_) => Err(site.failure("a write has succeeded without the data of a majority")),
+        Err(_) => Ok(()),
+    };
+    run.start(first)?;
+    run.site.wait("a probe without a quorum", |site| site.probe(first, &first.liveness))?;
+    rejects_writes(run.site, first)?;
+    run.start(third)?;
+    run.site.wait("detecting the empty volume", |site| {
+        (waits(site) > waits_before).then_some(()).ok_or_else(|| Failure::new("it does not wait"))
+    })?;
+    rejects_writes(run.site, third)?;
+    run.start(second)
+}
+
+struct Run<'a> {
+    site: &'a mut Site,
+    /// The number of acknowledged writes.
+    keys: usize,
+    /// The last part of the latest address.
+    address: u8,
+}
+
+impl Run<'_> {
+    /// Causes a disruption, and checks that `pods` recover from it.
+    fn step(
+        &mut self,
+        what: &str,
+        pods: &[Pod],
+        disrupt: impl FnOnce(&mut Self) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let began = Instant::now();
+        disrupt(self)?;
+        self.write(&pods[0])?;
+        self.verify(pods)?;
+        println!("{:>5.1} s  {what}", began.elapsed().as_secs_f64());
+        Ok(())
+    }
+
+    fn start(&mut self, pod: &Pod) -> Result<(), Failure> {
+        self.address += 1;
+        self.site.start(pod, self.address)
+    }
+
+    fn start_all(&mut self, pods: &[Pod]) -> Result<(), Failure> {
+        pods.iter().try_for_each(|pod| self.start(pod))
+    }
+
+    fn kill_all(&mut self, pods: &[Pod]) -> Result<(), Failure> {
+        pods.iter().try_for_each(|pod| self.site.stop(pod, Signal::KILL))
+    }
+
+    fn write(&mut self, pod: &Pod) -> Result<(), Failure> {
+        let put = format!("kv-cli put key/{} written", self.keys);
+        self.site.wait("a write", |site| site.exec(pod, &put))?;
+        self.keys += 1;
+        Ok(())
+    }
+
+    /// Waits until every pod is ready, has every write in its own state, and lists only the pods
+    /// as voters.
+    fn verify(&mut self, pods: &[Pod]) -> Result<(), Failure> {
+        let expect = |text: String, word, count| {
+            let is_right = text.lines().count() == count && text.matches(word).count() == count;
+            is_right.then_some(()).ok_or_else(|| Failure::new(format!("not {count} lines: {text}")))
+        };
+        for pod in pods {
+            self.site.wait(&format!("the recovery of {}", pod.name), |site| {
+                site.probe(pod, &pod.readiness)?;
+                let keys = site.exec(pod, "kv-cli list --consistency stale --keys-only")?;
+                expect(keys, "key/", self.keys)?;
+                expect(site.exec(pod, "kv-cli member list")?, "voter", pods.len())
+            })?;
+        }
+        Ok(())
+    }
+}

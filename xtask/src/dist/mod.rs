@@ -1,0 +1,190 @@
+//! `cargo xtask dist`: builds an archive, a Debian package and a container image.
+//!
+//! All three are tar files with a little metadata, so they need only GNU tar, gzip and binutils,
+//! and neither root nor a container engine. The same binaries give the same bytes.
+//!
+//! What this does not do: it builds only for this machine's architecture and C library, and it
+//! signs and publishes nothing.
+
+mod debian;
+mod files;
+mod image;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::Args;
+
+use self::files::{Packer, copy};
+pub(crate) use self::files::{make_directory, output_of, write};
+use crate::failure::{Context, Failure};
+use crate::workspace::{self, Profile, Programs, succeed};
+
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+const BINARIES: [&str; 2] = ["kv-server", "kv-cli"];
+
+/// What etcd's image has besides the server.
+const ETCD_TOOLS: [&str; 2] = ["etcdctl", "etcdutl"];
+
+/// The options of `cargo xtask dist`.
+#[derive(Args, Clone, Debug, Default)]
+pub struct Options {
+    /// Package kv-server and kv-cli from this directory instead of building them
+    #[arg(long, value_name = "DIR")]
+    binaries: Option<PathBuf>,
+    /// Take etcdctl and etcdutl for the image from this directory instead of building them with Go
+    #[arg(long, value_name = "DIR")]
+    etcd_tools: Option<PathBuf>,
+    /// Leave etcdctl and etcdutl out of the image
+    #[arg(long, conflicts_with = "etcd_tools")]
+    no_etcd_tools: bool,
+    /// Write the packages to this directory [default: target/dist]
+    #[arg(long, value_name = "DIR")]
+    output: Option<PathBuf>,
+}
+
+/// The paths of the packages.
+#[derive(Debug)]
+pub(crate) struct Packages {
+    pub(crate) archive: PathBuf,
+    pub(crate) debian: PathBuf,
+    pub(crate) image: PathBuf,
+}
+
+impl Packages {
+    pub(crate) fn in_directory(dir: &Path) -> Result<Self, Failure> {
+        let dir = std::path::absolute(dir).context(|| format!("cannot use {}", dir.display()))?;
+        let architecture = architecture()?;
+        Ok(Self {
+            archive: dir.join(format!("quorate-{VERSION}-linux-{architecture}.tar.gz")),
+            debian: dir.join(format!("quorate_{VERSION}_{architecture}.deb")),
+            image: dir.join(format!("quorate-{VERSION}-image-{architecture}.tar")),
+        })
+    }
+}
+
+/// Builds the packages, and prints their paths.
+///
+/// # Errors
+///
+/// If a build fails, or a tool is missing.
+pub fn run(options: &Options) -> Result<(), Failure> {
+    let target = workspace::metadata()?.target_directory.into_std_path_buf();
+    // First, because a missing Go should not be found after minutes of compiling.
+    let etcd_tools = match &options.etcd_tools {
+        _ if options.no_etcd_tools => None,
+        Some(dir) => Some(dir.clone()),
+        None => Some(build_etcd_tools(&target.join("etcd-tools"))?),
+    };
+    let programs = match &options.binaries {
+        Some(dir) => Programs { server: dir.join(BINARIES[0]), cli: dir.join(BINARIES[1]) },
+        None => workspace::build_programs(Profile::Release)?,
+    };
+    let output = options.output.clone().unwrap_or_else(|| target.join("dist"));
+    let Packages { archive, debian, image } =
+        package(&programs, etcd_tools.as_deref(), &output, Packer::small())?;
+    for file in [archive, debian, image] {
+        println!("{}", file.display());
+    }
+    Ok(())
+}
+
+/// Builds packages for a test: quickly, and without etcd's tools.
+pub(crate) fn package_for_test(programs: &Programs, output: &Path) -> Result<(), Failure> {
+    package(programs, None, output, Packer::quick()).map(drop)
+}
+
+fn package(
+    programs: &Programs,
+    etcd_tools: Option<&Path>,
+    output: &Path,
+    packer: Packer,
+) -> Result<Packages, Failure> {
+    let packages = Packages::in_directory(output)?;
+    make_directory(output)?;
+    let work = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+    let name = format!("quorate-{VERSION}");
+    let prefix = work.path().join(&name);
+    fill_prefix(programs, &prefix)?;
+    packer.compressed(work.path(), &[&name], &packages.archive)?;
+    debian::build(&prefix, &work.path().join("debian"), packer, &packages.debian)?;
+    image::build(&prefix, etcd_tools, &work.path().join("image"), packer, &packages.image)?;
+    let files = [&packages.archive, &packages.debian, &packages.image];
+    let names = files.iter().filter_map(|file| file.file_name());
+    let sums = output_of(Command::new("sha256sum").current_dir(output).args(names))?;
+    write(&output.join("SHA256SUMS"), &sums)?;
+    Ok(packages)
+}
+
+/// Lays out the files as they belong under `/usr` or `/usr/local`.
+fn fill_prefix(programs: &Programs, prefix: &Path) -> Result<(), Failure> {
+    make_directory(&prefix.join("bin"))?;
+    for (name, built) in BINARIES.into_iter().zip([&programs.server, &programs.cli]) {
+        let binary = prefix.join("bin").join(name);
+        // The symbols stay, for backtraces and profiles.
+        succeed(Command::new("strip").arg("--strip-debug").arg(built).arg("-o").arg(&binary))?;
+        for (kind, path) in [
+            ("man", format!("share/man/man1/{name}.1")),
+            ("complete-bash", format!("share/bash-completion/completions/{name}")),
+            ("complete-fish", format!("share/fish/vendor_completions.d/{name}.fish")),
+            ("complete-zsh", format!("share/zsh/site-functions/_{name}")),
+        ] {
+            let text = output_of(Command::new(&binary).env_clear().args(["--generate", kind]))?;
+            write(&prefix.join(path), &text)?;
+        }
+    }
+    for (source, dir) in [
+        ("packaging/kv-server.service", "lib/systemd/system"),
+        ("packaging/kv-server.toml", "share/quorate"),
+        ("packaging/compose.yaml", "share/quorate"),
+        ("packaging/chart", "share/quorate"),
+        ("packaging/monitoring/alerts.yaml", "share/quorate/monitoring"),
+        ("packaging/monitoring/dashboard.json", "share/quorate/monitoring"),
+        ("LICENSE-APACHE", "share/doc/quorate"),
+        ("LICENSE-MIT", "share/doc/quorate"),
+    ] {
+        copy(&source_path(source), &prefix.join(dir))?;
+    }
+    Ok(())
+}
+
+/// Builds the versions that `cargo xtask etcd` tests with, and returns `dir`.
+fn build_etcd_tools(dir: &Path) -> Result<PathBuf, Failure> {
+    for name in ETCD_TOOLS {
+        let mut go = Command::new("go");
+        go.current_dir(source_path("xtask/etcd")).env("CGO_ENABLED", "0");
+        go.args(["build", "-ldflags=-s -w", "-o"]).arg(dir.join(name));
+        succeed(go.arg(format!("go.etcd.io/etcd/{name}/v3"))).context(|| {
+            format!("cannot build {name}: install Go, or use --etcd-tools or --no-etcd-tools")
+        })?;
+    }
+    Ok(dir.to_owned())
+}
+
+/// Returns the path of a file of the repository.
+pub(crate) fn source_path(relative: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(relative)
+}
+
+/// Returns the name that both Debian and container engines have for this machine's architecture.
+fn architecture() -> Result<&'static str, Failure> {
+    match std::env::consts::ARCH {
+        "x86_64" => Ok("amd64"),
+        "aarch64" => Ok("arm64"),
+        other => Err(Failure::new(format!("packages exist for x86_64 and aarch64, not {other}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_compose_file_and_the_chart_name_the_image_of_this_version() {
+        let read = |file| std::fs::read_to_string(source_path(file)).expect(file);
+        assert!(read("packaging/compose.yaml").contains(&format!(":-quorate:{VERSION}}}")));
+        let versions = format!("\nversion: {VERSION}\nappVersion: \"{VERSION}\"\n");
+        assert!(read("packaging/chart/Chart.yaml").contains(&versions));
+    }
+}
