@@ -4,7 +4,11 @@ use kv_proto::RpcError;
 use kv_proto::retry::Attempt;
 
 use crate::error::{ConnectionError, with_hint};
-use crate::pin::Mismatch;
+use crate::pin::{Mismatch, OpenError};
+
+/// An attempt gets at most this fraction of the remaining time, so that a hanging node leaves time
+/// for the others.
+pub(crate) const ATTEMPT_PARTS: u32 = 3;
 
 /// A failed attempt and its endpoint.
 #[derive(Debug)]
@@ -44,6 +48,15 @@ impl From<ConnectionError> for Failure {
             ConnectionError::Refused(error) => Self::Rejected(error.into()),
             ConnectionError::TimedOut => Self::TimedOut,
             other => Self::NotSent(other.to_string()),
+        }
+    }
+}
+
+impl From<OpenError> for Failure {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Connection(error) => error.into(),
+            OpenError::Mismatch(mismatch) => Self::Mismatch(mismatch),
         }
     }
 }

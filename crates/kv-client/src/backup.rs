@@ -60,7 +60,7 @@ impl Client {
             let attempt_deadline = deadline.part(u32::try_from(left).unwrap_or(u32::MAX));
             match Backup::begin(
                 address,
-                &self.connector,
+                self.connector(),
                 self.options().timeout,
                 options,
                 &attempt_deadline,

@@ -1,4 +1,4 @@
-//! The typed calls of a [`Client`]: each validates and encodes a request, and unpacks its reply.
+//! The typed calls of a [`Client`].
 
 use kv_proto::admin::{Membership, Trace};
 use kv_proto::{
@@ -9,15 +9,9 @@ use kv_proto::{
 };
 
 use crate::answer::Answer;
+use crate::background::block_on;
 use crate::client::Client;
 use crate::error::Error;
-
-/// Builds the function that unpacks one kind of reply.
-macro_rules! reply {
-    ($kind:ident) => {
-        |reply| if let RpcReply::$kind(reply) = reply { Some(reply) } else { None }
-    };
-}
 
 impl Client {
     /// Reads the key-value pair at `key` with linearizable consistency.
@@ -26,8 +20,7 @@ impl Client {
     ///
     /// Fails if the request fails. A missing key is not an error.
     pub fn get(&mut self, key: &[u8]) -> Result<Answer<Option<KeyValue>>, Error> {
-        let Answer { header, reply } = self.range(&Range::key(key))?;
-        Ok(Answer { header, reply: reply.kvs.into_iter().next() })
+        block_on(self.session.get(key))
     }
 
     /// Stores `value` at `key`.
@@ -45,7 +38,7 @@ impl Client {
     ///
     /// Same as [`put`](Self::put).
     pub fn put_with(&mut self, put: Put<'_>) -> Result<Answer<PutReply>, Error> {
-        self.write(&Write::Command(Command::Put(put)), reply!(Put))
+        block_on(self.session.put(put))
     }
 
     /// Deletes `key`. A missing key is not an error.
@@ -63,7 +56,7 @@ impl Client {
     ///
     /// Same as [`put`](Self::put).
     pub fn delete_with(&mut self, delete: Delete<'_>) -> Result<Answer<DeleteReply>, Error> {
-        self.write(&Write::Command(Command::Delete(delete)), reply!(Delete))
+        block_on(self.session.delete(delete))
     }
 
     /// Atomically evaluates the comparisons and executes the corresponding operations.
@@ -89,7 +82,7 @@ impl Client {
         &mut self,
         transaction: &Transaction<'_>,
     ) -> Result<Answer<TransactionReply>, Error> {
-        self.write(&Write::Transaction(transaction.clone()), reply!(Transaction))
+        block_on(self.session.transaction(transaction))
     }
 
     /// Discards old revisions. Repeating a successful compaction may fail.
@@ -98,7 +91,7 @@ impl Client {
     ///
     /// Same as [`put`](Self::put).
     pub fn compact(&mut self, compact: Compact) -> Result<Answer<CompactReply>, Error> {
-        self.write(&Write::Command(Command::Compact(compact)), reply!(Compact))
+        block_on(self.session.compact(compact))
     }
 
     /// Requests a membership change. The cluster records it, and the leader executes it in steps.
@@ -116,7 +109,7 @@ impl Client {
     ///
     /// Same as [`put`](Self::put).
     pub fn change_leases(&mut self, command: &LeaseCommand) -> Result<Answer<LeaseReply>, Error> {
-        self.write(&Write::Lease(command.clone()), reply!(Lease))
+        block_on(self.session.change_leases(command))
     }
 
     /// Queries leases.
@@ -125,7 +118,7 @@ impl Client {
     ///
     /// Fails if the request fails. An unknown lease is not an error.
     pub fn query_leases(&mut self, query: LeaseQuery) -> Result<Answer<LeaseReply>, Error> {
-        self.call(&Rpc::Lease(query), reply!(Lease))
+        block_on(self.session.query_leases(query))
     }
 
     /// Imports data from another store.
@@ -134,7 +127,7 @@ impl Client {
     ///
     /// Same as [`put`](Self::put).
     pub fn import(&mut self, import: &Import<'_>) -> Result<Answer<()>, Error> {
-        self.write(&Write::Import(import.clone()), applied)
+        block_on(self.session.write(&Write::Import(import.clone()), applied))
     }
 
     /// Reads a range in one request, which the server may truncate. [`Self::pages`] reads it all.
@@ -143,8 +136,7 @@ impl Client {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn range(&mut self, range: &Range) -> Result<Answer<RangeReply>, Error> {
-        range.validate(&self.limits).map_err(Error::Server)?;
-        self.call(&Rpc::Range(range.clone()), reply!(Range))
+        block_on(self.session.range(range))
     }
 
     /// Changes cluster-wide settings.
@@ -187,8 +179,8 @@ impl Client {
     ///
     /// Same as [`put`](Self::put).
     pub fn trace_put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer<Trace>, Error> {
-        let mut bytes = Vec::new();
-        Command::Put(Put::new(key, value)).encode(&mut bytes).map_err(Error::Server)?;
+        let (key, mut bytes) = (self.session.namespace.key(key), Vec::new());
+        Command::Put(Put::new(&key, value)).encode(&mut bytes).map_err(Error::Server)?;
         self.call(&Rpc::Trace(&bytes), |reply| match admin(reply)? {
             AdminReply::Traced(trace) => Some(trace),
             _ => None,

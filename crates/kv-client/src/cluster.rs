@@ -144,7 +144,7 @@ impl Client {
     ) -> Result<T, Error> {
         let deadline = Deadline::after(self.options().timeout.min(max_timeout));
         let result =
-            self.connector.open(address, &deadline).and_then(|mut it| call(&mut it, &deadline));
+            self.connector().open(address, &deadline).and_then(|mut it| call(&mut it, &deadline));
         result.map_err(|error| error.at(address, deadline.allowed()))
     }
 
@@ -164,13 +164,13 @@ impl Client {
         for _ in 0..2 {
             let new = self.endpoints().all()[asked..].to_vec();
             asked += new.len();
-            let answers = ask_all(&self.connector, &new, &deadline);
-            survey.choose_timeline(&self.connector.pin, &answers);
+            let answers = ask_all(self.connector(), &new, &deadline);
+            survey.choose_timeline(&self.connector().pin, &answers);
             for (address, answer) in new.iter().zip(answers) {
                 survey.record(address, answer);
             }
             for address in survey.members.values().filter_map(|m| m.client_address.as_ref()) {
-                self.endpoints_mut().learn(address);
+                self.session.endpoints.learn(address);
             }
         }
         survey.finish(&deadline)

@@ -250,9 +250,8 @@ impl Connection {
         Ok(id)
     }
 
-    /// As [`queue`](Self::queue), with this ID. Asks for the progress of the watch with the
-    /// same ID, or ends it.
-    pub(crate) fn queue_as(
+    /// As [`queue`](Self::queue), with this ID.
+    fn queue_as(
         &mut self,
         id: u64,
         call: Rpc<'_>,
@@ -456,24 +455,11 @@ fn secure(
 }
 
 /// Writes all of `out`, and empties it even on an error.
-fn write_all(
+pub(crate) fn write_all(
     stream: &dyn Transport,
     out: &mut Vec<u8>,
     deadline: &Deadline,
 ) -> Result<(), ConnectionError> {
-    let (_, result) = write_counted(stream, out, deadline);
-    out.clear();
-    // One large value must not occupy its memory for the life of the connection.
-    out.shrink_to(64 << 10);
-    result
-}
-
-/// Writes all of `out`. Returns the number of written bytes, also on an error.
-pub(crate) fn write_counted(
-    stream: &dyn Transport,
-    out: &[u8],
-    deadline: &Deadline,
-) -> (usize, Result<(), ConnectionError>) {
     let mut written = 0;
     let result = loop {
         if written == out.len() {
@@ -491,7 +477,10 @@ pub(crate) fn write_counted(
             Err(error) => break Err(error.into()),
         }
     };
-    (written, result)
+    out.clear();
+    // One large value must not occupy its memory for the life of the connection.
+    out.shrink_to(128 << 10);
+    result
 }
 
 /// Reads the next response to a request of the caller.

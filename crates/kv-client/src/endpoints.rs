@@ -1,5 +1,6 @@
 //! Addresses of the nodes: configured by the user, or learned from other nodes.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use addresses::Address;
@@ -28,7 +29,8 @@ struct DeadEnd {
 /// The known client addresses (at least one, without duplicates) and the current one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoints {
-    addresses: Vec<String>,
+    /// Shared, because every call has its own copy of the list.
+    addresses: Arc<Vec<String>>,
     current: usize,
     dead_end: Option<DeadEnd>,
 }
@@ -56,7 +58,7 @@ impl Endpoints {
         if addresses.is_empty() {
             return Err(Error::NoEndpoints);
         }
-        Ok(Self { addresses, current: 0, dead_end: None })
+        Ok(Self { addresses: Arc::new(addresses), current: 0, dead_end: None })
     }
 
     /// Returns the current address.
@@ -78,7 +80,7 @@ impl Endpoints {
     pub(crate) fn learn(&mut self, address: &str) {
         let is_new = !self.addresses.iter().any(|known| known == address);
         if is_new && address.parse::<Address>().is_ok() && self.addresses.len() < MAX_ENDPOINTS {
-            self.addresses.push(address.into());
+            Arc::make_mut(&mut self.addresses).push(address.into());
         }
     }
 
@@ -89,12 +91,11 @@ impl Endpoints {
         }
     }
 
-    /// Adds the addresses of another list, and switches to its current one.
-    pub(crate) fn follow(&mut self, other: &Self) {
-        for address in &other.addresses {
-            self.learn(address);
+    /// Adopts what another list knows, but keeps the current address.
+    pub(crate) fn learn_from(&mut self, other: &Self) {
+        if self.addresses != other.addresses {
+            other.addresses.iter().for_each(|address| self.learn(address));
         }
-        self.redirect(other.current());
         let found_at = |it: &Self| it.dead_end.as_ref().map(|dead_end| dead_end.found_at);
         if found_at(other) > found_at(self) {
             self.dead_end.clone_from(&other.dead_end);

@@ -116,14 +116,9 @@ impl fmt::Display for Error {
     }
 }
 
-impl std::error::Error for Error {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Server(error) => Some(error),
-            _ => None,
-        }
-    }
-}
+/// It has no source: its message already contains that of the server, and a report that prints the
+/// whole chain would show it twice.
+impl std::error::Error for Error {}
 
 /// The reason why a connection could not be opened, or was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,24 +1,23 @@
-//! [`Kv`]: a thread-safe client.
-
-use std::collections::VecDeque;
-use std::sync::{Arc, mpsc};
+//! [`Kv`]: a thread-safe, blocking client.
 
 use kv_proto::{
     Compact, CompactReply, Delete, DeleteReply, KeyValue, LeaseCommand, LeaseQuery, LeaseReply,
-    Put, PutReply, Range, RangeReply, Revision, RpcError, Transaction, TransactionReply,
+    Put, PutReply, Range, RangeReply, Revision, Transaction, TransactionReply,
 };
 
 use crate::answer::Answer;
+use crate::async_kv::AsyncKv;
+use crate::background::block_on;
 use crate::client::Client;
 use crate::config::{Config, Options};
 use crate::error::Error;
-use crate::keeper::Keeper;
-use crate::pool::Pool;
 use crate::resolve::{Resolution, Unanswered};
+use crate::stream::ResultStream;
 
 /// A thread-safe client. Clones are cheap and share one connection to each node in use.
 ///
 /// Calls block for up to the [timeout](Options::timeout), including [retries](crate#retries).
+/// [`AsyncKv`] has the same calls as futures.
 ///
 /// ```
 /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -39,12 +38,46 @@ use crate::resolve::{Resolution, Unanswered};
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Kv {
-    pub(crate) pool: Arc<Pool>,
-    pub(crate) keeper: Keeper,
-    options: Options,
-    /// Set within [`track`](Self::track).
-    unanswered: Option<mpsc::Sender<Unanswered>>,
+pub struct Kv(pub(crate) AsyncKv);
+
+impl From<AsyncKv> for Kv {
+    fn from(mut kv: AsyncKv) -> Self {
+        kv.is_blocking = true;
+        Self(kv)
+    }
+}
+
+impl From<Kv> for AsyncKv {
+    fn from(Kv(mut kv): Kv) -> Self {
+        kv.is_blocking = false;
+        kv
+    }
+}
+
+#[cfg(feature = "async")]
+impl AsyncKv {
+    /// Runs a closure with the blocking client, on the thread pool of the `blocking` crate. This is
+    /// the way to the administrative calls of [`Client`]. It needs the `async` feature.
+    ///
+    /// The closure occupies one of up to 500 threads, and is not cancelled once it has started.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: kv_client::AsyncKv) -> Result<(), kv_client::Error> {
+    /// let status = kv.run(|kv| kv.with(|client| client.cluster_status())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn run<T: Send + 'static>(&self, calls: impl FnOnce(&Kv) -> T + Send + 'static) -> T {
+        use crate::async_kv::IS_IN_RUN;
+        let kv = Kv(self.clone());
+        blocking::unblock(move || {
+            IS_IN_RUN.set(true);
+            let result = calls(&kv);
+            IS_IN_RUN.set(false);
+            result
+        })
+        .await
+    }
 }
 
 impl Kv {
@@ -79,34 +112,44 @@ impl Kv {
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         config: Config,
     ) -> Result<Self, Error> {
-        let client = Client::with_config(endpoints, config)?;
-        let (options, pool) = (*client.options(), Arc::new(Pool::new(client)));
-        Ok(Self { pool, keeper: Keeper::default(), options, unanswered: None })
+        AsyncKv::with_config(endpoints, config).map(Self::from)
     }
 
     /// Returns a clone that uses different options.
     #[must_use]
     pub fn and_options(&self, options: Options) -> Self {
-        Self { options, ..self.clone() }
+        Self(self.0.and_options(options))
     }
 
     /// Returns the options.
     pub fn options(&self) -> &Options {
-        &self.options
+        self.0.options()
+    }
+
+    /// Returns a clone that sees only the keys under `prefix`, without that prefix. This applies to
+    /// every call, transaction, watch and recipe, and namespaces can be nested.
+    ///
+    /// Revisions, compaction and lease IDs still belong to the whole store, and an import is
+    /// rejected. A namespace is a convenience: to restrict a client, give its user a role.
+    ///
+    /// ```
+    /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
+    /// # fn main() -> Result<(), kv_client::Error> {
+    /// # let server = fake::Fake::real_store();
+    /// # let kv = kv_client::Kv::new([server.address.as_str()])?;
+    /// kv.namespace("shop/").put("colour", "green")?;
+    /// assert!(kv.get("shop/colour")?.is_some());
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Self {
+        Self(self.0.namespace(prefix))
     }
 
     /// Lends a [`Client`] on the shared connections, for operations that this type lacks.
     pub fn with<T>(&self, call: impl FnOnce(&mut Client) -> T) -> T {
-        self.pool.with(self.options, |client| {
-            let result = call(client);
-            if let Some(unanswered) = &self.unanswered
-                && let Some(write) = client.take_unanswered()
-            {
-                // Fails if this clone has outlived `track`.
-                let _ = unanswered.send(write);
-            }
-            result
-        })
+        call(&mut Client { session: self.0.session() })
     }
 
     /// Runs `calls` and also returns the writes among them that got no response in time. Pass these
@@ -130,8 +173,8 @@ impl Kv {
     /// # }
     /// ```
     pub fn track<T>(&self, calls: impl FnOnce(&Self) -> T) -> (T, Vec<Unanswered>) {
-        let (sender, unanswered) = mpsc::channel();
-        let result = calls(&Self { unanswered: Some(sender), ..self.clone() });
+        let (kv, unanswered) = self.0.tracked();
+        let result = calls(&Self(kv));
         (result, unanswered.try_iter().collect())
     }
 
@@ -141,7 +184,7 @@ impl Kv {
     ///
     /// Same as [`Client::resolve`].
     pub fn resolve(&self, write: &Unanswered) -> Result<Resolution, Error> {
-        self.with(|client| client.resolve(write))
+        block_on(self.0.resolve(write))
     }
 
     /// Reads the key-value pair at `key` with linearizable consistency.
@@ -150,7 +193,7 @@ impl Kv {
     ///
     /// Fails if the request fails. A missing key is not an error.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
-        self.with(|client| client.get(key.as_ref())).map(|answer| answer.reply)
+        block_on(self.0.get(key.as_ref()))
     }
 
     /// Stores `value` at `key`. Returns the revision of the change.
@@ -159,8 +202,7 @@ impl Kv {
     ///
     /// Fails if the request fails. [`Error::outcome`] tells whether the write may have applied.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision, Error> {
-        let put = Put::new(key.as_ref(), value.as_ref());
-        self.put_with(put).map(|answer| answer.header.revision)
+        block_on(self.0.put(key.as_ref(), value.as_ref()))
     }
 
     /// Like [`put`](Self::put), with all options.
@@ -169,7 +211,7 @@ impl Kv {
     ///
     /// Same as [`put`](Self::put).
     pub fn put_with(&self, put: Put<'_>) -> Result<Answer<PutReply>, Error> {
-        self.with(|client| client.put_with(put))
+        block_on(self.0.put_with(put))
     }
 
     /// Deletes `key`. Returns whether it existed.
@@ -178,7 +220,7 @@ impl Kv {
     ///
     /// Same as [`put`](Self::put).
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
-        self.delete_with(Delete::key(key.as_ref())).map(|answer| answer.reply.deleted > 0)
+        block_on(self.0.delete(key.as_ref()))
     }
 
     /// Like [`delete`](Self::delete), with all options.
@@ -187,7 +229,7 @@ impl Kv {
     ///
     /// Same as [`put`](Self::put).
     pub fn delete_with(&self, delete: Delete<'_>) -> Result<Answer<DeleteReply>, Error> {
-        self.with(|client| client.delete_with(delete))
+        block_on(self.0.delete_with(delete))
     }
 
     /// Executes a prebuilt transaction.
@@ -199,17 +241,17 @@ impl Kv {
         &self,
         transaction: &Transaction<'_>,
     ) -> Result<Answer<TransactionReply>, Error> {
-        self.with(|client| client.transaction(transaction))
+        block_on(self.0.transaction(transaction))
     }
 
     /// Lazily reads all key-value pairs under `prefix`, in key order and at a single revision.
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> Pairs {
-        self.pairs(Range::prefix(prefix.as_ref()))
+        Pairs(self.0.list(prefix))
     }
 
     /// Like [`list`](Self::list), for any range.
     pub fn pairs(&self, range: Range) -> Pairs {
-        Pairs { kv: self.clone(), next: Some(range), fetched: VecDeque::new() }
+        Pairs(self.0.pairs(range))
     }
 
     /// Reads a range in one request. The server's limits may truncate the result.
@@ -218,7 +260,7 @@ impl Kv {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn range(&self, range: &Range) -> Result<Answer<RangeReply>, Error> {
-        self.with(|client| client.range(range))
+        block_on(self.0.range(range))
     }
 
     /// Returns the number of keys that begin with `prefix`.
@@ -227,9 +269,7 @@ impl Kv {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn count(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
-        let mut range = Range::prefix(prefix.as_ref());
-        range.options.count_only = true;
-        self.range(&range).map(|answer| answer.reply.count)
+        block_on(self.0.count(prefix))
     }
 
     /// Returns the current revision of the store, or a later one.
@@ -238,15 +278,7 @@ impl Kv {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn revision(&self) -> Result<Revision, Error> {
-        let mut range = Range::key(*b"\0");
-        range.options.count_only = true;
-        match self.range(&range) {
-            // Every user may run an empty transaction, but not every server knows one.
-            Err(error) if error.rpc_error() == Some(RpcError::NotPermitted) => self
-                .with(|client| client.transaction(&Transaction::default()))
-                .map(|it| it.header.revision),
-            result => result.map(|answer| answer.header.revision),
-        }
+        block_on(self.0.revision())
     }
 
     /// Returns the oldest revision that can still be read.
@@ -255,14 +287,7 @@ impl Kv {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn oldest_revision(&self) -> Result<Revision, Error> {
-        let mut range = Range::key(*b"\0");
-        range.options.count_only = true;
-        range.options.revision = Some(Revision::FRESH);
-        match self.range(&range) {
-            Ok(_) => Ok(Revision::FRESH),
-            Err(Error::Server(kv_proto::Error::Compacted { compacted, .. })) => Ok(compacted),
-            Err(error) => Err(error),
-        }
+        block_on(self.0.oldest_revision())
     }
 
     /// Discards old revisions.
@@ -271,7 +296,7 @@ impl Kv {
     ///
     /// Same as [`put`](Self::put).
     pub fn compact(&self, compact: Compact) -> Result<Answer<CompactReply>, Error> {
-        self.with(|client| client.compact(compact))
+        block_on(self.0.compact(compact))
     }
 
     /// Grants, renews or revokes leases.
@@ -280,7 +305,7 @@ impl Kv {
     ///
     /// Same as [`put`](Self::put).
     pub fn change_leases(&self, command: &LeaseCommand) -> Result<Answer<LeaseReply>, Error> {
-        self.with(|client| client.change_leases(command))
+        block_on(self.0.change_leases(command))
     }
 
     /// Queries leases.
@@ -289,33 +314,18 @@ impl Kv {
     ///
     /// Fails if the request fails. An unknown lease is not an error.
     pub fn query_leases(&self, query: LeaseQuery) -> Result<Answer<LeaseReply>, Error> {
-        self.with(|client| client.query_leases(query))
+        block_on(self.0.query_leases(query))
     }
 }
 
 /// An iterator over the key-value pairs of a range. Stops after the first error.
 #[derive(Debug)]
-pub struct Pairs {
-    kv: Kv,
-    /// The next request, or `None` at the end.
-    next: Option<Range>,
-    fetched: VecDeque<KeyValue>,
-}
+pub struct Pairs(ResultStream<KeyValue>);
 
 impl Iterator for Pairs {
     type Item = Result<KeyValue, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while self.fetched.is_empty() {
-            let range = self.next.take()?;
-            match self.kv.range(&range) {
-                Ok(answer) => {
-                    self.next = answer.continuation(range);
-                    self.fetched = answer.reply.kvs.into();
-                }
-                Err(error) => return Some(Err(error)),
-            }
-        }
-        self.fetched.pop_front().map(Ok)
+        self.0.blocking_recv()
     }
 }

@@ -1,24 +1,31 @@
 //! Leases that are kept alive in the background.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kv_proto::{LeaseChange, LeaseCommand, LeaseId, LeaseReply, Put, Revision};
 use log::debug;
 
+use crate::async_kv::{AsyncKv, IS_IN_RUN};
+use crate::background::{self, block_on, within};
 use crate::clock::since_boot;
 use crate::config::Options;
 use crate::error::Error;
-use crate::keeper::{LONGEST_WAIT, State, renew};
+use crate::keeper::{State, renew};
 use crate::kv::Kv;
+use crate::session::Session;
 
-/// Time limit of the request that revokes a dropped lease.
+/// The timeout of the first request that revokes a dropped lease.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the revocation of a dropped lease is retried in the background, at most.
+const BACKGROUND_REVOKE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A lease. Its keys exist only while this process is alive and in contact with the cluster.
 ///
 /// The lease is renewed in the background and is cheap to clone. Calling [`revoke`](Self::revoke)
-/// or dropping the last clone revokes it and deletes its keys.
+/// or dropping the last clone revokes it and deletes its keys. Dropping a lease of a [`Kv`] waits
+/// up to a second for that. One of an [`AsyncKv`] never blocks.
 ///
 /// ```
 /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -43,7 +50,7 @@ pub struct Lease {
 
 #[derive(Debug)]
 struct Holder {
-    kv: Kv,
+    kv: AsyncKv,
     state: Arc<State>,
 }
 
@@ -54,7 +61,7 @@ impl Kv {
     ///
     /// Same as [`put`](Self::put).
     pub fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
-        Lease::grant(self, ttl)
+        block_on(self.0.lease(ttl))
     }
 
     /// Like [`put`](Self::put), but the key is deleted when the lease expires or is revoked.
@@ -68,34 +75,49 @@ impl Kv {
         value: impl AsRef<[u8]>,
         lease: &Lease,
     ) -> Result<Revision, Error> {
-        let lease = LeaseChange::Attach(lease.id());
-        let put = Put { lease, ..Put::new(key.as_ref(), value.as_ref()) };
-        self.put_with(put).map(|answer| answer.header.revision)
+        block_on(self.0.put_leased(key, value, lease))
     }
 }
 
-impl Lease {
-    fn grant(kv: &Kv, ttl: Duration) -> Result<Self, Error> {
+#[expect(clippy::missing_errors_doc, reason = "those of the blocking form")]
+impl AsyncKv {
+    /// Like [`put`](Self::put), but the key is deleted when the lease expires or is revoked.
+    pub async fn put_leased(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: &Lease,
+    ) -> Result<Revision, Error> {
+        let lease = LeaseChange::Attach(lease.id());
+        let put = Put { lease, ..Put::new(key.as_ref(), value.as_ref()) };
+        self.put_with(put).await.map(|answer| answer.header.revision)
+    }
+
+    /// Grants a lease that is renewed until this client exits or is cut off, then lasts for `ttl`.
+    pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let sent = since_boot();
-        let answer = kv.change_leases(&LeaseCommand::Grant { id: None, ttl_millis })?;
+        let answer = self.change_leases(&LeaseCommand::Grant { id: None, ttl_millis }).await?;
         let LeaseReply::Granted { id, ttl_millis } = answer.reply else {
             return Err(Error::Server(kv_proto::Error::malformed(
                 "unexpected response to a grant",
             )));
         };
         let ttl = Duration::from_millis(ttl_millis);
-        let state = State { id, ttl, times: Mutex::default(), changed: Condvar::new() };
-        state.confirm(sent);
-        let state = Arc::new(state);
+        let state = Arc::new(State::new(id, ttl, sent));
+        // Created first, so that the lease is revoked if this future is dropped from here on.
+        let lease =
+            Lease { holder: Arc::new(Holder { kv: self.clone(), state: Arc::clone(&state) }) };
         // A grant that had to wait for an election has used up much of the time that is certain.
         if state.times().renew_at <= since_boot() {
-            renew(&kv.pool, *kv.options(), std::slice::from_ref(&state), ttl);
+            renew(&self.parts.shared, *self.options(), std::slice::from_ref(&state), ttl).await;
         }
-        kv.keeper.add(&kv.pool, *kv.options(), &state);
-        Ok(Self { holder: Arc::new(Holder { kv: kv.clone(), state }) })
+        self.parts.keeper.add(*self.options(), &state);
+        Ok(lease)
     }
+}
 
+impl Lease {
     /// Returns the lease ID, which is used to attach keys.
     pub fn id(&self) -> LeaseId {
         self.holder.state.id
@@ -113,24 +135,18 @@ impl Lease {
 
     /// Returns how long the lease is guaranteed to stay alive without further renewals.
     pub fn remaining(&self) -> Duration {
-        self.holder.state.times().report_remaining()
+        self.holder.state.report_remaining()
     }
 
     /// Waits up to `timeout` and returns `true` as soon as the lease may have expired. All work
     /// that depends on the lease must then stop.
     pub fn wait_for_end(&self, timeout: Duration) -> bool {
-        let state = &self.holder.state;
-        let until = since_boot().saturating_add(timeout);
-        let mut times = state.times();
-        loop {
-            let (remaining, left) = (times.report_remaining(), until.saturating_sub(since_boot()));
-            if remaining.is_zero() || left.is_zero() {
-                return remaining.is_zero();
-            }
-            let wait = remaining.min(left).min(LONGEST_WAIT);
-            let waited = state.changed.wait_timeout(times, wait);
-            times = waited.unwrap_or_else(PoisonError::into_inner).0;
-        }
+        block_on(within(timeout, self.expired())).is_some()
+    }
+
+    /// Completes as soon as the lease may have expired, like [`wait_for_end`](Self::wait_for_end).
+    pub async fn expired(&self) {
+        self.holder.state.expired().await;
     }
 
     /// Revokes the lease and deletes its keys.
@@ -140,12 +156,21 @@ impl Lease {
     /// Fails if the request fails. Renewal stops regardless, so the lease expires after its TTL
     /// unless a later call revokes it.
     pub fn revoke(&self) -> Result<(), Error> {
-        self.holder.revoke(self.holder.kv.options())
+        block_on(self.revoke_async())
     }
 
-    /// Returns whether the lease is over for good, as opposed to being overdue for renewal.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.holder.state.times().has_ended
+    /// The asynchronous form of [`revoke`](Self::revoke).
+    ///
+    /// # Errors
+    ///
+    /// Same as [`revoke`](Self::revoke).
+    pub async fn revoke_async(&self) -> Result<(), Error> {
+        revoke(self.holder.kv.session(), &self.holder.state).await
+    }
+
+    /// Waits until the lease is over for good, as opposed to being overdue for renewal.
+    pub(crate) async fn ended(&self) {
+        self.holder.state.ended().await;
     }
 
     /// From now on, a late renewal does not revive a lease that was reported as possibly expired.
@@ -163,7 +188,7 @@ impl Lease {
 #[derive(Debug)]
 pub(crate) struct WeakLease {
     state: Arc<State>,
-    /// Never upgraded: the last strong reference revokes the lease, which the caller waits for.
+    /// Never upgraded: the last strong reference revokes the lease, which may block.
     holder: Weak<Holder>,
 }
 
@@ -177,11 +202,9 @@ impl WeakLease {
         self.state.end();
     }
 
-    /// Waits at most `timeout` until the lease is over for good. Returns whether it is.
-    pub(crate) fn wait_for_end(&self, timeout: Duration) -> bool {
-        let State { changed, .. } = &*self.state;
-        let waited = changed.wait_timeout_while(self.state.times(), timeout, |it| !it.has_ended);
-        waited.unwrap_or_else(PoisonError::into_inner).0.has_ended
+    /// Waits until the lease is over for good.
+    pub(crate) async fn ended(&self) {
+        self.state.ended().await;
     }
 
     /// Returns whether the holder still has the lease, and the server may have it too.
@@ -190,29 +213,43 @@ impl WeakLease {
     }
 }
 
-impl Holder {
-    fn revoke(&self, options: &Options) -> Result<(), Error> {
-        // First, so that no thread relies on it any more.
-        self.state.end();
-        if self.state.times().is_gone {
-            return Ok(());
+async fn revoke(mut session: Session, state: &State) -> Result<(), Error> {
+    // First, so that nobody relies on it any more.
+    state.end();
+    if state.times().is_gone {
+        return Ok(());
+    }
+    match session.change_leases(&LeaseCommand::Revoke { id: state.id }).await {
+        Ok(_) | Err(Error::Server(kv_proto::Error::LeaseNotFound { .. })) => {
+            state.times().is_gone = true;
+            Ok(())
         }
-        let command = LeaseCommand::Revoke { id: self.state.id };
-        match self.kv.and_options(*options).change_leases(&command) {
-            Ok(_) | Err(Error::Server(kv_proto::Error::LeaseNotFound { .. })) => {
-                self.state.times().is_gone = true;
-                Ok(())
-            }
-            Err(error) => Err(error),
-        }
+        Err(error) => Err(error),
     }
 }
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        let timeout = REVOKE_TIMEOUT.min(self.kv.options().timeout);
-        if let Err(error) = self.revoke(&Options { timeout }) {
-            debug!("lease {} will expire after its TTL: {error}", self.state.id);
+        let session = |timeout| self.kv.and_options(Options { timeout }).session();
+        let mut first = session(REVOKE_TIMEOUT.min(self.kv.options().timeout));
+        let state = Arc::clone(&self.state);
+        if self.kv.is_blocking || IS_IN_RUN.get() {
+            return report_failure(&state, block_on(revoke(first, &state)));
         }
+        // Started on this thread and without a write ID, the request usually leaves immediately:
+        // ahead of the caller's next one, and even if the process is about to exit.
+        first.uses_write_ids = false;
+        let second = session(BACKGROUND_REVOKE_TIMEOUT.min(state.ttl));
+        background::start(async move {
+            if revoke(first, &state).await.is_err() {
+                report_failure(&state, revoke(second, &state).await);
+            }
+        });
+    }
+}
+
+fn report_failure(state: &State, revocation: Result<(), Error>) {
+    if let Err(error) = revocation {
+        debug!("lease {} will expire after its TTL: {error}", state.id);
     }
 }

@@ -1,7 +1,8 @@
-//! A blocking client for Quorate. It finds the leader, retries requests whenever that is safe, and
-//! otherwise reports whether they were applied.
+//! A client for Quorate, blocking and asynchronous. It finds the leader, retries requests whenever
+//! that is safe, and otherwise reports whether they were applied.
 //!
-//! Most applications need only [`Kv`], a thread-safe client with a [timeout](Options::timeout).
+//! Most applications need only [`Kv`], a thread-safe client with a [timeout](Options::timeout), or
+//! [`AsyncKv`], which has the same calls as [futures for any executor](asynchronous).
 //!
 //! ```
 //! # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -19,7 +20,8 @@
 //!
 //! It also provides [transactions](Kv::txn), [watches](Kv::watch), automatically renewed
 //! [leases](Kv::lease), and the [`recipes`]: [locks](Kv::lock), [elections](Kv::election),
-//! [barriers](Kv::barrier) and [counters](Kv::counter).
+//! [barriers](Kv::barrier) and [counters](Kv::counter). A [namespace](Kv::namespace) confines all
+//! of them to a key prefix.
 //!
 //! [`Client`] is the single-threaded equivalent, without a background thread. [`Connection`] is for
 //! load generators and tools: one socket to one node, with pipelining and no retries.
@@ -47,14 +49,22 @@
 //! If the leader cannot be reached at its advertised address, for example because that is a
 //! loopback or load balancer address, the client asks a follower to forward its writes.
 //!
-//! With the `async` feature, `AsyncKv` provides the same calls as futures, for any executor.
-//! With the `tls` feature, `Config::tls` encrypts all connections.
+//! # Threads and connections
+//!
+//! The clones of a client send all calls and watches over one connection to each node in use, which
+//! is usually only the leader. A connection has two threads, and the process has one more for
+//! timers and renewals. Calls beyond the server's limit wait in the client, within their timeout.
+//!
+//! # Features
+//!
+//! With `tls`, `Config::tls` encrypts all connections. `async` only adds `AsyncKv::run`.
 
 mod answer;
-#[cfg(feature = "async")]
+mod async_kv;
 pub mod asynchronous;
 mod attempt;
 mod auth;
+mod background;
 pub mod backup;
 mod calls;
 pub mod client;
@@ -70,18 +80,23 @@ mod keeper;
 mod keyring;
 pub mod kv;
 pub mod lease;
+mod link;
+mod namespace;
 pub mod pages;
 mod pin;
-mod pool;
 pub mod recipes;
 mod resolve;
+mod session;
 mod shared;
+mod stream;
+mod subscription;
 mod transport;
+mod turns;
 pub mod txn;
 mod version;
 pub mod watch;
+mod watches;
 
-#[cfg(feature = "async")]
 pub use asynchronous::{AsyncKv, AsyncWatcher};
 pub use auth::AuthStatus;
 pub use backup::{Backup, BackupOptions};
@@ -96,10 +111,21 @@ pub use error::Error;
 pub use kv::{Kv, Pairs};
 pub use kv_proto;
 pub use kv_proto::auth::Credentials;
+pub use kv_proto::{
+    Compact, Compare, Consistency, Delete, Event, EventKind, KeyValue, LeaseId, Operation,
+    OperationReply, Outcome, Put, Range, Revision, RpcError, Transaction, Watch,
+};
 pub use lease::Lease;
 pub use pages::Pages;
+pub use recipes::{AsyncElection, Election, Held, Leader, Leadership, Wait};
 pub use resolve::{Resolution, Unanswered};
-pub use txn::Txn;
+pub use stream::ResultStream;
+pub use txn::{AsyncTxn, Txn};
 pub use watch::{Changes, Watcher};
 #[cfg(feature = "tls")]
 pub use wire_tls as tls;
+
+/// Compiles the examples of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

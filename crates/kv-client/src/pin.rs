@@ -95,7 +95,7 @@ impl AwaitedTimeline {
 }
 
 /// Reason why a connection to the pinned cluster could not be opened.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum OpenError {
     Connection(ConnectionError),
     Mismatch(Mismatch),

@@ -1,58 +1,272 @@
-//! The way of a client to a server: a connection of its own, or a channel of a shared one.
+//! How one attempt reaches a node: on a connection that the caller owns, or on a shared link.
 
-use kv_proto::{Rpc, RpcResponse, Welcome};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use crate::connection::{Connection, ConnectionError};
+use futures_lite::future;
+use kv_proto::auth::AuthError;
+use kv_proto::{Limits, Rpc, RpcError, RpcReply, RpcResponse, StatusReply, Welcome};
+
+use crate::answer::Answer;
+use crate::attempt::{ATTEMPT_PARTS, Failure};
+use crate::background::{sleep, within};
+use crate::config::Config;
+use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
-use crate::shared::Channel;
+use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
+use crate::link::{Link, Priority};
+use crate::shared::Shared;
 
-/// The methods mean the same as those of [`Connection`].
+/// How long a rejected client waits for the addresses of the other nodes. A node can reject a
+/// request before it returns them, and without them a client that knows only this node could not go
+/// to another one. A later attempt requests them again.
+const MEMBERS_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// A call that is almost out of time must not retire a link that all others use.
+const MIN_SILENCE: Duration = Duration::from_millis(100);
+
 #[derive(Debug)]
 pub(crate) enum Transport {
-    Own(Box<Connection>),
-    Shared(Channel),
+    /// Its futures block instead of waiting, so it needs no other thread.
+    Own(Option<Box<Own>>),
+    Shared(Option<Arc<Link>>),
+}
+
+/// What a connected node has said about itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Node {
+    pub(crate) id: u64,
+    pub(crate) version: u16,
+    pub(crate) limits: Limits,
+}
+
+impl From<&Welcome> for Node {
+    fn from(welcome: &Welcome) -> Self {
+        Self { id: welcome.node_id, version: welcome.version, limits: welcome.limits }
+    }
+}
+
+/// The request of one attempt.
+#[derive(Debug)]
+pub(crate) struct Request<'a> {
+    pub(crate) call: Rpc<'a>,
+    /// That of the whole call, not of this attempt: the server should give up only when the caller
+    /// does.
+    pub(crate) deadline: Deadline,
+    /// If not, there is no other attempt to save time for.
+    pub(crate) may_resend: bool,
+    pub(crate) priority: Priority,
 }
 
 impl Transport {
-    pub(crate) fn welcome(&self) -> &Welcome {
+    pub(crate) fn is_connected(&self) -> bool {
+        matches!(self, Self::Own(Some(_)) | Self::Shared(Some(_)))
+    }
+
+    pub(crate) fn disconnect(&mut self) {
         match self {
-            Self::Own(connection) => connection.welcome(),
-            Self::Shared(channel) => channel.welcome(),
+            Self::Own(own) => *own = None,
+            Self::Shared(link) => *link = None,
         }
     }
 
-    pub(crate) fn is_open(&mut self) -> bool {
-        match self {
-            Self::Own(connection) => connection.is_open(),
-            Self::Shared(channel) => channel.is_open(),
-        }
-    }
-
-    pub(crate) fn queue(
+    /// Connects to `address`, unless the connection is still open.
+    pub(crate) async fn connect(
         &mut self,
-        call: Rpc<'_>,
+        shared: &Shared,
+        address: &str,
         deadline: &Deadline,
-    ) -> Result<u64, ConnectionError> {
+    ) -> Result<Node, Failure> {
         match self {
-            Self::Own(connection) => connection.queue(call, deadline),
-            Self::Shared(channel) => channel.queue(call, deadline),
+            Self::Own(slot) => {
+                let own = Own::reuse_or_open(slot.take(), &shared.connector, address, deadline)?;
+                Ok(slot.insert(own).connection.welcome().into())
+            }
+            Self::Shared(slot) => {
+                *slot = None;
+                let (limit, left) =
+                    (silence_limit(deadline), deadline.remaining().unwrap_or_default());
+                let link = shared.link(address, limit);
+                let node = within(left, link.ready(limit)).await.ok_or(Failure::TimedOut)??.into();
+                *slot = Some(link);
+                Ok(node)
+            }
         }
     }
 
-    pub(crate) fn flush(&mut self, deadline: &Deadline) -> Result<(), ConnectionError> {
-        match self {
-            Self::Own(connection) => connection.flush(deadline),
-            Self::Shared(channel) => channel.flush(deadline),
-        }
-    }
-
-    pub(crate) fn next_response(
+    /// Sends a request after [`connect`](Self::connect), and waits for its response.
+    pub(crate) async fn exchange(
         &mut self,
-        deadline: &Deadline,
-    ) -> Result<RpcResponse, ConnectionError> {
+        request: Request<'_>,
+        shared: &Shared,
+        endpoints: &mut Endpoints,
+    ) -> Result<Answer<RpcReply>, Failure> {
+        let config = &shared.connector.config;
         match self {
-            Self::Own(connection) => connection.next_response(deadline),
-            Self::Shared(channel) => channel.next_response(deadline),
+            Self::Own(slot) => Own::exchange(slot, request, config, endpoints),
+            Self::Shared(None) => Err(Failure::TimedOut),
+            Self::Shared(Some(link)) => {
+                let deadline = request.deadline;
+                let result = exchange_on(link, request).await;
+                let Err(Failure::Rejected(error)) = &result else { return result };
+                if error.needs_login() && config.login().is_some() {
+                    // A new link logs in once for all calls. The policy retries this error there.
+                    link.retire();
+                    return Err(Failure::Rejected(RpcError::Overwritten));
+                }
+                if error.is_temporary() && endpoints.all().len() == 1 {
+                    within(members_deadline(&deadline).allowed(), link.members_known()).await;
+                }
+                result
+            }
         }
+    }
+}
+
+async fn exchange_on(link: &Link, request: Request<'_>) -> Result<Answer<RpcReply>, Failure> {
+    let Request { call, deadline, may_resend, priority } = request;
+    let mut response = link.request(call, &deadline, priority)?;
+    let timeout = async {
+        if link.silence(silence_limit(&deadline), &deadline).await && !may_resend {
+            sleep(deadline.remaining().unwrap_or_default()).await;
+        }
+        None
+    };
+    let result = future::or(async { Some((&mut response).await) }, timeout).await;
+    result.unwrap_or_else(|| Err(response.time_out()))
+}
+
+/// Returns how long a node may be silent before a call with this deadline leaves it.
+fn silence_limit(deadline: &Deadline) -> Duration {
+    deadline.part(ATTEMPT_PARTS).allowed().max(MIN_SILENCE)
+}
+
+fn members_deadline(deadline: &Deadline) -> Deadline {
+    Deadline::after(deadline.remaining().unwrap_or_default().min(MEMBERS_TIMEOUT))
+}
+
+/// A connection with one caller.
+#[derive(Debug)]
+pub(crate) struct Own {
+    connection: Connection,
+    /// The node has not returned the addresses of the other nodes yet.
+    awaits_members: bool,
+    /// When these addresses were last requested. The request is sent together with the next one.
+    members_asked: Instant,
+}
+
+impl Own {
+    fn reuse_or_open(
+        own: Option<Box<Self>>,
+        connector: &Connector,
+        address: &str,
+        deadline: &Deadline,
+    ) -> Result<Box<Self>, Failure> {
+        if let Some(mut own) = own
+            && own.connection.is_open()
+        {
+            if own.members_asked.elapsed() >= MEMBERS_INTERVAL {
+                own.members_asked = Instant::now();
+                for call in [Rpc::Status].into_iter().chain(connector.config.renewal()) {
+                    own.connection.queue(call, deadline)?;
+                }
+            }
+            return Ok(own);
+        }
+        let mut connection = connector.open_pinned(address, &deadline.part(ATTEMPT_PARTS))?;
+        connection.queue(Rpc::Status, deadline)?;
+        Ok(Box::new(Self { connection, awaits_members: true, members_asked: Instant::now() }))
+    }
+
+    /// Leaves the connection in `slot` only if the node has responded.
+    fn exchange(
+        slot: &mut Option<Box<Self>>,
+        request: Request<'_>,
+        config: &Config,
+        endpoints: &mut Endpoints,
+    ) -> Result<Answer<RpcReply>, Failure> {
+        let Request { call, deadline, may_resend, .. } = request;
+        let mut own = slot.take().ok_or(Failure::TimedOut)?;
+        let mut wait_until = if may_resend { deadline.part(ATTEMPT_PARTS) } else { deadline };
+        let id = own.connection.queue(call, &deadline)?;
+        own.connection.flush(&wait_until)?;
+        loop {
+            let response = own.connection.next_response(&wait_until);
+            match response.map_err(|error| Failure::NoResponse(error.to_string()))? {
+                RpcResponse::Done { id: done, header, reply } if done == id => {
+                    *slot = Some(own);
+                    return Ok(Answer { header, reply });
+                }
+                RpcResponse::Failed { id: failed, error } if failed == id => {
+                    let error = own.log_in_again(config, error, &wait_until);
+                    if error.is_temporary() && endpoints.all().len() == 1 {
+                        own.await_members(endpoints, &members_deadline(&deadline));
+                    }
+                    *slot = Some(own);
+                    return Err(Failure::Rejected(error));
+                }
+                // The server has responded to every request that it accepted, so not to this one.
+                RpcResponse::Closing { error: error @ RpcError::ShuttingDown } => {
+                    return Err(Failure::Rejected(error));
+                }
+                RpcResponse::Closing { error } => {
+                    return Err(Failure::NoResponse(error.to_string()));
+                }
+                RpcResponse::Done { reply: RpcReply::Status(status), .. } => {
+                    // The node is alive. If it is merely slow, the others are probably slow too. If
+                    // it is partitioned, it will return an error. Both are reasons to keep waiting.
+                    if own.awaits_members {
+                        wait_until = deadline;
+                    }
+                    own.learn(endpoints, &status);
+                }
+                RpcResponse::Done { reply, .. } => config.note_renewal(&reply),
+                // A late response to a request that this client has abandoned.
+                _ => {}
+            }
+        }
+    }
+
+    /// Logs in if `error` asks for that: authentication was enabled, or the password was set again,
+    /// since the connection was opened. Returns the error that the attempt ends with.
+    fn log_in_again(&mut self, config: &Config, error: RpcError, by: &Deadline) -> RpcError {
+        let Some(login) = error.needs_login().then(|| config.login()).flatten() else {
+            return error;
+        };
+        let connection = &mut self.connection;
+        let exchange = || {
+            let id = connection.queue(login, by)?;
+            connection.flush(by)?;
+            loop {
+                let response = connection.next_response(by)?;
+                if response.id() == Some(id) {
+                    return Ok::<_, ConnectionError>(response.into_result());
+                }
+            }
+        };
+        match exchange() {
+            // The policy retries this error on the same connection, and the last one on another.
+            Ok(Ok(_) | Err(RpcError::Auth(AuthError::NotEnabled))) => RpcError::Overwritten,
+            Ok(Err(error)) => error,
+            Err(_) => RpcError::NoLeader,
+        }
+    }
+
+    /// Waits for the addresses of the other nodes, if they are still on their way.
+    fn await_members(&mut self, endpoints: &mut Endpoints, deadline: &Deadline) {
+        while self.awaits_members {
+            match self.connection.next_response(deadline) {
+                Ok(RpcResponse::Done { reply: RpcReply::Status(status), .. }) => {
+                    self.learn(endpoints, &status);
+                }
+                Ok(RpcResponse::Failed { .. } | RpcResponse::Closing { .. }) | Err(_) => return,
+                Ok(_) => {}
+            }
+        }
+    }
+
+    fn learn(&mut self, endpoints: &mut Endpoints, status: &StatusReply) {
+        self.awaits_members = false;
+        endpoints.learn_members(status);
     }
 }

@@ -6,6 +6,7 @@ use kv_proto::{
 };
 
 use crate::answer::Answer;
+use crate::async_kv::AsyncKv;
 use crate::error::Error;
 use crate::kv::Kv;
 
@@ -17,6 +18,15 @@ use crate::kv::Kv;
 #[must_use = "a transaction does nothing before `commit`"]
 pub struct Txn<'a> {
     kv: &'a Kv,
+    transaction: Transaction<'a>,
+    is_otherwise: bool,
+}
+
+/// The asynchronous form of [`Txn`].
+#[derive(Clone, Debug)]
+#[must_use = "a transaction does nothing before `commit`"]
+pub struct AsyncTxn<'a> {
+    kv: &'a AsyncKv,
     transaction: Transaction<'a>,
     is_otherwise: bool,
 }
@@ -45,76 +55,93 @@ impl Kv {
     }
 }
 
-impl<'a> Txn<'a> {
-    /// Compares any property of a key or of a range.
-    pub fn compare(mut self, compare: Compare<'a>) -> Self {
-        self.transaction.compare.push(compare);
-        self
+impl AsyncKv {
+    /// Starts building an atomic transaction, like [`Kv::txn`].
+    pub fn txn(&self) -> AsyncTxn<'_> {
+        AsyncTxn { kv: self, transaction: Transaction::default(), is_otherwise: false }
     }
+}
 
-    /// Requires that the key does not exist.
-    pub fn if_missing(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
-        self.compare(Compare::missing(key.as_ref()))
-    }
+/// Defines the methods that build a transaction, which are the same in both forms.
+macro_rules! builder {
+    ($builder:ident) => {
+        impl<'a> $builder<'a> {
+            /// Compares any property of a key or of a range.
+            pub fn compare(mut self, compare: Compare<'a>) -> Self {
+                self.transaction.compare.push(compare);
+                self
+            }
 
-    /// Requires that the key exists.
-    pub fn if_exists(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
-        let created = Target::CreateRevision(Revision::ZERO);
-        self.compare(Compare::new(key.as_ref(), Operator::Greater, created))
-    }
+            /// Requires that the key does not exist.
+            pub fn if_missing(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+                self.compare(Compare::missing(key.as_ref()))
+            }
 
-    /// Requires that the key was last modified at this revision.
-    pub fn if_unchanged(
-        self,
-        key: &'a (impl AsRef<[u8]> + ?Sized),
-        mod_revision: Revision,
-    ) -> Self {
-        self.compare(Compare::unchanged_since(key.as_ref(), mod_revision))
-    }
+            /// Requires that the key exists.
+            pub fn if_exists(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+                let created = Target::CreateRevision(Revision::ZERO);
+                self.compare(Compare::new(key.as_ref(), Operator::Greater, created))
+            }
 
-    /// Requires that the key has this value.
-    pub fn if_value(
-        self,
-        key: &'a (impl AsRef<[u8]> + ?Sized),
-        value: &'a (impl AsRef<[u8]> + ?Sized),
-    ) -> Self {
-        let value = Target::Value(value.as_ref());
-        self.compare(Compare::new(key.as_ref(), Operator::Equal, value))
-    }
+            /// Requires that the key was last modified at this revision.
+            pub fn if_unchanged(
+                self,
+                key: &'a (impl AsRef<[u8]> + ?Sized),
+                mod_revision: Revision,
+            ) -> Self {
+                self.compare(Compare::unchanged_since(key.as_ref(), mod_revision))
+            }
 
-    /// Stores a value at a key.
-    pub fn put(
-        self,
-        key: &'a (impl AsRef<[u8]> + ?Sized),
-        value: &'a (impl AsRef<[u8]> + ?Sized),
-    ) -> Self {
-        self.then(Put::new(key.as_ref(), value.as_ref()))
-    }
+            /// Requires that the key has this value.
+            pub fn if_value(
+                self,
+                key: &'a (impl AsRef<[u8]> + ?Sized),
+                value: &'a (impl AsRef<[u8]> + ?Sized),
+            ) -> Self {
+                let value = Target::Value(value.as_ref());
+                self.compare(Compare::new(key.as_ref(), Operator::Equal, value))
+            }
 
-    /// Deletes a key.
-    pub fn delete(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
-        self.then(Delete::key(key.as_ref()))
-    }
+            /// Stores a value at a key.
+            pub fn put(
+                self,
+                key: &'a (impl AsRef<[u8]> + ?Sized),
+                value: &'a (impl AsRef<[u8]> + ?Sized),
+            ) -> Self {
+                self.then(Put::new(key.as_ref(), value.as_ref()))
+            }
 
-    /// Reads a key.
-    pub fn get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
-        self.then(Range::key(key.as_ref()))
-    }
+            /// Deletes a key.
+            pub fn delete(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+                self.then(Delete::key(key.as_ref()))
+            }
 
-    /// Adds an arbitrary operation.
-    pub fn then(mut self, operation: impl Into<Operation<'a>>) -> Self {
-        let Transaction { then, otherwise, .. } = &mut self.transaction;
-        let branch = if self.is_otherwise { otherwise } else { then };
-        branch.push(operation.into());
-        self
-    }
+            /// Reads a key.
+            pub fn get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
+                self.then(Range::key(key.as_ref()))
+            }
 
-    /// Starts the operations that are executed if a comparison fails.
-    pub fn otherwise(mut self) -> Self {
-        self.is_otherwise = true;
-        self
-    }
+            /// Adds an arbitrary operation.
+            pub fn then(mut self, operation: impl Into<Operation<'a>>) -> Self {
+                let Transaction { then, otherwise, .. } = &mut self.transaction;
+                let branch = if self.is_otherwise { otherwise } else { then };
+                branch.push(operation.into());
+                self
+            }
 
+            /// Starts the operations that are executed if a comparison fails.
+            pub fn otherwise(mut self) -> Self {
+                self.is_otherwise = true;
+                self
+            }
+        }
+    };
+}
+
+builder!(Txn);
+builder!(AsyncTxn);
+
+impl Txn<'_> {
     /// Executes the transaction.
     ///
     /// # Errors
@@ -122,5 +149,16 @@ impl<'a> Txn<'a> {
     /// Fails if the request fails. For a failed comparison, see [`TransactionReply::succeeded`].
     pub fn commit(self) -> Result<Answer<TransactionReply>, Error> {
         self.kv.transaction(&self.transaction)
+    }
+}
+
+impl AsyncTxn<'_> {
+    /// Executes the transaction.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Txn::commit`].
+    pub async fn commit(self) -> Result<Answer<TransactionReply>, Error> {
+        self.kv.transaction(&self.transaction).await
     }
 }

@@ -1,39 +1,23 @@
-//! Tests the client for asynchronous programs.
+//! Tests `AsyncKv::run`, which the `async` feature adds.
 
 #[allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 mod fake;
 
 use std::time::Duration;
 
-use futures_lite::future::{block_on, poll_once, zip};
-use futures_lite::{StreamExt, pin};
-use kv_client::kv_proto::{Revision, Watch};
-use kv_client::{AsyncKv, Error, Kv};
+use futures_lite::future::block_on;
+use kv_client::{AsyncKv, Error, Options};
 
 use crate::fake::Fake;
 
 #[test]
-fn calls_are_futures_and_a_watch_is_a_stream() -> Result<(), Error> {
+fn a_closure_runs_with_the_blocking_client_and_may_return_a_guard() -> Result<(), Error> {
     let server = Fake::real_store();
-    let kv = AsyncKv::from(Kv::new([server.address.as_str()])?);
+    let (options, ttl) = (Options { timeout: Duration::from_secs(30) }, Duration::from_mins(1));
+    let kv = AsyncKv::with_options([server.address.as_str()], options)?;
     block_on(async {
-        let (first, second) = zip(kv.put("k/a", "1"), kv.put("k/b", "2")).await;
-        assert_ne!(first?, second?);
-        let mut watch = kv.watch(Watch::prefix(b"k/").from_revision(Revision::new(1))).await?;
-        let mut keys = Vec::new();
-        while keys.len() < 2 {
-            // A future that is dropped loses no change.
-            let next = watch.next();
-            pin!(next);
-            if let Some(event) = poll_once(next).await {
-                keys.push(event.expect("it goes on")?.kv.key.to_vec());
-            }
-        }
-        keys.sort();
-        assert_eq!(keys, [b"k/a", b"k/b"]);
-        let lock = kv.lock("jobs", Duration::from_mins(1)).await?;
-        assert!(lock.is_held());
-        assert!(kv.delete("k/a").await? && kv.get("k/a").await?.is_none());
-        Ok(())
+        let lock = kv.run(move |kv| kv.lock("job", ttl)).await?;
+        assert!(lock.is_held() && kv.count("job/").await? == 1);
+        lock.release_async().await
     })
 }

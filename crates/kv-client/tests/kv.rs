@@ -9,7 +9,7 @@ use kv_client::kv_proto::{
     Error as ServerError, Event, EventKind, KeyValue, OperationReply, Outcome, Part, PutReply,
     RangeReply, Revision, Rpc, RpcReply, Watch, WatchEnd, WatchReply,
 };
-use kv_client::{Error, Kv, Options};
+use kv_client::{Error, Kv, Options, Watcher};
 
 use crate::fake::{Fake, Play, REVISION};
 
@@ -212,4 +212,47 @@ fn a_watch_leaves_a_node_whose_progress_stands_still() {
     let (sender, first) = mpsc::channel();
     thread::spawn(move || sender.send(changes.next()).is_ok());
     assert_eq!(first.recv_timeout(Duration::from_secs(30)), Ok(Some(Ok(event("missed", 50)))));
+}
+
+/// Returns a node with one event, and a client whose watch is at the `quiet` node.
+fn watching_elsewhere(quiet: &Fake, created: &mpsc::Receiver<()>) -> (Fake, Kv, Watcher) {
+    let other = Fake::store().with_term(4);
+    let other =
+        other.with_watches(|_| vec![(43, events(&[("k", 43)], false)), (43, WatchReply::Progress)]);
+    let kv = Kv::new([&quiet.address, &other.address]).expect("the addresses are valid");
+    let kv = kv.and_options(Options { timeout: Duration::from_secs(30) });
+    let watcher = kv.watch(Watch::key("k")).expect("the server is there");
+    created.recv_timeout(Duration::from_secs(30)).expect("the watch arrives");
+    (other, kv, watcher)
+}
+
+fn without_events(server: Fake) -> (Fake, mpsc::Receiver<()>) {
+    let (sender, created) = mpsc::channel();
+    let watches = move |_: &Watch| {
+        let _ = sender.send(());
+        vec![(REVISION, WatchReply::Progress)]
+    };
+    (server.with_watches(watches), created)
+}
+
+/// The first node passes every check of its own, so only the new term can move the watch.
+#[test]
+fn a_watch_follows_as_soon_as_a_call_finds_a_new_leader() {
+    let (old, created) = without_events(Fake::single(|call| match call {
+        Rpc::Write(_) => Play::Fail(ServerError::NoLeader),
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
+    }));
+    let (_new, kv, mut watcher) = watching_elsewhere(&old, &created);
+    kv.put("k", "v").expect("the other node leads");
+    assert_eq!(watcher.next_within(Duration::from_secs(30)), Ok(Some(event("k", 43))));
+}
+
+#[test]
+fn a_watch_leaves_a_node_that_does_not_respond_to_pings() {
+    let (silent, created) = without_events(Fake::start(|call| match call {
+        Rpc::Status => Play::Hang,
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
+    }));
+    let (_other, _kv, mut watcher) = watching_elsewhere(&silent, &created);
+    assert_eq!(watcher.next_within(Duration::from_secs(30)), Ok(Some(event("k", 43))));
 }

@@ -1,5 +1,6 @@
 //! The tests of the crate, all through its public API, as one program.
 
+mod asynchronous;
 mod backups;
 mod calls;
 mod cluster;
@@ -7,3 +8,4 @@ mod cluster;
 mod fake;
 mod kv;
 mod leases;
+mod namespaces;

@@ -4,21 +4,35 @@ use std::time::Duration;
 
 use kv_proto::{Revision, Watch};
 
+use crate::async_kv::AsyncKv;
+use crate::background::{block_on, sleep};
+use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::kv::Kv;
-use crate::recipes::{Wait, queue};
+use crate::recipes::queue;
 
 /// A barrier, which is closed while its key exists.
 #[derive(Clone, Debug)]
-pub struct Barrier {
-    kv: Kv,
+pub struct Barrier(AsyncBarrier);
+
+/// The asynchronous form of [`Barrier`].
+#[derive(Clone, Debug)]
+pub struct AsyncBarrier {
+    kv: AsyncKv,
     key: Vec<u8>,
 }
 
 impl Kv {
     /// Returns the barrier at `key`.
     pub fn barrier(&self, key: impl AsRef<[u8]>) -> Barrier {
-        Barrier { kv: self.clone(), key: key.as_ref().to_vec() }
+        Barrier(self.0.barrier(key))
+    }
+}
+
+impl AsyncKv {
+    /// Returns the barrier at `key`.
+    pub fn barrier(&self, key: impl AsRef<[u8]>) -> AsyncBarrier {
+        AsyncBarrier { kv: self.clone(), key: key.as_ref().to_vec() }
     }
 }
 
@@ -29,8 +43,7 @@ impl Barrier {
     ///
     /// Same as [`Kv::put`].
     pub fn close(&self) -> Result<Option<Revision>, Error> {
-        let answer = self.kv.txn().if_missing(&self.key).put(&self.key, b"").commit()?;
-        Ok(answer.reply.succeeded.then_some(answer.header.revision))
+        block_on(self.0.close())
     }
 
     /// Opens the barrier.
@@ -39,26 +52,52 @@ impl Barrier {
     ///
     /// Same as [`Kv::put`].
     pub fn open(&self) -> Result<(), Error> {
-        self.kv.delete(&self.key).map(drop)
+        block_on(self.0.open())
     }
 
     /// Waits up to `timeout` for the barrier to open. Returns whether it is open.
     ///
     /// # Errors
     ///
-    /// Returns an [`Error`] if a request fails.
+    /// Fails if the barrier cannot be read at first, or if an outage lasts until the timeout.
     pub fn wait(&self, timeout: Duration) -> Result<bool, Error> {
-        let wait = Wait::at_most(timeout);
+        block_on(self.0.wait(timeout))
+    }
+}
+
+#[expect(clippy::missing_errors_doc, reason = "those of the blocking form")]
+impl AsyncBarrier {
+    /// Closes the barrier and returns the fencing token, or `None` if it was already closed.
+    pub async fn close(&self) -> Result<Option<Revision>, Error> {
+        let answer = self.kv.txn().if_missing(&self.key).put(&self.key, b"").commit().await?;
+        Ok(answer.reply.succeeded.then_some(answer.header.revision))
+    }
+
+    /// Opens the barrier.
+    pub async fn open(&self) -> Result<(), Error> {
+        self.kv.delete(&*self.key).await.map(drop)
+    }
+
+    /// Waits up to `timeout` for the barrier to open. Returns whether it is open.
+    pub async fn wait(&self, timeout: Duration) -> Result<bool, Error> {
+        let (deadline, mut backoff) = (Deadline::after(timeout), queue::backoff());
         let mut closure = None;
         loop {
-            let answer = self.kv.with(|client| client.get(&self.key))?;
+            let answer = match self.kv.session().get(&self.key).await {
+                Ok(answer) => answer,
+                Err(error) if error.is_temporary() && closure.is_some() => {
+                    sleep(deadline.remaining().ok_or(error)?.min(backoff.next_wait())).await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
             let Some(closed) = answer.reply else { return Ok(true) };
             // If it was closed again, it was open in between.
             if *closure.get_or_insert(closed.create_revision) != closed.create_revision {
                 return Ok(true);
             }
-            let watch = Watch::key(&*self.key);
-            if !queue::wait_for_delete(&self.kv, watch, answer.header.revision, None, &wait)? {
+            let (watch, revision) = (Watch::key(&*self.key), answer.header.revision);
+            if !queue::wait_for_delete(&self.kv, watch, revision, None, &deadline).await? {
                 return Ok(false);
             }
         }

@@ -1,21 +1,43 @@
 //! Counters that many clients can update concurrently.
 
-use kv_proto::{Compare, OperationReply, Put, Range, Revision, Transaction};
+use std::time::Duration;
 
+use kv_proto::{Compare, OperationReply, Put, Range, Revision, Transaction};
+use pacing::Backoff;
+
+use crate::async_kv::AsyncKv;
+use crate::background::{block_on, sleep, within};
+use crate::config::Options;
+use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::kv::Kv;
 
+/// The pause after losing against another client. It doubles with each further loss.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
+const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+
 /// An integer counter, stored as text. A missing key counts as 0.
 #[derive(Clone, Debug)]
-pub struct Counter {
-    kv: Kv,
+pub struct Counter(AsyncCounter);
+
+/// The asynchronous form of [`Counter`].
+#[derive(Clone, Debug)]
+pub struct AsyncCounter {
+    kv: AsyncKv,
     key: Vec<u8>,
 }
 
 impl Kv {
     /// Returns the counter at `key`.
     pub fn counter(&self, key: impl AsRef<[u8]>) -> Counter {
-        Counter { kv: self.clone(), key: key.as_ref().to_vec() }
+        Counter(self.0.counter(key))
+    }
+}
+
+impl AsyncKv {
+    /// Returns the counter at `key`.
+    pub fn counter(&self, key: impl AsRef<[u8]>) -> AsyncCounter {
+        AsyncCounter { kv: self.clone(), key: key.as_ref().to_vec() }
     }
 }
 
@@ -26,41 +48,98 @@ impl Counter {
     ///
     /// Fails if the request fails or the value of the key is not an integer.
     pub fn get(&self) -> Result<i64, Error> {
-        let pair = self.kv.get(&self.key)?;
-        pair.map_or(Ok(0), |pair| number(&self.key, &pair.value))
+        block_on(self.0.get())
     }
 
     /// Adds `amount`. Returns the new value and its revision, which serves as a fencing token.
     ///
+    /// The callers of one client take turns, and different clients back off after a conflict.
+    ///
     /// # Errors
     ///
-    /// Same as [`Kv::put`]. Also fails if the value is not an integer or would overflow.
+    /// Same as [`Kv::put`]. Also fails if the value is not an integer or would overflow, and
+    /// with [`Error::Unavailable`] if other updates come first until the timeout.
     pub fn add(&self, amount: i64) -> Result<(i64, Revision), Error> {
-        // Guesses that the key is missing. The answer tells what is there.
-        let (mut value, mut changed) = (0, Revision::ZERO);
+        block_on(self.0.add(amount))
+    }
+}
+
+#[expect(clippy::missing_errors_doc, reason = "those of the blocking form")]
+impl AsyncCounter {
+    /// Returns the value.
+    pub async fn get(&self) -> Result<i64, Error> {
+        let pair = self.kv.get(&*self.key).await?;
+        pair.map_or(Ok(0), |pair| number(&self.key, &pair.value))
+    }
+
+    /// Adds `amount`. Returns the new value and its revision, which serves as a fencing token.
+    pub async fn add(&self, amount: i64) -> Result<(i64, Revision), Error> {
+        let deadline = Deadline::after(self.kv.options().timeout);
+        let ticket = self.kv.parts.turns.ticket(self.kv.namespace.key(&self.key));
+        let turn = within(deadline.allowed(), ticket.lock.lock()).await;
+        let mut last = turn.ok_or_else(|| self.contended(&deadline))?;
+        // Guesses that the previous caller's value is still there, or else that the key is missing.
+        let mut seen = if last.0.checked_add(amount).is_some() { *last } else { MISSING };
+        let (mut backoff, mut is_guess) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), true);
         loop {
-            let sum = i64::checked_add(value, amount)
-                .ok_or_else(|| invalid(&self.key, format!("{value} + {amount} overflows")))?;
-            let text = sum.to_string();
-            let put = Put::new(&self.key, text.as_bytes());
-            let add =
-                Transaction::new([Compare::unchanged_since(&self.key, changed)], [put.into()])
-                    .or_else([Range::key(self.key.clone()).into()]);
-            let answer = self.kv.transaction(&add)?;
-            if answer.reply.succeeded {
-                return Ok((sum, answer.header.revision));
+            // A write that starts at the last moment would only end with an unknown outcome.
+            let timeout = deadline.remaining().filter(|left| *left > deadline.allowed() / 10);
+            let timeout = timeout.ok_or_else(|| self.contended(&deadline))?;
+            match self.try_add(amount, seen, timeout).await? {
+                Ok(added) => {
+                    *last = added;
+                    return Ok(added);
+                }
+                Err(found) => seen = found,
             }
-            let found = match answer.reply.replies.into_iter().next() {
-                Some(OperationReply::Range(range)) => range.kvs.into_iter().next(),
-                _ => None,
-            };
-            (value, changed) = match found {
-                Some(pair) => (number(&self.key, &pair.value)?, pair.mod_revision),
-                None => (0, Revision::ZERO),
-            };
+            // After a pause, the value is a guess again. That attempt refreshes it for the next.
+            if !is_guess {
+                sleep(backoff.next_wait().min(deadline.remaining().unwrap_or_default())).await;
+            }
+            is_guess = !is_guess;
+        }
+    }
+
+    /// Adds `amount` if the counter is as `seen`. Otherwise returns what is there.
+    async fn try_add(
+        &self,
+        amount: i64,
+        (value, changed): Version,
+        timeout: Duration,
+    ) -> Result<Result<Version, Version>, Error> {
+        let sum = i64::checked_add(value, amount)
+            .ok_or_else(|| invalid(&self.key, format!("{value} + {amount} overflows")))?;
+        let text = sum.to_string();
+        let put = Put::new(&self.key, text.as_bytes());
+        let add = Transaction::new([Compare::unchanged_since(&self.key, changed)], [put.into()])
+            .or_else([Range::key(self.key.clone()).into()]);
+        let answer = self.kv.and_options(Options { timeout }).transaction(&add).await?;
+        if answer.reply.succeeded {
+            return Ok(Ok((sum, answer.header.revision)));
+        }
+        let found = match answer.reply.replies.into_iter().next() {
+            Some(OperationReply::Range(range)) => range.kvs.into_iter().next(),
+            _ => None,
+        };
+        Ok(Err(match found {
+            Some(pair) => (number(&self.key, &pair.value)?, pair.mod_revision),
+            None => MISSING,
+        }))
+    }
+
+    fn contended(&self, deadline: &Deadline) -> Error {
+        Error::Unavailable {
+            waited: deadline.allowed(),
+            address: self.kv.parts.shared.endpoints().current().into(),
+            reason: format!("other updates of \"{}\" used up the time", self.key.escape_ascii()),
         }
     }
 }
+
+/// The value of a counter, and the revision that has written it.
+type Version = (i64, Revision);
+
+const MISSING: Version = (0, Revision::ZERO);
 
 fn number(key: &[u8], value: &[u8]) -> Result<i64, Error> {
     let number = str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok());

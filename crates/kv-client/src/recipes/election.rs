@@ -2,19 +2,27 @@
 
 use std::time::Duration;
 
+use futures_lite::stream;
 use kv_proto::{KeyValue, LeaseChange, Put, Revision, Watch};
 
+use crate::async_kv::AsyncKv;
+use crate::background::{block_on, within};
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::kv::Kv;
 use crate::recipes::queue::{self, Request};
 use crate::recipes::{Held, Wait};
-use crate::watch::Watcher;
+use crate::stream::ResultStream;
+use crate::watch::AsyncWatcher;
 
 /// An election. Each candidate has a value, such as its address, for the others to read.
 #[derive(Clone, Debug)]
-pub struct Election {
-    kv: Kv,
+pub struct Election(AsyncElection);
+
+/// The asynchronous form of [`Election`].
+#[derive(Clone, Debug)]
+pub struct AsyncElection {
+    kv: AsyncKv,
     name: Vec<u8>,
 }
 
@@ -36,7 +44,14 @@ pub struct Leadership(Held);
 impl Kv {
     /// Returns the election `name`.
     pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
-        Election { kv: self.clone(), name: name.as_ref().to_vec() }
+        Election(self.0.election(name))
+    }
+}
+
+impl AsyncKv {
+    /// Returns the election `name`.
+    pub fn election(&self, name: impl AsRef<[u8]>) -> AsyncElection {
+        AsyncElection { kv: self.clone(), name: name.as_ref().to_vec() }
     }
 }
 
@@ -62,8 +77,7 @@ impl Election {
     ///
     /// Fails if the candidacy cannot be registered. After that, outages are waited out.
     pub fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Leadership, Error> {
-        let (name, value, others) = (&self.name, value.as_ref(), &queue::prefix(&self.name));
-        queue::acquire(&self.kv, &Request { name, others, permits: 1, value, ttl }).map(Leadership)
+        block_on(self.0.campaign(value, ttl))
     }
 
     /// Like [`campaign`](Self::campaign), but returns `None` if `wait` runs out first.
@@ -77,9 +91,8 @@ impl Election {
         ttl: Duration,
         wait: &Wait<'_>,
     ) -> Result<Option<Leadership>, Error> {
-        let (name, value, others) = (&self.name, value.as_ref(), &queue::prefix(&self.name));
-        let request = Request { name, others, permits: 1, value, ttl };
-        Ok(queue::acquire_with(&self.kv, &request, wait)?.map(Leadership))
+        let request = Request::exclusive(&self.0.name, value.as_ref(), ttl);
+        Ok(block_on(queue::acquire_with(&self.0.kv, &request, wait))?.map(Leadership))
     }
 
     /// Returns the current leader.
@@ -88,7 +101,7 @@ impl Election {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn leader(&self) -> Result<Option<Leader>, Error> {
-        Ok(self.oldest()?.0.map(|kv| Leader::of(&kv)))
+        block_on(self.0.leader())
     }
 
     /// Yields the current leader, then each new leader and each announced value.
@@ -97,16 +110,59 @@ impl Election {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn observe(&self) -> Result<Observer, Error> {
-        let (leader, revision) = self.oldest()?;
-        let watch = Watch::prefix(&queue::prefix(&self.name)).from_revision(revision.next());
-        let watcher = self.kv.watch(watch)?;
-        let next = leader.map(|kv| Leader::of(&kv));
-        Ok(Observer { election: self.clone(), watcher, last: None, next, is_stale: false })
+        block_on(self.0.observe()).map(Observer)
+    }
+}
+
+#[expect(clippy::missing_errors_doc, reason = "those of the blocking form")]
+impl AsyncElection {
+    /// Waits until elected. Dropping the future withdraws the candidacy.
+    pub async fn campaign(
+        &self,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Leadership, Error> {
+        let request = Request::exclusive(&self.name, value.as_ref(), ttl);
+        queue::acquire(&self.kv, request).await.map(Leadership)
     }
 
-    /// Returns the key of the leader, and the revision of the read.
-    fn oldest(&self) -> Result<(Option<KeyValue>, Revision), Error> {
-        queue::first(&self.kv, &queue::prefix(&self.name))
+    /// Like [`campaign`](Self::campaign), but returns `None` if not elected within `timeout`.
+    pub async fn campaign_within(
+        &self,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+        timeout: Duration,
+    ) -> Result<Option<Leadership>, Error> {
+        let request = Request::exclusive(&self.name, value.as_ref(), ttl);
+        Ok(queue::acquire_with(&self.kv, &request, &Deadline::after(timeout))
+            .await?
+            .map(Leadership))
+    }
+
+    /// Returns the current leader.
+    pub async fn leader(&self) -> Result<Option<Leader>, Error> {
+        Ok(self.leader_and_revision().await?.0)
+    }
+
+    /// Yields the current leader, then each new leader and each announced value. The stream has no
+    /// end, and can be read further after an error.
+    pub async fn observe(&self) -> Result<ResultStream<Leader>, Error> {
+        let mut observation = Observation {
+            election: self.clone(),
+            watcher: None,
+            current: None,
+            reported: None,
+            is_stale: true,
+        };
+        observation.refresh().await?;
+        Ok(ResultStream::new(stream::unfold(observation, |mut observation| async move {
+            Some((observation.next().await, observation))
+        })))
+    }
+
+    async fn leader_and_revision(&self) -> Result<(Option<Leader>, Revision), Error> {
+        let (first, revision) = queue::first(&self.kv, &queue::prefix(&self.name)).await?;
+        Ok((first.as_ref().map(Leader::of), revision))
     }
 }
 
@@ -128,10 +184,19 @@ impl Leadership {
     ///
     /// Fails if the request fails or this client is no longer the leader.
     pub fn announce(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        block_on(self.announce_async(value))
+    }
+
+    /// The asynchronous form of [`announce`](Self::announce).
+    ///
+    /// # Errors
+    ///
+    /// Same as [`announce`](Self::announce).
+    pub async fn announce_async(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
         let held = &self.0;
         let lease = LeaseChange::Attach(held.lease().id());
         let put = Put { lease, ..Put::new(held.key(), value.as_ref()) };
-        let answer = held.kv().txn().compare(held.compare()).then(put).commit()?;
+        let answer = held.kv().txn().compare(held.compare()).then(put).commit().await?;
         if answer.reply.succeeded { Ok(()) } else { Err(queue::ended(held.lease())) }
     }
 
@@ -143,18 +208,20 @@ impl Leadership {
     pub fn resign(self) -> Result<(), Error> {
         self.0.release()
     }
+
+    /// The asynchronous form of [`resign`](Self::resign).
+    ///
+    /// # Errors
+    ///
+    /// Same as [`resign`](Self::resign).
+    pub async fn resign_async(self) -> Result<(), Error> {
+        self.0.release_async().await
+    }
 }
 
 /// Iterator over the leaders of an election.
 #[derive(Debug)]
-pub struct Observer {
-    election: Election,
-    watcher: Watcher,
-    last: Option<Leader>,
-    next: Option<Leader>,
-    /// The queue has changed since `next` was read. This stays set if the read fails.
-    is_stale: bool,
-}
+pub struct Observer(ResultStream<Leader>);
 
 impl Observer {
     /// Waits up to `timeout` for the next leader. Returns `None` on timeout.
@@ -163,30 +230,7 @@ impl Observer {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Leader>, Error> {
-        let deadline = Deadline::after(timeout);
-        loop {
-            if self.is_stale {
-                self.next = self.election.leader()?;
-                self.is_stale = false;
-            }
-            if let Some(leader) = self.next.take()
-                && self.last.as_ref() != Some(&leader)
-            {
-                self.last = Some(leader.clone());
-                return Ok(Some(leader));
-            }
-            let Some(left) = deadline.remaining() else { return Ok(None) };
-            match self.watcher.next_within(left) {
-                Ok(None) if !self.watcher.has_ended() => {}
-                // Any change of the line may have changed its first key.
-                Ok(Some(_)) => self.is_stale = true,
-                // The watch has ended, so changes may be missing.
-                Ok(None) | Err(Error::Server(kv_proto::Error::Compacted { .. })) => {
-                    *self = Self { last: self.last.clone(), ..self.election.observe()? };
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        block_on(within(timeout, self.0.recv())).flatten().transpose()
     }
 }
 
@@ -194,11 +238,49 @@ impl Iterator for Observer {
     type Item = Result<Leader, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        self.0.blocking_recv()
+    }
+}
+
+/// What an observer knows about an election.
+struct Observation {
+    election: AsyncElection,
+    watcher: Option<AsyncWatcher>,
+    current: Option<Leader>,
+    reported: Option<Leader>,
+    /// The queue has changed since `current` was read. This stays set if the read fails.
+    is_stale: bool,
+}
+
+impl Observation {
+    async fn refresh(&mut self) -> Result<(), Error> {
+        let (leader, revision) = self.election.leader_and_revision().await?;
+        let AsyncElection { kv, name } = &self.election;
+        let queue = || kv.watch_after(Watch::prefix(&queue::prefix(name)), revision);
+        self.watcher.get_or_insert_with(queue);
+        (self.current, self.is_stale) = (leader, false);
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Leader, Error> {
         loop {
-            match self.next_within(Duration::MAX) {
-                Ok(Some(leader)) => return Some(Ok(leader)),
-                Ok(None) => {}
-                Err(error) => return Some(Err(error)),
+            if self.is_stale {
+                self.refresh().await?;
+            }
+            if let Some(leader) = self.current.take()
+                && self.reported.as_ref() != Some(&leader)
+            {
+                return Ok(self.reported.insert(leader).clone());
+            }
+            // Any change of the queue may have changed its first key, and so may missing ones.
+            self.is_stale = true;
+            if let Some(watcher) = &mut self.watcher
+                && let Some(Err(error)) = watcher.recv().await
+            {
+                self.watcher = None;
+                if !matches!(error, Error::Server(kv_proto::Error::Compacted { .. })) {
+                    return Err(error);
+                }
             }
         }
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kv_proto::{Compare, Revision};
 
+use crate::async_kv::AsyncKv;
 use crate::error::Error;
-use crate::kv::Kv;
 use crate::lease::Lease;
 use crate::recipes::queue;
 
@@ -16,18 +16,18 @@ use crate::recipes::queue;
 #[derive(Debug)]
 #[must_use = "the lock is released when this value is dropped"]
 pub struct Held {
-    kv: Kv,
+    kv: AsyncKv,
     key: Vec<u8>,
     token: Revision,
     lease: Lease,
 }
 
 impl Held {
-    pub(super) fn new(kv: Kv, key: Vec<u8>, token: Revision, lease: Lease) -> Self {
+    pub(super) fn new(kv: AsyncKv, key: Vec<u8>, token: Revision, lease: Lease) -> Self {
         Self { kv, key, token, lease }
     }
 
-    pub(super) fn kv(&self) -> &Kv {
+    pub(super) fn kv(&self) -> &AsyncKv {
         &self.kv
     }
 
@@ -56,8 +56,14 @@ impl Held {
         self.lease.wait_for_end(timeout)
     }
 
+    /// Completes as soon as the lock may have been lost, like [`Self::wait_for_loss`].
+    pub async fn lost(&self) {
+        self.lease.expired().await;
+    }
+
     /// Returns a comparison that is true only while the lock is held. A transaction guarded by it
-    /// does not succeed once another client holds the lock, however late it arrives.
+    /// does not succeed once another client holds the lock, however late it arrives. It must be
+    /// made in the [namespace](crate::Kv::namespace) of the lock.
     ///
     /// ```
     /// # mod fake { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake/mod.rs")); }
@@ -82,5 +88,14 @@ impl Held {
     /// Fails if the request fails. The lock is then released when its lease expires.
     pub fn release(self) -> Result<(), Error> {
         self.lease.revoke()
+    }
+
+    /// The asynchronous form of [`release`](Self::release).
+    ///
+    /// # Errors
+    ///
+    /// Same as [`release`](Self::release).
+    pub async fn release_async(self) -> Result<(), Error> {
+        self.lease.revoke_async().await
     }
 }

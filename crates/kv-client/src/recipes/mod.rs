@@ -12,6 +12,9 @@
 //! 4. A holder watches its own key, so it notices a deletion or a revocation immediately. A loss
 //!    that was reported is final.
 //! 5. A waiter outlasts outages. If its key is gone afterwards, it rejoins at the end of the queue.
+//! 6. Every wait can have a deadline, and failed requests are retried with exponential backoff.
+//!
+//! The examples use [`Kv`](crate::Kv). [`AsyncKv`](crate::AsyncKv) has the same recipes.
 //!
 //! # Leader election
 //!
@@ -162,8 +165,8 @@ mod monitor;
 mod queue;
 mod wait;
 
-pub use barrier::Barrier;
-pub use counter::Counter;
-pub use election::{Election, Leader, Leadership, Observer};
+pub use barrier::{AsyncBarrier, Barrier};
+pub use counter::{AsyncCounter, Counter};
+pub use election::{AsyncElection, Election, Leader, Leadership, Observer};
 pub use held::Held;
 pub use wait::Wait;

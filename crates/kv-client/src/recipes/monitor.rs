@@ -1,69 +1,67 @@
 //! Watches the key of a lock that is held, so that the holder learns of its deletion immediately.
 //!
 //! Renewals cannot tell: a lease survives the deletion of its keys, and a revocation only shows at
-//! the next renewal. Each lock that is held for longer than a moment costs a thread and a watch.
+//! the next renewal. Each lock that is held for longer than a moment costs a read and a watch.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
+use futures_lite::FutureExt;
 use kv_proto::{EventKind, LeaseCommand, Revision, Watch};
-use log::{debug, warn};
+use log::debug;
 
+use crate::async_kv::AsyncKv;
+use crate::background::{self, sleep};
 use crate::error::Error;
-use crate::kv::Kv;
 use crate::lease::{Lease, WeakLease};
+use crate::recipes::queue::backoff;
 
 /// A lock that is released sooner never opens a watch.
 const START_DELAY: Duration = Duration::from_millis(50);
 
-/// How often the thread checks whether it is still needed, and the pause between retries.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
 /// Starts to monitor the key that was created at revision `token`.
-pub(super) fn start(kv: &Kv, key: &[u8], token: Revision, lease: &Lease) {
+pub(super) fn start(kv: &AsyncKv, key: &[u8], token: Revision, lease: &Lease) {
     let margin = lease.ttl() / 10;
     let (kv, key, lease) = (kv.clone(), key.to_vec(), lease.downgrade());
-    let monitor = move || {
-        let mut pause = START_DELAY;
-        while !lease.wait_for_end(pause) {
-            if let Err(error) = watch(&kv, &key, token, &lease) {
+    background::spawn(async move {
+        let monitor = async {
+            let mut backoff = backoff();
+            sleep(START_DELAY).await;
+            while let Err(error) = deleted(&kv, &key, token).await {
                 debug!("cannot watch the key of a lock, retrying: {error}");
+                sleep(backoff.next_wait()).await;
             }
-            pause = POLL_INTERVAL;
-        }
-        revoke(&kv, &lease, margin);
-    };
-    if let Err(error) = thread::Builder::new().name("kv-client lock".into()).spawn(monitor) {
-        warn!("cannot start a thread, so a deletion of the lock's key will go unnoticed: {error}");
-    }
+            lease.end();
+        };
+        lease.ended().or(monitor).await;
+        revoke(&kv, &lease, margin).await;
+    });
 }
 
-/// Returns when the lease has ended, and ends it when the key is deleted.
-fn watch(kv: &Kv, key: &[u8], token: Revision, lease: &WeakLease) -> Result<(), Error> {
-    let read = kv.with(|client| client.get(key))?;
+/// Waits until the key is deleted.
+async fn deleted(kv: &AsyncKv, key: &[u8], token: Revision) -> Result<(), Error> {
+    let read = kv.session().get(key).await?;
     if read.reply.is_some_and(|entry| entry.create_revision == token) {
-        let mut deletions = Watch::key(key).from_revision(read.header.revision.next());
+        let mut deletions = Watch::key(key);
         deletions.options.only = Some(EventKind::Delete);
-        let mut watcher = kv.watch(deletions)?;
-        while !lease.wait_for_end(Duration::ZERO) && watcher.next_within(POLL_INTERVAL)?.is_none() {
-        }
+        kv.watch_after(deletions, read.header.revision).recv().await.transpose()?;
     }
-    lease.end();
     Ok(())
 }
 
 /// Revokes the lease of a lost lock that its holder has not dropped yet. The key may have survived
 /// an outage, and would block the next holder for another TTL.
-fn revoke(kv: &Kv, lease: &WeakLease, margin: Duration) {
-    let lost_at = Instant::now();
+async fn revoke(kv: &AsyncKv, lease: &WeakLease, margin: Duration) {
+    let (lost_at, mut backoff) = (Instant::now(), backoff());
     while lease.needs_revoking() {
         // The holder is told of an expiry this much early, so that it has time to stop its work.
-        if lost_at.elapsed() >= margin {
-            let revoked = kv.change_leases(&LeaseCommand::Revoke { id: lease.id() });
-            if !revoked.is_err_and(|error| error.is_temporary()) {
-                return;
-            }
+        if let Some(left) = margin.checked_sub(lost_at.elapsed()) {
+            sleep(left.min(backoff.next_wait())).await;
+            continue;
         }
-        thread::sleep(POLL_INTERVAL);
+        let revoked = kv.change_leases(&LeaseCommand::Revoke { id: lease.id() }).await;
+        if !revoked.is_err_and(|error| error.is_temporary()) {
+            return;
+        }
+        sleep(backoff.next_wait()).await;
     }
 }

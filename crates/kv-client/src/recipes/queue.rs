@@ -1,27 +1,33 @@
 //! The wait queue shared by all locks and elections.
 
-use std::thread;
 use std::time::Duration;
 
+use futures_lite::{FutureExt, future};
 use kv_proto::{
     Compare, Direction, EventKind, Filters, KeyValue, LeaseChange, LeaseId, Operation,
     OperationReply, Operator, Outcome, Put, Query, Range, Revision, SortBy, Target, Transaction,
     Watch,
 };
 use log::warn;
+use pacing::Backoff;
 
+use crate::async_kv::AsyncKv;
+use crate::background::{sleep, within};
+use crate::deadline::Deadline;
 use crate::error::Error;
-use crate::kv::Kv;
 use crate::lease::Lease;
 use crate::recipes::held::Held;
 use crate::recipes::monitor;
-use crate::recipes::wait::Wait;
+use crate::recipes::wait::Limit;
 
-/// A waiting program looks at its own lease at least this often.
-const LONGEST_WAIT: Duration = Duration::from_millis(500);
+/// The pause before a failed request is retried. It doubles with each further failure.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pause before a failed request is retried.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Returns the pauses between the attempts of a recipe.
+pub(super) fn backoff() -> Backoff {
+    Backoff::new(FIRST_PAUSE, LONGEST_PAUSE)
+}
 
 /// Returns the prefix of all keys in the line `name`.
 pub(super) fn prefix(name: &[u8]) -> Vec<u8> {
@@ -29,21 +35,43 @@ pub(super) fn prefix(name: &[u8]) -> Vec<u8> {
 }
 
 /// What a caller queues for.
-pub(super) struct Request<'a> {
+pub(super) struct Request {
     /// The queue to join.
-    pub(super) name: &'a [u8],
+    name: Vec<u8>,
     /// The prefix of the entries to wait for.
-    pub(super) others: &'a [u8],
+    others: Vec<u8>,
     /// It is the caller's turn when fewer than this many of them are older.
-    pub(super) permits: u32,
-    pub(super) value: &'a [u8],
-    pub(super) ttl: Duration,
+    permits: u32,
+    value: Vec<u8>,
+    ttl: Duration,
+}
+
+impl Request {
+    pub(super) fn exclusive(name: &[u8], value: &[u8], ttl: Duration) -> Self {
+        Self { name: name.into(), others: prefix(name), permits: 1, value: value.into(), ttl }
+    }
+
+    pub(super) fn permit(name: &[u8], permits: usize, ttl: Duration) -> Self {
+        let permits = u32::try_from(permits.max(1)).unwrap_or(u32::MAX);
+        Self { permits, ..Self::exclusive(name, b"", ttl) }
+    }
+
+    /// A reader waits for older writers.
+    pub(super) fn read(name: &[u8], ttl: Duration) -> Self {
+        let others = [name, b"/write/"].concat();
+        Self { others, ..Self::exclusive(&[name, b"/read"].concat(), b"", ttl) }
+    }
+
+    /// A writer waits for everyone who is older.
+    pub(super) fn write(name: &[u8], ttl: Duration) -> Self {
+        Self { others: prefix(name), ..Self::exclusive(&[name, b"/write"].concat(), b"", ttl) }
+    }
 }
 
 /// Waits for the caller's turn, however long it takes.
-pub(super) fn acquire(kv: &Kv, request: &Request<'_>) -> Result<Held, Error> {
+pub(super) async fn acquire(kv: &AsyncKv, request: Request) -> Result<Held, Error> {
     loop {
-        if let Some(held) = acquire_with(kv, request, &Wait::forever())? {
+        if let Some(held) = acquire_with(kv, &request, &Deadline::after(Duration::MAX)).await? {
             return Ok(held);
         }
     }
@@ -51,14 +79,16 @@ pub(super) fn acquire(kv: &Kv, request: &Request<'_>) -> Result<Held, Error> {
 
 /// Waits for the caller's turn. Returns `None` if `wait` is over first. An outage is an error only
 /// if it prevents joining the queue, or lasts until `wait` is over.
-pub(super) fn acquire_with(
-    kv: &Kv,
-    request: &Request<'_>,
-    wait: &Wait<'_>,
+///
+/// The entry is attached to a lease that this future owns, so dropping it leaves the queue.
+pub(super) async fn acquire_with(
+    kv: &AsyncKv,
+    request: &Request,
+    wait: &impl Limit,
 ) -> Result<Option<Held>, Error> {
-    let mut held = join(kv, request)?;
+    let (mut held, mut backoff) = (join(kv, request, wait).await?, backoff());
     loop {
-        let error = match wait_for_turn(&held, request, wait) {
+        let error = match wait_for_turn(&held, request, wait).await {
             Ok(false) => return Ok(None),
             Ok(true) => {
                 held.lease().make_expiry_final();
@@ -67,7 +97,7 @@ pub(super) fn acquire_with(
             }
             Err(error) if is_ended(&error) && wait.remaining().is_some() => {
                 // A waiter has done nothing that depends on its entry, so a new one is as good.
-                match join(kv, request) {
+                match join(kv, request, wait).await {
                     Ok(new) => {
                         warn!("lost the place in the queue for a lock, and rejoined at its end");
                         held = new;
@@ -81,7 +111,7 @@ pub(super) fn acquire_with(
         let is_compacted = matches!(error, Error::Server(kv_proto::Error::Compacted { .. }));
         match wait.remaining() {
             Some(left) if error.is_temporary() || is_ended(&error) || is_compacted => {
-                thread::sleep(left.min(RETRY_PAUSE));
+                sleep(left.min(backoff.next_wait())).await;
             }
             _ => return Err(error),
         }
@@ -89,19 +119,22 @@ pub(super) fn acquire_with(
 }
 
 /// Creates a key with a lease of its own, at the end of the line `name`.
-fn join(kv: &Kv, request: &Request<'_>) -> Result<Held, Error> {
-    let Request { name, value, ttl, .. } = *request;
-    let lease = kv.lease(ttl)?;
+async fn join(kv: &AsyncKv, request: &Request, wait: &impl Limit) -> Result<Held, Error> {
+    let Request { name, value, ttl, .. } = request;
+    let (lease, mut backoff) = (kv.lease(*ttl).await?, backoff());
     let key = [name, format!("/{}", lease.id()).as_bytes()].concat();
     let change = LeaseChange::Attach(lease.id());
     let put = Put { lease: change, ..Put::new(&key, value) };
     let create = Transaction::new([Compare::missing(&key)], [put.into()])
         .or_else([Range::key(key.clone()).into()]);
     let token = loop {
-        let answer = match kv.transaction(&create) {
+        let answer = match kv.transaction(&create).await {
             Ok(answer) => answer,
             // The key belongs to this program alone, so another attempt finds out.
-            Err(error) if error.outcome() == Outcome::Unknown && lease.is_alive() => continue,
+            Err(error) if error.outcome() == Outcome::Unknown && lease.is_alive() => {
+                sleep(wait.remaining().ok_or(error)?.min(backoff.next_wait())).await;
+                continue;
+            }
             Err(error) => return Err(error),
         };
         match &*answer.reply.replies {
@@ -118,29 +151,30 @@ fn join(kv: &Kv, request: &Request<'_>) -> Result<Held, Error> {
 
 /// Waits until fewer entries than the permits are older than `held`. Returns `false` if `wait` is
 /// over first.
-fn wait_for_turn(held: &Held, request: &Request<'_>, wait: &Wait<'_>) -> Result<bool, Error> {
-    let (kv, lease) = (held.kv(), held.lease());
+async fn wait_for_turn(held: &Held, request: &Request, wait: &impl Limit) -> Result<bool, Error> {
+    let (kv, lease, mut backoff) = (held.kv(), held.lease(), backoff());
     loop {
-        let (older, revision) = last_older(held, request.others, request.permits)?;
+        let (older, revision) = last_older(held, &request.others, request.permits).await?;
         if older.len() < request.permits as usize {
             if lease.remaining() >= lease.ttl() / 3 || wait.remaining().is_none() {
                 return Ok(true);
             }
             // After an outage the lease has to be renewed first, or the lock is lost right away.
-            thread::sleep(RETRY_PAUSE);
+            sleep(backoff.next_wait().min(lease.ttl() / 10)).await;
             continue;
         }
-        if let Some(report) = wait.on_blocked
-            && let (Some(first), _) = first(kv, request.others)?
+        if wait.reporter().is_some()
+            && let (Some(first), _) = first(kv, &request.others).await?
             && first.create_revision < held.token()
+            && let Some(report) = wait.reporter()
         {
             report(&first);
         }
         let watch = match &*older {
             [predecessor] => Watch::key(&*predecessor.key),
-            _ => Watch::prefix(request.others),
+            _ => Watch::prefix(&request.others),
         };
-        if !wait_for_delete(kv, watch, revision, Some(lease), wait)? {
+        if !wait_for_delete(kv, watch, revision, Some(lease), wait).await? {
             return Ok(false);
         }
     }
@@ -150,25 +184,27 @@ fn wait_for_turn(held: &Held, request: &Request<'_>, wait: &Wait<'_>) -> Result<
 /// again. Returns whether that was in time.
 ///
 /// Fails if the lease of the waiting program is known to have ended.
-pub(super) fn wait_for_delete(
-    kv: &Kv,
-    watch: Watch,
+pub(super) async fn wait_for_delete(
+    kv: &AsyncKv,
+    mut watch: Watch,
     revision: Revision,
     lease: Option<&Lease>,
-    wait: &Wait<'_>,
+    wait: &impl Limit,
 ) -> Result<bool, Error> {
-    let mut watch = watch.from_revision(revision.next());
     watch.options.only = Some(EventKind::Delete);
-    let mut watcher = kv.watch(watch)?;
+    let mut watcher = None;
     while let Some(left) = wait.remaining() {
-        if let Some(lease) = lease.filter(|lease| lease.has_ended()) {
-            return Err(ended(lease));
-        }
-        match watcher.next_within(left.min(LONGEST_WAIT)) {
-            Ok(None) => {}
+        let watcher = watcher.get_or_insert_with(|| kv.watch_after(watch.clone(), revision));
+        let lost = async {
+            let Some(lease) = lease else { return future::pending().await };
+            lease.ended().await;
+            Some(Err(ended(lease)))
+        };
+        match within(left, lost.or(watcher.recv())).await.flatten() {
+            None => {}
             // A compaction may have discarded the deletion.
-            Ok(Some(_)) | Err(Error::Server(kv_proto::Error::Compacted { .. })) => return Ok(true),
-            Err(error) => return Err(error),
+            Some(Ok(_) | Err(Error::Server(kv_proto::Error::Compacted { .. }))) => return Ok(true),
+            Some(Err(error)) => return Err(error),
         }
     }
     Ok(false)
@@ -176,7 +212,11 @@ pub(super) fn wait_for_delete(
 
 /// Returns the youngest `count` entries with this prefix that are older than `held`, without their
 /// values, and the revision of the read.
-fn last_older(held: &Held, prefix: &[u8], count: u32) -> Result<(Vec<KeyValue>, Revision), Error> {
+async fn last_older(
+    held: &Held,
+    prefix: &[u8],
+    count: u32,
+) -> Result<(Vec<KeyValue>, Revision), Error> {
     let mut range = Range::prefix(prefix);
     range.options.sort_by = SortBy::CreateRevision;
     range.options.direction = Direction::Descending;
@@ -187,7 +227,7 @@ fn last_older(held: &Held, prefix: &[u8], count: u32) -> Result<(Vec<KeyValue>, 
     let older = Query::from(range).filtered(filters);
     // The own key must still exist: its lease may have ended while this program slept.
     let read = Transaction::new([held.compare()], [Operation::Range(older)]);
-    let answer = held.kv().transaction(&read)?;
+    let answer = held.kv().transaction(&read).await?;
     let revision = answer.header.revision;
     let Some(OperationReply::Range(range)) = answer.reply.replies.into_iter().next() else {
         return Err(ended(held.lease()));
@@ -195,38 +235,43 @@ fn last_older(held: &Held, prefix: &[u8], count: u32) -> Result<(Vec<KeyValue>, 
     if range.kvs.iter().all(|pair| is_entry(prefix, pair)) {
         return Ok((range.kvs, revision));
     }
-    let mut older = entries(held.kv(), prefix, revision)?;
+    let mut older = entries(held.kv(), prefix, revision).await?;
     older.retain(|entry| entry.create_revision < held.token());
     Ok((older.into_iter().rev().take(count as usize).collect(), revision))
 }
 
 /// Returns the oldest entry with this prefix, which holds the lock, and the revision of the read.
-pub(super) fn first(kv: &Kv, prefix: &[u8]) -> Result<(Option<KeyValue>, Revision), Error> {
+pub(super) async fn first(
+    kv: &AsyncKv,
+    prefix: &[u8],
+) -> Result<(Option<KeyValue>, Revision), Error> {
     let mut range = Range::prefix(prefix);
     range.options.sort_by = SortBy::CreateRevision;
     range.options.limit = Some(1);
-    let answer = kv.range(&range)?;
+    let answer = kv.range(&range).await?;
     let revision = answer.header.revision;
     let oldest = answer.reply.kvs.into_iter().next();
     if oldest.as_ref().is_none_or(|pair| is_entry(prefix, pair)) {
         return Ok((oldest, revision));
     }
-    let Some(entry) = entries(kv, prefix, revision)?.into_iter().next() else {
+    let Some(entry) = entries(kv, prefix, revision).await?.into_iter().next() else {
         return Ok((None, revision));
     };
     let mut with_value = Range::key(&*entry.key);
     with_value.options.revision = Some(revision);
-    Ok((kv.range(&with_value)?.reply.kvs.into_iter().next(), revision))
+    Ok((kv.range(&with_value).await?.reply.kvs.into_iter().next(), revision))
 }
 
 /// Returns all entries with this prefix, oldest first and without their values. The server cannot
 /// filter out unrelated keys, so this reads every key under the prefix.
-fn entries(kv: &Kv, prefix: &[u8], revision: Revision) -> Result<Vec<KeyValue>, Error> {
+async fn entries(kv: &AsyncKv, prefix: &[u8], revision: Revision) -> Result<Vec<KeyValue>, Error> {
     let mut range = Range::prefix(prefix);
     range.options.keys_only = true;
     range.options.revision = Some(revision);
-    let pairs = kv.pairs(range).filter(|it| it.as_ref().map_or(true, |it| is_entry(prefix, it)));
-    let mut entries = pairs.collect::<Result<Vec<_>, _>>()?;
+    let (mut pairs, mut entries) = (kv.pairs(range), Vec::new());
+    while let Some(pair) = pairs.recv().await {
+        entries.extend(Some(pair?).filter(|pair| is_entry(prefix, pair)));
+    }
     entries.sort_by_key(|entry| entry.create_revision);
     Ok(entries)
 }

@@ -7,13 +7,35 @@ use kv_proto::KeyValue;
 
 use crate::deadline::Deadline;
 
-/// How long to wait for a lock that another client holds.
+/// A blocking caller is asked this often whether it has given up.
+const CANCEL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What ends a wait. A [`Wait`] has callbacks that cannot be sent to another thread, so futures
+/// have only a [`Deadline`].
+pub(super) trait Limit {
+    /// Returns how long to wait before asking again, or `None` if the wait is over.
+    fn remaining(&self) -> Option<Duration>;
+
+    /// Returns the function that is told who holds the lock.
+    fn reporter(&self) -> Option<&dyn Fn(&KeyValue)> {
+        None
+    }
+}
+
+impl Limit for Deadline {
+    fn remaining(&self) -> Option<Duration> {
+        Self::remaining(self)
+    }
+}
+
+/// How long to wait for a lock that another client holds. Requests in flight are completed first,
+/// so during an outage the wait can last longer by the client's timeout.
 #[derive(Clone, Copy)]
 pub struct Wait<'a> {
     /// `None` waits forever.
     deadline: Option<Deadline>,
     is_cancelled: &'a dyn Fn() -> bool,
-    pub(super) on_blocked: Option<&'a dyn Fn(&KeyValue)>,
+    on_blocked: Option<&'a dyn Fn(&KeyValue)>,
 }
 
 impl Wait<'static> {
@@ -41,11 +63,16 @@ impl<'a> Wait<'a> {
     pub fn on_blocked(self, report: &'a dyn Fn(&KeyValue)) -> Self {
         Self { on_blocked: Some(report), ..self }
     }
+}
 
-    /// Returns the time that is left, or `None` if the wait is over.
-    pub(super) fn remaining(&self) -> Option<Duration> {
-        let left = self.deadline.map_or(Some(Duration::MAX), |deadline| deadline.remaining());
-        left.filter(|_| !(self.is_cancelled)())
+impl Limit for Wait<'_> {
+    fn remaining(&self) -> Option<Duration> {
+        let left = self.deadline.map_or(Some(Duration::MAX), |deadline| deadline.remaining())?;
+        (!(self.is_cancelled)()).then_some(left.min(CANCEL_INTERVAL))
+    }
+
+    fn reporter(&self) -> Option<&dyn Fn(&KeyValue)> {
+        self.on_blocked
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -69,8 +69,10 @@ struct Shared {
     watches: OnceLock<Box<WatchScript>>,
     feed: OnceLock<Feed>,
     time: OnceLock<u64>,
+    term: OnceLock<u64>,
     identities: Mutex<Vec<WriteId>>,
     connections: Mutex<Vec<TcpStream>>,
+    ended_watches: AtomicUsize,
     is_stopped: AtomicBool,
 }
 
@@ -104,8 +106,10 @@ impl Fake {
             watches: OnceLock::new(),
             feed: OnceLock::new(),
             time: OnceLock::new(),
+            term: OnceLock::new(),
             identities: Mutex::default(),
             connections: Mutex::default(),
+            ended_watches: AtomicUsize::new(0),
             is_stopped: AtomicBool::new(false),
         });
         let accepting = Arc::clone(&shared);
@@ -179,6 +183,13 @@ impl Fake {
         self
     }
 
+    /// Lets the server report this term instead of 3.
+    #[must_use]
+    pub fn with_term(self, term: u64) -> Self {
+        self.shared.term.set(term).expect("it is set once");
+        self
+    }
+
     /// Returns the identities of the writes that have come since the last call.
     pub fn identities(&self) -> Vec<WriteId> {
         std::mem::take(&mut self.shared.identities.lock().expect("no panic"))
@@ -219,6 +230,11 @@ impl Fake {
         for stream in self.shared.connections.lock().expect("no panic").drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
         }
+    }
+
+    /// Returns the number of watches that clients have cancelled.
+    pub fn ended_watches(&self) -> usize {
+        self.shared.ended_watches.load(Ordering::SeqCst)
     }
 
     /// Returns the number of accepted connections that are still open.
@@ -336,6 +352,11 @@ impl Shared {
                 asked.for_each(|watch| watch.is_asked = true);
                 return true;
             }
+            Rpc::EndWatch => {
+                running.retain(|watch| watch.id != id);
+                self.ended_watches.fetch_add(1, Ordering::SeqCst);
+                return true;
+            }
             // A server without a timeline does not respond.
             Rpc::Admin(kv_proto::AdminCall::Timeline) => return true,
             call => panic!("no test expects {call:?}"),
@@ -386,7 +407,8 @@ impl Shared {
             Greeting::Welcome { cluster_id } => cluster_id,
             _ => 0,
         };
-        Header { cluster_id, node_id: self.node_id, revision: Revision::new(REVISION), term: 3 }
+        let term = self.term.get().copied().unwrap_or(3);
+        Header { cluster_id, node_id: self.node_id, revision: Revision::new(REVISION), term }
     }
 }
 

@@ -1,0 +1,452 @@
+//! [`Session`]: drives the [retry policy](kv_proto::retry), and chooses the node for each attempt.
+//!
+//! This is the one implementation of a call. A `Client` blocks on a session that it keeps, and a
+//! `Kv` or an `AsyncKv` creates one for each call. Dropping one of its futures cancels the call.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use kv_proto::retry::{Attempt, Decision, Retry};
+use kv_proto::{
+    Command, Compact, CompactReply, Delete, DeleteReply, Forward, KeyValue, LeaseCommand,
+    LeaseQuery, LeaseReply, Outcome, Put, PutReply, Range, RangeReply, Rpc, RpcError, RpcReply,
+    Transaction, TransactionReply, Write, WriteId, WriteOutcome,
+};
+use log::debug;
+
+use crate::answer::{Answer, WRONG_REPLY};
+use crate::attempt::{FailedAttempt, Failure};
+use crate::background::{locked, sleep};
+use crate::clock::since_boot;
+use crate::config::Options;
+use crate::deadline::Deadline;
+use crate::endpoints::Endpoints;
+use crate::error::Error;
+use crate::link::Priority;
+use crate::namespace::Namespace;
+use crate::resolve::{Resolution, Unanswered};
+use crate::shared::Shared;
+use crate::transport::{Request, Transport};
+use crate::version::expect_version;
+
+/// Number of redirects that are followed without a pause. After a leader dies, the other nodes
+/// still name it for a moment. Without this limit the client would follow them in circles.
+const FREE_REDIRECTS: u32 = 2;
+
+/// Builds the function that unpacks one kind of reply.
+macro_rules! reply {
+    ($kind:ident) => {
+        |reply| if let RpcReply::$kind(reply) = reply { Some(reply) } else { None }
+    };
+}
+
+/// The state of calls that are made one after the other.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) options: Options,
+    pub(crate) endpoints: Endpoints,
+    pub(crate) namespace: Namespace,
+    pub(crate) priority: Priority,
+    /// Whether values have the size limit of etcd's API.
+    pub(crate) has_long_values: bool,
+    /// Whether writes get an ID, which can take a request for the time first.
+    pub(crate) uses_write_ids: bool,
+    /// Receives every write whose outcome remains unknown.
+    pub(crate) tracker: Option<mpsc::Sender<Unanswered>>,
+    transport: Transport,
+    /// The latest write, while it may have been applied without a response. Its ID is not released
+    /// yet, so the store keeps its outcome however many writes other sessions make.
+    in_doubt: Option<WriteId>,
+}
+
+/// How an operation ended, if a node has decided it.
+enum Ending {
+    Done(Answer<RpcReply>),
+    Rejected(RpcError),
+    /// The write was not applied, and needs a new ID.
+    IdExpired,
+}
+
+/// How an attempt is meant to reach the leader.
+#[derive(Debug)]
+enum Route {
+    /// It goes to the current endpoint, whichever node that is.
+    Direct,
+    /// The current endpoint should be this leader, says the follower at `from`.
+    Redirected { leader: u64, from: String },
+    /// The connected follower forwards it.
+    Forwarded,
+}
+
+impl Session {
+    /// Creates a session with a connection of its own. Its futures block.
+    pub(crate) fn exclusive(shared: Arc<Shared>, options: Options) -> Self {
+        let mut session = Self::new(shared, options);
+        session.transport = Transport::Own(None);
+        session
+    }
+
+    /// Creates a session on the shared links.
+    pub(crate) fn new(shared: Arc<Shared>, options: Options) -> Self {
+        Self {
+            endpoints: shared.endpoints(),
+            shared,
+            options,
+            namespace: Namespace::default(),
+            priority: Priority::Normal,
+            has_long_values: false,
+            uses_write_ids: true,
+            tracker: None,
+            transport: Transport::Shared(None),
+            in_doubt: None,
+        }
+    }
+
+    pub(crate) async fn get(&mut self, key: &[u8]) -> Result<Answer<Option<KeyValue>>, Error> {
+        let Answer { header, reply } = self.range(&Range::key(key)).await?;
+        Ok(Answer { header, reply: reply.kvs.into_iter().next() })
+    }
+
+    pub(crate) async fn range(&mut self, range: &Range) -> Result<Answer<RangeReply>, Error> {
+        let (key, range_end) = self.namespace.span(&range.key, &range.range_end);
+        let range = Range { key, range_end, options: range.options };
+        range.validate(&locked(&self.shared.limits)).map_err(Error::Server)?;
+        self.call(&Rpc::Range(range), reply!(Range)).await
+    }
+
+    pub(crate) async fn put(&mut self, put: Put<'_>) -> Result<Answer<PutReply>, Error> {
+        self.write(&Write::Command(Command::Put(put)), reply!(Put)).await
+    }
+
+    pub(crate) async fn delete(
+        &mut self,
+        delete: Delete<'_>,
+    ) -> Result<Answer<DeleteReply>, Error> {
+        self.write(&Write::Command(Command::Delete(delete)), reply!(Delete)).await
+    }
+
+    pub(crate) async fn transaction(
+        &mut self,
+        transaction: &Transaction<'_>,
+    ) -> Result<Answer<TransactionReply>, Error> {
+        self.write(&Write::Transaction(transaction.clone()), reply!(Transaction)).await
+    }
+
+    pub(crate) async fn compact(
+        &mut self,
+        compact: Compact,
+    ) -> Result<Answer<CompactReply>, Error> {
+        self.write(&Write::Command(Command::Compact(compact)), reply!(Compact)).await
+    }
+
+    pub(crate) async fn change_leases(
+        &mut self,
+        command: &LeaseCommand,
+    ) -> Result<Answer<LeaseReply>, Error> {
+        self.write(&Write::Lease(command.clone()), reply!(Lease)).await
+    }
+
+    pub(crate) async fn query_leases(
+        &mut self,
+        query: LeaseQuery,
+    ) -> Result<Answer<LeaseReply>, Error> {
+        self.call(&Rpc::Lease(query), reply!(Lease)).await
+    }
+
+    /// Executes a write, with a write ID if it needs one and the cluster supports them.
+    pub(crate) async fn write<T>(
+        &mut self,
+        write: &Write<'_>,
+        unpack: fn(RpcReply) -> Option<T>,
+    ) -> Result<Answer<T>, Error> {
+        let limits = *locked(&self.shared.limits);
+        let limits = if self.has_long_values { limits.with_long_values() } else { limits };
+        let bytes = self.namespace.encode(write, &limits).map_err(Error::Server)?;
+        if !(self.uses_write_ids && write.can_have_id()) {
+            return self.call(&Rpc::Write(&bytes), unpack).await;
+        }
+        let deadline = Deadline::after(self.options.timeout);
+        self.give_up_write();
+        let mut needs_time = locked(&self.shared.write_ids).needs_time(since_boot());
+        loop {
+            if needs_time {
+                self.request_time(&deadline).await?;
+            }
+            // In doubt from the start, because this future may be dropped at any point.
+            self.in_doubt = locked(&self.shared.write_ids).allocate();
+            let call = self.in_doubt.map_or(Rpc::Write(&bytes), |id| Rpc::WriteOnce(id, &bytes));
+            let ending = self.execute(&call, &deadline).await;
+            needs_time = matches!(ending, Ok(Ending::IdExpired));
+            if needs_time {
+                self.release_write();
+                continue;
+            }
+            let result = ending.and_then(|ending| self.unpack(&call, ending, unpack));
+            if !matches!(result, Err(Error::NoAnswer { .. })) {
+                self.release_write();
+            }
+            return result;
+        }
+    }
+
+    /// Lets the store forget the latest write. After the next one, it can no longer be applied.
+    fn release_write(&mut self) {
+        if let Some(id) = self.in_doubt.take() {
+            locked(&self.shared.write_ids).release(id);
+        }
+    }
+
+    /// Passes a write whose outcome is unknown to the tracker, or else releases it.
+    fn give_up_write(&mut self) {
+        if let Some(tracker) = self.tracker.clone()
+            && let Some(write) = self.take_unanswered()
+        {
+            // Fails if this session has outlived `track`.
+            let _ = tracker.send(write);
+        }
+        self.release_write();
+    }
+
+    /// Returns the latest write if its outcome is unknown, and lets the store keep that outcome.
+    pub(crate) fn take_unanswered(&mut self) -> Option<Unanswered> {
+        let pin = &self.shared.connector.pin;
+        let (cluster_id, timeline, id) = (pin.cluster_id()?, pin.timeline(), self.in_doubt.take()?);
+        locked(&self.shared.write_ids).abandon(id);
+        Some(Unanswered { id, cluster_id, timeline })
+    }
+
+    pub(crate) async fn resolve(&mut self, write: &Unanswered) -> Result<Resolution, Error> {
+        let Unanswered { id, cluster_id, timeline } = *write;
+        // Another cluster has never seen the write, and would report it as not applied.
+        let pin = &self.shared.connector.pin;
+        if pin.admit(cluster_id, timeline.or(pin.timeline())).is_err() {
+            let timeline = timeline.map(|id| format!(", timeline {id:x}")).unwrap_or_default();
+            let reason =
+                format!("the write was sent to cluster {cluster_id:x}{timeline}: resolve it there");
+            return Err(RpcError::invalid(reason).into());
+        }
+        let deadline = Deadline::after(self.options.timeout);
+        Ok(match self.execute(&Rpc::Outcome(id), &deadline).await? {
+            Ending::Done(answer) => match answer.reply {
+                RpcReply::Outcome(WriteOutcome::NotApplied) => Resolution::NotApplied,
+                RpcReply::Outcome(WriteOutcome::Forgotten) => Resolution::Forgotten,
+                _ => Resolution::Applied(answer),
+            },
+            Ending::Rejected(error) => Resolution::Failed(error),
+            Ending::IdExpired => Resolution::NotApplied,
+        })
+    }
+
+    async fn request_time(&mut self, deadline: &Deadline) -> Result<(), Error> {
+        let requested_at = since_boot();
+        let time = match self.execute(&Rpc::Time, deadline).await? {
+            Ending::Done(Answer { reply: RpcReply::Time(millis), .. }) => millis,
+            // A node of the first release: the write goes without an ID.
+            Ending::Rejected(RpcError::LevelMissing(_) | RpcError::UnsupportedVersion { .. })
+            | Ending::Done(_)
+            | Ending::IdExpired => None,
+            Ending::Rejected(error) => return Err(error.into()),
+        };
+        locked(&self.shared.write_ids).learn_time(time, requested_at);
+        Ok(())
+    }
+
+    /// Executes an operation that has no write ID.
+    pub(crate) async fn call<T>(
+        &mut self,
+        call: &Rpc<'_>,
+        unpack: fn(RpcReply) -> Option<T>,
+    ) -> Result<Answer<T>, Error> {
+        let ending = self.execute(call, &Deadline::after(self.options.timeout)).await?;
+        self.unpack(call, ending, unpack)
+    }
+
+    fn unpack<T>(
+        &self,
+        call: &Rpc<'_>,
+        ending: Ending,
+        unpack: fn(RpcReply) -> Option<T>,
+    ) -> Result<Answer<T>, Error> {
+        let reason = match ending {
+            Ending::Done(Answer { header, reply: RpcReply::Outcome(_) }) => format!(
+                "it was applied at revision {}, but its result was too large to keep",
+                header.revision
+            ),
+            Ending::Done(Answer { header, reply }) => match unpack(reply) {
+                Some(reply) => return Ok(Answer { header, reply }),
+                None => WRONG_REPLY.into(),
+            },
+            Ending::Rejected(error) => return Err(error.into()),
+            Ending::IdExpired => WRONG_REPLY.into(),
+        };
+        let address = self.endpoints.current().into();
+        Err(match call {
+            Rpc::Write(_) | Rpc::WriteOnce(..) | Rpc::Trace(_) => {
+                Error::NoAnswer { address, reason }
+            }
+            _ => Error::Unavailable { waited: Duration::ZERO, address, reason },
+        })
+    }
+
+    /// Makes attempts until the policy stops, or the deadline passes.
+    async fn execute(&mut self, call: &Rpc<'_>, deadline: &Deadline) -> Result<Ending, Error> {
+        let mut retry = Retry::new(call, true);
+        let (mut route, mut free_redirects) = (Route::Direct, FREE_REDIRECTS);
+        let mut best: Option<FailedAttempt> = None;
+        loop {
+            let address = self.endpoints.current().to_owned();
+            let sent = match call {
+                Rpc::WriteOnce(id, _) if retry.is_resolving() => &Rpc::Outcome(*id),
+                _ => call,
+            };
+            let result = self.attempt(sent, &route, &retry, deadline).await;
+            self.endpoints.learn_from(&self.shared.endpoints());
+            let failure = match result {
+                Err(failure) => failure,
+                Ok(mut answer) => {
+                    self.shared.note_term(answer.header.term, &address);
+                    self.namespace.strip(&mut answer.reply);
+                    let reason = "its outcome is no longer known";
+                    return match retry.after(Attempt::Response(Ok(&answer.reply))) {
+                        Decision::Return => Ok(Ending::Done(answer)),
+                        Decision::NewId => Ok(Ending::IdExpired),
+                        _ => Err(Error::NoAnswer { address, reason: reason.into() }),
+                    };
+                }
+            };
+            debug!("{address}: {failure:?}");
+            let decision = retry.after(failure.as_attempt());
+            if decision != Decision::Retry {
+                self.choose_next_endpoint(&failure);
+                self.shared.note_move(&address, &self.endpoints);
+                return match (decision, failure, call) {
+                    (Decision::Return, Failure::Rejected(error), _) => Ok(Ending::Rejected(error)),
+                    (_, Failure::Rejected(error), Rpc::Outcome(_)) => Err(error.into()),
+                    (_, failure, _) => Err(Error::NoAnswer { address, reason: failure.reason() }),
+                };
+            }
+            // Following a redirect needs no pause, unless the nodes name a leader that is gone.
+            let is_free = failure.redirect().is_some() && free_redirects > 0;
+            free_redirects -= u32::from(is_free);
+            route = self.choose_route(&route, &failure);
+            self.shared.note_move(&address, &self.endpoints);
+            let is_free = is_free || matches!(route, Route::Forwarded);
+            let pause = if is_free {
+                Duration::ZERO
+            } else {
+                retry.next_pause(since_boot().subsec_micros())
+            };
+            let failed = FailedAttempt { address, failure: self.explain(failure) }.or(best.take());
+            if deadline.remaining().is_none_or(|left| left <= pause) {
+                let (address, reason) = (failed.address, failed.failure.reason());
+                return Err(match call {
+                    Rpc::WriteOnce(..) if retry.is_in_doubt() => {
+                        Error::NoAnswer { address, reason }
+                    }
+                    _ => Error::Unavailable { waited: deadline.allowed(), address, reason },
+                });
+            }
+            best = Some(failed);
+            sleep(pause).await;
+        }
+    }
+
+    /// Makes one attempt: connects if needed, sends the request and waits for its response.
+    async fn attempt(
+        &mut self,
+        call: &Rpc<'_>,
+        route: &Route,
+        retry: &Retry,
+        deadline: &Deadline,
+    ) -> Result<Answer<RpcReply>, Failure> {
+        let node = self.transport.connect(&self.shared, self.endpoints.current(), deadline).await?;
+        *locked(&self.shared.limits) = node.limits;
+        if let Route::Redirected { leader, .. } = *route
+            && leader != node.id
+        {
+            self.endpoints.note_dead_end(leader, format!("it leads to node {}", node.id));
+        }
+        expect_version(call, node.version).map_err(Failure::Rejected)?;
+        let body;
+        let call = if let Route::Forwarded = route {
+            body = call.to_body().map_err(Failure::Rejected)?;
+            Rpc::Forward(Forward::new(&body))
+        } else {
+            call.clone()
+        };
+        let (may_resend, priority) = (retry.may_resend(), self.priority);
+        let request = Request { call, deadline: *deadline, may_resend, priority };
+        self.transport.exchange(request, &self.shared, &mut self.endpoints).await
+    }
+
+    /// Chooses the route and the endpoint of the next attempt, after one on the route `last`.
+    fn choose_route(&mut self, last: &Route, failure: &Failure) -> Route {
+        // Only nodes of this release have a timeline, and a pinned client connects to no other.
+        let can_forward = self.shared.connector.pin.timeline().is_some();
+        if let Route::Redirected { leader, from } = last
+            && let Some(reason) = failure.why_not_reached()
+        {
+            self.endpoints.note_dead_end(*leader, reason);
+            if can_forward {
+                // The other addresses that the cluster has named are probably no better.
+                self.transport.disconnect();
+                self.endpoints.redirect(from);
+                return Route::Direct;
+            }
+        }
+        let Failure::Rejected(RpcError::NotLeader { leader, client_address }) = failure else {
+            self.choose_next_endpoint(failure);
+            return Route::Direct;
+        };
+        let is_useless = client_address.is_none() || self.endpoints.dead_end(*leader).is_some();
+        if is_useless && can_forward && !matches!(last, Route::Forwarded) {
+            return Route::Forwarded;
+        }
+        let from = self.endpoints.current().to_owned();
+        self.choose_next_endpoint(failure);
+        client_address
+            .as_ref()
+            .map_or(Route::Direct, |_| Route::Redirected { leader: *leader, from })
+    }
+
+    /// Adds to a redirect why following it has not helped.
+    fn explain(&self, failure: Failure) -> Failure {
+        if let Failure::Rejected(error @ RpcError::NotLeader { leader, .. }) = &failure
+            && let Some(reason) = self.endpoints.dead_end(*leader)
+        {
+            return Failure::DeadEnd(format!(
+                "{error}, but this client cannot reach the leader at that address ({reason}); \
+                 check that node and its --client-advertise"
+            ));
+        }
+        failure
+    }
+
+    /// Chooses the endpoint of the next attempt.
+    fn choose_next_endpoint(&mut self, failure: &Failure) {
+        match failure {
+            // The server is only busy: stay with it. (Without a connection it had no room for this
+            // client, and another server may have some.)
+            Failure::Rejected(
+                RpcError::Busy | RpcError::TooManyInFlight { .. } | RpcError::Overwritten,
+            ) if self.transport.is_connected() => {}
+            // The request is invalid, not the node: stay with it.
+            Failure::Rejected(error)
+                if !error.is_temporary() && error.outcome() == Outcome::NotApplied => {}
+            _ => {
+                self.transport.disconnect();
+                match failure.redirect() {
+                    Some(address) => self.endpoints.redirect(address),
+                    None => self.endpoints.advance(),
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.give_up_write();
+    }
+}

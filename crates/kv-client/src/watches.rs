@@ -1,0 +1,402 @@
+//! [`Watches`]: keeps all watches of a client on one link to a healthy node.
+//!
+//! The link's thread puts events into the [`Subscription`]s and wakes their readers. While there
+//! are watches, one background task supervises the node, and moves them all to another one if:
+//!
+//! 1. the connection fails, or the node ends a watch with a temporary error;
+//! 2. the node stays silent although it is asked for its status every second;
+//! 3. another node serves a call of this client in a term that this one has not reported;
+//! 4. no watch advances for a while, and the node fails a linearizable read. A node that is cut off
+//!    from the others still reports its status and its old progress.
+//!
+//! Nodes of an earlier release or of another cluster are passed over. The watches end if all nodes
+//! are like that, for example after a backup was restored.
+
+use std::collections::HashMap;
+use std::mem;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use futures_lite::FutureExt;
+use kv_proto::{Event, Range, Revision, Rpc, RpcError, RpcReply, RpcResponse, Watch};
+use kv_proto::{WatchEnd, WatchReply};
+use log::debug;
+use pacing::Backoff;
+
+use crate::attempt::{ATTEMPT_PARTS, Failure};
+use crate::background::{self, locked, sleep, within};
+use crate::connection::ConnectionError;
+use crate::deadline::Deadline;
+use crate::error::Error;
+use crate::link::{FIRST_STREAM_ID, Link, Listener, Priority};
+use crate::pin::{Mismatch, OpenError};
+use crate::shared::Shared;
+use crate::subscription::Subscription;
+use crate::version::expect_version;
+
+/// How often the node is asked for its status. It has at least this long to respond.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After this time without news, the node has to show that it is in contact with the others. It has
+/// as long to do so.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Pause before the second attempt to connect. It doubles with each further one.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Watches {
+    shared: Arc<Shared>,
+    state: Mutex<State>,
+    /// Wakes the supervisor: there is trouble, or no watch is left.
+    changed: event_listener::Event,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    all: HashMap<u64, Subscription>,
+    /// The number of those that have not ended.
+    active: usize,
+    /// The keys in `all`, by request ID. No ID is used twice, so late responses find nothing.
+    by_request: HashMap<u64, u64>,
+    last_id: u64,
+    link: Option<Arc<Link>>,
+    is_supervised: bool,
+    /// Why the watches have to leave the link.
+    trouble: Option<RpcError>,
+    /// The node has accepted a watch.
+    has_accepted: bool,
+    /// A watch has advanced since the last check.
+    has_advanced: bool,
+}
+
+/// Why the watches leave a node.
+enum Departure {
+    NewerLeader(String),
+    /// The node cannot serve this client at all.
+    Rejected(Error),
+    Failed(String),
+}
+
+impl Watches {
+    pub(crate) fn new(shared: Arc<Shared>) -> Arc<Self> {
+        Arc::new(Self { shared, state: Mutex::default(), changed: event_listener::Event::new() })
+    }
+
+    /// Starts a watch. Returns its key, which the caller must [`remove`](Self::remove). An invalid
+    /// watch is not sent, and only yields its error.
+    pub(crate) fn add(self: &Arc<Self>, watch: Watch, from: Revision, error: Option<Error>) -> u64 {
+        let mut state = locked(&self.state);
+        state.last_id += 1;
+        let key = state.last_id;
+        state.all.insert(key, Subscription::new(watch, from));
+        state.active += 1;
+        error.and_then(|error| state.end(key, error));
+        state.create(key);
+        if !mem::replace(&mut state.is_supervised, true) {
+            let watches = Arc::clone(self);
+            background::spawn(async move { watches.unused().or(watches.supervise()).await });
+        }
+        key
+    }
+
+    pub(crate) fn remove(&self, key: u64) {
+        let mut state = locked(&self.state);
+        state.cancel(key);
+        let removed = state.all.remove(&key);
+        state.active -= usize::from(removed.as_ref().is_some_and(|it| it.end.is_none()));
+        let is_unused = state.active == 0;
+        drop(state);
+        if is_unused {
+            self.changed.notify(usize::MAX);
+        }
+    }
+
+    /// Takes the next event of a watch. After the last one, it returns the reason for the end.
+    pub(crate) fn poll(&self, key: u64, context: &Context<'_>) -> Poll<Result<Event, Error>> {
+        let mut state = locked(&self.state);
+        let Some(watch) = state.all.get_mut(&key) else { return Poll::Pending };
+        if let Some(event) = watch.pop() {
+            // It may have been paused.
+            state.create(key);
+            return Poll::Ready(Ok(event));
+        }
+        if let Some(error) = &watch.end {
+            return Poll::Ready(Err(error.clone()));
+        }
+        let replaced = watch.waker.replace(context.waker().clone());
+        drop((state, replaced));
+        Poll::Pending
+    }
+
+    pub(crate) fn next_revision(&self, key: u64) -> Revision {
+        locked(&self.state).all.get(&key).map_or(Revision::ZERO, Subscription::next_revision)
+    }
+
+    /// Asks the node how far it has reported, unless there are events to read. The response wakes
+    /// the reader.
+    pub(crate) fn ask_for_progress(&self, key: u64) {
+        let State { all, link, .. } = &mut *locked(&self.state);
+        let Some(watch) = all.get_mut(&key).filter(|it| !it.has_events()) else { return };
+        watch.wants_progress = true;
+        if let Some((link, id)) = link.as_ref().zip(watch.request) {
+            let _ = link.send(id, Rpc::WatchProgress);
+        }
+    }
+
+    /// Waits until no watch is left, and releases the link.
+    async fn unused(&self) {
+        self.until(|state| {
+            state.is_supervised = state.active > 0;
+            (!state.is_supervised).then(|| state.detach())
+        })
+        .await;
+    }
+
+    async fn until<T>(&self, check: impl Fn(&mut State) -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.listen();
+            if let Some(found) = check(&mut locked(&self.state)) {
+                return found;
+            }
+            changed.await;
+        }
+    }
+
+    /// Moves the watches from node to node, for ever.
+    async fn supervise(self: &Arc<Self>) {
+        let mut endpoints = self.shared.endpoints();
+        let (mut backoff, mut rejections) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), 0);
+        let limit = self.shared.connector.config.timeout / ATTEMPT_PARTS;
+        let limit = limit.clamp(PING_INTERVAL, CHECK_INTERVAL);
+        loop {
+            let link = self.shared.link(endpoints.current(), limit);
+            let newer = async { Departure::NewerLeader(self.shared.newer_leader(&link).await) };
+            let departure = self.stay_at(&link, limit).or(newer).await;
+            let address = link.address().to_owned();
+            drop(link);
+            if locked(&self.state).detach() {
+                backoff.reset();
+            }
+            endpoints.learn_from(&self.shared.endpoints());
+            rejections = if let Departure::Rejected(_) = departure { rejections + 1 } else { 0 };
+            let why = match departure {
+                Departure::NewerLeader(address) => {
+                    endpoints.redirect(&address);
+                    continue;
+                }
+                Departure::Rejected(error) if rejections >= endpoints.all().len() => {
+                    self.end_all(&error);
+                    error.to_string()
+                }
+                Departure::Rejected(error) => error.to_string(),
+                Departure::Failed(why) => why,
+            };
+            debug!("the watches at {address} failed, resuming on another node: {why}");
+            endpoints.advance();
+            // The call that follows an event must not wait for the same node again.
+            self.shared.note_move(&address, &endpoints);
+            sleep(backoff.next_wait()).await;
+        }
+    }
+
+    /// Creates the watches at a node, and waits for a reason to leave it.
+    async fn stay_at(self: &Arc<Self>, link: &Arc<Link>, limit: Duration) -> Departure {
+        // The link has a timeout of its own, which allows for a client with a slow network.
+        let version = match link.ready(Duration::MAX).await {
+            Ok(welcome) => welcome.version,
+            Err(error) => return error.into(),
+        };
+        if let Err(error) = expect_version(&Rpc::Watch(Watch::prefix(b"")), version) {
+            return Departure::Rejected(error.into());
+        }
+        let listener: Weak<Self> = Arc::downgrade(self);
+        link.listen(listener);
+        locked(&self.state).attach(link);
+        let trouble = async {
+            let error = self.until(|state| state.trouble.take()).await;
+            if error.needs_login() {
+                // A new connection logs in again.
+                link.retire();
+            }
+            error.to_string()
+        };
+        let closed = async { link.closed().await.to_string() };
+        let silent = async {
+            while !link.silence(limit, &Deadline::after(Duration::MAX)).await {}
+            ConnectionError::TimedOut.to_string()
+        };
+        let pings = async {
+            loop {
+                sleep(PING_INTERVAL).await;
+                link.ping();
+            }
+        };
+        Departure::Failed(trouble.or(closed).or(silent).or(pings).or(self.cut_off(link)).await)
+    }
+
+    /// Waits until the node fails a read that only a node in contact with the leader can serve.
+    async fn cut_off(&self, link: &Link) -> String {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if mem::take(&mut locked(&self.state).has_advanced) {
+                continue;
+            }
+            let mut range = Range::key(*b"\0");
+            range.options.count_only = true;
+            let deadline = Deadline::after(CHECK_INTERVAL);
+            let read =
+                async { link.request(Rpc::Range(range), &deadline, Priority::Urgent)?.await };
+            match within(CHECK_INTERVAL, read).await {
+                Some(Ok(_)) => {}
+                // A user may not read that key. The denial took a quorum all the same.
+                Some(Err(Failure::Rejected(error))) if error.is_denial() => {}
+                Some(Err(failure)) => return failure.reason(),
+                None => return ConnectionError::TimedOut.to_string(),
+            }
+        }
+    }
+
+    fn end_all(&self, error: &Error) {
+        let mut state = locked(&self.state);
+        let keys: Vec<_> = state.all.keys().copied().collect();
+        let wakers: Vec<_> = keys.iter().filter_map(|key| state.end(*key, error.clone())).collect();
+        drop(state);
+        self.changed.notify(usize::MAX);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Listener for Watches {
+    fn receive(&self, response: RpcResponse) {
+        let mut state = locked(&self.state);
+        let Some(&key) = response.id().and_then(|id| state.by_request.get(&id)) else { return };
+        let waker = match response.into_result() {
+            Ok((header, RpcReply::Watch(reply))) => state.receive(key, header.revision, reply),
+            Ok(_) => None,
+            Err(error) => {
+                let can_log_in = self.shared.connector.config.credentials.is_some();
+                state.fail(key, error, can_log_in)
+            }
+        };
+        let needs_supervisor = state.trouble.is_some() || state.active == 0;
+        drop(state);
+        if needs_supervisor {
+            self.changed.notify(usize::MAX);
+        }
+        waker.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Methods that return a waker leave it to the caller, who wakes it without the lock.
+impl State {
+    fn attach(&mut self, link: &Arc<Link>) {
+        self.link = Some(Arc::clone(link));
+        for key in self.all.keys().copied().collect::<Vec<_>>() {
+            self.create(key);
+        }
+    }
+
+    /// Leaves the link, which calls may go on using. Returns whether its node had accepted a watch.
+    fn detach(&mut self) -> bool {
+        for key in self.by_request.values().copied().collect::<Vec<_>>() {
+            self.cancel(key);
+        }
+        (self.link, self.trouble) = (None, None);
+        mem::take(&mut self.has_accepted)
+    }
+
+    /// Creates a watch at the node, if it needs that.
+    fn create(&mut self, key: u64) {
+        let Some((link, watch)) = self.link.as_ref().zip(self.all.get_mut(&key)) else { return };
+        let Some(request) = watch.resume() else { return };
+        self.last_id += 1;
+        let id = FIRST_STREAM_ID + self.last_id;
+        // The request cannot be too large: the watch was validated.
+        let _ = link.send(id, Rpc::Watch(request));
+        if watch.wants_progress {
+            let _ = link.send(id, Rpc::WatchProgress);
+        }
+        watch.request = Some(id);
+        self.by_request.insert(id, key);
+    }
+
+    /// Cancels a watch at the node.
+    fn cancel(&mut self, key: u64) {
+        let Some(id) = self.all.get_mut(&key).and_then(|it| it.request.take()) else { return };
+        self.by_request.remove(&id);
+        if let Some(link) = &self.link {
+            let _ = link.send(id, Rpc::EndWatch);
+        }
+    }
+
+    fn receive(&mut self, key: u64, revision: Revision, reply: WatchReply) -> Option<Waker> {
+        let watch = self.all.get_mut(&key)?;
+        match reply {
+            WatchReply::Events { events, continues } => {
+                (self.has_accepted, self.has_advanced) = (true, true);
+                let waker = watch.waker.take();
+                if !watch.receive(events) {
+                    self.cancel(key);
+                } else if !continues {
+                    watch.complete(revision);
+                }
+                waker
+            }
+            WatchReply::Progress => {
+                self.has_advanced |= watch.complete(revision);
+                // Other readers have no interest in it, and there may be thousands.
+                mem::take(&mut watch.wants_progress).then(|| watch.waker.take())?
+            }
+            WatchReply::Ended(WatchEnd::Compacted { compacted }) => {
+                let error = watch.compacted(compacted);
+                self.end(key, error)
+            }
+            // The user of a certificate also gets a new identity with a new connection.
+            WatchReply::Ended(WatchEnd::Failed(error)) => self.fail(key, error.into(), true),
+            WatchReply::Ended(_) => self.fail(key, RpcError::ShuttingDown, true),
+            // `Created`, and what later versions add.
+            _ => {
+                self.has_accepted = true;
+                None
+            }
+        }
+    }
+
+    /// Ends a watch, unless another connection may serve it.
+    fn fail(&mut self, key: u64, error: RpcError, can_log_in: bool) -> Option<Waker> {
+        if error.is_temporary() || error.needs_login() && can_log_in {
+            self.trouble = Some(error);
+            return None;
+        }
+        self.end(key, error.into())
+    }
+
+    fn end(&mut self, key: u64, error: Error) -> Option<Waker> {
+        let watch = self.all.get_mut(&key).filter(|it| it.end.is_none())?;
+        watch.end = Some(error);
+        self.active -= 1;
+        watch.request.take().and_then(|id| self.by_request.remove(&id));
+        watch.waker.take()
+    }
+}
+
+impl From<OpenError> for Departure {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Connection(ConnectionError::Refused(error)) if !error.is_temporary() => {
+                Self::Rejected(Error::Server(error))
+            }
+            OpenError::Connection(error) => Self::Failed(error.to_string()),
+            // It may be catching up.
+            OpenError::Mismatch(why @ Mismatch::NoTimeline) => Self::Failed(why.to_string()),
+            OpenError::Mismatch(_) => {
+                let reason = "the node belongs to another cluster, perhaps a restored one: read \
+                              the keys again with a new client";
+                Self::Rejected(RpcError::invalid(reason).into())
+            }
+        }
+    }
+}
