@@ -12,6 +12,7 @@
 //! adds the key-value store. Each module imports only the modules listed after it.
 //!
 //! * [`demo`] runs a cluster in one process.
+//! * [`embedded`] runs a node inside another program.
 //! * [`etcd_mode`] translates etcd's flags.
 //! * `server` starts and stops all parts of a node, and handles signals.
 //! * `gateway` connects `kv-gateway` (HTTP and etcd's API) to the node.
@@ -47,6 +48,7 @@ mod clients;
 mod cluster;
 mod config;
 pub mod demo;
+pub mod embedded;
 pub mod etcd_mode;
 mod gateway;
 mod log_messages;
@@ -64,6 +66,8 @@ mod timeline;
 mod watches;
 
 pub use config::{Command, LogCommand, NodeOptions, Options, Origins, Settings, SnapshotCommand};
+pub use embedded::{Embedded, EmbeddedError};
+pub use kv_client;
 pub use output::{console, logging};
 pub use server::{Server, SignalThread, Stopper};
 pub use startup::arrive;

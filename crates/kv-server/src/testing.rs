@@ -4,6 +4,7 @@ pub use crate::admission::{Admitted, Operation, admit};
 pub use crate::clients::{Bounds, Clients, Elsewhere, FREE_HELD_BYTES, Reply};
 pub use crate::cluster::settings::SettingsInForce;
 pub use crate::config::{ClientPortTls, Members, Timing, TimingMode};
+pub use crate::output::halt::Halt;
 pub use crate::replica::{
     ApplyWork, Call, ClusterCommands, Deadline, Denied, Effect, Event, KvApplication,
     MemberAddresses, Notice, PendingQuery, Query, Replica, Request, RequestId, read_error,

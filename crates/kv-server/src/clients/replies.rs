@@ -15,6 +15,7 @@ use super::counters::ClientCounters;
 use crate::admission::reply_bytes;
 use crate::audit::AuditLog;
 use crate::cluster::known_timeline::KnownTimeline;
+use crate::output::halt::Halt;
 use crate::replica::{Request, RequestId};
 use crate::watches::Answer;
 
@@ -61,6 +62,8 @@ pub struct Replies {
     /// The users and roles, for admission. They are at least as new as every response.
     pub(crate) auth: SharedAuth,
     pub(crate) audit: AuditLog,
+    /// For a thread that cannot respond, because the store has failed.
+    pub(crate) halt: Halt,
 }
 
 /// Memory that is reserved for answers that are not complete. It counts as under way until this is
@@ -117,6 +120,7 @@ pub(super) fn queue(
             timeline,
             auth: SharedAuth::default(),
             audit: AuditLog::default(),
+            halt: Halt::default(),
         },
         queue,
     )

@@ -17,6 +17,7 @@ use super::members::Members;
 use super::options::{Arrived, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
 use super::tls::{CREDENTIALS_DIR, TlsSettings};
+use crate::output::halt::Halt;
 
 /// The settings of a node. Their values do not contradict each other.
 #[derive(Clone, Debug)]
@@ -29,6 +30,8 @@ pub struct Settings {
     pub(crate) contacts: Vec<Address>,
     /// What the node has found out about its place in the cluster.
     pub(crate) arrived: Arrived,
+    /// What ends the node after a fatal problem.
+    pub(crate) halt: Halt,
     /// The address at which to listen for other nodes.
     pub raft_bind: SocketAddr,
     /// The address at which to listen for clients.
@@ -175,6 +178,7 @@ impl TryFrom<NodeOptions> for Settings {
             members,
             contacts: options.join,
             arrived: options.arrived,
+            halt: Halt::default(),
             data_dir,
             keep_revisions: options.history.keep_revisions,
             flags,

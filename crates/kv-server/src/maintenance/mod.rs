@@ -47,7 +47,7 @@ use crate::cluster::peers::Peers;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
 use crate::config::Announcement;
 use crate::log_messages;
-use crate::output::console;
+use crate::output::halt::Halt;
 
 /// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -80,6 +80,7 @@ pub(crate) struct Maintenance {
     pub(crate) announcement: Announcement,
     /// What the cluster must learn of this node, and the node of the cluster.
     pub(crate) news: NodeNews,
+    pub(crate) halt: Halt,
 }
 
 /// What the cluster must learn of this node after its start, and the settings that it follows.
@@ -181,7 +182,7 @@ impl Maintenance {
         ANSWER_TIMEOUT + 2 * self.client_delay
     }
 
-    /// Connects to the members that other nodes know: one of them may lead. Ends the process if
+    /// Connects to the members that other nodes know: one of them may lead. Halts if
     /// this node was removed.
     fn look_for_members(&self, known: &[Member], timeout: Duration) {
         let own = self.node_id;
@@ -190,7 +191,8 @@ impl Maintenance {
             // The other node has applied this, so it is final. Until the vote is taken away, the
             // cluster may still need it.
             if membership.records.is_removed(own) && !membership.voters.contains(&own) {
-                console::halt(&log_messages::removed(NodeId::new(own), NodeId::new(member.id)));
+                let why = log_messages::removed(NodeId::new(own), NodeId::new(member.id));
+                return self.halt.because(&why);
             }
             self.news.peers.follow(&membership);
         }

@@ -74,11 +74,6 @@ pub fn exit(code: i32, why: &dyn Display) -> ! {
     std::process::exit(code)
 }
 
-/// Ends this process with code 1, because it must not continue.
-pub(crate) fn halt(why: &dyn Display) -> ! {
-    exit(1, why)
-}
-
 /// Waits until everything is written, for a limited time.
 pub fn finish() {
     let deadline = Instant::now() + FINISH_TIMEOUT;

@@ -1,4 +1,5 @@
 //! Standard output, standard error and the log.
 
 pub mod console;
+pub(crate) mod halt;
 pub mod logging;

@@ -13,7 +13,7 @@ use kv_gateway::Gateway;
 use kv_proto::{Caller, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError, Welcome};
 use log::warn;
 use raft_core::NodeId;
-use raft_node::{Engine, LoopTiming, Parts, PeerSettings, ProblemHandler};
+use raft_node::{Engine, LoopTiming, Parts, PeerSettings, Problem, ProblemHandler};
 
 pub use self::signals::SignalThread;
 use crate::admission::inspect;
@@ -23,11 +23,10 @@ use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::peers::Peers;
 use crate::cluster::round_trips::RoundTrips;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
-use crate::config::{ClientPortTls, Settings, Timing};
+use crate::config::{ClientPortTls, Settings};
 use crate::gateway::{GatewayEntrance, Reporter, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
-use crate::output::console;
 use crate::replica::{Event, Notice, Replica, RequestId};
 use crate::secure::{Agent, AgentThread};
 use crate::snapshots::{OutboundSnapshots, StateFile};
@@ -70,7 +69,13 @@ impl Stopper {
         self.stop_and_report(|| {});
     }
 
-    /// Does the same, and calls `on_drained` when the drain is over.
+    /// Stops without waiting for HTTP clients to go to another node.
+    pub(crate) fn stop_without_drain(&self) {
+        // If the loop is gone, it has stopped.
+        let _ = self.events.send(Event::Stop);
+    }
+
+    /// Like [`stop`](Self::stop), but also calls `on_drained` when the drain is over.
     pub(crate) fn stop_and_report(&self, on_drained: impl FnOnce() + Send + 'static) {
         let events = self.events.clone();
         self.clients.drain(move || {
@@ -115,9 +120,10 @@ impl Server {
             http.serve_metrics(listener);
         }
         let in_force = SettingsInForce::new(&settings.flags);
-        let bounds = bounds(&in_force, &settings.timing);
+        let bounds = bounds(&in_force, settings);
         let completeness = Completeness::at_start(&settings.data_dir, &store, &mut replica);
-        let watch_thread = WatchThread::start(&store, identity, completeness.is_complete())?;
+        let (is_complete, halt) = (completeness.is_complete(), settings.halt.clone());
+        let watch_thread = WatchThread::start(&store, identity, is_complete, halt.clone())?;
         let watches = watch_thread.watches();
         let clients = Clients::start(
             listeners,
@@ -128,11 +134,8 @@ impl Server {
             senders.clients.clone(),
             move || _ = to_loop.send(Event::Stop),
         )?;
-        let (replies, failures) = (clients.replies(), clients.replies());
-        let fail = move |failed: Vec<(RequestId, RpcError)>| {
-            let reply = |(request_id, error)| Reply { request_id, result: Err(error) };
-            failures.send(failed.into_iter().map(reply).collect());
-        };
+        let (mut replies, failures) = (clients.replies(), clients.replies());
+        replies.halt = halt;
         let file = state_file(settings);
         let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.flags);
         let peers = Peers::new(settings.node_id, settings.members.clone(), events.clone());
@@ -155,7 +158,7 @@ impl Server {
             },
             cluster: version(&store),
             snapshot_files: file.clone(),
-            fail: Box::new(fail),
+            fail: Box::new(move |failed| send_failures(&failures, failed)),
             problems: problem_handler(settings),
         };
         let backend = |snapshots, sync_times| {
@@ -273,6 +276,11 @@ impl Server {
     }
 }
 
+fn send_failures(replies: &Replies, failed: Vec<(RequestId, RpcError)>) {
+    let reply = |(request_id, error)| Reply { request_id, result: Err(error) };
+    replies.send(failed.into_iter().map(reply).collect());
+}
+
 fn welcome(Header { cluster_id, node_id, .. }: Header, limits: Limits) -> Welcome {
     let server = env!("CARGO_PKG_VERSION").to_owned();
     Welcome { version: PROTOCOL_VERSION, cluster_id, node_id, limits, server }
@@ -340,12 +348,14 @@ fn state_file(settings: &Settings) -> StateFile {
 }
 
 /// Limits the number of clients to the file descriptors that the log and the other nodes leave.
-fn bounds(settings: &SettingsInForce, timing: &Timing) -> Bounds {
+fn bounds(in_force: &SettingsInForce, settings: &Settings) -> Bounds {
     let usual = Bounds::default();
-    let max_connections =
-        descriptors::max_clients(descriptors::raise_limit(), usual.max_connections);
-    let slow_after = timing.election_timeout_max;
-    Bounds { max_connections, slow_after, settings: settings.clone(), ..usual }
+    // The limits of a process that belongs to another program are not ours to change.
+    let limit =
+        if settings.halt.has_host() { descriptors::limit() } else { descriptors::raise_limit() };
+    let max_connections = descriptors::max_clients(limit, usual.max_connections);
+    let slow_after = settings.timing.election_timeout_max;
+    Bounds { max_connections, slow_after, settings: in_force.clone(), ..usual }
 }
 
 /// Describes the data directory, so that an operator notices a node that starts empty because of a
@@ -378,22 +388,28 @@ fn listen_to_probes(address: SocketAddr) -> Result<TcpListener, StartError> {
     TcpListener::bind(address).map_err(|source| StartError::MetricsPort { address, source })
 }
 
-/// Returns the handler that explains a problem to the operator, with the way out, and ends the
-/// process if it is fatal.
+/// Returns the handler that explains a problem to the operator, with the way out, and halts the
+/// node if it is fatal.
 fn problem_handler(settings: &Settings) -> ProblemHandler {
     let own = NodeId::new(settings.node_id);
     let (members, dir) = (settings.members.clone(), settings.data_dir.clone());
     let restarts_itself = settings.arrived.restarts_itself;
-    ProblemHandler::new(move |problem| {
+    let halt = settings.halt.clone();
+    let tell = move |problem: &Problem| {
         let explained = log_messages::problem(problem, own, &members, &dir);
         if problem.is_fatal() {
             if restarts_itself {
                 restart_if_superseded(&dir, own);
             }
-            console::halt(&explained);
+            return halt.because(&explained);
         }
         warn!("{explained}");
-    })
+    };
+    if settings.halt.has_host() {
+        ProblemHandler::without_exit(tell)
+    } else {
+        ProblemHandler::new(tell)
+    }
 }
 
 /// Serves the requests of other nodes, and returns the way for those of this one.
@@ -425,6 +441,7 @@ fn start_maintenance(
         data_dir: settings.data_dir.clone(),
         announcement: settings.announcement.clone(),
         news,
+        halt: settings.halt.clone(),
     };
     let node = settings.node_id;
     maintenance.start(move |difference| {

@@ -12,6 +12,11 @@ const RESERVED: u64 = 256;
 /// The number of clients that are accepted however low the limit is.
 const MIN_CLIENTS: usize = 16;
 
+/// Returns the limit. `None` means no limit.
+pub(crate) fn limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
 /// Raises the limit as far as the system allows, and returns it. `None` means no limit.
 pub(crate) fn raise_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);

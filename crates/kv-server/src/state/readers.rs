@@ -16,10 +16,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 
 use handoff::{Receiver, Sender, unbounded};
+use kv_proto::RpcError;
 use log::error;
 
-use crate::clients::{Replies, ReservedBytes};
-use crate::output::console::halt;
+use crate::clients::{Replies, Reply, ReservedBytes};
 use crate::replica::{Deadline, read_error};
 use crate::state::state_machine::PendingRead;
 use raft_node::Clock;
@@ -112,10 +112,11 @@ fn serve(work: &Receiver<Batch>, left: &AtomicUsize, replies: &Replies, clock: C
     while let Ok(batch) = work.recv() {
         let answer = |read: QueuedRead| {
             let may = read.deadline.check(clock.now()).map_err(|why| read_error(&why));
-            // The store has failed, so no node may answer from it.
-            read.read
-                .answer(may)
-                .unwrap_or_else(|error| halt(&format_args!("exiting immediately: {error}")))
+            let request_id = read.read.request_id;
+            read.read.answer(may).unwrap_or_else(|error| {
+                replies.halt.store_failed(&error);
+                Reply { request_id, result: Err(RpcError::ShuttingDown) }
+            })
         };
         replies.send(batch.reads.into_iter().map(answer).collect());
         left.fetch_sub(batch.work, Ordering::Relaxed);

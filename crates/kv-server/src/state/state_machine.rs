@@ -288,7 +288,7 @@ impl Read {
 /// later do not change it.
 #[derive(Debug)]
 pub struct PendingRead {
-    request_id: RequestId,
+    pub(super) request_id: RequestId,
     header: Header,
     pending: PendingRange,
 }

@@ -4,12 +4,11 @@ use std::io;
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use kv_store::{Feed, FeedPosition};
+use kv_store::{Feed, FeedError, FeedPosition};
 
 use super::handle::Message;
 use super::hub::STEP_BYTES;
 use super::scan::{Batch, ScanId};
-use crate::output::console::halt;
 
 /// Work for the thread.
 #[derive(Debug)]
@@ -75,11 +74,10 @@ impl Job {
         match self {
             Self::Read(scan, feed, from) => Message::Read(scan, feed.read(from, STEP_BYTES)),
             Self::Complete(scan, feed, mut batch) => {
-                if let Err(error) = batch.add_previous(&mut feed.previous_pairs(true)) {
-                    // No node may answer from a store that has failed.
-                    halt(&format_args!("exiting immediately: {error}"));
+                match batch.add_previous(&mut feed.previous_pairs(true)) {
+                    Ok(_) => Message::Completed(scan, batch),
+                    Err(error) => Message::Read(scan, Err(FeedError::Failed(error))),
                 }
-                Message::Completed(scan, batch)
             }
         }
     }

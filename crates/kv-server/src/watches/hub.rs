@@ -11,14 +11,14 @@ use kv_proto::{
     ClusterSettings, Event, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting,
     Watch, WatchEnd, WatchReply,
 };
-use kv_store::{Auth, Changes, Feed, FeedError, FeedPosition, ImportState, Need};
+use kv_store::{Auth, Changes, Feed, FeedError, FeedPosition, ImportState, Need, StoreError};
 
 use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall};
 use super::history::{HistoryReader, Job};
 use super::key_index::{Keys, WatchId, keys};
 use super::scan::{Batch, Found, Scan, ScanId, before, event_bytes};
 use super::window::{Unfetched, Window};
-use crate::output::console::halt;
+use crate::output::halt::Halt;
 
 /// The changes that a scan reads at a time. Then the others have their turn.
 pub(super) const STEP_BYTES: usize = 256 << 10;
@@ -64,6 +64,7 @@ pub(super) struct Hub {
     /// The sum of [`Client::stalled`] over all clients.
     stalled: usize,
     sent_events: u64,
+    pub(super) halt: Halt,
 }
 
 struct Client {
@@ -136,6 +137,7 @@ impl Hub {
             settings: ClusterSettings::default(),
             stalled: 0,
             sent_events: 0,
+            halt: Halt::default(),
         }
     }
 
@@ -276,7 +278,7 @@ impl Hub {
                 let ended = WatchReply::Ended(WatchEnd::Compacted { compacted });
                 return client.send(id, header, ended, 0);
             }
-            Err(FeedError::Failed(error)) => halt(&format_args!("exiting immediately: {error}")),
+            Err(FeedError::Failed(error)) => return self.fail(&error),
         };
         let previous_after = match client_id {
             // etcd reads the previous pair at the revision before, which fails once that is
@@ -371,6 +373,12 @@ impl Hub {
         for watch in client.watches.into_values() {
             self.remove(watch);
         }
+    }
+
+    /// Halts the node, and reports nothing more while it stops.
+    fn fail(&mut self, error: &StoreError) {
+        self.halt.store_failed(error);
+        self.handle(Message::RefuseAll(Some(RpcError::ShuttingDown)));
     }
 
     /// Ends all watches with this error.
@@ -511,10 +519,7 @@ impl Hub {
                     }
                 }
             }
-            Err(FeedError::Failed(error)) => {
-                // No node may answer from a store that has failed.
-                halt(&format_args!("exiting immediately: {error}"))
-            }
+            Err(FeedError::Failed(error)) => self.fail(&error),
         }
     }
 
@@ -537,7 +542,10 @@ impl Hub {
                 self.history.submit(Job::Complete(id, self.feed.clone(), batch));
                 false
             }
-            Err(error) => halt(&format_args!("exiting immediately: {error}")),
+            Err(error) => {
+                self.fail(&error);
+                false
+            }
         }
     }
 

@@ -14,6 +14,7 @@ use super::gate::Gate;
 use super::handle::{Message, Signal, Watches, refuse};
 use super::history::HistoryReader;
 use super::hub::Hub;
+use crate::output::halt::Halt;
 
 /// The most messages that are handled before the next changes are reported.
 const MESSAGES_TOGETHER: usize = 1024;
@@ -36,7 +37,12 @@ impl WatchThread {
     /// # Errors
     ///
     /// If the operating system refuses a thread.
-    pub fn start(store: &Store, identity: Header, is_complete: bool) -> io::Result<Self> {
+    pub fn start(
+        store: &Store,
+        identity: Header,
+        is_complete: bool,
+        halt: Halt,
+    ) -> io::Result<Self> {
         // Only tests have a store without a file.
         let Some(feed) = store.feed() else {
             return Ok(Self { watches: Watches::none(), thread: None });
@@ -46,7 +52,8 @@ impl WatchThread {
         signal.applied(store.position().term);
         let history = HistoryReader::start(messages.clone())?;
         let watches = Watches { messages: messages.clone(), signal: Arc::clone(&signal) };
-        let hub = Hub::new(feed, identity, signal, history, messages);
+        let mut hub = Hub::new(feed, identity, signal, history, messages);
+        hub.halt = halt;
         let run = move || run(hub, Gate::new(is_complete), &inbox);
         let thread = thread::Builder::new().name("watch".into()).spawn(run)?;
         Ok(Self { watches, thread: Some(thread) })

@@ -9,7 +9,7 @@ use kv_proto::{
     Command, Compact, Delete, Event, EventKind, Header, KeyValue, Principal, Put, Revision,
     RpcReply, Watch, WatchEnd, WatchReply,
 };
-use kv_server::testing::{Answer, ClientId, WatchCall, WatchThread, Watches};
+use kv_server::testing::{Answer, ClientId, Halt, WatchCall, WatchThread, Watches};
 use kv_store::{Options, Position, Retention, Store};
 use tempfile::TempDir;
 
@@ -241,8 +241,12 @@ fn any_watch(dice: &mut Dice, current: Revision, compacted: Revision) -> Watch {
 fn every_watch_reports_every_change_once_and_in_order() {
     let mut writer = Writer::new();
     (0..3_000).for_each(|_| writer.write());
-    let thread =
-        WatchThread::start(&writer.store, Header { node_id: 7, ..Header::default() }, true);
+    let thread = WatchThread::start(
+        &writer.store,
+        Header { node_id: 7, ..Header::default() },
+        true,
+        Halt::default(),
+    );
     let thread = thread.unwrap();
     let clients = (0..CLIENTS).flat_map(|id| [ClientId::Connection(id), ClientId::Stream(id)]);
     let answers = clients.map(|client| (client, unbounded())).collect::<HashMap<_, _>>();
