@@ -19,7 +19,7 @@ use raft_node::Superseded;
 
 use super::arrival::restart_if_superseded;
 use crate::admission::inspect_now;
-use crate::config::Settings;
+use crate::config::{JOINED_FILE, Settings};
 use crate::replica::Event;
 
 /// The pause between two searches of a node that has started as a founder.
@@ -104,7 +104,10 @@ fn ask(settings: &Settings, addresses: &[String], timeout: Duration) -> Option<A
 /// other ids. The other members may have been down when the node started.
 pub(crate) fn keep_searching(settings: &Settings, events: Sender<Event>) -> io::Result<()> {
     let addresses = others(settings);
-    if !has_derived_ids(settings) || !settings.arrived.restarts_itself || addresses.is_empty() {
+    // Otherwise the cluster has told the node its ids, and a follower may not have heard of it yet.
+    let is_founder = !settings.data_dir.join(JOINED_FILE).exists() && !settings.rejoins;
+    let may_restart = has_derived_ids(settings) && settings.arrived.restarts_itself;
+    if !is_founder || !may_restart || addresses.is_empty() {
         return Ok(());
     }
     let settings = settings.clone();
