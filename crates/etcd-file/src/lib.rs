@@ -7,25 +7,32 @@
 //! The bucket `key` has every version of every key under its revision, and `lease` has the leases.
 //!
 //! * `page`: one page, as bytes. `tree`: builds a tree from sorted elements.
-//! * `writer` and `reader`: the whole file. `record` and `auth`: the content of the buckets.
+//! * `writer` and `reader`: the whole file. `record`, `auth` and `member`: the buckets' content.
+//! * `auth_commands`: users and roles for Quorate. `wal`: the log beside a member's database.
 //! * `checksum`: the SHA-256 behind a snapshot. `stream`: writes a file without seeking.
 //!
 //! A file from elsewhere may be damaged on purpose. The reader checks every length and place before
 //! it uses them, and ends with an error.
 
 mod auth;
+mod auth_commands;
 mod checksum;
+mod member;
 mod page;
 mod reader;
 mod record;
 mod stream;
 mod tree;
+mod wal;
 mod writer;
 
 pub use auth::{Auth, Permission, Role, User};
+pub use auth_commands::Unsupported;
 pub use checksum::{CHECKSUM_BYTES, checksum};
+pub use member::Member;
 pub use page::is_database;
 pub use reader::{ReadError, Reader};
 pub use record::{Lease, Put, Version};
 pub use stream::{Content, Layout};
+pub use wal::WalSummary;
 pub use writer::{STORAGE_VERSION, Totals, Writer};

@@ -5,10 +5,11 @@ use std::io::{self, Read, Seek, SeekFrom};
 
 use crate::auth::{self, Auth, Role, User};
 use crate::checksum::{CHECKSUM_BYTES, checksum};
+use crate::member::Member;
 use crate::page::{
     BRANCH, BUCKET, Element, HEADER_BYTES, LEAF, Meta, element, number_16, number_32, number_64,
 };
-use crate::record::{Lease, Version, parse_revision};
+use crate::record::{Lease, Version, number, parse_revision};
 
 /// The sizes of pages that bbolt uses: those of memory pages, on any processor.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 512..=64 << 10;
@@ -150,6 +151,52 @@ impl<R: Read + Seek> Reader<R> {
             Ok(())
         })?;
         Ok(compacted)
+    }
+
+    /// Returns the index of the last log entry that the database has: etcd's consistent index.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read, or is damaged.
+    pub fn applied_index(&mut self) -> Result<u64, ReadError> {
+        let mut index = 0;
+        self.for_each::<ReadError>(b"meta", &mut |key, value| {
+            if let (b"consistent_index", Ok(bytes)) = (key, value.try_into()) {
+                index = u64::from_be_bytes(bytes);
+            }
+            Ok(())
+        })?;
+        Ok(index)
+    }
+
+    /// Returns the members.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read, or is damaged.
+    pub fn members(&mut self) -> Result<Vec<Member>, ReadError> {
+        let mut members = Vec::new();
+        self.for_each::<ReadError>(b"members", &mut |_, value| {
+            members.push(Member::decode(value).ok_or(ReadError::Damaged("invalid member record"))?);
+            Ok(())
+        })?;
+        Ok(members)
+    }
+
+    /// Returns whether the alarm `CORRUPT` is raised.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read, or is damaged.
+    pub fn is_corrupt(&mut self) -> Result<bool, ReadError> {
+        const CORRUPT: u64 = 2;
+        let mut is_corrupt = false;
+        // Each key is an `etcdserverpb.AlarmMember`.
+        self.for_each::<ReadError>(b"alarm", &mut |key, _| {
+            is_corrupt |= number(key, 2) == CORRUPT;
+            Ok(())
+        })?;
+        Ok(is_corrupt)
     }
 
     /// Calls `take` with every version of every key, in the order of their revisions.

@@ -187,6 +187,26 @@ pub(crate) fn for_each_field<'a>(
     Some(())
 }
 
+/// Returns a number in a message; 0 if it is missing.
+pub(crate) fn number(message: &[u8], field: u64) -> u64 {
+    let mut found = 0;
+    for_each_field(message, |it| match it {
+        (at, Field::Number(number)) if at == field => found = number,
+        _ => {}
+    });
+    found
+}
+
+/// Returns bytes in a message; none if they are missing.
+pub(crate) fn bytes(message: &[u8], field: u64) -> &[u8] {
+    let mut found: &[u8] = &[];
+    for_each_field(message, |it| match it {
+        (at, Field::Bytes(bytes)) if at == field => found = bytes,
+        _ => {}
+    });
+    found
+}
+
 fn take_bytes<'a>(message: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
     let (taken, rest) = message.split_at_checked(length)?;
     *message = rest;

@@ -14,7 +14,7 @@ const ARROWS: [(&str, &[&str]); 24] = [
     ("durable-fs", &[]),
     ("pacing", &[]),
     ("flags", &[]),
-    ("etcd-file", &[]),
+    ("etcd-file", &["kv-proto"]),
     ("raft-core", &[]),
     ("raft-storage", &["raft-core", "wire", "handoff", "durable-fs"]),
     ("raft-net-tcp", &["raft-core", "wire", "wire-tls", "addresses", "durable-fs", "pacing"]),

@@ -1,11 +1,9 @@
 //! Takes over the users and roles of an etcd, with their passwords.
 
-use std::collections::BTreeMap;
-
-use etcd_file::{Auth, Role, User};
+use etcd_file::{Auth, Unsupported};
 use kv_client::Client;
 use kv_client::kv_proto::RpcError;
-use kv_client::kv_proto::auth::{AuthCommand, AuthError, Permission, ROOT, Right, Secret};
+use kv_client::kv_proto::auth::{AuthCommand, AuthError, ROOT};
 
 use crate::escape;
 use crate::failure::Failure;
@@ -20,35 +18,12 @@ pub(super) struct Users {
 impl Users {
     /// Fails, before anything is written, if a user or a role cannot be imported.
     pub(super) fn plan(auth: &Auth) -> Result<Self, Failure> {
-        let mut changes = Vec::new();
-        let mut add = |kind: &str, name: &str, change: AuthCommand| match change.validate() {
-            Ok(()) => {
-                changes.push(change);
-                Ok(())
-            }
-            // Old releases of etcd accepted these. They allow nothing.
-            Err(AuthError::EmptyRange) => Ok(()),
-            Err(why) => Err(Failure::Usage(format!(
+        let changes = auth.commands().map_err(|Unsupported { kind, name, why }| {
+            Failure::Usage(format!(
                 "the {kind} {} cannot be imported: {why}; change it in etcd first",
                 escape::abridged(name.as_bytes())
-            ))),
-        };
-        for role in &auth.roles {
-            let name = &role.name;
-            add("role", name, AuthCommand::AddRole { name: name.clone() })?;
-            for permission in permissions(role) {
-                add("role", name, AuthCommand::GrantPermission { role: name.clone(), permission })?;
-            }
-        }
-        for User { name, hash, roles } in &auth.users {
-            let hash = hash.as_ref().map(Secret::from);
-            add("user", name, AuthCommand::AddUser { name: name.clone(), hash })?;
-            let exists =
-                |role: &&String| *role == ROOT || auth.roles.iter().any(|it| it.name == **role);
-            for role in roles.iter().filter(exists).cloned() {
-                add("user", name, AuthCommand::GrantRole { user: name.clone(), role })?;
-            }
-        }
+            ))
+        })?;
         Ok(Self { changes, is_enabled: auth.is_enabled })
     }
 
@@ -110,25 +85,4 @@ impl Users {
                     'kv-cli auth enable'";
         Err(Failure::Partial(Box::new(Failure::Client(error)), rest.into()))
     }
-}
-
-/// Returns one permission for each range. etcd may list a range twice, and then allows both rights.
-fn permissions(role: &Role) -> impl Iterator<Item = Permission> {
-    let mut rights = BTreeMap::new();
-    for permission in &role.permissions {
-        let right = match permission.kind {
-            0 => Right::Read,
-            1 => Right::Write,
-            2 => Right::ReadWrite,
-            _ => continue,
-        };
-        // An old etcdctl wrote the empty prefix so.
-        let is_from_start = permission.key.is_empty() && !permission.range_end.is_empty();
-        let key = if is_from_start { b"\0" } else { &*permission.key };
-        let known = rights.entry((key, &*permission.range_end)).or_insert(right);
-        if *known != right {
-            *known = Right::ReadWrite;
-        }
-    }
-    rights.into_iter().map(|((key, range_end), right)| Permission::new(right, key, range_end))
 }
