@@ -14,7 +14,7 @@ use kv_client::kv_proto::{LeaseId, Setting};
 use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::hints;
-use crate::args::selection::{COMMON, Selection, View, duration, lease_id, time_to_live};
+use crate::args::selection::{COMMON, Selection, View, duration, lease_id, node_id, time_to_live};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -110,7 +110,7 @@ pub(crate) enum Action {
     /// Transfer leadership to another node
     TransferLeader {
         /// ID of the new leader [default: the most up-to-date node]
-        #[arg(value_parser = whole(1..=u64::MAX))]
+        #[arg(value_parser = node_id)]
         id: Option<u64>,
     },
     /// List, add or remove cluster members
@@ -605,20 +605,20 @@ pub(crate) enum MemberAction {
     /// Print the command to run on a new machine to replace node OLD, which may be down
     Replace {
         /// ID of the node to replace
-        #[arg(value_name = "OLD", value_parser = whole(1..=u64::MAX))]
+        #[arg(value_name = "OLD", value_parser = node_id)]
         old: u64,
     },
     /// Promote a learner to a voter once it has caught up
     Promote {
         /// ID of the learner
-        #[arg(value_parser = whole(1..=u64::MAX))]
+        #[arg(value_parser = node_id)]
         id: u64,
     },
     /// Remove a node permanently; it then shuts down
     #[command(alias = "rm")]
     Remove {
         /// ID of the node to remove
-        #[arg(value_parser = whole(1..=u64::MAX))]
+        #[arg(value_parser = node_id)]
         id: u64,
     },
 }

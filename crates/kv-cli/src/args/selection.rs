@@ -135,6 +135,14 @@ pub(crate) fn lease_id(text: &str) -> Result<LeaseId, String> {
     })
 }
 
+/// Parses the id of a node. One that was taken over from etcd may be hexadecimal, as etcdctl prints
+/// it. Shorter words are more likely typing errors.
+pub(crate) fn node_id(text: &str) -> Result<u64, String> {
+    flags::whole(1..=u64::MAX)(text).or_else(|why| {
+        u64::from_str_radix(text, 16).ok().filter(|id| *id > u32::MAX.into()).ok_or(why)
+    })
+}
+
 /// Parses a duration greater than zero.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     match flags::duration(text)? {
@@ -165,6 +173,15 @@ mod tests {
             assert!(error.contains("from \"b\" to \""), "{error}");
         }
         assert_eq!(to("c").range(b"").ok(), Some(Range::new(b"\0".to_vec(), b"c".to_vec())));
+    }
+
+    #[test]
+    fn only_a_long_node_id_may_be_hexadecimal() {
+        assert_eq!(
+            (node_id("10"), node_id("441b723db3e53414")),
+            (Ok(10), Ok(0x441b_723d_b3e5_3414))
+        );
+        assert!(node_id("b").is_err() && node_id("0").is_err());
     }
 
     #[test]
