@@ -12,7 +12,6 @@ use wire::transport::Transport;
 
 use crate::dispatch::Responses;
 use crate::drain::AfterDrain;
-use crate::etcd::RaisedAlarms;
 use crate::relay::{Relay, Relayed};
 use crate::response_memory::ResponseMemory;
 
@@ -34,7 +33,6 @@ pub struct Connections {
     answers: UnboundedSender<Responses>,
     open: Arc<AtomicUsize>,
     relay: Relay,
-    alarms: RaisedAlarms,
     memory: ResponseMemory,
 }
 
@@ -87,7 +85,6 @@ pub fn connections() -> (Connections, Arrivals) {
         answers,
         open: Arc::default(),
         relay,
-        alarms: RaisedAlarms::default(),
         memory: ResponseMemory::default(),
     };
     (connections.clone(), Arrivals { events, answers: answered, relayed, connections })
@@ -138,11 +135,6 @@ impl Connections {
     pub(crate) fn stop(&self) {
         // An error means that the gateway has stopped.
         let _ = self.queue.send(Event::Stop);
-    }
-
-    /// Returns a handle to the alarms that clients raise.
-    pub fn alarms(&self) -> RaisedAlarms {
-        self.alarms.clone()
     }
 
     /// Returns the memory of unread responses, which all protocols share.

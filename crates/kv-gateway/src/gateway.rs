@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io::{self, Cursor};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -30,6 +31,9 @@ use crate::routes::Routes;
 use crate::settings::Settings;
 use crate::socket::Socket;
 
+/// Stands for the address of a client on a Unix socket.
+pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
 /// The largest head of a request.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
@@ -52,10 +56,9 @@ impl Gateway {
     pub fn start(arrivals: Arrivals, node: impl Node, settings: Settings) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let Arrivals { events, answers, relayed, connections } = arrivals;
-        let alarms = connections.alarms();
         let thread = std::thread::Builder::new().name("gateway".into()).spawn(move || {
             let head_timeout = settings.head_timeout;
-            let routes = Routes::new(Arc::new(node), settings, alarms);
+            let routes = Routes::new(Arc::new(node), settings);
             let [submits, delivers, renews] = [(); 3].map(|()| Arc::clone(routes.etcd()));
             runtime.spawn(async move { submits.calls().dispatcher().submit().await });
             runtime.spawn(async move { delivers.calls().dispatcher().deliver(answers).await });
@@ -90,8 +93,8 @@ async fn serve<N: Node>(
     loop {
         match events.recv().await {
             Some(Event::Arrived(arrival)) => {
-                // Without an address, the client has disconnected already.
-                let Ok(peer) = arrival.stream.socket().peer_addr() else { continue };
+                // A client on a Unix socket has no address.
+                let peer = arrival.stream.socket().peer_addr().unwrap_or(NO_ADDRESS);
                 let caller = Caller::Client(peer, Principal::Anonymous);
                 let routes = Arc::new(routes.for_arrival(caller, &arrival));
                 let (hold, memory) = (drain.hold(), memory.for_connection());

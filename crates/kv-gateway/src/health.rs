@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use hyper::StatusCode;
+use kv_proto::admin::Alarm;
 use serde_json::json;
 
 use crate::node::{Node, Questions};
@@ -57,12 +58,9 @@ async fn problem<N: Node>(node: &Questions<N>, parameters: Parameters<'_>) -> Op
         Ok(report) => report,
         Err(why) => return Some(range_error(why)),
     };
-    let is_counted = |alarm| !parameters.is("exclude", alarm);
-    if report.store.is_disk_full && is_counted("NOSPACE") {
-        return Some("ALARM NOSPACE".to_owned());
-    }
-    if report.store.is_corrupt && is_counted("CORRUPT") {
-        return Some("ALARM CORRUPT".to_owned());
+    let mut alarms = report.all_alarms().into_iter().map(|(kind, _)| kind.name());
+    if let Some(name) = alarms.find(|name| !parameters.is("exclude", name)) {
+        return Some(format!("ALARM {name}"));
     }
     if parameters.is("serializable", "true") {
         return report.store.is_incomplete.then(|| format!("RANGE ERROR:etcdserver: {INCOMPLETE}"));
@@ -125,7 +123,9 @@ pub(crate) async fn probe<N: Node>(
 fn check(probe: Probe, name: &str, report: &Result<Report, String>) -> Result<(), String> {
     let report = report.as_ref().map_err(Clone::clone)?;
     match name {
-        "data_corruption" if report.store.is_corrupt => Err("alarm activated: CORRUPT".to_owned()),
+        "data_corruption" if report.store.is_corrupt || report.alarms.has(Alarm::Corrupt) => {
+            Err("alarm activated: CORRUPT".to_owned())
+        }
         // A restart would only make the node begin again.
         "serializable_read" if report.store.is_incomplete && probe == Probe::Ready => {
             Err(INCOMPLETE.to_owned())

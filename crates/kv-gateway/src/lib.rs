@@ -48,7 +48,7 @@ mod watches;
 
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
-pub use gateway::Gateway;
+pub use gateway::{Gateway, NO_ADDRESS};
 pub use node::{
     Action, Answer, Audited, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node,
 };

@@ -202,19 +202,19 @@ impl Page<'_> {
             "The size of the state file",
             store.size_bytes,
         )?;
-        let help = "The part of the state file that is in use";
-        self.gauge(&["etcd_mvcc_db_total_size_in_use_in_bytes"], help, store.size_bytes)?;
+        let help = "The size of the versions that can be read, which the quota limits";
+        self.gauge(&["etcd_mvcc_db_total_size_in_use_in_bytes"], help, store.in_use_bytes)?;
         let help = "Whether the node rejects writes because its disk is full";
         self.gauge(&["kv_disk_full"], help, u64::from(store.is_disk_full))?;
         let help = "Whether the node's state diverges from the majority's";
         self.gauge(&["kv_state_corrupt"], help, u64::from(store.is_corrupt))?;
         let Some(free_bytes) = store.free_bytes else { return Ok(()) };
         self.gauge(&["kv_disk_free_bytes"], "Free space for the data directory", free_bytes)?;
-        // There is no quota: the disk is the limit.
+        let reachable = store.size_bytes.saturating_add(free_bytes);
         self.gauge(
             &["etcd_server_quota_backend_bytes"],
-            "The size that the state file can reach on this disk",
-            store.size_bytes.saturating_add(free_bytes),
+            "The quota, or else the size that the state file can reach on this disk",
+            store.quota_bytes.unwrap_or(reachable),
         )
     }
 

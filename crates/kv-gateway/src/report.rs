@@ -1,8 +1,10 @@
 //! [`Report`]: the numbers of a node at one moment.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kv_proto::{MemberProfiles, MemberRecords};
+use kv_proto::admin::Alarm;
+use kv_proto::{Alarms, MemberProfiles, MemberRecords};
 
 /// The numbers of a node at one moment. Counters begin at zero with the process.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -19,6 +21,8 @@ pub struct Report {
     pub members: Arc<MemberRecords>,
     /// The names and URLs that members have announced.
     pub profiles: MemberProfiles,
+    /// The alarms that are raised in the cluster.
+    pub alarms: Alarms,
     /// Connections to this node that it refused, because they came from no member.
     pub peer_connections_refused: u64,
     /// The log on disk.
@@ -35,6 +39,15 @@ pub struct Report {
     pub leases: LeaseReport,
     /// The protection of the client port and the Raft port.
     pub ports: Vec<PortReport>,
+}
+
+impl Report {
+    /// Returns the alarms of the cluster, and those for this node's disk and state.
+    pub(crate) fn all_alarms(&self) -> BTreeSet<(Alarm, u64)> {
+        let full = self.store.is_disk_full.then_some((Alarm::NoSpace, self.node_id));
+        let corrupt = self.store.is_corrupt.then_some((Alarm::Corrupt, self.node_id));
+        self.alarms.iter().chain(full).chain(corrupt).collect()
+    }
 }
 
 /// The protection of a port.
@@ -135,6 +148,10 @@ pub struct StoreReport {
     pub compacted_revision: u64,
     /// The size of its file.
     pub size_bytes: u64,
+    /// The size of the versions that can be read, which is what the quota limits.
+    pub in_use_bytes: u64,
+    /// The quota, if there is one.
+    pub quota_bytes: Option<u64>,
     /// The free space on its disk, if it is known.
     pub free_bytes: Option<u64>,
     /// The disk has no space.

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::body::Body;
 use crate::connections::Arrival;
-use crate::etcd::{self, Etcd, GrpcCall, RaisedAlarms};
+use crate::etcd::{self, Etcd, GrpcCall};
 use crate::health::{Parameters, Probe, health, probe};
 use crate::http2::{Limits, Service, StreamHandle};
 use crate::incoming::Incoming;
@@ -64,9 +64,9 @@ impl<N: Node> Service for Routes<N> {
 }
 
 impl<N: Node> Routes<N> {
-    pub(crate) fn new(node: Arc<N>, settings: Settings, raised: RaisedAlarms) -> Self {
+    pub(crate) fn new(node: Arc<N>, settings: Settings) -> Self {
         let (names, allowed) = (settings.names.clone(), settings.allowed_origins.clone());
-        let etcd = Arc::new(Etcd::new(node, settings, raised));
+        let etcd = Arc::new(Etcd::new(node, settings));
         Self {
             etcd,
             origins: Arc::new(Origins { names, allowed }),

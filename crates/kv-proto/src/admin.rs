@@ -82,7 +82,7 @@ pub struct Health {
     pub has_complete_state: bool,
     /// An import is in progress, so the cluster rejects other writes.
     pub is_importing: bool,
-    /// The alarms raised on this node through etcd's API. They block that API's writes.
+    /// The kinds of alarms that are raised. They block the writes that add data.
     pub alarms: Vec<Alarm>,
 }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use wire::codec::CodecError;
 
+use crate::admin::Alarm;
 use crate::auth::AuthError;
 pub use crate::compat::error::Error;
 use crate::ids::{LeaseId, Revision};
@@ -75,6 +76,8 @@ pub enum RpcError {
     MissingLeaseId,
     /// The caller is not a valid user, or a change of users or roles is invalid.
     Auth(AuthError),
+    /// An alarm is raised, so writes that add data are rejected.
+    Alarm(Alarm),
 }
 
 /// The effect of a failed write.
@@ -321,6 +324,8 @@ impl fmt::Display for RpcError {
             Self::ZeroLeaseId => f.write_str("0 is not a valid lease ID: omit it, or use another"),
             Self::MissingLeaseId => f.write_str("the leader proposed a lease without an ID"),
             Self::Auth(error) => error.fmt(f),
+            Self::Alarm(Alarm::NoSpace) => f.write_str(OVER_QUOTA),
+            Self::Alarm(Alarm::Corrupt) => f.write_str(CORRUPT),
         }
     }
 }
@@ -333,6 +338,9 @@ const KEY_NOT_FOUND: &str =
 const MALFORMED: &str = "malformed message: check that client and server are both Quorate";
 const UNKNOWN: &str = "the write may or may not have been applied: read before you retry";
 const IMPORTING: &str = "import in progress: writes and watches are rejected until it completes";
+const OVER_QUOTA: &str = "the NOSPACE alarm rejects writes that add data: delete keys and compact, \
+                          or raise the quota; if the alarm stays, run 'etcdctl alarm disarm'";
+const CORRUPT: &str = "a client has raised the CORRUPT alarm: run 'etcdctl alarm disarm'";
 const LEVEL_MISSING: &str = "are not available yet: a member is down or runs an older release";
 
 impl Part {

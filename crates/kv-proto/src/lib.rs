@@ -23,6 +23,7 @@
 //! What this crate does not do: it opens no socket, knows no Raft, and stores nothing.
 
 pub mod admin;
+mod alarms;
 pub mod audit;
 pub mod auth;
 mod caller;
@@ -46,12 +47,14 @@ pub mod response;
 pub mod retry;
 pub mod settings;
 pub mod span;
+mod table;
 pub mod transaction;
 pub mod watch;
 pub mod write;
 pub mod write_id;
 
 pub use admin::{AdminCall, AdminReply};
+pub use alarms::{AlarmCommand, Alarms};
 pub use caller::{Caller, Origin, Principal, Source};
 pub use command::{Command, Compact, Delete, LeaseChange, Put};
 pub use compat::*;

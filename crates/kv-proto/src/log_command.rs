@@ -24,6 +24,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
+use crate::alarms::AlarmCommand;
 use crate::auth::{AUTH_LEVEL, AuthCommand};
 use crate::caller::{Origin, Principal, Source};
 use crate::command::Command;
@@ -44,7 +45,7 @@ use crate::write_id::{WRITE_ID_LEVEL, WriteId};
 /// | 2 | transactions |
 /// | 3 | ticks of the clock, leases, imports, write IDs, settings, reads of old state in writes |
 /// | 4 | a timeline in every cluster |
-/// | 5 | users, typed errors in outcomes, a revision for each expired lease, deep transactions |
+/// | 5 | users, alarms, typed outcomes, a revision for each expired lease, deep transactions |
 pub const FEATURE_LEVEL: u32 = 5;
 
 /// The feature level from which every cluster has a timeline.
@@ -116,6 +117,8 @@ pub enum ClusterCommand {
     Auth(AuthCommand),
     /// Sets the profile of the member with this ID.
     Describe(u64, Box<MemberProfile>),
+    /// Raises or disarms an alarm.
+    Alarm(AlarmCommand),
 }
 
 /// The kind of command in an envelope. The order of the variants and fields is the wire format.
@@ -146,6 +149,7 @@ enum Kind {
     /// An origin follows, and then a command.
     Principal,
     Describe(u64, Box<MemberProfile>),
+    Alarm(AlarmCommand),
 }
 
 /// The reason why a log command cannot be applied.
@@ -228,6 +232,7 @@ impl<'a> LogCommand<'a> {
             (Kind::Describe(id, profile), []) if level >= AUTH_LEVEL => {
                 ClusterCommand::Describe(id, profile)
             }
+            (Kind::Alarm(command), []) if level >= AUTH_LEVEL => ClusterCommand::Alarm(command),
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
             }
@@ -337,7 +342,7 @@ impl ClusterCommand {
             Self::RaiseFeatureLevel(_) | Self::BeginTimeline { .. } | Self::Members(_) => 1,
             Self::Tick { .. } | Self::Settings(_) => 3,
             Self::NameTimeline { .. } => TIMELINE_LEVEL,
-            Self::Auth(_) | Self::Describe(..) => AUTH_LEVEL,
+            Self::Auth(_) | Self::Describe(..) | Self::Alarm(_) => AUTH_LEVEL,
         }
     }
 
@@ -356,6 +361,7 @@ impl ClusterCommand {
             Self::NameTimeline { id, is_founding } => Kind::NameTimeline { id, is_founding },
             Self::Auth(command) => Kind::Auth(command),
             Self::Describe(id, profile) => Kind::Describe(id, profile),
+            Self::Alarm(command) => Kind::Alarm(command),
         };
         put_envelope(self.feature_level(), &kind, out)
     }

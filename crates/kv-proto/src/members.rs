@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use wire::codec;
 
 use crate::error::{Error, RpcError};
+use crate::table;
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,16 +151,12 @@ impl MemberRecords {
     ///
     /// Fails if the records exceed the codec's limit, which allows several thousand.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
-        let mut bytes = Vec::new();
-        if !self.0.is_empty() {
-            codec::encode(&mut bytes, self)?;
-        }
-        Ok(bytes)
+        table::encode(self)
     }
 
     /// Decodes the records. Returns `None` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        if bytes.is_empty() { Some(Self::default()) } else { codec::decode_all(bytes).ok() }
+        table::decode(bytes)
     }
 
     fn record(&mut self, id: u64) -> &mut MemberRecord {

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use wire::codec;
 
 use crate::error::Error;
+use crate::table;
 
 /// The name and the URLs of a member. The order of the fields is the wire format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,15 +40,11 @@ impl MemberProfiles {
     ///
     /// Fails if they exceed the codec's limit.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
-        let mut bytes = Vec::new();
-        if !self.0.is_empty() {
-            codec::encode(&mut bytes, self)?;
-        }
-        Ok(bytes)
+        table::encode(self)
     }
 
     /// Decodes the profiles. Returns `None` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        if bytes.is_empty() { Some(Self::default()) } else { codec::decode_all(bytes).ok() }
+        table::decode(bytes)
     }
 }

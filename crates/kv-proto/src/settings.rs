@@ -8,9 +8,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use wire::codec;
 
 use crate::error::Error;
+use crate::table;
 use crate::transaction::MAX_STEPS;
 
 /// A setting. Its number is part of the format.
@@ -47,6 +47,8 @@ pub enum Setting {
     AuthTokenTtl = 12,
     /// The maximum size of each node's audit log, in bytes; 0 records nothing.
     AuditSize = 13,
+    /// The size of all readable versions, in bytes, above which the `NOSPACE` alarm is raised.
+    Quota = 14,
 }
 
 /// The unit of a setting's value.
@@ -78,6 +80,7 @@ impl Setting {
         Self::MaxAnswerMemory,
         Self::AuthTokenTtl,
         Self::AuditSize,
+        Self::Quota,
     ];
 
     /// Returns the name, which is also that of the corresponding server flag, if any.
@@ -97,6 +100,7 @@ impl Setting {
             Self::MaxAnswerMemory => "max-answer-memory",
             Self::AuthTokenTtl => "auth-token-ttl",
             Self::AuditSize => "audit-size",
+            Self::Quota => "quota",
         }
     }
 
@@ -115,7 +119,8 @@ impl Setting {
             | Self::KeepSize
             | Self::MaxRequestMemory
             | Self::MaxAnswerMemory
-            | Self::AuditSize => Unit::Bytes,
+            | Self::AuditSize
+            | Self::Quota => Unit::Bytes,
         }
     }
 
@@ -126,7 +131,8 @@ impl Setting {
             | Self::KeepTime
             | Self::LogKeepEntries
             | Self::LogKeepSize
-            | Self::SnapshotRate => None,
+            | Self::SnapshotRate
+            | Self::Quota => None,
             // Replicas check these two when they apply a command. So other defaults would need a
             // new feature level.
             Self::MaxTxnOps => Some(128),
@@ -152,7 +158,9 @@ impl Setting {
                 "from 2 to {MAX_STEPS}: etcd's locks need 2 operations, and no transaction can \
                  have more than {MAX_STEPS}"
             ),
-            Self::KeepRevisions | Self::MaxLeases | Self::MaxWatches if value == 0 => {
+            Self::KeepRevisions | Self::MaxLeases | Self::MaxWatches | Self::Quota
+                if value == 0 =>
+            {
                 format!("at least 1; {NO_LIMIT}")
             }
             Self::MaxStreams if value < 2 => {
@@ -236,16 +244,12 @@ impl ClusterSettings {
     ///
     /// Returns codec errors, which cannot occur with at most 256 settings.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
-        let mut bytes = Vec::new();
-        if !self.0.is_empty() {
-            codec::encode(&mut bytes, self)?;
-        }
-        Ok(bytes)
+        table::encode(self)
     }
 
     /// Decodes the values. Returns `None` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        if bytes.is_empty() { Some(Self::default()) } else { codec::decode_all(bytes).ok() }
+        table::decode(bytes)
     }
 }
 

@@ -495,6 +495,14 @@ impl<'a> Transaction<'a> {
         })
     }
 
+    /// Returns whether either branch has a put.
+    pub(crate) fn may_put(&self) -> bool {
+        self.then.iter().chain(&self.otherwise).any(|operation| match operation {
+            Operation::Transaction(nested) => nested.may_put(),
+            operation => matches!(operation, Operation::Put(_)),
+        })
+    }
+
     /// Checks that no branch changes a key twice. [`validate`](Self::validate) includes this.
     ///
     /// # Errors

@@ -85,6 +85,16 @@ impl<'a> Write<'a> {
         }
     }
 
+    /// Returns whether the write may add a value or a lease, which alarms forbid.
+    pub fn may_grow(&self) -> bool {
+        match self {
+            Self::Command(command) => matches!(command, Command::Put(_)),
+            Self::Transaction(transaction) => transaction.may_put(),
+            Self::Lease(command) => matches!(command, LeaseCommand::Grant { .. }),
+            Self::Import(import) => import.changes.iter().any(|change| change.put.is_some()),
+        }
+    }
+
     /// Returns the feature level that the cluster must have before the write may enter the log.
     pub fn feature_level(&self) -> u32 {
         match self {

@@ -15,6 +15,7 @@ fn typed_errors() -> Vec<RpcError> {
     let features = features.into_iter().chain([F::WriteIds, F::Settings, F::Imports]);
     let mut all = vec![
         RpcError::Importing,
+        RpcError::Alarm(kv_proto::admin::Alarm::NoSpace),
         RpcError::NotPermitted,
         RpcError::ZeroLimit,
         RpcError::ZeroLeaseId,

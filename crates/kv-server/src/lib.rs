@@ -65,7 +65,10 @@ pub mod testing;
 mod timeline;
 mod watches;
 
-pub use config::{Command, LogCommand, NodeOptions, Options, Origins, Settings, SnapshotCommand};
+pub use config::{
+    ClientBind, Command, LogCommand, NodeOptions, Options, Origins, Place, Settings,
+    SnapshotCommand,
+};
 pub use embedded::{Embedded, EmbeddedError};
 pub use kv_client;
 pub use output::{console, logging};

@@ -196,6 +196,12 @@ fn serve(settings: &Settings, signals: SignalThread) -> Outcome {
 /// Prints the addresses of the node to standard output.
 fn print_addresses(server: &Server, settings: &Settings) {
     let node = settings.node_id;
+    // kv-cli cannot use a Unix socket.
+    if settings.client_binds.iter().all(|bind| bind.tcp().is_none()) {
+        let (raft, clients) = (server.raft_address(), &settings.client_binds[0]);
+        let ready = format_args!("kv-server: node {node} ready: raft {raft}, clients {clients}");
+        return console::print(&format_args!("{ready}\ndata: {}", server.data()));
+    }
     let connection = match settings.credentials() {
         Some(dir) => format!("--credentials {}", dir.display()),
         None => format!("--endpoints {}", server.advertised_address()),

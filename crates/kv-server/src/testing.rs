@@ -1,7 +1,7 @@
 //! The parts of a node, for simulations and the tests of this crate. They may change at any time.
 
 pub use crate::admission::{Admitted, Operation, admit};
-pub use crate::clients::{Bounds, Clients, Elsewhere, FREE_HELD_BYTES, Reply};
+pub use crate::clients::{Bounds, Clients, Elsewhere, FREE_HELD_BYTES, Listener, Reply};
 pub use crate::cluster::settings::SettingsInForce;
 pub use crate::config::{ClientPortTls, Members, Timing, TimingMode};
 pub use crate::output::halt::Halt;

@@ -8,8 +8,8 @@ use std::vec;
 
 use kv_proto::span::Span;
 use kv_proto::{
-    ClusterSettings, Command, FEATURE_LEVEL, Limits, LogCommand, MemberCommand, MemberRecords,
-    Revision, RpcError, RpcReply, SettingsChange,
+    Alarms, ClusterSettings, Command, FEATURE_LEVEL, Import, Limits, LogCommand, MemberCommand,
+    MemberRecords, Revision, RpcError, RpcReply, SettingsChange,
 };
 use redb::StorageBackend;
 
@@ -33,7 +33,7 @@ use crate::tables::cluster::ClusterState;
 use crate::tables::cluster::Timeline;
 use crate::tables::journal::Journal;
 use crate::tables::timed::{TableChange, TimedTables};
-use crate::tables::{CLUSTER, MEMBER_RECORDS, MEMBERS, SETTINGS, TableId, Tables};
+use crate::tables::{ALARMS, CLUSTER, MEMBER_RECORDS, MEMBERS, SETTINGS, TableId, Tables};
 use crate::value_log::values::Values;
 use crate::value_log::{
     self, Bounds, Checkpoint, PAGE_CACHE_BYTES, Position, State, Steps, ValueLog, weight,
@@ -76,6 +76,8 @@ pub struct Store {
     journal: Journal,
     /// The decoded table of the cluster.
     pub(crate) cluster: ClusterState,
+    /// The decoded alarms.
+    pub(crate) alarms: Alarms,
     /// The decoded records of the members.
     pub(crate) member_records: Arc<MemberRecords>,
     /// How often the members, their records or the settings have changed since the store was
@@ -180,6 +182,7 @@ impl Store {
             timed: TimedTables::default(),
             journal: Journal::default(),
             cluster: ClusterState::default(),
+            alarms: Alarms::default(),
             member_records: Arc::default(),
             member_changes: 0,
         }
@@ -268,6 +271,8 @@ impl Store {
         if store.cluster.feature_level > FEATURE_LEVEL {
             return Err(StoreError::NeedsLevel(store.cluster.feature_level));
         }
+        let alarms = Alarms::decode(store.tables.get(ALARMS));
+        store.alarms = alarms.ok_or_else(|| file.damaged("its alarms are invalid"))?;
         store.load_auth().ok_or_else(|| file.damaged("its users and roles are invalid"))?;
         let Options { cache_bytes, read_cache_bytes, max_unwritten_bytes, .. } = *options;
         let bounds = Bounds { cache_bytes, read_cache_bytes, max_unwritten_bytes };
@@ -344,6 +349,28 @@ impl Store {
         }
         self.end_entry()?;
         Ok(Applied { revision: repeated_at.unwrap_or(self.revision), result })
+    }
+
+    /// Copies one revision of another store, with no entry in any log: this builds the state with
+    /// which a cluster begins. Unlike an import, it keeps the revisions from `compacted` on
+    /// readable. The revisions must ascend, and each must be [valid](Import::validate).
+    ///
+    /// # Errors
+    ///
+    /// As [`apply`](Self::apply).
+    pub fn seed(
+        &mut self,
+        at: Position,
+        import: &Import<'_>,
+        compacted: Revision,
+    ) -> Result<(), StoreError> {
+        self.begin(at)?;
+        self.revision = import.revision;
+        self.links.jump_to(compacted.min(import.revision));
+        import.changes.iter().for_each(|change| self.copy(change));
+        self.digest.number(self.revision.get());
+        self.forget(Links::steps(import.changes.len() as u64));
+        self.end_entry()
     }
 
     /// Records the entry at `at` as applied, without a command.
@@ -443,7 +470,7 @@ impl Store {
     pub fn begin_cluster(&mut self) -> Result<(), StoreError> {
         self.tables.begin_cluster();
         self.cluster = self.tables.cluster().unwrap_or_default();
-        self.member_records = Arc::default();
+        (self.member_records, self.alarms) = Default::default();
         self.load_auth();
         self.values.set_tables(self.tables.clone());
         if self.timed.is_awaiting() {
@@ -594,7 +621,8 @@ impl Store {
     }
 
     /// Returns the revision to compact to, if there is more history than
-    /// [`Options::retention_by_log`] allows, or if it takes more than 64 MiB of memory.
+    /// [`Options::retention_by_log`] allows, or if it takes too much memory: a sixteenth of that
+    /// size, but at least 64 MiB.
     ///
     /// From feature level 3 on, only commands of the log compact history. So the leader has to
     /// propose one. Below that level, the store compacts by itself, and this returns `None`.

@@ -17,6 +17,7 @@ mod no_room;
 mod pages;
 mod pending_ranges;
 mod pins;
+mod quota;
 mod rejections;
 mod restart;
 mod retention;

@@ -127,14 +127,14 @@ impl Survey {
         // Two addresses may lead to one node.
         let nodes: BTreeMap<_, _> =
             self.own().filter_map(|it| Some((it.id(), it.health.as_ref()?))).collect();
+        let alarms: BTreeSet<_> = nodes.values().flat_map(|it| &it.alarms).collect();
+        findings.extend(alarms.into_iter().map(|alarm| {
+            let problem = format!("the alarm {} rejects writes that add data", alarm.name());
+            let remedy = "delete keys and compact, or raise the quota with 'kv-cli config set'; if \
+                          the alarm stays, run 'etcdctl alarm disarm'";
+            Finding::critical(None, problem, remedy)
+        }));
         for (id, health) in nodes {
-            findings.extend(health.alarms.iter().map(|alarm| {
-                let problem = format!(
-                    "writes through etcd's API are rejected because a client raised the alarm {}",
-                    alarm.name()
-                );
-                Finding::critical(Some(id), problem, "run 'etcdctl alarm disarm' against this node")
-            }));
             if !health.has_complete_state {
                 findings.push(Finding::new(
                     Some(id),

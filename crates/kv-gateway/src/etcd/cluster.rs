@@ -252,7 +252,8 @@ fn url(address: &str, uses_tls: bool) -> String {
 fn urls(address: &str, uses_tls: bool, announced: Vec<String>) -> Vec<String> {
     let is_at_address = |url: &String| {
         let given = url.split_once("://").map_or("", |(_, rest)| rest.trim_end_matches('/'));
-        given.eq_ignore_ascii_case(address) && !(uses_tls && url.starts_with("http://"))
+        let is_there = given.eq_ignore_ascii_case(address);
+        url.starts_with("unix") || is_there && !(uses_tls && url.starts_with("http://"))
     };
     if announced.iter().any(is_at_address) { announced } else { vec![url(address, uses_tls)] }
 }

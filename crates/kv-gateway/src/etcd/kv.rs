@@ -131,7 +131,6 @@ impl<N: Node> Etcd<N> {
 
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse> {
         let write = Write::Command(Command::Put(put(&request)?));
-        self.raised.check()?;
         match self.write(&write).await? {
             (header, RpcReply::Put(put)) => Ok(PutResponse {
                 header: Some(self.header(&header)),

@@ -64,7 +64,6 @@ impl<N: Node> Etcd<N> {
         &self,
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse> {
-        self.raised.check()?;
         // A node with slow elections raises it further.
         let ttl_millis = request.ttl.max(MIN_TTL_SECONDS).unsigned_abs().saturating_mul(1000);
         if ttl_millis > MAX_TTL_MILLIS {

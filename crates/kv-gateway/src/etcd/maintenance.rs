@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep};
 use super::Etcd;
 use super::convert::{asked_revision, revision, signed};
 use super::messages::{
-    AlarmType, DefragmentRequest, DefragmentResponse, DowngradeAction, DowngradeInfo,
-    DowngradeRequest, DowngradeResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse,
-    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
+    DefragmentRequest, DefragmentResponse, DowngradeAction, DowngradeInfo, DowngradeRequest,
+    DowngradeResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, MoveLeaderRequest,
+    MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use super::ranges::Pages;
 use super::status::{BAD_TRANSFEREE, Code, NO_LEADER, NOT_LEADER, Result, Status, TIMED_OUT};
@@ -49,10 +49,8 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn status(&self, _: StatusRequest) -> Result<StatusResponse> {
         let header = self.current_header().await?;
         let report = self.node.report().await?;
-        let alarms = self.alarms(&report).into_iter().map(|(kind, member)| {
-            let name = if kind == AlarmType::Nospace { "NOSPACE" } else { "CORRUPT" };
-            format!("memberID:{member} alarm:{name} ")
-        });
+        let alarms = report.all_alarms().into_iter();
+        let alarms = alarms.map(|(kind, id)| format!("memberID:{id} alarm:{} ", kind.name()));
         let no_leader = report.raft.leader.is_none().then(|| NO_LEADER.message.into_owned());
         Ok(StatusResponse {
             header: Some(header),
@@ -63,16 +61,16 @@ impl<N: Node> Etcd<N> {
             raft_term: report.raft.term,
             raft_applied_index: report.raft.applied_index,
             errors: no_leader.into_iter().chain(alarms).collect(),
-            // The file has no space to give back.
-            db_size_in_use: signed(report.store.size_bytes),
+            db_size_in_use: signed(report.store.in_use_bytes),
+            // etcd reports the negative number that disables its quota.
+            db_size_quota: report.store.quota_bytes.map_or(-1, signed),
             is_learner: report.raft.is_learner,
             storage_version: CLUSTER_VERSION.to_owned(),
             downgrade_info: Some(DowngradeInfo::default()),
-            ..StatusResponse::default()
         })
     }
 
-    /// The store removes what is compacted while it works, so that its file is never fragmented.
+    /// The store reuses the space of compacted versions, and the quota does not count it.
     pub(super) async fn defragment(&self, _: DefragmentRequest) -> Result<DefragmentResponse> {
         self.node.report().await?;
         Ok(DefragmentResponse::default())

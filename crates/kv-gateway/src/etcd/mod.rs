@@ -68,7 +68,6 @@ use crate::node::{Node, Questions};
 use crate::response_memory::ResponseMemory;
 use crate::settings::Settings;
 
-pub use self::alarms::RaisedAlarms;
 pub(crate) use self::auth::token;
 pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
 pub(crate) use self::json::method as json_method;
@@ -96,7 +95,6 @@ pub(crate) struct Etcd<N: Node> {
     pub(crate) is_encrypted: bool,
     /// The memory of the backlogs of all watch streams.
     backlogs: Memory,
-    raised: RaisedAlarms,
     drain: Drain,
     /// This service for the last request of the connection that had credentials.
     last_sender: Mutex<Option<Arc<Self>>>,
@@ -124,14 +122,13 @@ struct Shared {
 
 impl<N: Node> Etcd<N> {
     /// Creates the service with the node itself as its caller.
-    pub(crate) fn new(node: Arc<N>, settings: Settings, raised: RaisedAlarms) -> Self {
+    pub(crate) fn new(node: Arc<N>, settings: Settings) -> Self {
         let memory = node.response_memory();
         Self {
             calls: Calls::new(Arc::clone(&node), settings.answer_timeout),
             node: Questions::new(node, settings.answer_timeout),
             member_id: settings.node_id,
             backlogs: Memory::default(),
-            raised,
             drain: Drain::default(),
             is_encrypted: false,
             last_sender: Mutex::default(),
@@ -156,7 +153,6 @@ impl<N: Node> Etcd<N> {
             member_id: self.member_id,
             is_encrypted: self.is_encrypted,
             backlogs: self.backlogs.for_connection(),
-            raised: self.raised.clone(),
             drain: self.drain.clone(),
             last_sender: Mutex::default(),
             shared: Arc::clone(&self.shared),
@@ -205,6 +201,12 @@ impl<N: Node> Etcd<N> {
                 grpc::answer(metered.finish(Ok(message)))
             }
             Ok(Unary::Large(large)) => grpc::respond(self.deliver(large, Format::Grpc, metered)),
+            // etcd's Go client logs in whenever it resumes a watch. If that fails with a text that
+            // it knows, it forgets the code, and gives the watch up instead of retrying.
+            Err(Status { code: Code::Unavailable, message }) if path.ends_with("/Authenticate") => {
+                let message = format!("{message}; retry the login");
+                grpc::answer(metered.finish(Err(Status::with_text(Code::Unavailable, message))))
+            }
             Err(status) => grpc::answer(metered.finish(Err(status))),
         }
     }

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use kv_proto::admin::Alarm;
 use kv_proto::auth::AuthError;
 use kv_proto::{LimitKind, Outcome, RpcError};
 use log::warn;
@@ -176,13 +177,13 @@ impl From<RpcError> for Status {
             RpcError::LeaseNotFound { .. } => LEASE_NOT_FOUND,
             RpcError::NotLeader { .. } | RpcError::NoLeader => NO_LEADER,
             RpcError::Busy | RpcError::TooManyInFlight { .. } => TOO_MANY_REQUESTS,
-            RpcError::NoSpace { .. } => NO_SPACE,
+            RpcError::NoSpace { .. } | RpcError::Alarm(Alarm::NoSpace) => NO_SPACE,
             RpcError::ShuttingDown => STOPPED,
             RpcError::Overwritten => LEADER_CHANGED,
             RpcError::LeadershipLost => LEADER_LOST,
             RpcError::Timeout { outcome: Outcome::NotApplied | Outcome::Unknown, .. } => TIMED_OUT,
             // Another node serves the client.
-            RpcError::Diverged { .. } => CORRUPT,
+            RpcError::Diverged { .. } | RpcError::Alarm(_) => CORRUPT,
             RpcError::DuplicateKey { .. } => DUPLICATE_KEY,
             RpcError::LimitExceeded { limit: LimitKind::LeaseTtl, .. } => TTL_TOO_LARGE,
             RpcError::LimitExceeded {

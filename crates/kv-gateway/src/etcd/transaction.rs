@@ -22,11 +22,7 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
         let most =
             usize::try_from(self.calls.node().limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
-        let transaction = transaction(&request, most)?;
-        if may_put(&transaction) {
-            self.raised.check()?;
-        }
-        let write = Write::Transaction(transaction);
+        let write = Write::Transaction(transaction(&request, most)?);
         match self.write(&write).await? {
             (header, RpcReply::Transaction(reply)) => {
                 let before = revision_before(&header, has_changed(&reply));
@@ -38,13 +34,6 @@ impl<N: Node> Etcd<N> {
             _ => Err(unexpected().into()),
         }
     }
-}
-
-fn may_put(transaction: &Transaction<'_>) -> bool {
-    transaction.then.iter().chain(&transaction.otherwise).any(|operation| match operation {
-        Operation::Transaction(nested) => may_put(nested),
-        operation => matches!(operation, Operation::Put(_)),
-    })
 }
 
 /// Converts a transaction that may have this number of operations. A nested one has what is left.

@@ -6,6 +6,7 @@
 //! errors are converted back before they are displayed. Errors without a sentence here are never
 //! replicated, and are sent as they are displayed.
 
+use crate::admin::Alarm;
 use crate::auth::AuthError;
 use crate::error::{Feature, LimitKind, RpcError};
 use crate::limits::Limits;
@@ -135,6 +136,7 @@ pub(super) fn recognize(text: &str) -> Option<RpcError> {
     let others = [E::Importing, E::NotPermitted, E::ZeroLimit, E::ZeroLeaseId, E::MissingLeaseId];
     let others = others.into_iter().chain(key.map(|(key, _)| E::DuplicateKey { key: key.into() }));
     let others = others.chain(AuthError::ALL.iter().copied().map(E::Auth));
+    let others = others.chain([Alarm::NoSpace, Alarm::Corrupt].map(E::Alarm));
     let exact = limits.chain(features).chain(others).find(|error| sentence(error) == text);
     exact.or_else(|| text.ends_with(LEVEL_MISSING).then_some(E::LevelMissing(F::Other)))
 }

@@ -105,10 +105,11 @@ impl Handshakes {
     }
 
     /// Begins the handshake on a non-blocking socket.
-    pub(super) fn begin(&self, socket: TcpStream, peer: SocketAddr) {
+    pub(super) fn begin(&self, socket: TcpStream, peer: SocketAddr, accepts_plaintext: bool) {
         let (socket, deadline) = (Arc::new(socket), Instant::now() + HELLO_TIMEOUT);
         let counted = Arc::clone(&self.counted);
-        let pending = Pending { socket, peer, deadline, stage: Stage::Silent, counted };
+        let pending =
+            Pending { socket, peer, accepts_plaintext, deadline, stage: Stage::Silent, counted };
         // An error means that the thread has failed, and has said why.
         let _ = self.arrivals.as_ref().map(|it| it.send(pending));
         let _ = self.waker.wake();
@@ -150,6 +151,8 @@ struct HandshakeThread {
 struct Pending {
     socket: Arc<TcpStream>,
     peer: SocketAddr,
+    /// Its listener needs no TLS.
+    accepts_plaintext: bool,
     deadline: Instant,
     stage: Stage,
     counted: Counted,
@@ -242,7 +245,7 @@ impl HandshakeThread {
     }
 
     fn hand_back(&self, pending: Pending) -> io::Result<()> {
-        let Pending { socket, peer, stage, counted, .. } = pending;
+        let Pending { socket, peer, accepts_plaintext, stage, counted, .. } = pending;
         self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()))?;
         // Until this node has applied the founding, its state would give everyone full access.
         if self.tls.is_automatic
@@ -257,7 +260,7 @@ impl HandshakeThread {
                 let user = self.tls.user_of(&stream);
                 (stream, user)
             }
-            Stage::Silent if self.tls.accepts_plaintext => (socket, None),
+            Stage::Silent if accepts_plaintext || self.tls.accepts_plaintext => (socket, None),
             Stage::Silent | Stage::Rejected(_) => return Ok(()),
         };
         let opened = Opened { stream, peer, certified: user.map(Arc::new) };
@@ -298,7 +301,7 @@ impl Pending {
                     return self.advance(tls);
                 }
                 let protocol = protocol(&first[..count]).ok_or(ErrorKind::WouldBlock)?;
-                if tls.accepts_plaintext {
+                if self.accepts_plaintext || tls.accepts_plaintext {
                     return Ok(());
                 }
                 self.socket.send_now(&plaintext_rejection(protocol))?;

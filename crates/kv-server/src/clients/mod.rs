@@ -22,7 +22,7 @@
 //! - Time until a connection sends its hello (`HELLO_TIMEOUT`): the connection is closed.
 //! - A client that disappears without closing its connection is detected after a minute
 //!   (`keepalive`).
-//! - Clients that connect faster than they are accepted wait in the system's queue (`BACKLOG`).
+//! - Clients that connect faster than they are accepted wait in the system's queue (`listener`).
 
 mod bounds;
 mod connection;
@@ -30,6 +30,7 @@ mod counters;
 mod first_bytes;
 mod handshakes;
 mod keepalive;
+mod listener;
 mod nodes;
 mod renewals;
 mod replies;
@@ -47,21 +48,20 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
-use kv_gateway::{AfterDrain, Connections, HttpVersion};
+use kv_gateway::{AfterDrain, Connections, HttpVersion, NO_ADDRESS};
 use kv_proto::{Caller, LimitKind, Principal, RpcError, ServerHello, Setting, Welcome};
 use log::{debug, error};
-use mio::net::TcpListener;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use pacing::LogThrottle;
 use raft_core::NodeId;
-use socket2::SockRef;
 use wire::transport::Transport;
 
 pub use bounds::{Bounds, FREE_HELD_BYTES};
 pub(crate) use connection::HELLO_TIMEOUT;
 pub(crate) use counters::ClientCounters;
 pub(crate) use handshakes::REQUIRES_TLS;
+pub use listener::Listener;
 pub use replies::Reply;
 pub(crate) use replies::{Replies, ReservedBytes};
 
@@ -92,11 +92,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The shortest time between two warnings that any remote host can cause.
 const WARNING_PAUSE: Duration = Duration::from_mins(1);
-
-/// The number of connections that can wait to be accepted. Beyond it the system drops packets,
-/// which clients repeat after a second. Linux limits this to `net.core.somaxconn`, usually the same
-/// number.
-const BACKLOG: i32 = 4096;
 
 /// Stands for all listeners: they are few, so each of them is tried.
 const LISTENER: Token = Token(0);
@@ -166,7 +161,7 @@ impl Clients {
     ///
     /// If the operating system refuses a resource.
     pub fn start(
-        listeners: Vec<std::net::TcpListener>,
+        listeners: Vec<Listener>,
         elsewhere: Elsewhere,
         welcome: Welcome,
         reply_delay: Duration,
@@ -174,10 +169,9 @@ impl Clients {
         event_loop: Sender<Event>,
         on_failure: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
-        let address = listeners.first().ok_or(io::ErrorKind::InvalidInput)?.local_addr()?;
+        let address = listeners.iter().find_map(Listener::address).unwrap_or(NO_ADDRESS);
         let poll = Poll::new()?;
-        let listeners =
-            listeners.into_iter().map(|it| register(it, &poll)).collect::<io::Result<_>>()?;
+        listeners.iter().try_for_each(|it| it.register(poll.registry(), LISTENER))?;
         let waker = Waker::new(poll.registry(), WAKER)?;
         let counters = Arc::new(ClientCounters::new(bounds.slow_after));
         let (replies, queue) = replies::queue(waker, elsewhere.http.clone(), Arc::clone(&counters));
@@ -224,7 +218,7 @@ impl Clients {
         Ok(Self { thread, replies, closing, address, counters, entrance })
     }
 
-    /// Returns the first address at which it listens.
+    /// Returns the first TCP address at which it listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -273,18 +267,9 @@ impl Clients {
     }
 }
 
-fn register(listener: std::net::TcpListener, poll: &Poll) -> io::Result<TcpListener> {
-    listener.set_nonblocking(true)?;
-    // The standard library sets a queue of 128 connections. A second `listen` changes its length.
-    SockRef::from(&listener).listen(BACKLOG)?;
-    let mut listener = TcpListener::from_std(listener);
-    poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
-    Ok(listener)
-}
-
 struct Server {
     poll: Poll,
-    listeners: Vec<TcpListener>,
+    listeners: Vec<Listener>,
     handshakes: Option<Handshakes>,
     elsewhere: Elsewhere,
     /// For the answers to watches.
@@ -511,7 +496,7 @@ impl Server {
         let mut drained = 0;
         while let Some(listener) = self.listeners.get(drained) {
             match listener.accept() {
-                Ok((stream, peer)) => self.accept_client(stream.into(), peer),
+                Ok((stream, peer)) => self.accept_client(stream, peer, listener.accepts_plaintext),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained += 1,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -523,7 +508,7 @@ impl Server {
         }
     }
 
-    fn accept_client(&mut self, socket: TcpStream, peer: SocketAddr) {
+    fn accept_client(&mut self, socket: TcpStream, peer: SocketAddr, accepts_plaintext: bool) {
         let Some(handshakes) = &self.handshakes else {
             let opened = Opened { stream: Arc::new(socket), peer, certified: None };
             return self.accept(Caller::Client(peer, Principal::Anonymous), opened);
@@ -533,8 +518,8 @@ impl Server {
             // It could be told why only after a handshake.
             return self.count_refusal(peer, count);
         }
-        if socket.set_nodelay(true).is_ok() {
-            handshakes.begin(socket, peer);
+        if peer == NO_ADDRESS || socket.set_nodelay(true).is_ok() {
+            handshakes.begin(socket, peer, accepts_plaintext);
         }
     }
 
@@ -563,11 +548,15 @@ impl Server {
         let (socket, peer) = (opened.stream.socket(), opened.peer);
         let (source, interest) =
             (&mut SourceFd(&socket.as_raw_fd()), Interest::READABLE | Interest::WRITABLE);
-        let set_up = socket
-            .set_nodelay(true)
-            .and_then(|()| keepalive::enable(socket))
-            .and_then(|()| bounds::limit_unsent(socket))
-            .and_then(|()| self.poll.registry().register(source, Token(id), interest));
+        let tune = || {
+            socket.set_nodelay(true)?;
+            keepalive::enable(socket)?;
+            bounds::limit_unsent(socket)
+        };
+        // A Unix socket has none of these options.
+        let tuned = if peer == NO_ADDRESS { Ok(()) } else { tune() };
+        let set_up =
+            tuned.and_then(|()| self.poll.registry().register(source, Token(id), interest));
         if let Err(error) = set_up {
             return debug!("client {peer} disconnected before it was accepted: {error}");
         }

@@ -2,9 +2,11 @@
 //!
 //! Reading order: `command_line` has the subcommands, and `options` the flags of a node. `settings`
 //! turns the flags into [`Settings`], whose values do not contradict each other. `members` parses
-//! `--cluster`, `origins` `--allow-origin`, `timing` has the presets, and `tls` the certificates.
+//! `--cluster`, `origins` `--allow-origin`, and `client_bind` its flag. `timing` has the presets,
+//! and `tls` the certificates.
 
 mod announcement;
+mod client_bind;
 mod command_line;
 mod members;
 mod node_id;
@@ -15,6 +17,7 @@ mod timing;
 mod tls;
 
 pub(crate) use announcement::Announcement;
+pub use client_bind::{ClientBind, Place};
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, RestoreOptions, RevisionOptions};
 pub use members::Members;

@@ -10,6 +10,7 @@ use kv_proto::{ClusterSettings, Setting};
 use raft_node::replica::LogRetention;
 
 use super::announcement::AnnouncementOptions;
+use super::client_bind::ClientBind;
 use super::members::Members;
 use super::node_id::NodeIdFlag;
 use super::origins::Origins;
@@ -32,10 +33,12 @@ pub struct NodeOptions {
     pub cluster_id: Option<u64>,
 
     /// Address to listen on for clients. Repeat the flag to add more, such as 127.0.0.1:2379
+    /// or unix:PATH. With TLS, `http://HOST:PORT` and unix:PATH also serve clients without it, and
+    /// unixs:PATH does not
     /// [default: the --bind address, with --client-port-offset added to its port]
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "client_port_offset")]
     #[arg(value_delimiter = ',')]
-    pub client_bind: Vec<Address>,
+    pub client_bind: Vec<ClientBind<Address>>,
 
     /// Address that clients use to reach this node, if it differs from --client-bind (for example,
     /// with port mapping) [default: the first --client-bind]
@@ -87,6 +90,10 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub announcement: AnnouncementOptions,
 
+    /// What `kv-server etcd` needs besides.
+    #[command(flatten)]
+    pub etcd: EtcdOptions,
+
     /// The certificates.
     #[command(flatten)]
     pub tls: TlsOptions,
@@ -114,6 +121,22 @@ pub struct NodeOptions {
     /// What the node has found out since it read its flags.
     #[arg(skip)]
     pub(crate) arrived: Arrived,
+}
+
+/// The flags for behaviour that etcd's tools and installers expect.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct EtcdOptions {
+    /// Take over etcd's data in the data directory, or leave placeholders for its files
+    #[arg(long, hide = true, requires = "bind")]
+    pub(crate) etcd_layout: bool,
+
+    /// Take over etcd's data as the only member of the cluster
+    #[arg(long, hide = true, requires = "etcd_layout")]
+    pub(crate) take_over_alone: bool,
+
+    /// Keep the alarm of --quota raised until it is disarmed
+    #[arg(long, hide = true)]
+    pub(crate) keep_alarms: bool,
 }
 
 /// What a node has found out about its place in the cluster.
@@ -158,14 +181,19 @@ impl NodeOptions {
     pub(crate) fn cluster_settings(&self) -> ClusterSettings {
         let Self { history, log, .. } = self;
         let keep_time = u64::try_from(history.keep_time.as_millis()).unwrap_or(u64::MAX);
-        let keep_revisions = history.keep_revisions.map(|value| (Setting::KeepRevisions, value));
         let values = [
             (Setting::KeepTime, keep_time),
             (Setting::LogKeepEntries, log.log_keep_entries),
             (Setting::LogKeepSize, log.log_keep_size.0),
             (Setting::SnapshotRate, log.snapshot_rate.0),
         ];
-        values.into_iter().chain(keep_revisions).collect()
+        let optional = [
+            (Setting::KeepRevisions, history.keep_revisions),
+            (Setting::KeepSize, history.keep_size),
+            (Setting::Quota, history.quota),
+        ];
+        let given = optional.into_iter().filter_map(|(setting, value)| Some((setting, value?)));
+        values.into_iter().chain(given).collect()
     }
 }
 
@@ -210,6 +238,15 @@ pub struct HistoryOptions {
     /// How long to keep past revisions readable; 0 means no time limit
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = flags::duration)]
     pub keep_time: Duration,
+
+    /// Default of the setting keep-size
+    #[arg(long, value_name = "SIZE", hide = true, value_parser = size_limit)]
+    pub keep_size: Option<u64>,
+
+    /// Reject writes that add data while keys, values and history together exceed this size, such
+    /// as 8GiB [default: unlimited]
+    #[arg(long, value_name = "SIZE", value_parser = size_limit)]
+    pub quota: Option<u64>,
 }
 
 /// How much of the log is kept for nodes that are behind, and how fast they receive snapshots.
@@ -289,6 +326,14 @@ pub struct TimingOptions {
     /// Add this delay to every response sent to clients
     #[arg(long, value_name = "TIME", default_value = "0")]
     pub client_delay: Span,
+}
+
+fn size_limit(text: &str) -> Result<u64, String> {
+    if text.trim().eq_ignore_ascii_case("unlimited") {
+        return Ok(u64::MAX);
+    }
+    let bytes = Some(text.parse::<Size>()?.0).filter(|bytes| *bytes > 0);
+    bytes.ok_or_else(|| "expected a size above 0, as in 8GiB, or 'unlimited'".to_owned())
 }
 
 /// Parses the id of a cluster, which is printed in hexadecimal.

@@ -13,8 +13,9 @@ use raft_core::ClusterConfig;
 use raft_node::replica::LogRetention;
 
 use super::announcement::Announcement;
+use super::client_bind::{ClientBind, Place};
 use super::members::Members;
-use super::options::{Arrived, MemberOptions, NodeOptions, TimingOptions};
+use super::options::{Arrived, EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
 use super::tls::{CREDENTIALS_DIR, TlsSettings};
 use crate::output::halt::Halt;
@@ -34,16 +35,16 @@ pub struct Settings {
     pub(crate) halt: Halt,
     /// The address at which to listen for other nodes.
     pub raft_bind: SocketAddr,
-    /// The address at which to listen for clients.
-    pub client_bind: SocketAddr,
-    /// Further addresses at which to listen for clients.
-    pub more_client_binds: Vec<SocketAddr>,
+    /// Where to listen for clients: at least one place.
+    pub client_binds: Vec<ClientBind>,
     /// The address that clients are given for this node.
     pub client_address: Address,
     /// The addresses at which to serve only metrics and health checks.
     pub metrics_bind: Vec<SocketAddr>,
     /// What the node tells its cluster.
     pub(crate) announcement: Announcement,
+    /// The behaviour that etcd's tools and installers expect.
+    pub(crate) etcd: EtcdOptions,
     /// The TLS of both ports.
     pub(crate) tls: TlsSettings,
     /// Other origins whose web pages may use this node.
@@ -87,6 +88,24 @@ impl Settings {
     /// Returns the address at which the other nodes reach this one. Its host may be unspecified.
     pub(crate) fn own_address(&self) -> Address {
         self.members.address(self.node_id).cloned().unwrap_or_else(|| self.raft_bind.into())
+    }
+
+    /// Returns the TCP addresses at which to listen for clients.
+    pub(crate) fn client_ports(&self) -> impl Iterator<Item = &SocketAddr> {
+        self.client_binds.iter().filter_map(ClientBind::tcp)
+    }
+
+    /// Returns true if the address that clients are given is one for plaintext, by its flag.
+    pub(crate) fn advertises_plaintext(&self) -> bool {
+        let is_advertised = |at: &SocketAddr| {
+            let given = &self.client_address;
+            let is_local = given.host() == "localhost" && at.ip().is_loopback();
+            overlap(&(*at).into(), given)
+                || given.port() == at.port() && (is_local || at.ip().is_unspecified())
+        };
+        self.client_binds
+            .iter()
+            .any(|it| it.accepts_plaintext && it.tcp().is_some_and(is_advertised))
     }
 
     /// Returns the directory with the credentials of `root`, if the node keeps them.
@@ -145,20 +164,25 @@ impl TryFrom<NodeOptions> for Settings {
             Some(id) => members.with_cluster_id(id),
             None => members,
         };
-        let client_bind = match options.client_bind.first() {
+        let mut client_binds = options.client_bind;
+        // With only Unix sockets, the node still needs an address to name.
+        let client_bind = match client_binds.iter().find_map(ClientBind::tcp) {
             Some(address) => address.clone(),
             None => client_port(&bind, options.client_port_offset)?,
         };
+        if client_binds.is_empty() {
+            client_binds.push(client_bind.clone().into());
+        }
         let client_address = match options.client_advertise {
             Some(address) => address,
             None => advertised(&client_bind, own_address(&members, node_id)?),
         };
-        check_overlap(&client_bind, &bind)?;
         // Behind mapped ports, the address at which the node listens is not the one that others
         // use.
         let reached_at = if is_mapped { &client_address } else { &client_bind };
-        for (_, listed) in members.iter() {
-            check_overlap(reached_at, listed)?;
+        if client_binds.iter().any(|it| it.tcp().is_some()) {
+            check_overlap(&client_bind, &bind)?;
+            members.iter().try_for_each(|(_, listed)| check_overlap(reached_at, listed))?;
         }
         check_file_size("--log-segment-size", options.log.log_segment_size)?;
         if options.log.log_reserve.0 > 0 {
@@ -167,12 +191,12 @@ impl TryFrom<NodeOptions> for Settings {
         Ok(Self {
             node_id,
             raft_bind: resolve("--bind", &bind)?,
-            client_bind: resolve("--client-bind", &client_bind)?,
-            more_client_binds: more_client_binds(&options.client_bind, &bind)?,
+            client_binds: resolve_all(&client_binds, &bind)?,
             client_address,
             metrics_bind: (options.metrics_bind.iter().map(|it| resolve("--metrics-bind", it)))
                 .collect::<Result<_, _>>()?,
             announcement: options.announcement.into(),
+            etcd: options.etcd,
             tls: options.tls.load().map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             members,
@@ -306,18 +330,28 @@ fn check_overlap(client: &Address, raft: &Address) -> Result<(), SettingsError> 
     )))
 }
 
-/// Checks and resolves every `--client-bind` but the first.
-fn more_client_binds(all: &[Address], raft: &Address) -> Result<Vec<SocketAddr>, SettingsError> {
-    let check = |(at, address): (usize, &Address)| {
-        check_overlap(address, raft)?;
-        if let Some(earlier) = all[..at].iter().find(|earlier| overlap(earlier, address)) {
-            let why =
-                format!("--client-bind {address} overlaps with {earlier}: remove one of them");
-            return Err(SettingsError(why));
-        }
-        resolve("--client-bind", address)
+/// Checks and resolves every `--client-bind`.
+fn resolve_all(
+    all: &[ClientBind<Address>],
+    raft: &Address,
+) -> Result<Vec<ClientBind>, SettingsError> {
+    let check = |(at, bind): (usize, &ClientBind<Address>)| {
+        let place = match &bind.place {
+            Place::Unix(path) => Place::Unix(path.clone()),
+            Place::Tcp(address) => {
+                check_overlap(address, raft)?;
+                let mut earlier = all[..at].iter().filter_map(ClientBind::tcp);
+                if let Some(earlier) = earlier.find(|earlier| overlap(earlier, address)) {
+                    return Err(SettingsError(format!(
+                        "--client-bind {address} overlaps with {earlier}: remove one of them"
+                    )));
+                }
+                Place::Tcp(resolve("--client-bind", address)?)
+            }
+        };
+        Ok(ClientBind { place, accepts_plaintext: bind.accepts_plaintext })
     };
-    all.iter().enumerate().skip(1).map(check).collect()
+    all.iter().enumerate().map(check).collect()
 }
 
 /// Checks the size of a log file.
@@ -390,7 +424,7 @@ mod tests {
         let node = settings("").unwrap();
         assert_eq!(node.members.to_string(), "1=127.0.0.1:8080");
         assert_eq!(node.raft_bind.to_string(), "127.0.0.1:8080");
-        assert_eq!(node.client_bind.to_string(), "127.0.0.1:9080");
+        assert_eq!(node.client_binds[0].to_string(), "127.0.0.1:9080");
         assert_eq!(node.data_dir, PathBuf::from("kv-data"));
         assert_eq!(node.timing, TimingMode::Fast.timing());
     }
@@ -413,7 +447,7 @@ mod tests {
         assert_eq!(node.client_address.to_string(), "127.0.0.1:9081");
         let everywhere = "--bind 0.0.0.0:8080 --cluster 10.0.0.1:8080,10.0.0.2:8080";
         let node = settings(everywhere).unwrap();
-        assert_eq!(node.client_bind.to_string(), "0.0.0.0:9080");
+        assert_eq!(node.client_binds[0].to_string(), "0.0.0.0:9080");
         assert_eq!(node.client_address.to_string(), "10.0.0.1:9080");
     }
 
@@ -426,7 +460,7 @@ mod tests {
         ))
         .unwrap();
         assert_eq!(node.raft_bind.to_string(), "0.0.0.0:8080");
-        assert_eq!(node.client_bind.to_string(), "0.0.0.0:9080");
+        assert_eq!(node.client_binds[0].to_string(), "0.0.0.0:9080");
         assert_eq!(node.client_address.to_string(), "10.0.0.1:19080");
         // Without --cluster, the only member has the advertised address.
         let node = settings("--bind 0.0.0.0:8080 --advertise here:18080").unwrap();
@@ -484,6 +518,7 @@ mod tests {
         assert!(said.contains("--log-reserve is 5") && said.contains("1GiB"), "{said}");
         assert!(refusal("--log-segment-size 2GiB").contains("2GiB"));
         assert!(settings("--log-reserve 0").is_ok());
+        assert!(settings("--client-bind unix:s --cluster 127.0.0.1:1,127.0.0.1:1001").is_ok());
         assert!(refusal("--demo-mode --debug-mode").contains("--debug-mode"));
         assert!(refusal("--node-id 0").contains('0'));
         assert!(refusal("--frobnicate").contains("--frobnicate"));

@@ -6,7 +6,7 @@
 pub(super) enum Fate {
     /// `translate` looks at it.
     Translated,
-    /// The node has the same flag. It counts if the URLs of this flag begin with `https://`.
+    /// The node has the same flag. It counts if the URLs of this flag have TLS.
     Tls(&'static str),
     /// It is accepted, and has no effect for this reason.
     Ignored(&'static str),

@@ -21,6 +21,7 @@ use self::given::Given;
 use self::translate::translate;
 use crate::config::{JOINED_FILE, Options, RecoverOptions, RevisionOptions, Settings};
 use crate::offline::recover;
+use crate::startup::has_etcd_data;
 
 /// What the process does.
 #[derive(Debug)]
@@ -69,7 +70,7 @@ pub fn prepare(
     }
     let data_dir = given.data_dir();
     let stored = stored_identity(&data_dir);
-    let translation = translate(&given, stored.as_ref())?;
+    let translation = translate(&given, stored.as_ref(), has_etcd_data(&data_dir))?;
     let is_dry_run = given.is_on("print-config") || given.is_on("check-config");
     // A restart with the flag must not recover the same node again and again.
     let has_others = stored.is_some_and(|stored| {
@@ -90,7 +91,7 @@ pub fn prepare(
     let options = RecoverOptions { data_dir, yes: true, revision };
     recover::run(&options, &mut io::empty(), &mut io::stderr())
         .map_err(|why| format!("--force-new-cluster: {why}"))?;
-    translate(&given, stored_identity(&options.data_dir).as_ref()).map(Start::Node)
+    translate(&given, stored_identity(&options.data_dir).as_ref(), false).map(Start::Node)
 }
 
 /// Returns whom the data directory belongs to, unless the node must find its cluster again. A

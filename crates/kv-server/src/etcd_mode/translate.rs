@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::fs;
 
 use addresses::Address;
+use flags::Size;
 use kv_proto::Setting;
 use raft_storage::LogIdentity;
 
@@ -17,10 +18,14 @@ use crate::config::Members;
 /// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
 const MAX_REQUEST_BYTES: u64 = 3 << 19;
 
+/// etcd's default for `--quota-backend-bytes`.
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+
 /// `stored` is the identity in the data directory, if that has one.
 pub(super) fn translate(
     given: &Given,
     stored: Option<&LogIdentity>,
+    has_etcd_data: bool,
 ) -> Result<Translation, String> {
     let out = Translation {
         arguments: vec!["kv-server".into()],
@@ -30,8 +35,9 @@ pub(super) fn translate(
     let mut translator = Translator { given, out };
     translator.flag("name", given.name());
     translator.flag("data-dir", given.data_dir().display());
+    translator.switch("etcd-layout");
     translator.clients()?;
-    translator.peers(stored)?;
+    translator.peers(stored, has_etcd_data)?;
     translator.by_fate()?;
     translator.timing()?;
     translator.history()?;
@@ -55,7 +61,7 @@ impl Url {
         let (is_tls, address) = match text.split_once("://") {
             Some(("http", address)) => (false, address),
             Some(("https", address)) => (true, address),
-            Some(("unix" | "unixs", _)) => return Err(wrong(&"Unix sockets are not supported")),
+            _ if is_socket(text) => return Err(wrong(&"only clients can use Unix sockets")),
             _ => return Err(wrong(&"expected http://HOST:PORT or https://HOST:PORT")),
         };
         let address = address.trim_end_matches('/');
@@ -81,6 +87,14 @@ impl Url {
     }
 }
 
+fn is_socket(url: &str) -> bool {
+    url.starts_with("unix:") || url.starts_with("unixs:")
+}
+
+fn has_tls(url: &str) -> bool {
+    url.starts_with("https://") || url.starts_with("unixs:")
+}
+
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
@@ -94,9 +108,13 @@ struct Translator<'a> {
     out: Translation,
 }
 
-impl Translator<'_> {
+impl<'a> Translator<'a> {
     fn flag(&mut self, name: &str, value: impl Display) {
         self.out.arguments.push(format!("--{name}={value}").into());
+    }
+
+    fn switch(&mut self, name: &str) {
+        self.out.arguments.push(format!("--{name}").into());
     }
 
     fn note(&mut self, name: &str, what: &str) {
@@ -107,32 +125,25 @@ impl Translator<'_> {
         items(self.given.get(flag).unwrap_or_default()).map(|it| Url::parse(flag, it)).collect()
     }
 
-    /// Returns the URLs to listen on: at least one.
-    fn listeners(&self, flag: &str) -> Result<Vec<Url>, String> {
-        let (urls, port) = (self.urls(flag)?, if flag.contains("peer") { 2380 } else { 2379 });
+    /// Returns the URLs to listen on for clients or for peers, as they are written: at least one.
+    fn listeners(&self, flag: &str) -> Vec<&'a str> {
+        let of = |flag| items(self.given.get(flag).unwrap_or_default());
+        let (mut urls, is_peer): (Vec<_>, _) = (of(flag).collect(), flag.contains("peer"));
         if urls.is_empty() {
-            return Ok(vec![Url::parse(flag, &format!("http://localhost:{port}"))?]);
+            urls.push(if is_peer { "http://localhost:2380" } else { "http://localhost:2379" });
         }
-        Ok(urls)
+        urls.extend(of("listen-client-http-urls").filter(|_| !is_peer));
+        urls
     }
 
-    /// Fails unless all URLs have one scheme, for which there is a certificate.
-    fn check_scheme(&self, side: &str, urls: &[&[Url]]) -> Result<(), String> {
-        let (all, prefix) = (urls.concat(), if side == "peer" { "peer-" } else { "" });
-        if let Some(other) = all.iter().find(|url| url.is_tls != all[0].is_tls) {
-            return Err(format!(
-                "the {side} URLs {} and {} have different schemes, which is not supported: use \
-                 one for all of them, and --listen-metrics-urls for probes without TLS",
-                all[0].text, other.text
-            ));
-        }
+    /// Fails if a URL needs a certificate, and the flags with this prefix give none.
+    fn check_certificate(&self, prefix: &str, urls: &[&str]) -> Result<(), String> {
         let has_certificate = self.given.get(&format!("{prefix}cert-file")).is_some()
             || self.given.is_on(&format!("{prefix}auto-tls"));
-        if all[0].is_tls && !has_certificate {
-            let url = &all[0].text;
-            return Err(format!("{url} needs --{prefix}cert-file and --{prefix}key-file"));
+        match urls.iter().find(|url| has_tls(url) && !has_certificate) {
+            Some(url) => Err(format!("{url} needs --{prefix}cert-file and --{prefix}key-file")),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns a number, unless it is 0: that selects the default in etcd.
@@ -150,17 +161,27 @@ impl Translator<'_> {
     }
 
     fn clients(&mut self) -> Result<(), String> {
-        let mut listeners = self.listeners("listen-client-urls")?;
-        listeners.extend(self.urls("listen-client-http-urls")?);
-        let mut advertised = self.urls("advertise-client-urls")?;
-        if advertised.is_empty() {
-            advertised.push(listeners[0].reachable()?);
+        let listeners = self.listeners("listen-client-urls");
+        self.check_certificate("", &listeners)?;
+        let parse = |flag, urls: &[&str]| {
+            let ports = urls.iter().filter(|url| !is_socket(url));
+            ports.map(|url| Url::parse(flag, url)).collect::<Result<Vec<_>, _>>()
+        };
+        let ports = parse("listen-client-urls", &listeners)?;
+        self.bind_all("client-bind", &ports, listeners.iter().any(|url| has_tls(url)));
+        for socket in listeners.iter().filter(|url| is_socket(url)) {
+            self.flag("client-bind", socket);
         }
+        let default = ports.first().map(Url::reachable).transpose()?;
+        let given = self.given.get("advertise-client-urls");
+        let advertised = given.or(default.as_ref().map(|url| &*url.text)).unwrap_or(listeners[0]);
+        let advertised: Vec<_> = items(advertised).collect();
         // A proxy in front of the node may add TLS, so the advertised scheme is free.
-        self.check_scheme("client", &[&listeners])?;
-        self.bind_all("client-bind", &listeners);
-        self.flag("client-advertise", &advertised[0].address);
-        self.flag("client-urls", joined(advertised.iter().map(|url| &url.text)));
+        let reached = parse("advertise-client-urls", &advertised)?;
+        if let Some(url) = reached.iter().find(|url| url.is_tls).or(reached.first()) {
+            self.flag("client-advertise", &url.address);
+        }
+        self.flag("client-urls", joined(advertised));
         let probes = self.urls("listen-metrics-urls")?;
         if let Some(url) = probes.iter().find(|url| url.is_tls) {
             return Err(format!(
@@ -169,7 +190,7 @@ impl Translator<'_> {
                 url.text
             ));
         }
-        self.bind_all("metrics-bind", &probes);
+        self.bind_all("metrics-bind", &probes, false);
         match self.given.get("cors") {
             Some("*") => self.note("cors", "has no effect with *: list the origins to allow"),
             Some(origins) => self.flag("allow-origin", joined(items(origins))),
@@ -179,21 +200,26 @@ impl Translator<'_> {
     }
 
     /// etcd may listen both on all addresses and on one of them, or twice on the same.
-    fn bind_all(&mut self, flag: &str, urls: &[Url]) {
+    fn bind_all(&mut self, flag: &str, urls: &[Url], has_tls: bool) {
         // In Go, either wildcard covers IPv4 and IPv6. Here `[::]` does, if the kernel agrees.
         let is_dual = fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|it| it == b"0\n");
-        let mut binds = Vec::new();
-        for url in urls {
+        let bind = |url: &Url| {
             let port = url.address.port();
-            let covers = |other: &Url| is_anywhere(&other.address) && other.address.port() == port;
-            let bind = match (urls.iter().any(covers), is_dual) {
+            // A wildcard without TLS must not swallow an address that requires it, or the reverse.
+            let covers = |other: &Url| {
+                is_anywhere(&other.address)
+                    && (other.address.port(), other.is_tls) == (port, url.is_tls)
+            };
+            match (urls.iter().any(covers), is_dual) {
                 (true, true) => format!("[::]:{port}"),
                 (true, false) => format!("0.0.0.0:{port}"),
                 (false, _) => url.bind(),
-            };
-            if !binds.contains(&bind) {
-                self.flag(flag, &bind);
-                binds.push(bind);
+            }
+        };
+        for (at, address) in urls.iter().map(bind).enumerate() {
+            if urls[..at].iter().all(|earlier| bind(earlier) != address) {
+                let is_open = has_tls && urls.iter().any(|url| !url.is_tls && bind(url) == address);
+                self.flag(flag, format!("{}{address}", if is_open { "http://" } else { "" }));
             }
         }
     }
@@ -209,8 +235,11 @@ impl Translator<'_> {
         Ok(members)
     }
 
-    fn peers(&mut self, stored: Option<&LogIdentity>) -> Result<(), String> {
-        let (listeners, name) = (self.listeners("listen-peer-urls")?, self.given.name());
+    fn peers(&mut self, stored: Option<&LogIdentity>, has_etcd_data: bool) -> Result<(), String> {
+        let (listeners, name) = (self.listeners("listen-peer-urls"), self.given.name());
+        self.check_certificate("peer-", &listeners)?;
+        let listeners = listeners.iter().map(|url| Url::parse("listen-peer-urls", url));
+        let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
         let mut members = self.initial_cluster()?;
         let mut own = self.urls("initial-advertise-peer-urls")?;
         if own.is_empty() {
@@ -225,7 +254,10 @@ impl Translator<'_> {
             let known = known.map(|address| Url::parse("", &format!("{scheme}://{address}")));
             own.push(known.unwrap_or_else(|| listeners[0].reachable())?);
         }
-        self.check_scheme("peer", &[&listeners, &own])?;
+        if let Some(other) = listeners.iter().chain(&own).find(|it| it.is_tls != own[0].is_tls) {
+            let (one, other) = (&own[0].text, &other.text);
+            return Err(format!("the peer URLs {one} and {other} have different schemes: use one"));
+        }
         // The others connect to the first URL in the list of members.
         let listed = members.get(name).and_then(|urls| urls.first()).map(|url| &url.address);
         let advertised = own.iter().find(|url| Some(&url.address) == listed).unwrap_or(&own[0]);
@@ -244,6 +276,13 @@ impl Translator<'_> {
         if let Some(stored) = stored {
             self.flag("node-id", stored.node_id.get());
             self.flag("cluster-id", format!("{:x}", stored.cluster_id));
+            return Ok(());
+        }
+        // The takeover finds the members in etcd's files.
+        if has_etcd_data {
+            if self.given.is_on("force-new-cluster") {
+                self.switch("take-over-alone");
+            }
             return Ok(());
         }
         if members.is_empty() {
@@ -286,12 +325,13 @@ impl Translator<'_> {
     }
 
     fn by_fate(&mut self) -> Result<(), String> {
-        let has_tls = |flag| self.given.get(flag).is_some_and(|urls| urls.contains("https://"));
         for flag in catalogue::all() {
             let (name, Some(value)) = (flag.name, self.given.get(flag.name)) else { continue };
             match flag.fate {
                 Fate::Translated => {}
-                Fate::Tls(urls) if has_tls(urls) => self.flag(name, value),
+                Fate::Tls(urls) if self.listeners(urls).into_iter().any(has_tls) => {
+                    self.flag(name, value);
+                }
                 Fate::Tls(_) | Fate::Rejected(_) if matches!(value, "false" | "off" | "*") => {}
                 Fate::Tls(urls) => {
                     self.note(name, &format!("has no effect: --{urls} is not https"));
@@ -305,9 +345,11 @@ impl Translator<'_> {
                 self.flag(name, joined(items(value)));
             }
         }
-        let actions =
-            ["print-config", "check-config"].into_iter().filter(|it| self.given.is_on(it));
-        self.out.arguments.extend(actions.map(|name| format!("--{name}").into()));
+        for name in ["print-config", "check-config"] {
+            if self.given.is_on(name) {
+                self.switch(name);
+            }
+        }
         Ok(())
     }
 
@@ -351,15 +393,14 @@ impl Translator<'_> {
                 ));
             }
         }
-        // A negative quota is none.
-        let has_none = self.given.get(QUOTA).is_some_and(|quota| quota.starts_with('-'));
-        if let Some(bytes) = if has_none { Some(u64::MAX) } else { self.number(QUOTA)? } {
-            self.set(QUOTA, Setting::KeepSize, bytes.max(1 << 20))?;
-            self.note(
-                QUOTA,
-                "limits only the history: the oldest is compacted, and no write fails",
-            );
+        // Only the quota limits the history.
+        self.flag("keep-size", "unlimited");
+        if self.given.get(QUOTA).is_some_and(|quota| quota.starts_with('-')) {
+            self.flag("quota", "unlimited");
+        } else {
+            self.flag("quota", Size(self.number(QUOTA)?.unwrap_or(DEFAULT_QUOTA_BYTES)));
         }
+        self.switch("keep-alarms");
         Ok(())
     }
 
@@ -412,7 +453,7 @@ impl Translator<'_> {
     fn logging(&mut self) -> Result<(), String> {
         let default = if self.given.is_on("debug") { "debug" } else { "info" };
         match self.given.get("log-level").unwrap_or(default) {
-            "debug" => self.out.arguments.push("--verbose".into()),
+            "debug" => self.switch("verbose"),
             "info" => {}
             "warn" | "error" | "panic" | "fatal" => self.out.is_quiet = true,
             other => return Err(format!("--log-level is {other:?}: expected debug, info or warn")),
@@ -437,7 +478,7 @@ mod tests {
     fn with_variables(flags: &str, variables: &[(&str, &str)]) -> Result<Translation, String> {
         let flags: Vec<OsString> = flags.split_whitespace().map(Into::into).collect();
         let variables = variables.iter().map(|(name, value)| (name.into(), value.into()));
-        translate(&Given::read(&flags, variables)?, None)
+        translate(&Given::read(&flags, variables)?, None, false)
     }
 
     fn words(flags: &str) -> String {
@@ -452,11 +493,13 @@ mod tests {
     #[test]
     fn without_flags_the_node_has_the_defaults_of_etcd() {
         let node = settings(with_variables("", &[]).unwrap());
-        assert_eq!(node.client_bind.to_string(), "127.0.0.1:2379");
+        assert_eq!(node.client_binds[0].to_string(), "127.0.0.1:2379");
         assert_eq!(node.members.to_string(), "1=localhost:2380");
         assert_eq!(node.data_dir.to_str(), Some("default.etcd"));
         assert_eq!(node.timing.election_timeout_min, Duration::from_secs(1));
         assert_eq!((node.flags.get(Setting::KeepTime), node.keep_revisions), (Some(0), None));
+        let sizes = [Setting::Quota, Setting::KeepSize].map(|it| node.flags.limit(it));
+        assert_eq!(sizes, [2 << 30, u64::MAX]);
     }
 
     #[test]
@@ -475,8 +518,22 @@ mod tests {
         assert_eq!(translation.notes.len(), 3, "{:?}", translation.notes);
         let node = settings(translation);
         assert_eq!((node.node_id, &*node.members.to_string()), (2, "1=a:1,2=b:2,3=c:3"));
-        assert!(node.client_bind.ip().is_unspecified() && node.more_client_binds.is_empty());
+        assert!(
+            node.client_binds.len() == 1 && node.client_ports().all(|it| it.ip().is_unspecified())
+        );
         assert_eq!(node.flags.get(Setting::KeepTime), Some(8 * 3_600_000));
+    }
+
+    #[test]
+    fn each_client_url_keeps_its_scheme() {
+        let urls =
+            "https://10.0.0.1:1,http://localhost:1,unix://s:1,https://[::1]:2,http://[::1]:2";
+        let words = words(&format!("--auto-tls --listen-client-urls {urls}"));
+        let binds = words.split(' ').filter_map(|word| word.strip_prefix("--client-bind="));
+        let expected = ["10.0.0.1:1", "http://127.0.0.1:1", "http://[::1]:2", "unix://s:1"];
+        assert_eq!(binds.collect::<Vec<_>>(), expected);
+        let node = settings(with_variables("--listen-client-urls unix:///s", &[]).unwrap());
+        assert_eq!(node.client_ports().count(), 0);
     }
 
     #[test]
@@ -526,10 +583,10 @@ mod tests {
             ("--max-request-bytes 10485760", "--max-request-bytes 10485760 cannot"),
             ("--max-txn-ops 100000", "--max-txn-ops cannot"),
             ("--auth-token jwt,pub-key=k", "--auth-token cannot"),
-            ("--listen-client-urls unix://a:1", "Unix sockets"),
+            ("--listen-peer-urls unix://a:1", "only clients"),
             ("--listen-client-urls a:1", "expected http://"),
             ("--listen-client-urls https://a:1", "--cert-file"),
-            ("--auto-tls --listen-client-urls https://a:1,http://b:1", "different schemes"),
+            ("--peer-auto-tls --listen-peer-urls https://a:1,http://b:1", "different schemes"),
             ("--initial-cluster a=http://a:1", "--name default is not in"),
             ("--initial-cluster-state existing", "list the other members"),
             ("--heartbeat-interval 300", "five times"),

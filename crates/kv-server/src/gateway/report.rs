@@ -9,6 +9,7 @@ use kv_gateway::{
     ClientReport, Connections, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report,
     RequestReport, StoreReport,
 };
+use kv_proto::Setting;
 use kv_store::LeaseCounts;
 use raft_core::{NodeId, RoleKind};
 use raft_net_tcp::PeerStats;
@@ -49,6 +50,8 @@ impl Reporter {
             },
             store: StoreReport {
                 size_bytes: fs::metadata(&self.state_file).map_or(0, |file| file.len()),
+                quota_bytes: Some(self.bounds.settings.get(Setting::Quota))
+                    .filter(|bytes| *bytes < u64::MAX),
                 free_bytes: self.free_bytes(),
                 ..StoreReport::default()
             },
@@ -114,6 +117,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         port.is_unprotected |= port.relies_on_login && !store.auth().is_enabled();
     }
     report.profiles = store.member_profiles();
+    report.alarms.clone_from(store.alarms());
     report.raft = RaftReport {
         is_leader: raft.role == RoleKind::Leader,
         is_learner: !raft.cluster.voters.contains(&raft.id),
@@ -137,11 +141,14 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         peer.lag_entries = known.map(|it| raft.last.index.get().saturating_sub(it.matched.get()));
     }
     report.log.written_bytes = counters.entry_bytes_written;
-    let stats = store.stats();
+    let (stats, in_use_bytes) = (store.stats(), store.size_in_use());
     report.store = StoreReport {
         keys: stats.live_keys,
         old_versions: stats.superseded_versions,
         history_bytes: stats.superseded_bytes,
+        // The file is written in the background, but no client expects it to be the smaller.
+        size_bytes: report.store.size_bytes.max(in_use_bytes),
+        in_use_bytes,
         revision: store.revision().get(),
         compacted_revision: store.compacted_revision().get(),
         is_disk_full: *disk == DiskState::Full,

@@ -6,6 +6,8 @@ use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use raft_storage::{LOCK_FILE, META_FILE};
+
 use super::OfflineError;
 
 /// Moves the files of `from` whose name is `selected` into `to`. Directories stay. Both directories
@@ -26,6 +28,22 @@ pub(super) fn move_all(
     }
     sync(to)?;
     sync(from)
+}
+
+/// Moves the complete files of a node from `partial` into `dir`, and removes `partial`. The `meta`
+/// file makes a directory a log, so it comes last.
+pub(super) fn move_up(partial: &Path, dir: &Path) -> Result<(), OfflineError> {
+    move_all(partial, dir, |name| name != META_FILE && name != LOCK_FILE)?;
+    move_all(partial, dir, |name| name == META_FILE)?;
+    remove(partial)?;
+    sync(dir)
+}
+
+/// Removes the files in a directory, if it exists.
+pub(super) fn remove_files(dir: &Path) -> Result<(), OfflineError> {
+    let mut items = fs::read_dir(dir).into_iter().flatten();
+    let removed = items.try_for_each(|item| fs::remove_file(item?.path()));
+    removed.map_err(|error| OfflineError::io("empty", dir, error))
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), OfflineError> {

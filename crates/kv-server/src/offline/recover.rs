@@ -275,10 +275,7 @@ fn finish(dir: &Path) -> Result<String, OfflineError> {
         files::rename(&recovered.join(OLD), &set_aside(dir, recoveries(dir) + 1))?;
         files::sync(dir)?;
     }
-    files::move_all(&recovered, dir, |name| name != META_FILE && name != LOCK_FILE)?;
-    files::move_all(&recovered, dir, |name| name == META_FILE)?;
-    files::remove(&recovered)?;
-    files::sync(dir)?;
+    files::move_up(&recovered, dir)?;
     Ok(set_aside(dir, recoveries(dir)).display().to_string())
 }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use kv_proto::Revision;
 use kv_store::snapshot::Restore;
-use raft_storage::{FileDisk, LOCK_FILE, META_FILE};
+use raft_storage::FileDisk;
 
 use super::bootstrap::{ClusterOrigin, record_bump};
 use super::{OfflineError, files, snapshot};
@@ -57,10 +57,7 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     let bump = revision.bump_revision.map(Bump::By).or(summary.time.map(Bump::Since));
     record_bump(&partial, bump, Revision::new(summary.revision))?;
     origin.create_log(&partial, node_id, &members, cluster_id)?;
-    files::move_all(&partial, &dir, |name| name != META_FILE && name != LOCK_FILE)?;
-    files::move_all(&partial, &dir, |name| name == META_FILE)?;
-    files::remove(&partial)?;
-    files::sync(&dir)?;
+    files::move_up(&partial, &dir)?;
     writeln!(
         out,
         "restored {} into {}: {}\n\

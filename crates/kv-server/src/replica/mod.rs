@@ -26,8 +26,8 @@ use std::time::Duration;
 use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
-    ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery, LogCommand,
-    MemberRecords, Origin, Principal, Revision, RpcError, Write,
+    AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
+    LogCommand, MemberRecords, Origin, Principal, Revision, RpcError, Write,
 };
 use kv_store::Clock;
 use raft_core::{
@@ -86,6 +86,8 @@ pub struct KvApplication {
     excess: Option<Revision>,
     /// The key to propose, because the cluster has none to sign tokens with.
     token_key: Option<Secret>,
+    /// The change of the alarms that the quota calls for.
+    alarm: Option<AlarmCommand>,
     next_transfer_at: Time,
     log_retention: Option<LogRetention>,
 }
@@ -107,6 +109,8 @@ pub enum Notice {
     ExcessHistory(Revision),
     /// A random key while the cluster has none to sign tokens with. The leader proposes it.
     TokenKey(Option<Secret>),
+    /// The change of the alarms that the quota calls for, if any. The leader proposes it.
+    Alarm(Option<AlarmCommand>),
     /// How much of the log stays for nodes that are behind.
     LogRetention(LogRetention),
 }
@@ -128,6 +132,7 @@ impl KvApplication {
             peer_levels: BTreeMap::new(),
             excess: None,
             token_key: None,
+            alarm: None,
             next_transfer_at: Time::ZERO,
             log_retention: None,
         }
@@ -216,7 +221,9 @@ impl KvApplication {
                 Feature::Settings
             }
             Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) => Feature::Users,
-            Ok(LogCommand::Cluster(ClusterCommand::Describe(..))) => Feature::Other,
+            Ok(LogCommand::Cluster(ClusterCommand::Describe(..) | ClusterCommand::Alarm(_))) => {
+                Feature::Other
+            }
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
             _ => Feature::Transactions,
         };
@@ -362,6 +369,7 @@ impl Application for KvApplication {
             Notice::Clock(clock) => self.ticks.learn(clock),
             Notice::ExcessHistory(oldest) => self.excess = Some(oldest),
             Notice::TokenKey(key) => self.token_key = key,
+            Notice::Alarm(command) => self.alarm = command,
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
         }
     }
@@ -399,12 +407,16 @@ impl Application for KvApplication {
         });
         let key =
             || Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(self.token_key.take()?)));
+        let alarm = || self.alarm.take().map(ClusterCommand::Alarm);
         let mut bytes = Vec::new();
         // A client could request some of the same commands.
         let node =
             if self.feature_level >= AUTH_LEVEL { Principal::Node } else { Principal::Anonymous };
-        if let Some(command) = command.or_else(key) {
-            if matches!(command, ClusterCommand::Members(_) | ClusterCommand::Auth(_)) {
+        if let Some(command) = command.or_else(key).or_else(alarm) {
+            if matches!(
+                command,
+                ClusterCommand::Members(_) | ClusterCommand::Auth(_) | ClusterCommand::Alarm(_)
+            ) {
                 node.enclose(&mut bytes);
             }
             command.encode(&mut bytes).ok()?;

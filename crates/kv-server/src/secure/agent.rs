@@ -100,7 +100,7 @@ impl Agent {
         let Some(Automatic { founds, hosts, enrolment_tls }) = settings.tls.automatic()? else {
             return Ok(None);
         };
-        let binds = settings.more_client_binds.iter().chain([&settings.client_bind]);
+        let binds = settings.client_ports();
         let addresses = binds.map(|it| Address::from(*it)).chain([settings.client_address.clone()]);
         let hosts: BTreeSet<_> = (addresses.filter_map(|it| host_of(&it)))
             .chain(["localhost", "127.0.0.1", "::1"].map(String::from))

@@ -18,12 +18,14 @@ use raft_node::{Engine, LoopTiming, Parts, PeerSettings, Problem, ProblemHandler
 pub use self::signals::SignalThread;
 use crate::admission::inspect;
 use crate::auth::Tokens;
-use crate::clients::{Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Replies, Reply};
+use crate::clients::{
+    Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Listener, Replies, Reply,
+};
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::peers::Peers;
 use crate::cluster::round_trips::RoundTrips;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
-use crate::config::{ClientPortTls, Settings};
+use crate::config::{ClientBind, ClientPortTls, Settings};
 use crate::gateway::{GatewayEntrance, Reporter, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
@@ -97,8 +99,7 @@ impl Server {
         // Ports are opened first and threads started last, so a port that is in use leaves no
         // thread behind.
         let raft_listener = listen_to_peers(settings.raft_bind)?;
-        let client_binds = [&settings.client_bind].into_iter().chain(&settings.more_client_binds);
-        let listeners = client_binds.copied().map(listen).collect::<Result<_, _>>()?;
+        let listeners = settings.client_binds.iter().map(listen).collect::<Result<_, _>>()?;
         let probes = settings.metrics_bind.iter().copied().map(listen_to_probes);
         let probes = probes.collect::<Result<Vec<_>, _>>()?;
         let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
@@ -165,12 +166,11 @@ impl Server {
             let outbound = OutboundSnapshots::new(snapshots);
             let mut backend =
                 KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
-            let (watches, settings, alarms) = (watch_thread, in_force, http.alarms());
             backend.attach(ServerParts {
-                watches,
-                settings,
+                watches: watch_thread,
+                settings: in_force,
                 sync_times,
-                alarms,
+                keeps_alarms: settings.etcd.keep_alarms,
                 completeness,
                 peers,
                 tokens: tokens.clone(),
@@ -288,7 +288,8 @@ fn welcome(Header { cluster_id, node_id, .. }: Header, limits: Limits) -> Welcom
 
 /// Returns the address for clients as they must write it.
 fn endpoint(settings: &Settings) -> String {
-    let scheme = if settings.tls.serves_clients() { "https://" } else { "" };
+    let uses_tls = settings.tls.serves_clients() && !settings.advertises_plaintext();
+    let scheme = if uses_tls { "https://" } else { "" };
     format!("{scheme}{}", settings.client_address)
 }
 
@@ -319,7 +320,7 @@ fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Setting
     kv_gateway::Settings {
         names: vec![settings.client_address.host().to_owned()],
         allowed_origins: settings.allowed_origins.clone(),
-        clients_use_tls: settings.tls.do_all_serve_clients(),
+        clients_use_tls: settings.tls.do_all_serve_clients() && !settings.advertises_plaintext(),
         peers_use_tls: settings.tls.security().dials_tls(),
         cluster_id,
         node_id: settings.node_id,
@@ -380,8 +381,9 @@ fn describe(dir: &Path, replica: &Replica) -> String {
     }
 }
 
-fn listen(address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|source| StartError::ClientPort { address, source })
+fn listen(bind: &ClientBind) -> Result<Listener, StartError> {
+    Listener::bind(bind)
+        .map_err(|source| StartError::ClientPort { address: bind.to_string(), source })
 }
 
 fn listen_to_probes(address: SocketAddr) -> Result<TcpListener, StartError> {

@@ -6,6 +6,7 @@
 //! | has a log | `resume`s: the directory has the ids, and the flags only have addresses |
 //! | is empty, and a running member has met the node | `rejoin`s |
 //! | is empty, and a running cluster has other ids for its address | `join`s: see `by_address` |
+//! | has only etcd's files | takes over from etcd, or rejoins if the others have |
 //! | is empty otherwise | `join`s with `--join`; without it, founds the cluster |
 //! | is [`Superseded`] | rejoins, unless clients have written to it |
 
@@ -31,7 +32,7 @@ use raft_storage::{FileDisk, LogIdentity, META_FILE};
 
 use super::by_address::{self, Found};
 use super::contact::View;
-use super::{etcd_directory, join, rejoin};
+use super::{join, rejoin, takeover};
 use crate::cluster::own_address::{is_anywhere, local_ip};
 use crate::config::{JOINED_FILE, Members, NodeOptions, STATE_FILE, Settings};
 use crate::output::console;
@@ -50,7 +51,7 @@ pub fn arrive(mut options: NodeOptions) -> Result<NodeOptions, ArrivalError> {
     options.arrived.restarts_itself = true;
     options.arrived.has_id_of_host = options.member.node_id.is_of_host;
     let dir = options.member.data_dir.clone();
-    etcd_directory::reject(&dir)?;
+    takeover::layout::check(&dir, options.etcd.etcd_layout)?;
     if secure::prepare(&mut options)? == Prepared::Starts {
         return Ok(options);
     }
@@ -70,7 +71,9 @@ pub fn arrive(mut options: NodeOptions) -> Result<NodeOptions, ArrivalError> {
             Ok(None) | Err(_) => Ok(options),
         };
     }
-    if !options.join.is_empty() {
+    if options.etcd.etcd_layout && takeover::layout::has_etcd_data(&dir) {
+        options = takeover::run(options)?;
+    } else if !options.join.is_empty() {
         return join::join(&options);
     }
     // Both are reported when the node starts.

@@ -205,14 +205,13 @@ fn add(
 
 /// A member that is recorded and cannot start would have to be removed by hand.
 fn check_ports(settings: &Settings) -> Result<(), String> {
-    let all = [settings.raft_bind, settings.client_bind];
-    all.iter().chain(&settings.more_client_binds).chain(&settings.metrics_bind).try_for_each(
-        |address| {
-            TcpListener::bind(address).map(drop).map_err(|error| {
-                format!("cannot listen on {address}: {error}; choose another --bind")
-            })
-        },
-    )
+    let mut all =
+        settings.client_ports().chain([&settings.raft_bind]).chain(&settings.metrics_bind);
+    all.try_for_each(|address| {
+        TcpListener::bind(address)
+            .map(drop)
+            .map_err(|error| format!("cannot listen on {address}: {error}; choose another --bind"))
+    })
 }
 
 /// Returns the address at which the other nodes reach this one.

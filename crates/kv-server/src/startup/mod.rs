@@ -5,18 +5,19 @@
 //! member that has lost it. `recovery` opens the log and the store, and creates the replica.
 //! `peers` has the network settings, and `start_error` the reasons why a node does not start.
 //! `descriptors` limits the number of clients, and `ports` says how well they are protected.
+//! `takeover` starts a node on the data directory of an etcd.
 
 mod arrival;
 pub(crate) mod by_address;
 mod contact;
 pub(crate) mod descriptors;
-mod etcd_directory;
 mod join;
 mod peers;
 mod ports;
 mod recovery;
 pub(crate) mod rejoin;
 mod start_error;
+mod takeover;
 
 pub use arrival::arrive;
 pub(crate) use arrival::restart_if_superseded;
@@ -25,3 +26,4 @@ pub(crate) use ports::Ports;
 pub use recovery::boot;
 pub(crate) use recovery::{Recovery, recover, store_options};
 pub(crate) use start_error::StartError;
+pub(crate) use takeover::layout::has_etcd_data;

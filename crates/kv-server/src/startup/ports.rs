@@ -7,7 +7,7 @@ use kv_gateway::PortReport;
 use wire_tls::{ServerTls, Step};
 
 use crate::cluster::own_address::is_anywhere;
-use crate::config::{ClientPortTls, Settings};
+use crate::config::{ClientBind, ClientPortTls, Settings};
 
 /// The protection of the client port and the Raft port.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Ports {
         let peers = tls.peers.as_ref().map(wire_tls::PeerTls::server);
         let mut check =
             |name, binds: &[SocketAddr], weakness: Option<&str>, tls: Option<&ServerTls>| {
-                let exposed = binds.iter().find(|it| !it.ip().to_canonical().is_loopback());
+                let exposed = binds.iter().find(|it| is_exposed(it));
                 let found = exposed.zip(weakness);
                 warnings.extend(
                     found.map(|(at, why)| format!("the {name} port {at} is unprotected: {why}")),
@@ -40,9 +40,16 @@ impl Ports {
                 let relies_on_login = exposed.is_some() && weakness.is_none() && admits_anyone;
                 Port { name, tls: tls.cloned(), is_unprotected: found.is_some(), relies_on_login }
             };
-        let client_binds = [&[settings.client_bind][..], &settings.more_client_binds].concat();
+        // A port that is open on purpose leaves the node as unprotected as one without TLS.
+        let is_open = |it: &&ClientBind| it.accepts_plaintext && it.tcp().is_some_and(is_exposed);
+        let (binds, weakness): (Vec<_>, _) = match settings.client_binds.iter().find(is_open) {
+            Some(open) if clients.is_some() => {
+                (open.tcp().into_iter().copied().collect(), Some(OPEN))
+            }
+            _ => (settings.client_ports().copied().collect(), client_weakness(clients)),
+        };
         let all = [
-            check("client", &client_binds, client_weakness(clients), clients.map(|it| &it.server)),
+            check("client", &binds, weakness, clients.map(|it| &it.server)),
             check("raft", &[settings.raft_bind], peer_weakness(peers, tls.step), peers),
         ];
         // A node that listens everywhere does not know yet under which name it is reached.
@@ -85,6 +92,12 @@ impl Ports {
         self.all.iter().map(report).collect()
     }
 }
+
+fn is_exposed(address: &SocketAddr) -> bool {
+    !address.ip().to_canonical().is_loopback()
+}
+
+const OPEN: &str = "it is given with http://, so it needs neither TLS nor a client certificate";
 
 const STILL_MOVING: &str = "it still accepts plaintext; finish the move with --tls require";
 

@@ -13,6 +13,7 @@ use raft_node::{Clock, OpenLogError, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Repaired};
 
 use super::start_error::StartError;
+use super::takeover::layout::leave_placeholder;
 use crate::cluster::own_address::OwnAddress;
 use crate::config::{Members, Settings};
 use crate::offline;
@@ -59,6 +60,9 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     }
     let options = log_options(settings, &disk)?;
     let (log, recovered) = open(settings, &disk, &options)?;
+    if settings.etcd.etcd_layout {
+        leave_placeholder(&settings.data_dir)?;
+    }
     if let Some(torn) = &recovered.torn {
         info!(
             "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",

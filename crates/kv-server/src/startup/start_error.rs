@@ -20,8 +20,8 @@ const REPLACE: &str = "Nothing was changed. Put the right file back or, if all o
 pub enum StartError {
     /// The port for clients cannot be opened.
     ClientPort {
-        /// Its address.
-        address: SocketAddr,
+        /// Its address, or its path.
+        address: String,
         /// The error of the system.
         source: io::Error,
     },

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use handoff::Sender;
-use kv_gateway::etcd::RaisedAlarms;
 use kv_proto::admin::{Health, Membership, Trace};
-use kv_proto::auth::{AuthCall, AuthReply};
+use kv_proto::auth::{AUTH_LEVEL, AuthCall, AuthReply};
 use kv_proto::keyring::{KeyringCall, KeyringReply};
 use kv_proto::{
-    AdminCall, AdminReply, BackupRequest, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting,
+    AdminCall, AdminReply, AlarmCommand, BackupRequest, FEATURE_LEVEL, Header, RpcError, RpcReply,
+    Setting,
 };
 use kv_store::{Auth, Clock as StoreClock, Store, StoreError};
 use log::error;
@@ -79,7 +79,9 @@ pub struct KvBackend {
     /// How long it took to make batches durable in the store's file.
     commits: Arc<Histogram>,
     sync_times: Arc<SyncTimes>,
-    alarms: RaisedAlarms,
+    keeps_alarms: bool,
+    /// The change of the alarms that the event loop was last asked for.
+    due_alarm: Option<AlarmCommand>,
     completeness: Completeness,
     change_log: ChangeLog,
 }
@@ -89,7 +91,7 @@ pub(crate) struct ServerParts {
     pub(crate) watches: WatchThread,
     pub(crate) settings: SettingsInForce,
     pub(crate) sync_times: Arc<SyncTimes>,
-    pub(crate) alarms: RaisedAlarms,
+    pub(crate) keeps_alarms: bool,
     pub(crate) completeness: Completeness,
     pub(crate) peers: Peers,
     pub(crate) tokens: Tokens,
@@ -140,7 +142,8 @@ impl KvBackend {
             settings: None,
             commits: Arc::default(),
             sync_times: Arc::default(),
-            alarms: RaisedAlarms::default(),
+            keeps_alarms: false,
+            due_alarm: None,
             completeness: Completeness::Complete,
             change_log: ChangeLog::default(),
         };
@@ -153,7 +156,7 @@ impl KvBackend {
     /// settings and members of the cluster. Tests of the backend alone do without.
     pub(crate) fn attach(&mut self, parts: ServerParts) {
         (self.watches, self.settings) = (Some(parts.watches), Some(parts.settings));
-        (self.sync_times, self.alarms) = (parts.sync_times, parts.alarms);
+        (self.sync_times, self.keeps_alarms) = (parts.sync_times, parts.keeps_alarms);
         (self.completeness, self.peers) = (parts.completeness, parts.peers);
         self.tokens = parts.tokens;
         self.notify(Notice::CompleteState(self.completeness.is_complete()));
@@ -309,7 +312,8 @@ impl KvBackend {
         health.supported_level = FEATURE_LEVEL;
         health.has_complete_state = self.completeness.is_complete();
         health.is_importing = cluster.is_importing;
-        health.alarms = self.alarms.kinds();
+        health.alarms = self.state_machine.store().alarms().iter().map(|(kind, _)| kind).collect();
+        health.alarms.dedup();
         health
     }
 
@@ -362,12 +366,28 @@ impl KvBackend {
         }
     }
 
+    /// Notifies the loop if the store has passed its quota, in either direction. With `repeats`, it
+    /// does so again, because a leader change may have lost the command.
+    fn report_quota(&mut self, repeats: bool) {
+        let (Some(settings), store) = (&self.settings, self.state_machine.store()) else { return };
+        // A state that is being replayed may be over a quota that no longer applies.
+        if !self.completeness.is_complete() || store.cluster().feature_level < AUTH_LEVEL {
+            return;
+        }
+        let own = self.state_machine.header(0).node_id;
+        let due = store.due_alarm(settings.get(Setting::Quota), own, !self.keeps_alarms);
+        if std::mem::replace(&mut self.due_alarm, due) != due || repeats && due.is_some() {
+            self.notify(Notice::Alarm(due));
+        }
+    }
+
     /// Notifies the loop now and then if there is too much history, or no key for tokens.
     fn report_due_commands(&mut self) {
         if self.history_checked_at.elapsed() < HISTORY_INTERVAL {
             return;
         }
         self.history_checked_at = Instant::now();
+        self.report_quota(true);
         if let Some(oldest) = self.state_machine.store().excess() {
             self.notify(Notice::ExcessHistory(oldest));
         }
@@ -505,6 +525,8 @@ impl Backend for KvBackend {
         }
         self.report_term();
         self.report_clock();
+        // Before the responses, so that the alarm precedes the next write of the same client.
+        self.report_quota(false);
         self.reads.send(std::mem::take(&mut self.batch));
         if let Some(watches) = &self.watches {
             watches.applied(self.state_machine.store().position().term);

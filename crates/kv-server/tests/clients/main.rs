@@ -49,7 +49,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
     let (http, _) = kv_gateway::connections();
     let elsewhere = Elsewhere { http, watches: Watches::none(), tls: None };
     let clients = Clients::start(
-        vec![listener],
+        vec![listener.into()],
         elsewhere,
         welcome,
         Duration::ZERO,

@@ -1,30 +1,34 @@
 //! Nodes that are started as etcd.
 
 use std::fs::{self, File};
+use std::io::{Read, Write};
 use std::os::unix::fs::symlink;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use kv_client::Kv;
 use kv_gateway::etcd::messages::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse,
+    AlarmAction, AlarmRequest, AlarmResponse, AlarmType, Member, MemberAddRequest,
+    MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, StatusRequest, StatusResponse,
 };
-use kv_proto::Setting;
+use kv_proto::admin::Alarm;
+use kv_proto::{Compact, RpcError, Setting};
 use tempfile::TempDir;
 
 use crate::etcd::client::Client;
 use crate::http::get;
-use crate::node::{free_ports, run, server, wait_for};
+use crate::node::{Cluster, free_ports, run, server, terminate, wait_for};
 
 /// The places of three members: `a`, `b` and `c`.
-struct Site {
+pub(crate) struct Site {
     folder: TempDir,
     ports: Vec<u16>,
 }
 
 /// It is killed when it is dropped.
-struct Running(Child, PathBuf);
+pub(crate) struct Running(pub(crate) Child, PathBuf);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -36,30 +40,38 @@ impl Drop for Running {
 }
 
 impl Running {
-    fn ready(self) -> Self {
-        let said = || fs::read_to_string(&self.1).unwrap();
-        wait_for("the start", || said().contains("ready to serve client requests").then_some(()));
+    /// Waits for a text in the log, and returns all of that.
+    pub(crate) fn until(&self, text: &str) -> String {
+        wait_for(text, || fs::read_to_string(&self.1).ok().filter(|said| said.contains(text)))
+    }
+
+    pub(crate) fn ready(self) -> Self {
+        self.until("ready to serve client requests");
         self
     }
 }
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let folder = TempDir::new().unwrap();
         symlink(server().get_program(), folder.path().join("etcd")).unwrap();
         Self { folder, ports: free_ports(9) }
     }
 
     /// `kind` is 0 for peers, 1 for clients and 2 for probes.
-    fn address(&self, name: char, kind: usize) -> String {
+    pub(crate) fn address(&self, name: char, kind: usize) -> String {
         format!("localhost:{}", self.ports[(name as usize - 'a' as usize) * 3 + kind])
+    }
+
+    pub(crate) fn data(&self, name: char) -> PathBuf {
+        self.folder.path().join(format!("{name}.etcd"))
     }
 
     fn url(&self, name: char, kind: usize) -> String {
         format!("http://{}", self.address(name, kind))
     }
 
-    fn start(&self, name: char, cluster: &str, more: &[&str]) -> Running {
+    pub(crate) fn start(&self, name: char, cluster: &str, more: &[&str]) -> Running {
         let mut command = Command::new(self.folder.path().join("etcd"));
         let cluster = cluster.chars().map(|it| format!("{it}={}", self.url(it, 0)));
         let cluster = cluster.collect::<Vec<_>>().join(",");
@@ -75,7 +87,7 @@ impl Site {
         Running(command.spawn().unwrap(), log)
     }
 
-    fn members(&self, at: char) -> Vec<Member> {
+    pub(crate) fn members(&self, at: char) -> Vec<Member> {
         let mut client = Client::connect(&self.address(at, 1)).unwrap();
         let list = MemberListRequest { linearizable: true };
         let list = wait_for("the members", || {
@@ -84,7 +96,7 @@ impl Site {
         list.members
     }
 
-    fn kv(&self, at: char) -> Kv {
+    pub(crate) fn kv(&self, at: char) -> Kv {
         Kv::with_config(
             [self.address(at, 1)],
             kv_client::Config::default().with_timeout(crate::node::TIMEOUT),
@@ -137,13 +149,13 @@ fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
     let [a, b, c] = nodes.map(Running::ready);
     site.kv('a').put("k", "v").unwrap();
     drop(b);
-    fs::remove_dir_all(site.folder.path().join("b.etcd")).unwrap();
+    fs::remove_dir_all(site.data('b')).unwrap();
     let b = site.start('b', "abc", &[]).ready();
     let names = |at| site.members(at).into_iter().map(|it| it.name).collect::<Vec<_>>();
     assert_eq!(names('b'), ["a", "b", "c"]);
     drop((a, b, c));
     let recoveries = || {
-        let files = fs::read_dir(site.folder.path().join("b.etcd")).unwrap().map(Result::unwrap);
+        let files = fs::read_dir(site.data('b')).unwrap().map(Result::unwrap);
         files.filter(|it| it.file_name().to_string_lossy().starts_with("before-recovery")).count()
     };
     let force = "--force-new-cluster";
@@ -199,4 +211,80 @@ fn the_version_and_the_native_options_are_printed_without_a_start() {
     assert!(code == Some(0) && printed.contains("keep-time = \"8h\""), "{printed}");
     let (code, _, said) = etcd(&["--wal-dir=/elsewhere"]);
     assert!(code == Some(2) && said.contains("--wal-dir"), "{said}");
+}
+
+/// Overwrites a key until the quota rejects that.
+fn fill(kv: &Kv) {
+    let error = (0..1000).find_map(|_| kv.put("k", [0; 4096]).err()).expect("a rejection");
+    assert_eq!(error.rpc_error(), Some(RpcError::Alarm(Alarm::NoSpace)));
+}
+
+#[test]
+fn the_alarm_of_the_quota_stays_until_it_is_disarmed() {
+    let site = Site::new();
+    let start = || ['a', 'b'].map(|it| site.start(it, "ab", &["--quota-backend-bytes=100000"]));
+    let nodes = start().map(Running::ready);
+    fill(&site.kv('a'));
+    drop(nodes);
+    let _nodes = start().map(Running::ready);
+    let mut client = Client::connect(&site.address('b', 1)).unwrap();
+    let mut status = || -> StatusResponse {
+        site.members('b');
+        client.call("/etcdserverpb.Maintenance/Status", &StatusRequest::default()).unwrap()
+    };
+    let full = status();
+    assert!(full.db_size_in_use > full.db_size_quota && full.db_size_quota == 100_000, "{full:?}");
+    site.kv('a').compact(Compact::Keep(0)).unwrap();
+    let compacted = status();
+    assert!(compacted.db_size_in_use < 5000 && compacted.errors[0].contains("NOSPACE"));
+    let metrics = get(&site.address('b', 2), "/metrics").1;
+    assert!(metrics.contains(&format!("_in_use_in_bytes {}\n", compacted.db_size_in_use)));
+    assert!(metrics.contains("etcd_server_quota_backend_bytes 100000\n"), "{metrics}");
+    assert!(get(&site.address('b', 2), "/health").1.contains("ALARM NOSPACE"));
+    assert_eq!(get(&site.address('b', 2), "/readyz").0, 200, "a restart would not help");
+    assert!(site.kv('a').put("k", "v").is_err());
+    let mut call = |request: AlarmRequest| -> AlarmResponse {
+        client.call("/etcdserverpb.Maintenance/Alarm", &request).unwrap()
+    };
+    for raised in call(AlarmRequest::default()).alarms {
+        let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
+        call(AlarmRequest { action, member_id: raised.member_id, alarm });
+    }
+    site.kv('a').put("k", "v").unwrap();
+}
+
+#[test]
+fn with_native_flags_the_alarm_of_the_quota_clears_itself() {
+    let cluster = Cluster::start_with(1, &["--quota", "100KiB"]);
+    let kv = cluster.kv();
+    fill(&kv);
+    kv.compact(Compact::Keep(0)).unwrap();
+    wait_for("the end of the alarm", || kv.put("k", "v").ok());
+}
+
+#[test]
+fn clients_reach_a_node_by_unix_socket_and_without_tls_where_a_url_allows_it() {
+    let site = Site::new();
+    let (open, secure) = (site.url('a', 1), site.address('b', 1));
+    let urls = format!("{open},https://{secure},unix://open.sock,unixs:secure.sock");
+    let flags = ["--auto-tls", "--listen-client-urls", &urls, "--advertise-client-urls", &urls];
+    let socket = |name| site.folder.path().join(name);
+    let ask = |name| {
+        let (mut stream, mut response) =
+            (UnixStream::connect(socket(name)).unwrap(), String::new());
+        stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    };
+    // A killed node leaves its sockets behind.
+    drop(site.start('a', "a", &flags).ready());
+    let mut node = site.start('a', "a", &flags).ready();
+    assert!(ask("open.sock").contains(r#""health":"true""#));
+    assert!(ask("secure.sock").contains("requires TLS"));
+    assert!(get(&secure, "/health").1.contains("requires TLS"));
+    assert_eq!(site.members('a')[0].client_urls.join(","), urls);
+    // Installers take these for the sign that the member has started before.
+    assert!(["member/snap/db", "member/wal"].iter().all(|it| site.data('a').join(it).exists()));
+    assert!(terminate(&mut node.0, "-TERM").success());
+    assert!(!socket("open.sock").exists());
 }

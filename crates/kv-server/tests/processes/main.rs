@@ -59,6 +59,7 @@ mod settings;
 mod snapshots;
 mod stopping;
 mod stranger;
+mod takeover;
 #[path = "../../../kv-gateway/tests/text_format.rs"]
 mod text_format;
 mod tls;

@@ -45,6 +45,7 @@ impl Store {
             ClusterCommand::Settings(change) => self.change_settings(&change)?,
             ClusterCommand::Auth(command) => self.change_auth(&command)?,
             ClusterCommand::Describe(id, profile) => self.describe(id, *profile)?,
+            ClusterCommand::Alarm(command) => self.change_alarms(command)?,
             // The timeline was named before.
             _ => {}
         }

@@ -18,15 +18,9 @@ impl Store {
     pub(super) fn import(&mut self, import: &Import<'_>) -> Result<(), Failure> {
         self.check_import(import)?;
         for change in &import.changes {
-            let ImportedChange { revision: modified, sub, key, put, .. } = *change;
-            let put = put.map(|put| {
-                let ImportedPut { create_revision: created, version, lease, value, .. } = put;
-                PutRecord { created, version, lease, value }
-            });
-            let id = self.index.find_or_insert(key, None);
-            self.revision = modified;
-            self.links.compact(modified);
-            self.change(id, &Record { modified, sub, key, put });
+            self.revision = change.revision;
+            self.links.compact(change.revision);
+            self.copy(change);
         }
         self.revision = import.revision;
         // The last import may have ended within the same revision.
@@ -38,6 +32,22 @@ impl Store {
         }
         self.set_cluster(ClusterState { is_importing: !import.is_last, ..self.cluster });
         Ok(())
+    }
+
+    /// Makes a change that another store has made. Ignores the deletion of a missing key.
+    pub(crate) fn copy(&mut self, change: &ImportedChange<'_>) {
+        let ImportedChange { revision: modified, sub, key, put, .. } = *change;
+        let put = put.map(|put| {
+            let ImportedPut { create_revision: created, version, lease, value, .. } = put;
+            PutRecord { created, version, lease, value }
+        });
+        let id = match put {
+            Some(_) => Some(self.index.find_or_insert(key, None)),
+            None => self.index.find(key),
+        };
+        if let Some(id) = id {
+            self.change(id, &Record { modified, sub, key, put });
+        }
     }
 
     fn check_import(&self, import: &Import<'_>) -> Result<(), RpcError> {

@@ -1,12 +1,13 @@
 //! Applies commands: what each of them does to the store.
 //!
 //! `execute` checks a command again, although its proposer has checked it: a replica must not
-//! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster`, `auth`
-//! and `keyring` have the other commands. `lease` has the leases, and the ticks that end them;
-//! `identified` applies a write once, however many copies of it come. Every change of a key goes
-//! through `Store::change`, and every change of the clock, the leases and the outcomes through
-//! `Store::change_table`.
+//! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster`,
+//! `auth`, `keyring` and `alarms` have the other commands. `lease` has the leases, and the ticks
+//! that end them; `identified` applies a write once, however many copies of it come. Every change
+//! of a key goes through `Store::change`, and every change of the clock, the leases and the
+//! outcomes through `Store::change_table`.
 
+mod alarms;
 mod auth;
 mod cluster;
 mod compact;
@@ -79,6 +80,9 @@ impl Store {
         };
         if self.cluster.is_importing && !imports {
             return Err(RpcError::Importing.into());
+        }
+        if !self.alarms.is_empty() {
+            self.check_alarms(&write)?;
         }
         Ok(match write {
             Write::Command(Command::Put(put)) => RpcReply::Put(self.put(&put, hint)?),

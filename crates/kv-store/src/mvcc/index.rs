@@ -8,7 +8,7 @@ use kv_proto::span::Span;
 use super::history::History;
 use super::key::Key;
 use super::keys::{KeyHint, Keys, touch};
-use super::links::{Deletion, Links, Previous};
+use super::links::{Deletion, Links, OVERHEAD_BYTES, Previous};
 use super::live_key::{KeyAt, LiveKey};
 use super::version::{KeyId, Version};
 
@@ -26,6 +26,8 @@ pub(crate) struct Index {
     histories: Vec<History>,
     /// Entries of the table that belong to no key.
     free: Vec<KeyId>,
+    /// The size of the keys that exist now, with their values and metadata.
+    live_bytes: u64,
 }
 
 impl Index {
@@ -37,12 +39,19 @@ impl Index {
         histories: Vec<History>,
         free: Vec<KeyId>,
     ) -> Self {
-        let mut index = Self { live, deleted, histories, free };
+        let mut index = Self { live, deleted, histories, free, live_bytes: 0 };
         // After heavy writes, most records of a file are older versions.
         if index.free.len() > index.histories.len() / 4 {
             index.drop_free();
         }
+        let size = |it: LiveKey<'_>| size_bytes(it.key, it.live.value_bytes as usize);
+        index.live_bytes = index.live(Span::From(b"")).map(size).sum();
         index
+    }
+
+    /// The size of the keys that exist now, with their values and metadata.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.live_bytes
     }
 
     /// Replaces the table by one without free entries.
@@ -73,7 +82,7 @@ impl Index {
     /// Returns the id of a key, which `hint` probably finds. If the key does not exist, the caller
     /// must [put](Self::set_latest) it.
     pub(crate) fn find_or_insert(&mut self, key: &[u8], hint: Option<KeyHint>) -> KeyId {
-        let Self { live, deleted, histories, free } = self;
+        let Self { live, deleted, histories, free, .. } = self;
         let place = || {
             let id = deleted.remove(key).or_else(|| free.pop());
             id.unwrap_or_else(|| add_history(histories))
@@ -95,8 +104,14 @@ impl Index {
     ) {
         let History { latest, chain } = &mut self.histories[id.place()];
         let (at, exists) = (version.modified, version.is_live());
+        if exists {
+            self.live_bytes += size_bytes(key, version.value_bytes());
+        }
         let old = latest.replace(version);
         let existed = old.as_ref().is_some_and(Version::is_live);
+        if let Some(old) = old.as_ref().filter(|_| existed) {
+            self.live_bytes -= size_bytes(key, old.value_bytes());
+        }
         let previous = old.map_or(Previous::NONE, |old| Previous::of(key, &old));
         links.push(at, previous, (!exists).then(|| key.into()), chain);
         if existed && !exists {
@@ -174,6 +189,10 @@ fn merged<'a>(
         let other = right.peek().map(|(key, _)| *key);
         left.next_if(|(key, _)| other.is_none_or(|other| *key < other)).or_else(|| right.next())
     })
+}
+
+fn size_bytes(key: &[u8], value_bytes: usize) -> u64 {
+    (key.len() + value_bytes) as u64 + OVERHEAD_BYTES
 }
 
 fn add_history(histories: &mut Vec<History>) -> KeyId {

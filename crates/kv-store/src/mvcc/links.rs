@@ -34,17 +34,14 @@ use super::version::Version;
 /// The links of a chunk. Chunks let the queue grow and shrink without moving what it holds.
 const CHUNK_LINKS: usize = 4096;
 
-/// What a superseded version counts for besides its key and value, in
-/// [`Retention::history_bytes`]: its metadata in the file, and its link in memory.
-const OVERHEAD_BYTES: u64 = 48;
-
-/// The most memory that history may take, approximately.
-const MAX_MEMORY_BYTES: u64 = 64 << 20;
+/// What a version counts for besides its key and value, in [`Retention::history_bytes`] and in the
+/// quota: its metadata in the file, and its link in memory.
+pub(super) const OVERHEAD_BYTES: u64 = 48;
 
 /// How far pins may let history exceed its limit in the file, and in memory. Beyond that, the long
 /// read fails rather than the node.
 const MAX_PINNED_BYTES: u64 = 4 << 30;
-const MAX_PINNED_MEMORY_BYTES: u64 = 3 * MAX_MEMORY_BYTES;
+const MAX_PINNED_MEMORY_BYTES: u64 = 192 << 20;
 
 /// What a record takes in memory: its link here, and its lineage in the value log.
 const RECORD_BYTES: u64 = size_of::<PackedLink>() as u64 + 8;
@@ -93,8 +90,9 @@ struct Chunk {
     links: Vec<PackedLink>,
     /// The revision that those of the links are counted from.
     base: Revision,
-    /// The links with a superseded version that are not removed.
+    /// The links with a superseded version that are not removed, and the size of those.
     superseded: u64,
+    superseded_bytes: u64,
 }
 
 /// The link of a record.
@@ -225,7 +223,7 @@ impl Links {
     pub(crate) fn pin(&mut self, pinned: Option<Revision>, retention: Retention) {
         self.pinned = pinned.filter(|_| {
             self.size_bytes() <= retention.history_bytes.saturating_add(MAX_PINNED_BYTES)
-                && self.memory_bytes() <= MAX_MEMORY_BYTES + MAX_PINNED_MEMORY_BYTES
+                && self.memory_bytes() <= retention.memory_bytes() + MAX_PINNED_MEMORY_BYTES
         });
     }
 
@@ -276,11 +274,17 @@ impl Links {
     fn add(&mut self, link: Link) {
         if self.chunks.back().is_none_or(|chunk| chunk.links.len() == CHUNK_LINKS) {
             let links = Vec::with_capacity(CHUNK_LINKS);
-            self.chunks.push_back(Chunk { links, base: link.revision, superseded: 0 });
+            self.chunks.push_back(Chunk {
+                links,
+                base: link.revision,
+                superseded: 0,
+                superseded_bytes: 0,
+            });
         }
         let Some(chunk) = self.chunks.back_mut() else { return };
         if let Some(superseded) = link.superseded() {
             chunk.superseded += 1;
+            chunk.superseded_bytes += u64::from(superseded.size_bytes);
             self.superseded += 1;
             self.superseded_bytes += u64::from(superseded.size_bytes);
         }
@@ -377,8 +381,10 @@ impl Links {
     /// allows, and that its memory is limited. `None` if there is no more than that.
     pub(crate) fn excess(&self, retention: Retention, current: Revision) -> Option<Revision> {
         let mut oldest = Revision::new(current.get().saturating_sub(retention.revisions));
-        let limits =
-            [(self.size_bytes(), retention.history_bytes), (self.memory_bytes(), MAX_MEMORY_BYTES)];
+        let limits = [
+            (self.size_bytes(), retention.history_bytes),
+            (self.memory_bytes(), retention.memory_bytes()),
+        ];
         let links = self.next() - self.front();
         for (size_bytes, limit_bytes) in limits {
             if size_bytes > limit_bytes {
@@ -433,6 +439,7 @@ impl Links {
         let chunk = self.chunks.front_mut()?;
         self.removed += 1;
         chunk.superseded -= u64::from(old.is_some());
+        chunk.superseded_bytes -= old.map_or(0, |old| old.size_bytes.into());
         if self.removed == CHUNK_LINKS {
             self.chunks.pop_front();
             (self.first, self.removed) = (seq + 1, 0);
@@ -449,19 +456,31 @@ impl Links {
 
     /// The number of versions that can be removed, but are not yet.
     pub(crate) fn overdue(&self) -> u64 {
-        let is_overdue = |link: &Link| link.revision < self.removable();
-        let mut overdue = 0;
-        let mut first = self.front();
+        self.superseded_before(self.removable()).0
+    }
+
+    /// The size of the superseded versions that can still be read, approximately.
+    pub(crate) fn readable_bytes(&self) -> u64 {
+        let (count, bytes) = self.superseded_before(self.compacted.next());
+        self.size_bytes() - bytes - OVERHEAD_BYTES * count
+    }
+
+    /// The number and the size of the versions that were superseded before `revision`.
+    fn superseded_before(&self, revision: Revision) -> (u64, u64) {
+        let is_before = |link: &Link| link.revision < revision;
+        let (mut count, mut bytes, mut first) = (0, 0, self.front());
         for (at, chunk) in self.chunks.iter().enumerate() {
             let end = self.first + (at * CHUNK_LINKS + chunk.links.len()) as u64;
-            if !self.get(end - 1).as_ref().is_none_or(is_overdue) {
-                let links = (first..end).map_while(|seq| self.get(seq).filter(is_overdue));
-                return overdue + links.filter(|link| link.superseded().is_some()).count() as u64;
+            if !self.get(end - 1).as_ref().is_none_or(is_before) {
+                let links = (first..end).map_while(|seq| self.get(seq).filter(is_before));
+                for old in links.filter_map(|link| link.superseded()) {
+                    (count, bytes) = (count + 1, bytes + u64::from(old.size_bytes));
+                }
+                break;
             }
-            overdue += chunk.superseded;
-            first = end;
+            (count, bytes, first) = (count + chunk.superseded, bytes + chunk.superseded_bytes, end);
         }
-        overdue
+        (count, bytes)
     }
 
     /// The number of superseded versions.

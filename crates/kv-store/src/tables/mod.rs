@@ -16,6 +16,7 @@
 //! | 5 | the key that signs tokens; in neither the digest nor a backup | 5 |
 //! | 6 | `kv_proto::keyring::Keyring`; in neither the digest nor a backup | 5 |
 //! | 7 | `kv_proto::MemberProfiles`: names and URLs of members | 5 |
+//! | 8 | `kv_proto::Alarms` | 5 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //!
 //! Invariants:
@@ -69,6 +70,9 @@ pub(crate) const KEYRING: TableId = TableId(6);
 /// See [`MemberProfiles`](kv_proto::MemberProfiles).
 pub(crate) const PROFILES: TableId = TableId(7);
 
+/// See [`Alarms`](kv_proto::Alarms).
+pub(crate) const ALARMS: TableId = TableId(8);
+
 /// See [`revision_time`].
 pub(crate) const REVISION_TIME: TableId = TableId(64);
 
@@ -111,6 +115,7 @@ impl Tables {
         self.set(MEMBERS, Vec::new());
         self.set(MEMBER_RECORDS, Vec::new());
         self.set(PROFILES, Vec::new());
+        self.set(ALARMS, Vec::new());
         self.set(REVISION_TIME, Vec::new());
         self.set(TOKEN_KEY, Vec::new());
         let before = self.cluster().unwrap_or_default();

@@ -1,0 +1,96 @@
+//! [`ClientBind`]: a value of `--client-bind`.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use addresses::Address;
+
+/// A place at which a node listens for clients. `A` is its TCP address, as written or resolved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientBind<A = SocketAddr> {
+    /// The port or the socket.
+    pub place: Place<A>,
+    /// It serves clients without TLS even if the node has a certificate.
+    pub accepts_plaintext: bool,
+}
+
+/// A TCP port, or a Unix socket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place<A> {
+    /// The address of the port.
+    Tcp(A),
+    /// The path of the socket.
+    Unix(PathBuf),
+}
+
+impl<A> ClientBind<A> {
+    /// Returns the address, unless this is a Unix socket.
+    pub fn tcp(&self) -> Option<&A> {
+        match &self.place {
+            Place::Tcp(address) => Some(address),
+            Place::Unix(_) => None,
+        }
+    }
+}
+
+impl From<Address> for ClientBind<Address> {
+    fn from(address: Address) -> Self {
+        Self { place: Place::Tcp(address), accepts_plaintext: false }
+    }
+}
+
+impl FromStr for ClientBind<Address> {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        // A host may be called "unix".
+        let is_host = |rest: &str| rest.parse::<u16>().is_ok();
+        match text.split_once(':') {
+            Some((scheme @ ("unix" | "unixs"), rest)) if !is_host(rest) => {
+                let path = rest.strip_prefix("//").unwrap_or(rest);
+                if path.is_empty() {
+                    return Err(format!("expected a path, as in {scheme}:/run/kv.sock"));
+                }
+                Ok(Self { place: Place::Unix(path.into()), accepts_plaintext: scheme == "unix" })
+            }
+            _ => Ok(Self {
+                place: Place::Tcp(text.parse::<Address>().map_err(|why| why.to_string())?),
+                accepts_plaintext: text.starts_with("http://"),
+            }),
+        }
+    }
+}
+
+impl<A: fmt::Display> fmt::Display for ClientBind<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.place {
+            Place::Tcp(address) => address.fmt(f),
+            Place::Unix(path) => write!(f, "unix:{}", path.display()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sockets_are_written_as_for_etcd() {
+        for (text, shown, accepts_plaintext) in [
+            ("a:1", "a:1", false),
+            ("http://a:1", "a:1", true),
+            ("unix:1", "unix:1", false),
+            ("unix:///run/a", "unix:/run/a", true),
+            ("unix://localhost:1", "unix:localhost:1", true),
+            (" unixs:/run/a", "unix:/run/a", false),
+        ] {
+            let bind: ClientBind<Address> = text.parse().unwrap();
+            assert_eq!((&*bind.to_string(), bind.accepts_plaintext), (shown, accepts_plaintext));
+            assert_eq!(bind.tcp().is_some(), text.ends_with("a:1") || text == "unix:1");
+        }
+        assert!("unix://".parse::<ClientBind<Address>>().is_err());
+    }
+}

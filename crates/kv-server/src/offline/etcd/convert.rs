@@ -1,0 +1,251 @@
+//! Creates the state and the log of a node from etcd's database.
+//!
+//! As in a restore, all files are created in a separate directory, and the `meta` file moves up
+//! last. So an interrupted conversion starts over.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use etcd_file::{Member, ReadError, Version, WalSummary};
+use kv_proto::auth::AuthCommand;
+use kv_proto::lease::MAX_TTL_MILLIS;
+use kv_proto::{
+    ClusterCommand, FEATURE_LEVEL, Import, ImportedChange, ImportedPut, LeaseCommand, LeaseId,
+    Limits, MemberCommand, MemberProfile, NewMember, Range, Revision, RpcError, Write,
+};
+use kv_store::{Position, Store, StoreError};
+use log::error;
+use raft_core::NodeId;
+use raft_storage::FileDisk;
+
+use super::{Database, explain, first_address, raft_address};
+use crate::config::{Members, STATE_FILE};
+use crate::offline::bootstrap::ClusterOrigin;
+use crate::offline::{OfflineError, files};
+use crate::snapshots::write_members;
+
+/// The directory of the files until all of them are complete.
+const CONVERTING: &str = "converting";
+
+/// The term of all entries of the state. They were in no log of this cluster.
+const TERM: u64 = 1;
+
+/// Returns true if a conversion in `dir` was interrupted.
+pub(crate) fn is_unfinished(dir: &Path) -> bool {
+    dir.join(CONVERTING).exists()
+}
+
+/// Creates the files of the node that `wal` names in `dir`. Returns the ids and the addresses of
+/// the members with which its cluster begins.
+pub(crate) fn convert(
+    database: &mut Database,
+    dir: &Path,
+    wal: WalSummary,
+    members: &[Member],
+) -> Result<Vec<(u64, String)>, String> {
+    let voters = members.iter().filter(|member| is_founder(member));
+    let voters = voters.map(|member| Ok((member.id, raft_address(member)?)));
+    let voters = voters.collect::<Result<Vec<_>, String>>()?;
+    let listed = voters.iter().map(|(id, address)| format!("{id}={address}"));
+    let listed: Members = listed.collect::<Vec<_>>().join(",").parse()?;
+    let partial = dir.join(CONVERTING);
+    let mut create = || {
+        // The directory itself stays, because it marks the files that have moved up already.
+        files::remove_files(&partial)?;
+        FileDisk::create(&partial)?;
+        let store = Store::open(&partial.join(STATE_FILE), &kv_store::Options::default())?;
+        store.on_full_disk(|is_full| {
+            if is_full {
+                error!("the disk is full: the takeover continues when you free some space");
+            }
+        });
+        let mut state = State { store };
+        state.cluster(&ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL))?;
+        // Unlike a founding, this leaves the cluster id that clients see as it was.
+        let id = raft_node::seed(NodeId::new(wal.member_id));
+        state.cluster(&ClusterCommand::NameTimeline { id, is_founding: false })?;
+        state.copy_keys(database)?;
+        state.copy_leases(database)?;
+        state.copy_members(members, &listed)?;
+        state.copy_users(database)?;
+        let (at, (_, state_digest)) = (state.store.flush()?, state.store.digest());
+        drop(state);
+        let origin = ClusterOrigin { at, state_digest, term: TERM };
+        origin.create_log(&partial, wal.member_id, &listed, wal.cluster_id)?;
+        files::move_up(&partial, dir)
+    };
+    create().map(|()| voters).map_err(|why| why.to_string())
+}
+
+/// The others are added by the first leader, as after `member add`.
+fn is_founder(member: &Member) -> bool {
+    !member.is_learner && !member.name.is_empty()
+}
+
+impl From<ReadError> for OfflineError {
+    fn from(error: ReadError) -> Self {
+        Self::Refused(explain(error))
+    }
+}
+
+/// The state of the new cluster.
+struct State {
+    store: Store,
+}
+
+/// The changes of one revision, by their keys: the place of each within it, and its value.
+type Changes = BTreeMap<Vec<u8>, (u32, Option<Pair>)>;
+
+struct Pair {
+    created: Revision,
+    version: u64,
+    lease: Option<LeaseId>,
+    value: Vec<u8>,
+}
+
+impl State {
+    fn next(&self) -> Position {
+        Position { term: TERM, index: self.store.applied_index() + 1 }
+    }
+
+    fn apply(&mut self, command: &[u8]) -> Result<Result<(), RpcError>, StoreError> {
+        Ok(self.store.apply(self.next(), command)?.result.map(drop))
+    }
+
+    fn cluster(&mut self, command: &ClusterCommand) -> Result<(), OfflineError> {
+        let mut bytes = Vec::new();
+        command.encode(&mut bytes).map_err(|why| rejected("its users or members", why))?;
+        self.apply(&bytes)?.map_err(|why| rejected("its users or members", why))
+    }
+
+    /// Copies all versions, so that watches resume where they were.
+    fn copy_keys(&mut self, database: &mut Database) -> Result<(), OfflineError> {
+        let compacted = database.reader.compacted()?;
+        let (mut revision, mut changes) = (Revision::FRESH.get(), Changes::new());
+        database.reader.versions::<OfflineError>(|Version { revision: at, sub, key, put }| {
+            if *at != revision {
+                self.seed(revision, &std::mem::take(&mut changes), compacted)?;
+                revision = *at;
+            }
+            let pair = put.map(|put| Pair {
+                created: Revision::new(put.create_revision),
+                version: put.version,
+                lease: (put.lease != 0).then_some(LeaseId::new(put.lease)),
+                value: put.value.to_vec(),
+            });
+            // A record without a key only marks a revision. And etcd lets some transactions change
+            // a key twice, of which the last change counts.
+            if !key.is_empty() {
+                changes.insert(key.to_vec(), (u32::try_from(*sub).unwrap_or(u32::MAX), pair));
+            }
+            Ok(())
+        })?;
+        self.seed(revision, &changes, compacted)?;
+        // The last revisions may have been deletions, which a compaction has removed.
+        self.seed(revision.max(database.reader.compacted()?), &Changes::new(), compacted)
+    }
+
+    fn seed(
+        &mut self,
+        revision: u64,
+        changes: &Changes,
+        compacted: u64,
+    ) -> Result<(), OfflineError> {
+        let (revision, limits) = (Revision::new(revision), Limits::default());
+        if revision < self.store.revision() {
+            return Err(ReadError::Damaged("its revisions are out of order").into());
+        }
+        if revision.get() == compacted {
+            self.revive(changes, revision)?;
+        }
+        let mut import = Import::new([], revision);
+        for (key, (sub, pair)) in changes {
+            let put = pair
+                .as_ref()
+                .map(|it| ImportedPut::new(it.created, it.version, it.lease, &it.value));
+            let change = ImportedChange::new(revision, *sub, key, put);
+            Import::new([change], revision).validate(&limits).map_err(|why| {
+                OfflineError::Refused(format!(
+                    "the key \"{}\" at revision {revision} is not supported ({}): delete it with \
+                     etcd, and compact",
+                    key[..key.len().min(200)].escape_ascii(),
+                    RpcError::from(why)
+                ))
+            })?;
+            import.changes.push(change);
+        }
+        import.changes.sort_by_key(|change| change.sub);
+        Ok(self.store.seed(self.next(), &import, Revision::new(compacted))?)
+    }
+
+    /// etcd keeps the deletions of the compacted revision for watches, but not the versions that
+    /// they deleted. The store needs those, so this makes them up, where no read can reach them.
+    fn revive(&mut self, changes: &Changes, compacted: Revision) -> Result<(), StoreError> {
+        let before = Revision::new(compacted.get() - 1);
+        let is_missing =
+            |key: &[u8]| self.store.range(&Range::key(key)).is_ok_and(|it| it.kvs.is_empty());
+        let deleted = changes.iter().filter(|(key, (_, pair))| pair.is_none() && is_missing(key));
+        let put = Some(ImportedPut::new(before, 1, None, b""));
+        // Behind the real changes of that revision.
+        let puts = deleted
+            .zip(1 << 30..)
+            .map(|((key, _), sub)| ImportedChange::new(before, sub, key, put));
+        let import = Import::new(puts.collect::<Vec<_>>(), before);
+        if import.changes.is_empty() {
+            Ok(())
+        } else {
+            self.store.seed(self.next(), &import, compacted)
+        }
+    }
+
+    /// Each lease gets its full TTL, as after a restart of etcd.
+    fn copy_leases(&mut self, database: &mut Database) -> Result<(), OfflineError> {
+        for lease in database.reader.leases()? {
+            let ttl_millis = lease.ttl_seconds.max(1).saturating_mul(1000).min(MAX_TTL_MILLIS);
+            let grant =
+                Write::Lease(LeaseCommand::Grant { id: Some(LeaseId::new(lease.id)), ttl_millis });
+            let (mut bytes, mut command) = (Vec::new(), Vec::new());
+            let encoded =
+                grant.encode(&mut bytes).and_then(|()| grant.enclose(&bytes, &mut command));
+            encoded.map_err(|why| rejected("its leases", why))?;
+            self.apply(&command)?.map_err(|why| rejected("its leases", why))?;
+        }
+        Ok(())
+    }
+
+    fn copy_members(&mut self, members: &[Member], voters: &Members) -> Result<(), OfflineError> {
+        // The other nodes learn the members from the state alone.
+        self.store.set_members(self.next(), &write_members(&voters.to_config()))?;
+        for member in members {
+            let Member { id, name, peer_urls, client_urls, is_learner } = member.clone();
+            if !is_founder(member) {
+                let raft_address = raft_address(member).map_err(OfflineError::Refused)?;
+                // An empty client address marks a member that has never started.
+                let known = first_address(&client_urls).unwrap_or_else(|| raft_address.clone());
+                let client_address = if name.is_empty() { String::new() } else { known };
+                let role = if is_learner { NewMember::Learner } else { NewMember::Voter };
+                let add = MemberCommand::Add { id, raft_address, client_address, role };
+                self.cluster(&ClusterCommand::Members(add))?;
+            }
+            let profile = MemberProfile::new(name, peer_urls, client_urls);
+            self.cluster(&ClusterCommand::Describe(id, Box::new(profile)))?;
+        }
+        Ok(())
+    }
+
+    /// This comes last, because commands need a user once authentication is enabled.
+    fn copy_users(&mut self, database: &mut Database) -> Result<(), OfflineError> {
+        let auth = database.reader.auth()?;
+        let commands = auth
+            .commands()
+            .map_err(|it| rejected(&format!("the {} {:?}", it.kind, it.name), it.why))?;
+        let mut commands =
+            commands.into_iter().chain(auth.is_enabled.then_some(AuthCommand::Enable));
+        commands.try_for_each(|command| self.cluster(&ClusterCommand::Auth(command)))
+    }
+}
+
+fn rejected(what: &str, why: impl Into<RpcError>) -> OfflineError {
+    let why = why.into();
+    OfflineError::Refused(format!("{what} cannot be copied ({why}): change that with etcd first"))
+}

@@ -1,0 +1,164 @@
+//! Nodes that start on the data directories of a stopped etcd. `tests/data/etcd-3.7` has those.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::path::Path;
+
+use flate2::read::GzDecoder;
+use kv_gateway::etcd::messages::{StatusRequest, StatusResponse};
+use kv_proto::{LeaseQuery, LeaseReply, Range, Revision};
+
+use crate::etcd::client::Client;
+use crate::etcd_mode::{Running, Site};
+
+const DATABASE: &str = "member/snap/db";
+
+/// Gives a member a sample's files, with the peer ports of this site. Returns the database.
+fn install(site: &Site, name: char, sample: &str) -> Vec<u8> {
+    let unpack = |kind| {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/etcd-3.7");
+        let (file, mut bytes) = (File::open(path.join(format!("{sample}.{kind}.gz"))), Vec::new());
+        GzDecoder::new(file.unwrap()).read_to_end(&mut bytes).unwrap();
+        bytes
+    };
+    let mut database = unpack("db");
+    for (member, port) in ['a', 'b', 'c'].into_iter().zip(61001..) {
+        let (old, new) = (format!("localhost:{port}"), site.address(member, 0));
+        while let Some(at) = database.windows(old.len()).position(|it| it == old.as_bytes()) {
+            database[at..][..old.len()].copy_from_slice(new.as_bytes());
+        }
+    }
+    let dir = site.data(name);
+    fs::create_dir_all(dir.join("member/snap")).unwrap();
+    fs::create_dir_all(dir.join("member/wal")).unwrap();
+    fs::write(dir.join(DATABASE), &database).unwrap();
+    fs::write(dir.join("member/wal/0000000000000000-0000000000000000.wal"), unpack("wal")).unwrap();
+    database
+}
+
+fn value(site: &Site, at: char, key: &str, revision: Option<u64>) -> Option<String> {
+    let mut range = Range::key(key);
+    range.options.revision = revision.map(Revision::new);
+    let pairs = site.kv(at).range(&range).ok()?.reply.kvs;
+    Some(pairs.iter().map(|it| String::from_utf8_lossy(&it.value)).collect())
+}
+
+fn rejection(mut node: Running) -> String {
+    let said = node.until(r#""level":"error""#);
+    assert_eq!(node.0.wait().unwrap().code(), Some(1), "{said}");
+    said
+}
+
+#[test]
+fn the_most_recent_database_is_taken_over_once() {
+    let site = Site::new();
+    let databases = ['a', 'b', 'c'].map(|name| (name, install(&site, name, &name.to_string())));
+    // A majority is not enough: the third member may have the last write.
+    let [a, c] = ['a', 'c'].map(|name| site.start(name, "abc", &[]));
+    assert!(c.until("waits for all members").contains("b at localhost"));
+    let [a, b, c] = [a, site.start('b', "abc", &[]), c].map(Running::ready);
+    for at in ['a', 'b', 'c'] {
+        let found = |key, revision| value(&site, at, key, revision);
+        assert_eq!(found("last", None).unwrap(), "write");
+        let history = [4, 5, 6].map(|revision| found("k", Some(revision)));
+        assert_eq!(history, [None, Some("2".into()), Some("3".into())]);
+        assert_eq!([8, 9].map(|revision| found("brief", Some(revision)).unwrap()), ["v", ""]);
+    }
+    let kv = site.kv('c');
+    let id = kv.get("leased").unwrap().unwrap().lease.unwrap();
+    let lease = kv.query_leases(LeaseQuery::TimeToLive { id, keys: false }).unwrap().reply;
+    assert!(matches!(lease, LeaseReply::Remaining { granted_millis: 600_000, .. }), "{lease:?}");
+    assert_eq!(kv.with(|client| client.permissions_of("app")).unwrap().len(), 1);
+    let members = site.members('c').into_iter().map(|it| format!("{:x} {}", it.id, it.name));
+    let expected = ["441b723db3e53414 c", "cdda676f4ecf309e b", "d4b90fdd17c967c6 a"];
+    assert_eq!(members.collect::<Vec<_>>(), expected);
+    let mut client = Client::connect(&site.address('c', 1)).unwrap();
+    let status: StatusResponse =
+        client.call("/etcdserverpb.Maintenance/Status", &StatusRequest::default()).unwrap();
+    assert_eq!(status.header.unwrap().cluster_id, 9_436_055_490_466_186_292);
+    assert_eq!(kv.put("k", "4").unwrap().get(), 11);
+
+    // The member that was chosen is left with etcd's files alone.
+    drop(a);
+    fs::remove_dir_all(site.data('a')).unwrap();
+    install(&site, 'a', "a");
+    let a = site.start('a', "abc", &[]).ready();
+    assert_eq!(value(&site, 'a', "k", None).unwrap(), "4");
+    // Its flags say nothing of etcd's ids, so it must recognise itself by its address.
+    drop(b);
+    fs::remove_dir_all(site.data('b')).unwrap();
+    let b = site.start('b', "abc", &[]).ready();
+    assert_eq!(value(&site, 'b', "k", None).unwrap(), "4");
+    drop((a, b, c));
+    let nodes = ['a', 'b', 'c'].map(|name| site.start(name, "abc", &[])).map(Running::ready);
+    assert_eq!(value(&site, 'b', "k", Some(6)).unwrap(), "3");
+    drop(nodes);
+    for (name, database) in databases.into_iter().filter(|(name, _)| *name != 'b') {
+        assert!(fs::read(site.data(name).join(DATABASE)).unwrap() == database, "{name}");
+    }
+
+    // The same snapshot is restored again, into the directory that the node uses.
+    install(&site, 'c', "c");
+    assert!(rejection(site.start('c', "abc", &[])).contains("etcd has run on"));
+}
+
+#[test]
+fn a_survivor_takes_over_alone_with_force_new_cluster() {
+    let site = Site::new();
+    install(&site, 'b', "b");
+    // An interrupted conversion starts over.
+    fs::create_dir(site.data('b').join("converting")).unwrap();
+    for file in ["converting/state.redb", "state.redb"] {
+        fs::write(site.data('b').join(file), "half").unwrap();
+    }
+    for (flags, last) in [(&["--force-new-cluster"][..], "write"), (&[], "later")] {
+        let _b = site.start('b', "abc", flags).ready();
+        assert_eq!(
+            (site.members('b').len(), value(&site, 'b', "last", None)),
+            (1, Some(last.into()))
+        );
+        site.kv('b').put("last", "later").unwrap();
+    }
+}
+
+#[test]
+fn a_single_etcd_is_not_taken_over_again_after_the_cluster_has_grown() {
+    let site = Site::new();
+    install(&site, 'a', "crashed-a");
+    let a = site.start('a', "a", &[]).ready();
+    let _b = site.start('b', "ab", &["--initial-cluster-state=existing"]).ready();
+    site.kv('a').put("k", "later").unwrap();
+    assert_eq!(value(&site, 'b', "k", None).unwrap(), "later");
+    drop(a);
+    fs::remove_dir_all(site.data('a')).unwrap();
+    install(&site, 'a', "crashed-a");
+    site.start('a', "a", &[]).until("this node gets its data from the cluster");
+}
+
+#[test]
+fn a_takeover_that_could_lose_writes_is_rejected_and_changes_nothing() {
+    let site = Site::new();
+    let expect = |cause: &str| {
+        let said = rejection(site.start('a', "abc", &[]));
+        assert!(said.contains(cause), "{said}");
+        assert_eq!(fs::read_dir(site.data('a')).unwrap().count(), 1);
+    };
+    install(&site, 'a', "crashed-a");
+    fs::write(site.data('a').join("member/wal/0.tmp"), "").unwrap();
+    expect("did not shut down cleanly on a");
+
+    install(&site, 'a', "a");
+    let lock = File::open(site.data('a').join(DATABASE)).unwrap();
+    lock.lock().unwrap();
+    expect("etcd is still running on it");
+    lock.unlock().unwrap();
+
+    let etcd = TcpListener::bind(site.address('b', 0)).unwrap();
+    std::thread::spawn(move || {
+        let (mut caller, _) = etcd.accept().unwrap();
+        assert!(caller.read(&mut [0; 100]).unwrap() > 0);
+        caller.write_all(b"HTTP/1.0 200 OK\r\n\r\n{\"etcdserver\":\"3.7.4\"}").unwrap();
+    });
+    expect("still runs etcd");
+}

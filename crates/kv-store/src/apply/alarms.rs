@@ -1,0 +1,58 @@
+//! Alarms, and the quota that raises one.
+//!
+//! Replicas remove compacted versions at their own pace, so they may disagree about the size of the
+//! store. No result depends on that size: the leader measures its own, and proposes an alarm.
+
+use kv_proto::admin::Alarm;
+use kv_proto::{AlarmCommand, Alarms, RpcError, Write};
+
+use crate::store::Store;
+use crate::tables::ALARMS;
+
+/// An alarm clears itself only below the quota less this fraction of it, so that it does not flap.
+const MARGIN_DIVISOR: u64 = 20;
+
+impl Store {
+    /// The raised alarms.
+    pub fn alarms(&self) -> &Alarms {
+        &self.alarms
+    }
+
+    /// The approximate size of all versions that can be read, with their keys and metadata.
+    pub fn size_in_use(&self) -> u64 {
+        self.index.live_bytes() + self.links.readable_bytes()
+    }
+
+    /// Returns the change of the alarms that `quota_bytes` calls for. A new alarm names `member`.
+    pub fn due_alarm(
+        &self,
+        quota_bytes: u64,
+        member: u64,
+        clears_itself: bool,
+    ) -> Option<AlarmCommand> {
+        // The first size is an upper bound, and costs nothing.
+        let exceeds = |bytes| {
+            self.index.live_bytes() + self.links.size_bytes() > bytes && self.size_in_use() > bytes
+        };
+        let kind = Alarm::NoSpace;
+        if self.alarms.has(kind) {
+            self.alarms.clearing().filter(|_| !exceeds(quota_bytes - quota_bytes / MARGIN_DIVISOR))
+        } else {
+            exceeds(quota_bytes).then_some(AlarmCommand::Raise { kind, member, clears_itself })
+        }
+    }
+
+    pub(super) fn change_alarms(&mut self, command: AlarmCommand) -> Result<(), RpcError> {
+        self.alarms.apply(command)?;
+        let bytes = self.alarms.encode()?;
+        self.digest.bytes(&bytes);
+        self.set_table(ALARMS, bytes);
+        Ok(())
+    }
+
+    #[cold]
+    pub(super) fn check_alarms(&self, write: &Write<'_>) -> Result<(), RpcError> {
+        let gravest = self.alarms.iter().next_back().filter(|_| write.may_grow());
+        gravest.map_or(Ok(()), |(kind, _)| Err(RpcError::Alarm(kind)))
+    }
+}
