@@ -33,6 +33,7 @@ pub mod dist;
 pub mod etcd;
 pub mod failure;
 pub mod install;
+pub mod kubeadm;
 pub mod members;
 pub mod model;
 pub mod mutations;

@@ -7,7 +7,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
-use xtask::{bench, ci, cluster, deploy, dist, etcd, model, sim, tidy, torture};
+use xtask::{bench, ci, cluster, deploy, dist, etcd, kubeadm, model, sim, tidy, torture};
 
 /// Development tasks for Quorate
 #[derive(Parser, Debug)]
@@ -59,6 +59,8 @@ enum Task {
     Dist(dist::Options),
     /// Test the packages, the Compose file, the chart and the alerts (needs root)
     Deploy(deploy::Options),
+    /// Let a real kubeadm build a control plane (needs kubeadm, kubectl and kube-apiserver)
+    Kubeadm(kubeadm::Options),
     /// Benchmark a three-node cluster, or a single component
     #[command(args_conflicts_with_subcommands = true)]
     Bench {
@@ -108,6 +110,7 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Etcd { arguments } => etcd::run(&arguments),
         Task::Dist(options) => dist::run(&options),
         Task::Deploy(options) => deploy::run(&options),
+        Task::Kubeadm(options) => kubeadm::run(&options),
         Task::Bench { part: None, options } => bench::cluster::run(&options),
         Task::Bench { part: Some(Bench::Core(options)), .. } => bench::core::run(&options),
         Task::Bench { part: Some(Bench::Instructions(options)), .. } => {
