@@ -1,4 +1,4 @@
-//! A replicated map. Start three of these, and write to the one that leads:
+//! A replicated map. Start three of these, and type into any of them:
 //!
 //! ```text
 //! cargo run --example map -- 1 data/map1      color=blue     sets a key, and prints its old value
@@ -56,7 +56,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     for line in io::stdin().lines() {
         let line = line?;
         let answer = if line.contains('=') {
-            node.propose(line.into_bytes())
+            node.submit(line.into_bytes()).wait()
         } else {
             node.read(move |map| map.0.get(&line).cloned())
         };

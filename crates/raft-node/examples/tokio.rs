@@ -16,21 +16,16 @@ use std::sync::Arc;
 use raft_node::{Node, RequestError};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
 
 use map::Map;
 
 /// Writes a value, or reads one.
 async fn ask(node: &Node<Map>, line: String) -> Result<Option<String>, RequestError> {
-    let (sender, answer) = oneshot::channel();
-    // This runs on a thread of the node, and only wakes the task. The task may be gone.
-    let done = move |answer| _ = sender.send(answer);
     if line.contains('=') {
-        node.propose_then(line.into_bytes(), done);
+        node.submit(line.into_bytes()).await
     } else {
-        node.read_then(move |map| map.0.get(&line).cloned(), done);
+        node.read_async(move |map| map.0.get(&line).cloned()).await
     }
-    answer.await.unwrap_or(Err(RequestError::ShuttingDown))
 }
 
 async fn serve_client(node: Arc<Node<Map>>, mut client: TcpStream) -> std::io::Result<()> {

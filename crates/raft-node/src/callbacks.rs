@@ -15,3 +15,8 @@ pub(crate) fn run<T>(callback: impl FnOnce() -> T) -> Option<T> {
     IS_RUNNING.set(was_running);
     result.ok()
 }
+
+/// Returns true within [`run`], where waiting for a node's threads may deadlock.
+pub(crate) fn is_running() -> bool {
+    IS_RUNNING.get()
+}

@@ -275,6 +275,10 @@ impl<B: Backend> Engine<B> {
         self.requests.clone()
     }
 
+    pub(crate) fn problems(&self) -> &ProblemHandler {
+        &self.problems
+    }
+
     /// Returns the queue for events from this process's own threads.
     pub fn events(&self) -> &Sender<Event<B::Application>> {
         &self.inside

@@ -73,9 +73,22 @@ pub struct Inbox<A: Application> {
 
 /// Creates the queues of the loop.
 pub fn queues<A: Application>(timing: LoopTiming) -> (EventSenders<A>, Inbox<A>) {
+    queues_with(timing, true)
+}
+
+/// Like [`queues`], but clients never wait. The caller must limit the number of their requests.
+pub(crate) fn unbounded_queues<A: Application>() -> (EventSenders<A>, Inbox<A>) {
+    queues_with(LoopTiming::default(), false)
+}
+
+fn queues_with<A: Application>(
+    timing: LoopTiming,
+    do_clients_wait: bool,
+) -> (EventSenders<A>, Inbox<A>) {
     let parker = Parker::new();
     let (inside_in, inside) = parker.unbounded();
-    let (clients_in, clients) = parker.bounded(MAX_WAITING);
+    let (clients_in, clients) =
+        if do_clients_wait { parker.bounded(MAX_WAITING) } else { parker.unbounded() };
     let (peers_in, peers) = parker.bounded(MAX_WAITING);
     let inbox = Inbox {
         parker,

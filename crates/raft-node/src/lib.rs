@@ -4,7 +4,7 @@
 //!
 //! # More control
 //!
-//! A state machine that manages its own files or responses, like `kv-server`, implements
+//! A state machine that manages its own threads and responses, like `kv-server`, implements
 //! [`Backend`], and [`Application`] for its part in the event loop. [`Engine`] runs both.
 //! [`replica::Replica`] holds all decision logic and does no I/O, so it can be simulated.
 //!
@@ -20,7 +20,6 @@ mod clock;
 mod engine;
 mod event_loop;
 mod histogram;
-mod in_memory;
 mod log_messages;
 mod member;
 mod node;
@@ -36,9 +35,11 @@ mod snapshots;
 mod start_error;
 mod startup;
 mod state_machine;
+mod state_store;
 mod superseded;
 mod sync_times;
 mod timed_log;
+mod typed;
 
 pub use arrival::{Arrival, network_timing};
 pub use backend::{Backend, SnapshotError, SnapshotFiles};
@@ -46,12 +47,13 @@ pub use clock::Clock;
 pub use engine::{Engine, Meters, Parts};
 pub use event_loop::{EventLoop, EventSenders, Inbox, LoopTiming, queues};
 pub use histogram::Histogram;
-pub use in_memory::Status;
 pub use member::Member;
-pub use node::Node;
+pub use node::{
+    BackupError, Changes, ClusterState, Metrics, Node, Pending, Recovery, Status, recover, restore,
+};
 pub use peers::PeerSettings;
 pub use problem::{Problem, ProblemHandler};
-pub use raft_core::{Command, NodeId};
+pub use raft_core::{Command, Index, NodeId, RoleKind, Term};
 pub use raft_net_tcp::Security;
 #[cfg(feature = "tls")]
 pub use raft_net_tcp::tls;
@@ -63,14 +65,16 @@ pub use settings::Settings;
 pub use snapshots::SnapshotBackoff;
 pub use start_error::StartError;
 pub use startup::{OpenLogError, OpenedLog, boot, open_log, seed};
-pub use state_machine::StateMachine;
+pub use state_machine::{StateMachine, View};
+pub use state_store::{Batch, StateStore};
 pub use superseded::Superseded;
 pub use sync_times::SyncTimes;
+pub use typed::{Typed, TypedState};
 
 /// The membership and address logic, for `raft-node-sim`. Not a stable API.
 #[doc(hidden)]
 pub mod simulation {
     pub use raft_net_tcp::{Routes, is_ahead};
 
-    pub use crate::member::{NodeCommand, Records, check_learner};
+    pub use crate::member::{NodeCommand, Records, Tag, check_learner};
 }

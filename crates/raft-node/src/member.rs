@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{ClusterConfig, Command, NodeId};
+use raft_core::{ClusterConfig, Command, NodeId, Term};
 use wire::codec::{self, CodecError};
 
 use crate::replica::RequestError;
@@ -51,6 +51,21 @@ impl From<&str> for Member {
 /// The first byte of a command in the log of a [`Node`](crate::Node).
 const FOR_STATE: u8 = 0;
 const RECORD: u8 = 1;
+const SUBMITTED: u8 = 2;
+
+/// The feature level of a node that reads submitted commands, and of a cluster that applied one.
+pub(crate) const FEATURE_LEVEL: u32 = 1;
+
+/// Names one attempt to submit a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tag {
+    /// A random number for one start of the submitting node.
+    pub(crate) run: u64,
+    /// Counts that node's attempts.
+    pub(crate) number: u64,
+    /// The only term in which the command takes effect.
+    pub(crate) term: Term,
+}
 
 /// The timeline is stored as the context of a node with this id, which has no address and never
 /// joins. Earlier releases keep such a record without acting on it, so it needs no feature level.
@@ -79,6 +94,8 @@ pub fn check_learner(
 pub enum NodeCommand<'a> {
     /// For the state machine.
     ForState(&'a [u8]),
+    /// For the state machine, from a node that finds the result by this tag.
+    Submitted(Tag, &'a [u8]),
     /// Record a member.
     Record {
         /// Its id.
@@ -96,6 +113,16 @@ impl NodeCommand<'_> {
         [&[FOR_STATE], command].concat().into()
     }
 
+    /// Encodes a submitted command.
+    pub(crate) fn submitted(Tag { run, number, term }: Tag, command: &[u8]) -> Command {
+        let tag = [run, number, term.get()].map(u64::to_le_bytes);
+        [&[SUBMITTED], tag.as_flattened(), command].concat().into()
+    }
+
+    pub(crate) fn is_submitted(command: &[u8]) -> bool {
+        command.first() == Some(&SUBMITTED)
+    }
+
     /// Returns the command that names the timeline.
     pub(crate) fn timeline(id: u64) -> Self {
         let member = Member::default().with_context(id.to_le_bytes());
@@ -110,6 +137,7 @@ impl NodeCommand<'_> {
     pub fn encode(&self) -> Result<Command, CodecError> {
         match self {
             Self::ForState(command) => Ok(Self::for_state(command)),
+            Self::Submitted(tag, command) => Ok(Self::submitted(*tag, command)),
             Self::Record { id, member: Member { address, context }, is_new } => {
                 let mut bytes = vec![RECORD];
                 codec::encode(&mut bytes, &(id.get(), address, context, is_new))?;
@@ -128,6 +156,11 @@ impl<'a> NodeCommand<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Self, String> {
         match bytes {
             [FOR_STATE, bytes @ ..] => Ok(Self::ForState(bytes)),
+            [SUBMITTED, bytes @ ..] => {
+                let decoded = codec::decode(bytes).map_err(|error| error.to_string());
+                let ((run, number, term), command) = decoded?;
+                Ok(Self::Submitted(Tag { run, number, term: Term::new(term) }, command))
+            }
             [RECORD, bytes @ ..] => {
                 let decoded = codec::decode_all(bytes).map_err(|error| error.to_string());
                 let (id, address, context, is_new) = decoded?;
@@ -246,7 +279,10 @@ mod tests {
     fn a_command_is_decoded_as_it_was_encoded() {
         let member = Member::new("b:1").with_context("clients: b:2");
         let record = NodeCommand::Record { id: TWO, member, is_new: true };
-        for command in [NodeCommand::ForState(b""), NodeCommand::ForState(b"\x01x"), record] {
+        let submitted = NodeCommand::Submitted(Tag { run: 1, number: 2, term: Term::new(3) }, b"x");
+        for command in
+            [submitted, NodeCommand::ForState(b""), NodeCommand::ForState(b"\x01x"), record]
+        {
             let bytes = command.encode().expect("it is small");
             assert_eq!(NodeCommand::decode(&bytes), Ok(command));
         }

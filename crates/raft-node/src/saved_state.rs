@@ -1,7 +1,8 @@
 //! [`StateFile`]: the state in a file, with the position in the log at which it was saved.
 //!
 //! ```text
-//! frame   0: format version, term, index, voters, outgoing voters, learners, recorded members
+//! frame   0: format version, term, index, voters, outgoing voters, learners, recorded members;
+//!            since 0.1.2, then the cluster id and the feature level
 //! frames   : 0, then up to 256 KiB of the state
 //! last one : 1, then the length of the state in bytes
 //! ```
@@ -15,6 +16,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::{ClusterConfig, Index, NodeId, Position, Snapshot, Term};
 use raft_net_tcp::SnapshotSource;
@@ -23,13 +25,16 @@ use wire::frame::{FrameReader, write_frame};
 
 use crate::backend::{SnapshotError, SnapshotFiles};
 use crate::member::{self, Records};
-use crate::state_machine::StateMachine;
+use crate::replica::ClusterVersion;
 
 /// The version of this format.
 const VERSION: u32 = 1;
 
 /// The size of a piece of the state, in the file and on the network.
 const PIECE_BYTES: usize = 256 << 10;
+
+/// A file is synced in steps of this size. One large sync would delay those of the log for long.
+const SYNC_BYTES: u64 = 8 << 20;
 
 /// More than a frame can have: its metadata is small.
 const MAX_FRAME_BYTES: usize = 2 * wire::codec::MAX_METADATA_BYTES;
@@ -53,6 +58,11 @@ impl StateFile {
         Self { path: dir.join("state") }
     }
 
+    /// A file of the same format elsewhere: a backup.
+    pub(crate) fn at(path: &Path) -> Self {
+        Self { path: path.to_owned() }
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -65,21 +75,32 @@ impl StateFile {
     /// Saves a state, and returns its size in bytes. `write` writes it.
     pub(crate) fn save(
         &self,
-        at: &Snapshot,
-        records: &Records,
+        checkpoint: &Checkpoint,
         write: impl FnOnce(&mut StateWriter) -> io::Result<()>,
     ) -> io::Result<u64> {
-        let new = self.path.with_extension("new");
-        let mut writer = StateWriter::create(&new, at, records)?;
-        write(&mut writer)?;
-        let length_bytes = writer.finish()?;
+        let new = self.path.with_added_extension("new");
+        let written = StateWriter::create(&new, checkpoint).and_then(|mut writer| {
+            write(&mut writer)?;
+            writer.finish()
+        });
+        // The disk may be full. If the file cannot be removed, the next save replaces it.
+        let length_bytes = written.inspect_err(|_| _ = fs::remove_file(&new))?;
         durable_fs::rename(&new, &self.path)?;
         Ok(length_bytes)
     }
 
+    /// Removes the file, if there is one.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        remove(&self.path)
+    }
+
+    pub(crate) fn open_existing(&self) -> io::Result<StateReader> {
+        StateReader::open(&self.path)
+    }
+
     /// Opens the saved state. `None` if there is none.
     pub(crate) fn open(&self) -> io::Result<Option<StateReader>> {
-        match StateReader::open(&self.path) {
+        match self.open_existing() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some),
         }
@@ -95,37 +116,87 @@ impl StateFile {
         durable_fs::rename(self.incoming(), &self.path)
     }
 
-    /// Returns the saved state for another node.
-    pub(crate) fn pieces(&self) -> io::Result<Option<(Snapshot, Pieces)>> {
-        let Some(reader) = self.open()? else { return Ok(None) };
+    /// Returns the saved state for another node. `is_damaged` is set if reading it fails.
+    pub(crate) fn pieces(&self, is_damaged: Arc<AtomicBool>) -> io::Result<(Snapshot, Pieces)> {
+        let reader = self.open_existing()?;
+        let (frames, file) = (FrameReader::new(MAX_FRAME_BYTES), reader.file.into_inner());
         // The open file stays what it is, even if another one takes its place.
-        Ok(Some((reader.at, Pieces { file: reader.file.into_inner() })))
+        let pieces = Pieces { file, frames, next_to_check: 0, is_complete: false, is_damaged };
+        Ok((reader.checkpoint.at, pieces))
     }
 }
 
-/// A state with its position in the log.
-#[derive(Debug)]
-pub(crate) struct SavedState<S> {
-    pub(crate) state: S,
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The position of a state in the log, with the node's own data there.
+#[derive(Clone, Debug)]
+pub(crate) struct Checkpoint {
     /// The last applied position, and the members there.
     pub(crate) at: Snapshot,
     pub(crate) records: Records,
-    /// The size of the state in its file.
-    pub(crate) length_bytes: u64,
+    /// `None` in a file of an earlier release.
+    pub(crate) cluster_id: Option<u64>,
+    pub(crate) feature_level: u32,
 }
 
-impl<S: StateMachine> SavedState<S> {
-    /// The state of a new cluster with these members.
-    pub(crate) fn at_the_beginning(state: S, members: ClusterConfig) -> Self {
+impl Checkpoint {
+    /// The checkpoint of a new cluster with these members.
+    pub(crate) fn at_the_beginning(cluster_id: u64, members: ClusterConfig) -> Self {
         let at = Snapshot { at: Position::ORIGIN, cluster: Arc::new(members) };
-        Self { state, at, records: Records::default(), length_bytes: 0 }
+        Self { at, records: Records::default(), cluster_id: Some(cluster_id), feature_level: 0 }
     }
 
-    /// Reads all of a file.
-    pub(crate) fn read(mut reader: StateReader) -> io::Result<Self> {
-        let state = S::restore(&mut reader)?;
-        let (at, records) = (reader.at.clone(), reader.records.clone());
-        Ok(Self { state, at, records, length_bytes: reader.finish()? })
+    pub(crate) fn index(&self) -> Index {
+        self.at.at.index
+    }
+
+    pub(crate) fn version(&self) -> ClusterVersion {
+        ClusterVersion { feature_level: self.feature_level, timeline: self.records.timeline() }
+    }
+
+    pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
+        let ids = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| id.get()).collect::<Vec<_>>();
+        let Snapshot { at, cluster } = &self.at;
+        let header: Header = (
+            VERSION,
+            at.term.get(),
+            at.index.get(),
+            ids(&cluster.voters),
+            cluster.outgoing.as_ref().map(ids),
+            ids(&cluster.learners),
+            self.records.to_rows(),
+        );
+        let mut bytes = Vec::new();
+        // Earlier releases ignore what follows the header.
+        let all = (header, self.cluster_id, self.feature_level);
+        codec::encode(&mut bytes, &all).map_err(io::Error::other)?;
+        Ok(bytes)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let (header, rest): (Header, _) = codec::decode(bytes).map_err(invalid)?;
+        let (version, term, index, voters, outgoing, learners, records) = header;
+        if version != VERSION {
+            return Err(invalid(format!(
+                "it has format {version}, but this program supports only format 1"
+            )));
+        }
+        let (cluster_id, feature_level) =
+            if rest.is_empty() { (None, 0) } else { codec::decode(rest).map_err(invalid)?.0 };
+        let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
+        let cluster = ClusterConfig {
+            voters: ids(voters),
+            outgoing: outgoing.map(ids),
+            learners: ids(learners),
+        };
+        let at = Position::new(Term::new(term), Index::new(index));
+        let at = Snapshot { at, cluster: Arc::new(cluster) };
+        Ok(Self { at, records: Records::from_rows(records), cluster_id, feature_level })
     }
 }
 
@@ -139,21 +210,10 @@ pub(crate) struct StateWriter {
 }
 
 impl StateWriter {
-    fn create(path: &Path, at: &Snapshot, records: &Records) -> io::Result<Self> {
-        let ids = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| id.get()).collect::<Vec<_>>();
-        let cluster = &at.cluster;
-        let header: Header = (
-            VERSION,
-            at.at.term.get(),
-            at.at.index.get(),
-            ids(&cluster.voters),
-            cluster.outgoing.as_ref().map(ids),
-            ids(&cluster.learners),
-            records.to_rows(),
-        );
+    fn create(path: &Path, checkpoint: &Checkpoint) -> io::Result<Self> {
         let file = BufWriter::new(File::create(path)?);
         let mut writer = Self { file, piece: Vec::new(), frame: Vec::new(), length_bytes: 0 };
-        writer.write_frame(&header, &[])?;
+        writer.write_frame(&(), &checkpoint.encode()?)?;
         Ok(writer)
     }
 
@@ -169,6 +229,9 @@ impl StateWriter {
         self.write_frame(&DATA, &piece)?;
         self.piece = piece;
         self.piece.clear();
+        if self.length_bytes > 0 && self.length_bytes.is_multiple_of(SYNC_BYTES) {
+            self.file.get_ref().sync_data()?;
+        }
         Ok(())
     }
 
@@ -200,9 +263,7 @@ impl Write for StateWriter {
 /// Reads a state back, and checks every byte.
 #[derive(Debug)]
 pub(crate) struct StateReader {
-    /// Where the state ends, and the members there.
-    pub(crate) at: Snapshot,
-    records: Records,
+    pub(crate) checkpoint: Checkpoint,
     file: BufReader<File>,
     frames: FrameReader,
     piece: Vec<u8>,
@@ -215,25 +276,9 @@ impl StateReader {
     fn open(path: &Path) -> io::Result<Self> {
         let mut file = BufReader::new(File::open(path)?);
         let mut frames = FrameReader::new(MAX_FRAME_BYTES);
-        let header = next_frame(&mut frames, &mut file)?;
-        let (header, _): (Header, _) = codec::decode(&header).map_err(invalid)?;
-        let (version, term, index, voters, outgoing, learners, records) = header;
-        if version != VERSION {
-            return Err(invalid(format!(
-                "it has format {version}, but this program supports only format 1"
-            )));
-        }
-        let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
-        let cluster = ClusterConfig {
-            voters: ids(voters),
-            outgoing: outgoing.map(ids),
-            learners: ids(learners),
-        };
-        let at = Position::new(Term::new(term), Index::new(index));
-        let at = Snapshot { at, cluster: Arc::new(cluster) };
+        let checkpoint = Checkpoint::decode(&next_frame(&mut frames, &mut file)?)?;
         Ok(Self {
-            at,
-            records: Records::from_rows(records),
+            checkpoint,
             file,
             frames,
             piece: Vec::new(),
@@ -298,14 +343,20 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// The bytes of a saved state, in pieces for another node.
+/// The bytes of a saved state, in pieces for another node. They are checked on the way: the
+/// receiver would reject a damaged file again and again, and this node would not know why.
 #[derive(Debug)]
 pub(crate) struct Pieces {
     file: File,
+    frames: FrameReader,
+    next_to_check: u64,
+    /// Whether the last checked frame ends the state.
+    is_complete: bool,
+    is_damaged: Arc<AtomicBool>,
 }
 
-impl SnapshotSource for Pieces {
-    fn piece(&mut self, number: u64) -> Result<Option<Vec<u8>>, String> {
+impl Pieces {
+    fn read(&mut self, number: u64) -> io::Result<Vec<u8>> {
         let mut piece = vec![0; PIECE_BYTES];
         let mut length = 0;
         while length < piece.len() {
@@ -314,11 +365,40 @@ impl SnapshotSource for Pieces {
                 Ok(0) => break,
                 Ok(count) => length += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(format!("the saved state cannot be read: {error}")),
+                Err(error) => return Err(error),
             }
         }
         piece.truncate(length);
-        Ok((length > 0).then_some(piece))
+        // Pieces are sent again after a broken connection.
+        if number == self.next_to_check {
+            self.next_to_check += 1;
+            self.check(&piece)?;
+        }
+        Ok(piece)
+    }
+
+    fn check(&mut self, mut piece: &[u8]) -> io::Result<()> {
+        if piece.is_empty() && !self.is_complete {
+            return Err(invalid("it is truncated"));
+        }
+        while !piece.is_empty() {
+            self.frames.fill(&mut piece)?;
+            while let Some(frame) = self.frames.next_frame().map_err(invalid)? {
+                // The header begins with the same byte, but is longer.
+                self.is_complete = matches!(frame, [END, length @ ..] if length.len() == 8);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SnapshotSource for Pieces {
+    fn piece(&mut self, number: u64) -> Result<Option<Vec<u8>>, String> {
+        let piece = self.read(number).map_err(|error| {
+            self.is_damaged.store(true, Ordering::Relaxed);
+            format!("the saved state cannot be read: {error}")
+        })?;
+        Ok(Some(piece).filter(|piece| !piece.is_empty()))
     }
 }
 
@@ -347,7 +427,7 @@ impl SnapshotFiles for StateFile {
     fn finish(&self, arriving: Arriving, announced: &Snapshot) -> Result<(), SnapshotError> {
         arriving.file.sync_all().map_err(|error| self.refuse(error))?;
         let reader = self.open_incoming().map_err(|error| self.refuse(error))?;
-        let at = reader.at.clone();
+        let at = reader.checkpoint.at.clone();
         reader.finish().map_err(|error| self.refuse(error))?;
         if at != *announced {
             let (at, announced) = (at.at, announced.at);
@@ -358,10 +438,7 @@ impl SnapshotFiles for StateFile {
     }
 
     fn remove_partial(&self) -> Result<(), String> {
-        match fs::remove_file(self.incoming()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
-            _ => Ok(()),
-        }
+        remove(&self.incoming()).map_err(|error| error.to_string())
     }
 }
 

@@ -17,6 +17,7 @@ use crate::startup::seed;
 /// The settings of a [`Node`](crate::Node).
 #[derive(Debug)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub struct Settings {
     /// The cluster name. It must be the same on every node; nodes of other clusters are rejected.
     pub cluster: String,
@@ -39,7 +40,18 @@ pub struct Settings {
     /// [`Rejoin`](crate::Rejoin). Ignored if there is a log. A node detects this automatically if
     /// another member is running.
     pub rejoins: bool,
-    /// The request timeout. Default: 5 seconds.
+    /// Whether this voter leaves leadership to the others, for example at a small third site. It
+    /// declines transfers, and is elected only if the others elect nobody, usually because they
+    /// lack entries that it has. It then leads until one of them has caught up.
+    pub never_leads: bool,
+    /// Whether a member may run version 0.1.1, which cannot read the commands of
+    /// [`submit`](crate::Node::submit). If so, followers forward commands only once the leader has
+    /// seen every member run a later version; from then on, the cluster rejects that version. Clear
+    /// it in a new cluster, so that forwarding does not wait for a member that never started.
+    /// Default: true.
+    pub may_have_old_members: bool,
+    /// The timeout of a whole request, including retries and the state machine. A leader whose
+    /// state machine hangs or is behind for half of it transfers leadership. Default: 5 seconds.
     pub timeout: Duration,
     /// The interval between a leader's heartbeats. Default: 50 milliseconds.
     pub heartbeat_interval: Duration,
@@ -49,10 +61,14 @@ pub struct Settings {
     /// How much of the log is kept for lagging nodes. Default: 10 000 commands, or 1 GiB.
     pub log_retention: LogRetention,
     /// A snapshot is saved once the commands since the last one exceed both this size and the size
-    /// of the state. Default: 16 MiB.
+    /// of the state. Members wait for up to half as much again, so that they save at different
+    /// times. A durable state is synced after this size alone. Default: 16 MiB.
     pub save_after_bytes: u64,
-    /// Reports problems to the operator, by default in the process's log. After a
-    /// [fatal](crate::Problem::is_fatal) problem, the process exits.
+    /// The size of the commands that are queued in memory for a slow state machine. Further ones
+    /// wait in the log on disk. Default: 64 MiB.
+    pub max_queued_bytes: u64,
+    /// Receives the node's problems. By default they are logged, and the process exits after a
+    /// [fatal](crate::Problem::is_fatal) one: see [`ProblemHandler::without_exit`].
     pub problems: ProblemHandler,
     /// How connections between nodes are protected. Default: plaintext.
     pub security: Security,
@@ -77,11 +93,14 @@ impl Settings {
             listener: None,
             joins: false,
             rejoins: false,
+            never_leads: false,
+            may_have_old_members: true,
             timeout: Duration::from_secs(5),
             heartbeat_interval: core.heartbeat_interval,
             election_timeout: (core.election_timeout_min, core.election_timeout_max),
             log_retention: LogRetention::default(),
             save_after_bytes: 16 << 20,
+            max_queued_bytes: 64 << 20,
             problems: ProblemHandler::default(),
             security: Security::default(),
         }

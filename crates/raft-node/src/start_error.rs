@@ -36,6 +36,11 @@ pub enum StartError {
         /// The state file.
         file: PathBuf,
     },
+    /// A durable state has data, but the data directory has no log.
+    StateWithoutLog {
+        /// The data directory.
+        dir: PathBuf,
+    },
     /// The node cannot rejoin after losing its data directory.
     Rejoin(RejoinError),
     /// The node bootstrapped a second cluster after it lost its data directory, and clients have
@@ -68,6 +73,12 @@ impl fmt::Display for StartError {
                 "{} does not reach the beginning of the log: restore the right file or, if all \
                  other nodes are running, let this node rejoin with an empty directory",
                 file.display()
+            ),
+            Self::StateWithoutLog { dir } => write!(
+                f,
+                "the state's database has data, but {} has no log: use the right directory, or \
+                 remove the database to let this node rejoin",
+                dir.display()
             ),
             Self::Rejoin(error) => error.fmt(f),
             Self::Superseded { marker } => write!(

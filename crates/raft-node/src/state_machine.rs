@@ -1,5 +1,6 @@
 //! [`StateMachine`]: a state that fits into memory.
 
+use std::fmt;
 use std::io::{self, Read, Write};
 
 /// An in-memory state machine. It is identical on every node, because each applies the same
@@ -21,8 +22,9 @@ pub trait StateMachine: Sized + Send + 'static {
         commands.iter().map(|command| self.apply(command)).collect()
     }
 
-    /// Writes a snapshot of the whole state. Commands wait until it returns. The node calls it when
-    /// the log since the last snapshot has grown as large as the state, to allow compaction.
+    /// Writes a snapshot of the whole state. The node calls it when the log since the last snapshot
+    /// has grown as large as the state, to allow compaction, and when it stops. Commands wait until
+    /// it returns, unless the state has a [`snapshot_view`](Self::snapshot_view).
     ///
     /// # Errors
     ///
@@ -35,4 +37,63 @@ pub trait StateMachine: Sized + Send + 'static {
     ///
     /// If reading from `file` fails or its contents are invalid.
     fn restore(file: &mut impl Read) -> io::Result<Self>;
+
+    /// Returns the view from which a snapshot is written, in the format of [`save`](Self::save). A
+    /// large state that is cheap to clone returns `View::of(self.clone())`, so that commands
+    /// continue during a save.
+    fn snapshot_view(&self) -> View<'_> {
+        View::blocking(|mut file| self.save(&mut file))
+    }
+}
+
+/// A state at one moment, from which a snapshot is written.
+///
+/// A view that owns its data is written on another thread while commands continue. It should be
+/// cheap to take: a clone of a persistent collection, pages behind `Arc`s, or a read transaction.
+pub struct View<'a>(pub(crate) Writer<'a>);
+
+type WriteBorrowed<'a> = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + 'a>;
+pub(crate) type WriteDetached = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+pub(crate) enum Writer<'a> {
+    Blocking(WriteBorrowed<'a>),
+    Background(WriteDetached),
+}
+
+impl<'a> View<'a> {
+    /// Creates a view that borrows the state. Commands wait until it is written.
+    pub fn blocking(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + 'a) -> Self {
+        Self(Writer::Blocking(Box::new(write)))
+    }
+
+    /// Creates a view that is written in the background. Later commands must not change what it
+    /// writes.
+    pub fn background(
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> Self {
+        Self(Writer::Background(Box::new(write)))
+    }
+
+    /// Creates a view that [saves](StateMachine::save) a copy of the state in the background.
+    pub fn of(copy: impl StateMachine) -> Self {
+        Self::background(move |mut file| copy.save(&mut file))
+    }
+
+    /// Writes the snapshot on this thread.
+    ///
+    /// # Errors
+    ///
+    /// If writing to `file` fails.
+    pub fn write(self, file: &mut dyn Write) -> io::Result<()> {
+        match self.0 {
+            Writer::Blocking(write) => write(file),
+            Writer::Background(write) => write(file),
+        }
+    }
+}
+
+impl fmt::Debug for View<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("View").finish_non_exhaustive()
+    }
 }

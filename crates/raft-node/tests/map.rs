@@ -1,8 +1,12 @@
-//! The example `map`, as three processes that are killed in turn. This program is the test, and
-//! also the example: Cargo does not tell a test where the programs of examples are.
+//! The examples `map`, `disk-map` and `ledger`, each as three processes that are killed in turn.
+//! This program is the test, and also the examples: Cargo does not tell a test where they are.
 
+#[path = "../examples/disk-map.rs"]
+mod disk_map;
+#[path = "../examples/ledger.rs"]
+mod ledger;
 #[path = "../examples/map.rs"]
-mod example;
+mod map;
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::net::TcpListener;
@@ -19,9 +23,10 @@ struct Process {
 }
 
 impl Process {
-    fn start(id: usize, dir: &Path, port: u16, rejoins: bool) -> Self {
+    /// Starts the example that reads its port from `variable`.
+    fn start((variable, port): (&str, u16), id: usize, dir: &Path, rejoins: bool) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
-        command.arg(id.to_string()).arg(dir.join(id.to_string())).env("MAP_PORT", port.to_string());
+        command.arg(id.to_string()).arg(dir.join(id.to_string())).env(variable, port.to_string());
         command.args(rejoins.then_some("rejoin"));
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("it can be started");
@@ -29,10 +34,14 @@ impl Process {
         Self { child, answers }
     }
 
-    /// Returns the answer to a line.
-    fn ask(&mut self, line: &str) -> String {
+    fn send(&mut self, line: &str) {
         let input = self.child.stdin.as_mut().expect("it has an input");
         writeln!(input, "{line}").expect("it runs");
+    }
+
+    /// Returns the answer to a line.
+    fn ask(&mut self, line: &str) -> String {
+        self.send(line);
         self.answers.next().expect("it runs").expect("it is text")
     }
 }
@@ -67,13 +76,64 @@ fn ask(nodes: &mut [Process], line: &str) -> String {
     panic!("no node answers {line:?}: {last}")
 }
 
-fn main() {
-    if std::env::var_os("MAP_PORT").is_some() {
-        return example::main().expect("the example works");
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let is_set = |variable| std::env::var_os(variable).is_some();
+    if is_set("MAP_PORT") {
+        return map::main();
+    } else if is_set("DISK_MAP_PORT") {
+        return disk_map::main();
+    } else if is_set("LEDGER_PORT") {
+        return ledger::main();
     }
+    a_map_survives("MAP_PORT");
+    a_map_survives("DISK_MAP_PORT");
+    println!("both maps survive the death of each node, and the loss of a disk");
+    a_ledger_moves_no_money_twice();
+    println!("a ledger applies each transfer once, whichever node is killed");
+    Ok(())
+}
+
+fn a_ledger_moves_no_money_twice() {
+    const TRANSFERS: usize = 40;
+    assert!(include_str!("../examples/ledger.rs").lines().count() < 120);
     let dir = tempfile::tempdir().expect("a directory for tests");
     let port = free_ports();
-    let start = |id, rejoins| Process::start(id, dir.path(), port, rejoins);
+    let start = |id| Process::start(("LEDGER_PORT", port), id, dir.path(), false);
+    let mut nodes: Vec<Process> = (1..=3).map(start).collect();
+    assert_eq!(ask(&mut nodes, "seed bank alice 1000"), "Paid { left: -1000 }");
+    let line = |number: usize| format!("t{number} alice bob 1");
+    let receipt = |number: usize| format!("Paid {{ left: {} }}", 999 - number);
+    for round in 0..3 {
+        let numbers = round * TRANSFERS..(round + 1) * TRANSFERS;
+        // The node is killed amid these transfers, and nobody learns which it has finished.
+        let mut victim = nodes.remove(0);
+        assert_eq!(
+            ask(std::slice::from_mut(&mut victim), &line(numbers.start)),
+            receipt(numbers.start)
+        );
+        numbers.clone().for_each(|number| victim.send(&line(number)));
+        victim.answers.nth(TRANSFERS / 4);
+        drop(victim);
+        for number in numbers {
+            // Leader or follower, each of the others takes it.
+            let node = std::slice::from_mut(&mut nodes[number % 2]);
+            assert_eq!(ask(node, &line(number)), receipt(number));
+        }
+        nodes.push(start(round + 1));
+    }
+    nodes.clear();
+    nodes.extend((1..=3).map(start));
+    for node in nodes.chunks_mut(1) {
+        assert_eq!(ask(node, &line(0)), receipt(0));
+        assert_eq!(ask(node, "bob"), (3 * TRANSFERS).to_string());
+        assert_eq!(ask(node, "large bob alice 999"), "InsufficientFunds");
+    }
+}
+
+fn a_map_survives(variable: &str) {
+    let dir = tempfile::tempdir().expect("a directory for tests");
+    let port = free_ports();
+    let start = |id, rejoins| Process::start((variable, port), id, dir.path(), rejoins);
     let mut nodes: Vec<Process> = (1..=3).map(|id| start(id, false)).collect();
     assert_eq!(ask(&mut nodes, "color=0"), "nothing");
     for round in 1..=3 {
@@ -89,5 +149,4 @@ fn main() {
     std::fs::remove_dir_all(dir.path().join("1")).expect("it was there");
     nodes.push(start(1, true));
     assert_eq!(ask(&mut nodes[2..], "color"), "3", "it has everything from the others");
-    println!("a map survives the death of each node, and the loss of a disk");
 }

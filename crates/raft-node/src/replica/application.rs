@@ -144,6 +144,15 @@ pub enum RequestError {
     Overwritten,
     /// This node lost leadership before it knew the outcome. The command may still be applied.
     LeadershipLost,
+    /// This node stopped, or installed a snapshot, before it had the result. The command may have
+    /// been applied.
+    Interrupted,
+    /// The closure of a read panicked. The node continues.
+    Panicked,
+    /// A typed command or its key is invalid, for this reason.
+    InvalidCommand(String),
+    /// A different command was applied with the same idempotency key.
+    KeyReused,
     /// The request timed out.
     TimedOut {
         /// How long the client waited.
@@ -158,7 +167,7 @@ impl RequestError {
     /// never will be, so it is safe to retry.
     pub fn may_be_applied(&self) -> bool {
         match self {
-            Self::LeadershipLost => true,
+            Self::LeadershipLost | Self::Interrupted => true,
             Self::TimedOut { may_be_applied, .. } => *may_be_applied,
             _ => false,
         }
@@ -204,6 +213,16 @@ impl fmt::Display for RequestError {
             }
             Self::LeadershipLost => {
                 write!(f, "the node lost leadership: the command may or may not have been applied")
+            }
+            Self::Interrupted => write!(
+                f,
+                "the node stopped or installed a snapshot before it had the result: the command \
+                 may or may not have been applied"
+            ),
+            Self::Panicked => write!(f, "the closure of the read panicked"),
+            Self::InvalidCommand(why) => write!(f, "the command is invalid: {why}"),
+            Self::KeyReused => {
+                write!(f, "a different command was applied with this key: use a new key")
             }
             Self::TimedOut { waited, may_be_applied: true } => {
                 write!(f, "timed out after {waited:.1?}: the command may still be applied")

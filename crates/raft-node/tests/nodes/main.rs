@@ -1,17 +1,27 @@
 //! Nodes in this process: what they save, send each other, and say when they cannot.
 
-#[path = "../../wire-tls/tests/pki.rs"]
+mod backups;
+#[allow(dead_code, reason = "only the state is tested here")]
+#[path = "../../examples/disk-map.rs"]
+mod disk_map;
+#[path = "../../../wire-tls/tests/pki.rs"]
 mod pki;
+mod probe;
+mod problems;
+mod requests;
+mod slow;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Time};
 use raft_net_tcp::tls::{KeyFiles, Options, PeerTls};
-use raft_node::{Member, Node, RequestError, Security, Settings, StartError, StateMachine};
+use raft_node::{
+    Member, Node, RequestError, Security, Settings, StartError, StateMachine, StateStore,
+};
 use tempfile::TempDir;
 
 /// How long a cluster may take on a busy machine.
@@ -40,11 +50,14 @@ impl StateMachine for Text {
     }
 }
 
-struct Cluster {
+type Empty<S> = Box<dyn Fn(&Settings) -> S + Send + Sync>;
+
+struct Cluster<S: StateStore = Text> {
+    empty: Empty<S>,
     members: BTreeMap<u64, String>,
     /// Of the nodes that were not started yet.
     listeners: BTreeMap<u64, TcpListener>,
-    nodes: BTreeMap<u64, Node<Text>>,
+    nodes: BTreeMap<u64, Node<S>>,
     // Dropped last: a node whose files vanish ends the process.
     dir: TempDir,
 }
@@ -55,21 +68,40 @@ impl Cluster {
     }
 
     fn start_with(size: u64, change: impl Fn(&mut Settings)) -> Self {
+        Self::of(size, |_| Text::default(), change)
+    }
+}
+
+impl<S: StateStore> Cluster<S> {
+    fn of(
+        size: u64,
+        empty: impl Fn(&Settings) -> S + Send + Sync + 'static,
+        change: impl Fn(&mut Settings),
+    ) -> Self {
+        let mut cluster = Self::unstarted(size, empty);
+        (1..=size).for_each(|id| cluster.start_node(id, &change));
+        cluster
+    }
+
+    fn unstarted(size: u64, empty: impl Fn(&Settings) -> S + Send + Sync + 'static) -> Self {
         let listeners: BTreeMap<u64, TcpListener> =
             (1..=size).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
         let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
         let members = listeners.iter().map(|(id, listener)| (*id, address(listener))).collect();
         let dir = tempfile::tempdir().unwrap();
-        let mut cluster = Self { dir, members, listeners, nodes: BTreeMap::new() };
-        (1..=size).for_each(|id| cluster.start_node(id, &change));
-        cluster
+        Self { empty: Box::new(empty), dir, members, listeners, nodes: BTreeMap::new() }
+    }
+
+    fn dir(&self, id: u64) -> PathBuf {
+        self.dir.path().join(id.to_string())
     }
 
     fn start_node(&mut self, id: u64, change: impl FnOnce(&mut Settings)) {
         let mut settings = settings(id, self.members.clone(), self.dir.path());
         settings.listener = self.listeners.remove(&id);
         change(&mut settings);
-        self.nodes.insert(id, Node::start(settings, Text::default()).unwrap());
+        let empty = (self.empty)(&settings);
+        self.nodes.insert(id, Node::start(settings, empty).unwrap());
     }
 
     /// Stops a node. It listens at the same address again when it starts.
@@ -88,7 +120,7 @@ impl Cluster {
     }
 
     /// Returns the node that leads.
-    fn leader(&self) -> &Node<Text> {
+    fn leader(&self) -> &Node<S> {
         let mut leader = None;
         wait_until("a node leads", || {
             leader = self.nodes.values().find(|node| leads(node));
@@ -98,7 +130,7 @@ impl Cluster {
     }
 
     /// Has the leader change the members.
-    fn change(&self, change: impl Fn(&Node<Text>) -> Result<(), RequestError>) {
+    fn change(&self, change: impl Fn(&Node<S>) -> Result<(), RequestError>) {
         wait_until("the members change", || match change(self.leader()) {
             Ok(()) => true,
             // Another node leads since.
@@ -106,7 +138,9 @@ impl Cluster {
             Err(why) => panic!("{why}"),
         });
     }
+}
 
+impl Cluster {
     /// Proposes a command at whichever node leads.
     fn write(&self, text: &str) -> usize {
         let start = Instant::now();
@@ -132,9 +166,8 @@ fn settings(id: u64, members: BTreeMap<u64, String>, dir: &Path) -> Settings {
     settings
 }
 
-fn leads(node: &Node<Text>) -> bool {
-    let raft = node.status().unwrap().node.raft;
-    raft.leader == Some(raft.id)
+fn leads<S: StateStore>(node: &Node<S>) -> bool {
+    node.status().is_ok_and(|status| status.node.raft.leader == Some(node.id()))
 }
 
 /// Waits until this is true.
@@ -469,16 +502,4 @@ fn nodes_with_tls_replicate_and_send_snapshots_to_an_emptied_one() {
     wait_until("node 2 has everything", || {
         cluster.nodes[&2].read_local(|text| text.0.len()).unwrap() == length
     });
-}
-
-#[test]
-fn a_removed_node_halts_and_its_process_continues() {
-    let (sender, problems) = std::sync::mpsc::channel();
-    let handler = raft_node::ProblemHandler::without_exit(move |it| _ = sender.send(it.clone()));
-    let cluster = Cluster::start_with(3, |settings| settings.problems = handler.clone());
-    cluster.write_everywhere();
-    cluster.change(|leader| leader.transfer_leadership(Some(NodeId::new(1))));
-    cluster.change(|leader| leader.remove(NodeId::new(3)));
-    let fatal = problems.iter().find(raft_node::Problem::is_fatal).unwrap();
-    assert!(matches!(fatal, raft_node::Problem::Removed { .. }), "{fatal}");
 }

@@ -1,0 +1,421 @@
+//! [`StateBackend`]: runs a [`StateStore`] on the apply thread, and decides when it is saved.
+//!
+//! A state in memory is saved to the state file, which is also the snapshot for other nodes. A
+//! durable state is only synced, and the file exists while another node needs a snapshot.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use handoff::Sender;
+use log::warn;
+use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
+
+use super::changes::Published;
+use super::dispatcher::{Dispatcher, Waiter};
+use super::in_loop::{InLoop, NeedsSnapshots, Query};
+use super::job::Outcome;
+use super::replicated::{Applied, Replicated};
+use super::saver::Saver;
+use super::status::Progress;
+use super::{STOP_TIMEOUT, lock};
+use crate::backend::Backend;
+use crate::member::Member;
+use crate::problem::Problem;
+use crate::replica::{ClusterVersion, Event, PendingQuery};
+use crate::saved_state::{Pieces, StateFile};
+use crate::settings::Settings;
+use crate::state_machine::Writer;
+use crate::state_store::StateStore;
+
+/// How much an entry counts towards the next save, in addition to its size: its place in the log.
+const BYTES_PER_ENTRY: u64 = 32;
+
+/// How long to wait for space before the state is saved again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How often an idle node checks whether a save has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The other parts of the node that the backend reports to.
+pub(super) struct Outlets<S: StateStore> {
+    pub(super) events: Sender<Event<InLoop<S>>>,
+    pub(super) dispatcher: Arc<Dispatcher<S>>,
+    pub(super) published: Arc<Published>,
+    pub(super) progress: Arc<Mutex<Progress>>,
+}
+
+pub(super) struct StateBackend<S: StateStore> {
+    replicated: Replicated<S>,
+    /// The state has failed, and may be half changed.
+    is_broken: bool,
+    own: NodeId,
+    started_with: BTreeMap<NodeId, Member>,
+    /// The last index at which the state is durable, and at which it changed.
+    stored: Index,
+    changed: Index,
+    /// The size of the state when it was saved last.
+    saved_bytes: u64,
+    /// The size of the entries since the last save began.
+    unsaved_bytes: u64,
+    save_after_bytes: u64,
+    file: StateFile,
+    /// `None` if the file is missing or damaged.
+    contents: Option<Contents>,
+    saver: Option<Saver>,
+    /// The file must be written, however little has changed.
+    needs_file: bool,
+    /// When to try again, after the disk had no space for the file.
+    retry_at: Option<Instant>,
+    /// The snapshot that was prepared for another node.
+    prepared: Option<(Snapshot, Pieces)>,
+    outlets: Outlets<S>,
+}
+
+/// What the state file holds.
+struct Contents {
+    index: Index,
+    /// Set by a thread that sends the file.
+    is_damaged: Arc<AtomicBool>,
+    was_sent: bool,
+}
+
+impl Contents {
+    fn at(index: Index) -> Self {
+        Self { index, is_damaged: Arc::default(), was_sent: false }
+    }
+}
+
+impl<S: StateStore> StateBackend<S> {
+    /// Starts with a state that is durable, and had this size in `file`.
+    pub(super) fn new(
+        replicated: Replicated<S>,
+        saved_bytes: u64,
+        settings: &Settings,
+        file: StateFile,
+        outlets: Outlets<S>,
+    ) -> Self {
+        let stored = replicated.checkpoint.index();
+        let backend = Self {
+            replicated,
+            is_broken: false,
+            own: settings.id,
+            started_with: settings.members.clone(),
+            stored,
+            changed: stored,
+            saved_bytes,
+            unsaved_bytes: 0,
+            save_after_bytes: settings.save_after_bytes,
+            file,
+            contents: (!S::IS_DURABLE).then(|| Contents::at(stored)),
+            saver: None,
+            needs_file: false,
+            retry_at: None,
+            prepared: None,
+            outlets,
+        };
+        backend.report_progress();
+        backend.report_members();
+        backend
+    }
+
+    fn notify(&self, event: Event<InLoop<S>>) {
+        // An error means that the loop has stopped; then the event is not needed.
+        let _ = self.outlets.events.send(event);
+    }
+
+    fn report_progress(&self) {
+        let mut progress = lock(&self.outlets.progress);
+        (progress.applied, progress.saved) = (self.applied(), self.stored);
+    }
+
+    /// Tells the subscribers who the members are, and the event loop to which nodes it connects.
+    fn report_members(&self) {
+        let (records, cluster) =
+            (&self.replicated.checkpoint.records, &self.replicated.checkpoint.at.cluster);
+        let members = records.members(cluster, &self.started_with);
+        let known = self.outlets.published.current();
+        if (&known.members, &known.voters) != (&members, &cluster.voters) {
+            let voters = cluster.voters.clone();
+            self.outlets.published.update(|it| (it.members, it.voters) = (members, voters));
+        }
+        if self.delays_new_members() {
+            return;
+        }
+        if records.has_members() {
+            self.notify(Event::Notice(NeedsSnapshots));
+            self.notify(Event::Stored(self.stored));
+        }
+        self.notify(Event::PeersChanged(records.peers(self.own, cluster, &self.started_with)));
+    }
+
+    /// A new member must not be reached before the log can be cut: see [`NeedsSnapshots`].
+    fn delays_new_members(&self) -> bool {
+        self.stored == Index::ZERO && self.replicated.checkpoint.records.has_members()
+    }
+
+    fn is_save_due(&self) -> bool {
+        let limit_bytes = self.save_after_bytes.max(self.saved_bytes);
+        let own_limit_bytes = || {
+            // With the same limit, all nodes would save after the same entry.
+            let members = || self.replicated.checkpoint.at.cluster.members();
+            let rank = members().filter(|id| *id < self.own).count() as u64;
+            let step_bytes = limit_bytes / (2 * members().count().max(1) as u64);
+            limit_bytes.saturating_add(step_bytes * rank)
+        };
+        self.unsaved_bytes > limit_bytes && self.unsaved_bytes > own_limit_bytes()
+            || self.delays_new_members()
+    }
+
+    /// Finishes the save in progress, and begins the one that is due.
+    fn advance_saves(&mut self) -> Result<(), Problem> {
+        if let Some(saver) = self.saver.take_if(|saver| saver.is_finished()) {
+            self.on_file_written(saver.index, saver.finish())?;
+        }
+        if S::IS_DURABLE && self.is_save_due() {
+            self.replicated.state.sync().map_err(|error| self.failed("synced", &error))?;
+            self.unsaved_bytes = 0;
+            self.on_stored(self.applied());
+            if self.saver.is_none() && self.contents.take_if(|it| it.was_sent).is_some() {
+                // A transfer that is in progress keeps its contents.
+                self.file.remove().map_err(|error| self.failed("removed", &error))?;
+            }
+        }
+        let may_write = self.saver.is_none() && self.retry_at.is_none_or(|at| at <= Instant::now());
+        if may_write && (self.needs_file || self.is_save_due()) {
+            self.write_file()?;
+        }
+        Ok(())
+    }
+
+    fn write_file(&mut self) -> Result<(), Problem> {
+        self.needs_file = false;
+        if !S::IS_DURABLE {
+            self.unsaved_bytes = 0;
+        }
+        lock(&self.outlets.progress).is_saving = true;
+        let Replicated { state, checkpoint } = &self.replicated;
+        let saved = match state.view().map(|view| view.0) {
+            Ok(Writer::Blocking(write)) => self.file.save(checkpoint, |file| write(file)),
+            Ok(Writer::Background(write)) => {
+                match Saver::start(self.file.clone(), checkpoint.clone(), write) {
+                    Ok(saver) => {
+                        self.saver = Some(saver);
+                        return Ok(());
+                    }
+                    Err(error) => Err(error),
+                }
+            }
+            Err(error) => Err(error),
+        };
+        self.on_file_written(self.applied(), saved)
+    }
+
+    /// On a full disk, the node rejects commands until there is space.
+    fn on_file_written(&mut self, index: Index, saved: io::Result<u64>) -> Result<(), Problem> {
+        lock(&self.outlets.progress).is_saving = false;
+        match saved {
+            Ok(length_bytes) => {
+                self.contents = Some(Contents::at(index));
+                if !S::IS_DURABLE {
+                    self.saved_bytes = length_bytes;
+                    self.on_stored(index);
+                }
+                if self.retry_at.take().is_some() && !S::IS_DURABLE {
+                    self.notify(Event::StateRoom(false));
+                }
+            }
+            Err(error) if is_full(&error) => {
+                let is_news = self.retry_at.replace(Instant::now() + RETRY_PAUSE).is_none();
+                self.needs_file = !S::IS_DURABLE;
+                if is_news && S::IS_DURABLE {
+                    warn!("no disk space for a snapshot: another node waits until space is freed");
+                } else if is_news {
+                    warn!("no disk space to save the state: commands are rejected until there is");
+                    self.notify(Event::StateRoom(true));
+                }
+            }
+            Err(error) => return Err(self.failed("written", &error)),
+        }
+        Ok(())
+    }
+
+    fn on_stored(&mut self, index: Index) {
+        let had_delayed = self.delays_new_members();
+        self.stored = index;
+        lock(&self.outlets.progress).saves += 1;
+        self.report_progress();
+        if had_delayed {
+            self.report_members();
+        }
+    }
+
+    /// Opens the state file for another node, if it is intact and reaches this index.
+    fn open_snapshot(&mut self, at_least: Index) -> bool {
+        let Some(contents) = self.contents.as_mut().filter(|it| it.index >= at_least) else {
+            return false;
+        };
+        match self.file.pieces(Arc::clone(&contents.is_damaged)) {
+            Ok(prepared) if !contents.is_damaged.load(Ordering::Relaxed) => {
+                (self.prepared, contents.was_sent) = (Some(prepared), true);
+            }
+            _ => {
+                warn!("{} is missing or damaged: saving it again", self.file.path().display());
+                self.contents = None;
+            }
+        }
+        self.contents.is_some()
+    }
+
+    /// Returns true if the node has stopped long enough ago. A slow state machine may have hours of
+    /// work in its queue, which the log keeps for the next start.
+    fn skips_work(&self) -> bool {
+        self.outlets.dispatcher.closed_for().is_some_and(|time| time > STOP_TIMEOUT)
+    }
+
+    fn failed(&mut self, what: &str, error: &io::Error) -> Problem {
+        self.is_broken = true;
+        Problem::StateFailed(format!("the saved state cannot be {what}: {error}"))
+    }
+}
+
+impl<S: StateStore> Backend for StateBackend<S> {
+    type Application = InLoop<S>;
+    type SnapshotFiles = StateFile;
+    type Pieces = Pieces;
+
+    fn apply(
+        &mut self,
+        entries: &Entries,
+        waiters: Vec<(Index, Waiter<S>)>,
+    ) -> Result<(), Problem> {
+        if self.skips_work() {
+            return Ok(());
+        }
+        let applied = self.replicated.apply(entries);
+        self.is_broken |= applied.is_err();
+        let Applied { outputs, changes_members } =
+            applied.map_err(|error| Problem::StateFailed(error.to_string()))?;
+        self.unsaved_bytes += entries.size_bytes() as u64 + BYTES_PER_ENTRY * entries.len() as u64;
+        if changes_members || !outputs.is_empty() {
+            self.changed = self.applied();
+        }
+        // Before any response, so that the status is never behind a result.
+        self.report_progress();
+        if changes_members {
+            self.report_members();
+        }
+        let mut waiters = waiters.into_iter().peekable();
+        for (index, tag, output) in outputs {
+            if let Some(tag) = tag {
+                self.outlets.dispatcher.on_applied(tag, output);
+                continue;
+            }
+            while let Some((_, waiter)) = waiters.next_if(|(at, _)| *at < index) {
+                waiter.succeed(Outcome::Changed);
+            }
+            // The clients of other nodes wait there.
+            if let Some((_, waiter)) = waiters.next_if(|(at, _)| *at == index) {
+                waiter.succeed(Outcome::Applied(output));
+            }
+        }
+        waiters.for_each(|(_, waiter)| waiter.succeed(Outcome::Changed));
+        self.outlets.dispatcher.on_term_applied(self.replicated.checkpoint.at.at.term);
+        Ok(())
+    }
+
+    fn query(&mut self, query: PendingQuery<InLoop<S>>) -> Result<(), Problem> {
+        // A request that has timed out ignores its outcome, so its closure does not run.
+        match query.query {
+            Query::Transferred => query.waiter.succeed(Outcome::Changed),
+            // The state may lack entries that the read must see.
+            _ if self.skips_work() => {}
+            Query::Read | Query::Status => query.waiter.succeed(Outcome::State(&self.replicated)),
+        }
+        Ok(())
+    }
+
+    fn must_flush(&self) -> bool {
+        self.saver.as_ref().map_or_else(|| self.is_save_due(), Saver::is_finished)
+    }
+
+    fn flush(&mut self) -> Result<(), Problem> {
+        self.advance_saves()
+    }
+
+    fn next_check_in(&self) -> Duration {
+        match (&self.saver, self.retry_at) {
+            (Some(_), _) => POLL_INTERVAL,
+            (None, Some(_)) => RETRY_PAUSE,
+            (None, None) => Duration::MAX,
+        }
+    }
+
+    fn check(&mut self) -> Result<(), Problem> {
+        self.advance_saves()
+    }
+
+    fn applied(&self) -> Index {
+        self.replicated.checkpoint.index()
+    }
+
+    fn stored(&self) -> Index {
+        self.stored
+    }
+
+    fn version(&self) -> ClusterVersion {
+        self.replicated.checkpoint.version()
+    }
+
+    fn prepare_snapshot(&mut self, request: &SendSnapshot) -> Result<bool, Problem> {
+        if self.open_snapshot(request.at_least) {
+            return Ok(true);
+        }
+        self.needs_file |= self.saver.is_none();
+        self.advance_saves()?;
+        Ok(self.open_snapshot(request.at_least))
+    }
+
+    fn snapshot(&mut self, _request: &SendSnapshot) -> Result<(Snapshot, Pieces), String> {
+        self.prepared.take().ok_or_else(|| "no state has been saved yet".to_owned())
+    }
+
+    fn install(&mut self, (): ()) -> Result<(), Problem> {
+        let rejected = |error: io::Error| Problem::SnapshotRejected(error.to_string());
+        let mut reader = self.file.open_incoming().map_err(rejected)?;
+        self.replicated.load(&mut reader).map_err(rejected)?;
+        // The older state must not replace this one in the file.
+        self.saver = None;
+        lock(&self.outlets.progress).is_saving = false;
+        let index = self.applied();
+        if S::IS_DURABLE {
+            self.replicated.state.sync().map_err(|error| self.failed("synced", &error))?;
+        } else {
+            self.saved_bytes = reader.finish().map_err(|error| self.failed("read", &error))?;
+            self.file.install_incoming().map_err(|error| self.failed("replaced", &error))?;
+            self.contents = Some(Contents::at(index));
+        }
+        (self.stored, self.changed, self.unsaved_bytes) = (index, index, 0);
+        self.report_progress();
+        self.report_members();
+        self.outlets.dispatcher.on_snapshot(self.replicated.checkpoint.at.at.term);
+        Ok(())
+    }
+
+    /// Saves the state, so that the next start has it without waiting for a leader.
+    fn stop(mut self) {
+        self.saver = None;
+        if self.changed > self.stored
+            && !self.is_broken
+            && let Err(error) = self.replicated.store(&self.file)
+        {
+            warn!("cannot save the state, so the next start will replay the log: {error}");
+        }
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

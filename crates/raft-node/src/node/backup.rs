@@ -1,0 +1,223 @@
+//! Backups, new clusters from a backup, and backups from the directory of a stopped node.
+//!
+//! A backup has the format of the state file. A restored node starts like one that lost power after
+//! installing a snapshot: its state is ahead of its empty log, which then begins after it.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::sync_channel;
+
+use raft_core::{ClusterConfig, Index, Position};
+use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered};
+
+use super::Node;
+use super::replicated::Replicated;
+use crate::member::{Member, Records, TIMELINE};
+use crate::replica::RequestError;
+use crate::saved_state::{Checkpoint, StateFile};
+use crate::settings::Settings;
+use crate::state_machine::Writer;
+use crate::state_store::StateStore;
+
+/// The size of one read of the log.
+const READ_BYTES: usize = 4 << 20;
+
+impl<S: StateStore> Node<S> {
+    /// Writes a backup that has every command that completed before this call, and returns its last
+    /// index. It works on any node. The file appears only when it is complete and durable.
+    ///
+    /// With a [background view](crate::View), the calling thread writes it while commands continue.
+    /// [`Settings::timeout`] covers only the time until the writing begins.
+    ///
+    /// # Errors
+    ///
+    /// If there is no leader, or the file cannot be written.
+    pub fn backup(&self, path: impl AsRef<Path>) -> Result<Index, BackupError> {
+        let path = path.as_ref();
+        let (file, (sender, begun)) = (StateFile::at(path), sync_channel(1));
+        let read = self.read_replicated(move |Replicated { state, checkpoint }| {
+            let checkpoint = checkpoint.clone();
+            let rest = state.view().and_then(|view| match view.0 {
+                Writer::Background(write) => Ok(Some(write)),
+                Writer::Blocking(write) => file.save(&checkpoint, |it| write(it)).map(|_| None),
+            });
+            _ = sender.send((checkpoint, rest));
+        });
+        let read = read.wait();
+        // The channel is closed if the closure never runs. Otherwise it may outlast the timeout.
+        let Ok((checkpoint, rest)) = begun.recv() else {
+            return Err(BackupError::Request(read.err().unwrap_or(RequestError::Panicked)));
+        };
+        if let Some(write) = rest.map_err(in_file(path))? {
+            StateFile::at(path).save(&checkpoint, |it| write(it)).map_err(in_file(path))?;
+        }
+        Ok(checkpoint.index())
+    }
+}
+
+/// Prepares the data directory of a member of a new cluster, which begins with the state in
+/// `backup`. Call it with the same backup for every member, and then [start](Node::start) them with
+/// the same settings. Returns the last index of the backup.
+///
+/// The new cluster may have any members. It needs a new [name](Settings::cluster), so that
+/// survivors of the old one can never disturb it.
+///
+/// # Errors
+///
+/// If the backup is damaged, the directory has a node already, or the name is not new.
+pub fn restore(backup: impl AsRef<Path>, settings: &Settings) -> Result<Index, BackupError> {
+    let (path, dir) = (backup.as_ref(), &settings.dir);
+    let mut reader = StateFile::at(path).open_existing().map_err(in_file(path))?;
+    let (old, cluster_id) = (reader.checkpoint.clone(), settings.cluster_id());
+    let file = StateFile::new(dir);
+    if old.cluster_id == Some(cluster_id) {
+        return Err(BackupError::SameName(settings.cluster.clone()));
+    }
+    if settings.joins || !settings.members.contains_key(&settings.id) {
+        return Err(BackupError::NoMember);
+    }
+    if dir.join(META_FILE).exists() || file.path().exists() {
+        return Err(BackupError::NotEmpty(dir.clone()));
+    }
+    let mut checkpoint = Checkpoint::at_the_beginning(cluster_id, settings.bootstrap_members());
+    checkpoint.at.at = old.at.at;
+    checkpoint.records = with_timeline(&old, &checkpoint);
+    FileDisk::create(dir).map_err(io::Error::other).map_err(in_file(dir))?;
+    // An error while reading is the backup's, although it ends the save.
+    let mut blamed = file.path();
+    let copied = file.save(&checkpoint, |to| {
+        let copied = io::copy(&mut reader, to);
+        if copied.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
+            blamed = path;
+        }
+        copied.map(drop)
+    });
+    copied.map_err(in_file(blamed))?;
+    Ok(checkpoint.index())
+}
+
+/// Returns records with only a timeline. It is derived from the backup and the new members, so
+/// nodes that were restored differently reject each other.
+fn with_timeline(old: &Checkpoint, new: &Checkpoint) -> Records {
+    let Position { term, index } = old.at.at;
+    let origin = [old.records.timeline().unwrap_or(0), term.get(), index.get()];
+    let words = origin.into_iter().chain(new.at.cluster.members().map(raft_core::NodeId::get));
+    let low = words.fold(0, |sum, word| wire::checksum_append(sum, &word.to_le_bytes()));
+    let timeline = new.cluster_id.unwrap_or(0) ^ u64::from(low);
+    let mut records = Records::default();
+    records.record(TIMELINE, Member::default().with_context(timeline.to_le_bytes()), true);
+    records
+}
+
+/// What [`recover`] found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Recovery {
+    /// The last index that the node knew to be committed.
+    pub committed: Index,
+    /// The last index in the backup. If the node's log was damaged, the entries end there.
+    pub last: Index,
+}
+
+/// Writes a backup from the data directory of a stopped node, for a cluster that has lost its
+/// majority for ever. [`restore`] then creates a new cluster from it. Of several survivors, use the
+/// one with the highest [`committed`](Recovery::committed) index.
+///
+/// The backup has the node's whole log, including commands that were never acknowledged. Commands
+/// that only the lost members had are missing.
+///
+/// `state` is as for [`Node::start`]. The directory remains usable. A
+/// [durable](StateStore::IS_DURABLE) state is changed, so open it on a copy of its database.
+///
+/// # Errors
+///
+/// If the node is running, or its files cannot be read, or the backup cannot be written.
+pub fn recover<S: StateStore>(
+    dir: impl AsRef<Path>,
+    state: S,
+    backup: impl AsRef<Path>,
+) -> Result<Recovery, BackupError> {
+    let (replicated, committed) = replay(dir.as_ref(), state).map_err(in_file(dir.as_ref()))?;
+    replicated.save(&StateFile::at(backup.as_ref())).map_err(in_file(backup.as_ref()))?;
+    Ok(Recovery { committed, last: replicated.checkpoint.index() })
+}
+
+/// Returns the state after the whole log, and the last index that is known to be committed.
+fn replay<S: StateStore>(dir: &Path, state: S) -> io::Result<(Replicated<S>, Index)> {
+    let disk = FileDisk::existing(dir).map_err(io::Error::other)?;
+    let identity = raft_storage::identity(&disk).map_err(io::Error::other)?;
+    let identity = identity.ok_or_else(|| io::Error::other("it holds no log"))?;
+    let checkpoint = Checkpoint::at_the_beginning(identity.cluster_id, ClusterConfig::default());
+    let mut options = Options::new(identity.node_id, identity.cluster_id, identity.description);
+    options.background = false;
+    let (mut log, recovered) = Log::open(disk, &options).map_err(io::Error::other)?;
+    let mut replicated = Replicated { state, checkpoint };
+    let resumed = replicated.resume(&StateFile::new(dir))?;
+    let at = replicated.checkpoint.at.at;
+    if resumed.is_none() || at.index < recovered.start.index {
+        return Err(io::Error::other("it has no state that reaches the beginning of its log"));
+    }
+    // Otherwise the node had just installed a snapshot, which replaces its log.
+    let last = if holds(&recovered, at) { recovered.last.index } else { at.index };
+    while replicated.checkpoint.index() < last {
+        let entries = log.read(replicated.checkpoint.index().next(), last, READ_BYTES);
+        replicated.apply(&entries.map_err(io::Error::other)?)?;
+    }
+    Ok((replicated, recovered.commit.max(at.index)))
+}
+
+/// Returns true if the log has this position, or begins after it.
+fn holds(log: &Recovered, at: Position) -> bool {
+    let start = log.term_starts.iter().rfind(|start| start.index <= at.index);
+    at.index <= log.last.index && start.unwrap_or(&log.start).term == at.term
+}
+
+fn in_file(path: &Path) -> impl Fn(io::Error) -> BackupError {
+    |source| BackupError::File { path: path.to_owned(), source }
+}
+
+/// The reason why a backup cannot be written or restored.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The node cannot read its state linearizably.
+    Request(RequestError),
+    /// A file or directory cannot be read or written.
+    File {
+        /// Its path.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The data directory has a node already.
+    NotEmpty(PathBuf),
+    /// The new cluster has the same name as the one from which the backup was taken.
+    SameName(String),
+    /// The node is not an initial member of the new cluster.
+    NoMember,
+}
+
+impl fmt::Display for BackupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Request(why) => write!(f, "cannot take a backup: {why}"),
+            Self::File { path, source } => write!(f, "cannot use {}: {source}", path.display()),
+            Self::NotEmpty(dir) => {
+                write!(f, "{} holds a node already: restore to a new directory", dir.display())
+            }
+            Self::SameName(name) => write!(
+                f,
+                "the backup is of the cluster {name:?}: give the restored cluster another name, so \
+                 that it rejects members of the old one"
+            ),
+            Self::NoMember => write!(
+                f,
+                "only an initial member is restored: list this node in the members, and do not set \
+                 `joins`"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for BackupError {}

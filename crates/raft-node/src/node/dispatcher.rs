@@ -1,0 +1,411 @@
+//! [`Dispatcher`]: sends the attempts of requests, retries them, and times them out.
+//!
+//! Beginning a request never blocks and never calls its callback, so any thread may do it, even the
+//! event loop from within a callback. The queue to the loop is unbounded for that reason, and the
+//! number of requests is limited here instead.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use handoff::Sender;
+use raft_core::{Limits, NodeId, Rejection, Term};
+use raft_net_tcp::Requests;
+
+use super::changes::Published;
+use super::forwarding::{Forwarding, Responder, Verdict};
+use super::in_loop::{InLoop, Query, Response};
+use super::job::{Job, Outcome, Route};
+use super::lock;
+use super::pending::Expiring;
+use super::submissions::Submissions;
+use crate::member::{NodeCommand, Tag};
+use crate::replica::{Call, Event, Request, RequestError};
+use crate::startup::seed;
+use crate::state_store::StateStore;
+
+/// The interval at which requests are retried and timed out.
+const TICK: Duration = Duration::from_millis(10);
+
+/// With less time left, a request fails with its last rejection, which says more than a timeout.
+const LAST_ATTEMPT: Duration = Duration::from_millis(50);
+
+/// The maximum number of open requests. Twice as many attempts may be queued: those that have timed
+/// out stay in the queue of a state machine that hangs.
+const MAX_OPEN: usize = 1 << 17;
+
+const NO_LEADER: RequestError = RequestError::Rejected(Rejection::NotLeader { leader: None });
+
+pub(super) struct Dispatcher<S: StateStore> {
+    own: NodeId,
+    timeout: Duration,
+    published: Arc<Published>,
+    /// `None` when the loop has ended.
+    to_loop: Mutex<Option<Sender<Event<InLoop<S>>>>>,
+    /// Cloned by every open job.
+    open_jobs: Arc<()>,
+    timer: Mutex<Timer<S>>,
+    submissions: Mutex<Submissions<Arc<Job<S>>>>,
+    /// The latest forwarded attempt that the leader has reported as committed.
+    last_committed: AtomicU64,
+    forwarding: OnceLock<Forwarding>,
+    /// When the loop ended.
+    closed_at: OnceLock<Instant>,
+    has_ended: AtomicBool,
+}
+
+/// The work of the timer thread.
+struct Timer<S: StateStore> {
+    /// The jobs, oldest first. Completed ones leave when they reach the front.
+    jobs: VecDeque<Arc<Job<S>>>,
+    retries: Vec<Arc<Job<S>>>,
+    failures: Vec<(Arc<Job<S>>, RequestError)>,
+}
+
+/// Takes the outcome of one attempt from the event loop or the apply thread.
+pub(super) struct Waiter<S: StateStore> {
+    dispatcher: Arc<Dispatcher<S>>,
+    target: Target<S>,
+}
+
+enum Target<S: StateStore> {
+    Job(Arc<Job<S>>),
+    /// The submission of this node with this number.
+    Submission(u64),
+    /// The submission of a follower.
+    Follower(Responder, u64),
+    Nobody,
+}
+
+impl<S: StateStore> Dispatcher<S> {
+    pub(super) fn new(
+        own: NodeId,
+        timeout: Duration,
+        published: Arc<Published>,
+        to_loop: Sender<Event<InLoop<S>>>,
+    ) -> Arc<Self> {
+        let timer = Timer { jobs: VecDeque::new(), retries: Vec::new(), failures: Vec::new() };
+        Arc::new(Self {
+            own,
+            // The clock cannot represent every duration.
+            timeout: timeout.min(Duration::from_hours(24 * 365)),
+            published,
+            to_loop: Mutex::new(Some(to_loop)),
+            open_jobs: Arc::new(()),
+            timer: Mutex::new(timer),
+            submissions: Mutex::new(Submissions::new(seed(own))),
+            last_committed: AtomicU64::new(0),
+            forwarding: OnceLock::new(),
+            closed_at: OnceLock::new(),
+            has_ended: AtomicBool::new(false),
+        })
+    }
+
+    /// Forwards commands over this network, and accepts those of other members.
+    pub(super) fn connect(self: &Arc<Self>, network: &Requests) {
+        // Weak references, because the network and the connections are reached from here.
+        let (weak, accepting) = (Arc::downgrade(self), Arc::downgrade(self));
+        let on_verdicts = move |leader, verdicts| {
+            if let Some(this) = weak.upgrade() {
+                this.on_verdicts(leader, verdicts);
+            }
+        };
+        self.forwarding.get_or_init(|| Forwarding::new(network.clone(), Arc::new(on_verdicts)));
+        network.accept(move |member, stream| {
+            let (Some(this), Some(member)) = (accepting.upgrade(), member) else { return };
+            let Some(forwarding) = this.forwarding.get() else { return };
+            let weak = accepting.clone();
+            forwarding.serve(member, stream, move |command, number, responder| {
+                let Some(this) = weak.upgrade() else { return };
+                let target = Target::Follower(responder.clone(), number);
+                if this.is_full() {
+                    _ = responder.send((number, Verdict::Busy));
+                } else if !this.send(target, this.timeout, Call::Write(command)) {
+                    _ = responder.send((number, Verdict::NotLeader));
+                }
+            });
+        });
+    }
+
+    /// Returns the deadline of a request that begins now.
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout
+    }
+
+    /// Begins a request: see [`Job::new`].
+    pub(super) fn begin<T>(
+        self: &Arc<Self>,
+        request: (Call<Query>, Route, Instant),
+        convert: impl FnOnce(Outcome<'_, S>) -> Result<T, RequestError> + Send + 'static,
+        done: impl FnOnce(Result<T, RequestError>) + Send + 'static,
+    ) -> Arc<Job<S>> {
+        let is_busy = self.is_full() && !matches!(request.0, Call::Local(Query::Status));
+        let job = Arc::new(Job::new(request, Arc::clone(&self.open_jobs), convert, done));
+        if is_busy {
+            self.fail_later(&job, RequestError::Busy);
+        } else {
+            lock(&self.timer).jobs.push_back(Arc::clone(&job));
+            self.attempt(&job);
+        }
+        job
+    }
+
+    fn is_full(self: &Arc<Self>) -> bool {
+        // Every waiter has a reference to this.
+        Arc::strong_count(&self.open_jobs) > MAX_OPEN || Arc::strong_count(self) > 2 * MAX_OPEN
+    }
+
+    fn attempt(self: &Arc<Self>, job: &Arc<Job<S>>) {
+        match job.begin_attempt() {
+            Some(Call::Write(command)) if job.route == Route::Submitted => {
+                self.submit(job, &command);
+            }
+            Some(call) => self.send_job(job, call),
+            None => {}
+        }
+    }
+
+    fn send_job(self: &Arc<Self>, job: &Arc<Job<S>>, call: Call<Query>) {
+        if !self.send(Target::Job(Arc::clone(job)), job.time_left(), call) {
+            self.fail_later(job, RequestError::ShuttingDown);
+        }
+    }
+
+    /// Queues a request for the loop. Returns false if that has ended.
+    fn send(self: &Arc<Self>, target: Target<S>, timeout: Duration, call: Call<Query>) -> bool {
+        let waiter = Waiter { dispatcher: Arc::clone(self), target };
+        let event = Event::Requests(vec![Request { waiter, timeout, call }]);
+        lock(&self.to_loop).as_ref().is_some_and(|to_loop| to_loop.send(event).is_ok())
+    }
+
+    fn fail_later(&self, job: &Arc<Job<S>>, why: RequestError) {
+        job.end_attempt();
+        lock(&self.timer).failures.push((Arc::clone(job), why));
+    }
+
+    /// Schedules the next attempt after one that had no effect, or fails the job with `why`.
+    fn retry(&self, job: &Arc<Job<S>>, why: RequestError) {
+        if job.time_left() < LAST_ATTEMPT {
+            return self.fail_later(job, why);
+        }
+        job.end_attempt();
+        lock(&self.timer).retries.push(Arc::clone(job));
+    }
+
+    /// Sends a command with a tag to the current leader.
+    fn submit(self: &Arc<Self>, job: &Arc<Job<S>>, command: &[u8]) {
+        let (size_bytes, limit_bytes) = (command.len(), Limits::default().max_proposal_bytes);
+        if size_bytes > limit_bytes {
+            let why = Rejection::TooLarge { size_bytes, limit_bytes };
+            return self.fail_later(job, RequestError::Rejected(why));
+        }
+        if self.closed_at.get().is_some() {
+            return self.fail_later(job, RequestError::ShuttingDown);
+        }
+        let begun = self.published.leader().and_then(|(leader, term)| {
+            Some((leader, lock(&self.submissions).begin(term, Arc::clone(job))?))
+        });
+        let Some((leader, tag)) = begun else { return self.retry(job, NO_LEADER) };
+        let command = NodeCommand::submitted(tag, command);
+        let is_sent = if leader == self.own {
+            self.send(Target::Submission(tag.number), job.time_left(), Call::Write(command))
+        } else {
+            self.forwarding.get().is_some_and(|it| it.send(leader, tag.term, tag.number, command))
+        };
+        if !is_sent {
+            self.on_verdicts(leader, vec![(tag.number, Verdict::Busy)]);
+        }
+    }
+
+    fn on_verdicts(self: &Arc<Self>, leader: NodeId, verdicts: Vec<(u64, Verdict)>) {
+        let mut has_commit = false;
+        for (number, verdict) in verdicts {
+            if verdict == Verdict::Committed {
+                self.last_committed.store(number, Ordering::Relaxed);
+                has_commit = true;
+                continue;
+            }
+            let Some(job) = lock(&self.submissions).take(number) else { continue };
+            match verdict {
+                Verdict::OldMember | Verdict::UnmetMember if leader == self.own => {
+                    if let Some(Call::Write(command)) = job.begin_attempt() {
+                        self.send_job(&job, Call::Write(NodeCommand::for_state(&command)));
+                    }
+                }
+                Verdict::OldMember => self.fail_later(&job, RequestError::Elsewhere(leader)),
+                Verdict::UnmetMember => self.retry(&job, RequestError::Elsewhere(leader)),
+                Verdict::TooLarge { size_bytes, limit_bytes } => {
+                    let [size_bytes, limit_bytes] =
+                        [size_bytes, limit_bytes].map(|it| it.try_into().unwrap_or(usize::MAX));
+                    let why = Rejection::TooLarge { size_bytes, limit_bytes };
+                    self.fail_later(&job, RequestError::Rejected(why));
+                }
+                Verdict::Busy => self.retry(&job, RequestError::Busy),
+                Verdict::NoSpace => self.retry(&job, RequestError::NoSpace),
+                Verdict::NotLeader | Verdict::Committed => self.retry(&job, NO_LEADER),
+            }
+        }
+        if has_commit {
+            self.ask_for_commit();
+        }
+    }
+
+    /// A follower would learn of a commit only with the next heartbeat, so it makes the leader send
+    /// one now, with a linearizable read. That heartbeat is too early if the follower's disk is the
+    /// slowest, so the timer does this too.
+    fn ask_for_commit(self: &Arc<Self>) {
+        let number = self.last_committed.load(Ordering::Relaxed);
+        if lock(&self.submissions).contains(number) && !self.is_full() {
+            self.send(Target::Nobody, self.timeout, Call::Read(Query::Read));
+        }
+    }
+
+    /// Returns a result to its request, if this node submitted the command.
+    pub(super) fn on_applied(&self, tag: Tag, output: S::Output) {
+        let job = lock(&self.submissions).take_applied(tag);
+        if let Some(job) = job {
+            job.succeed(Outcome::Applied(output));
+        }
+    }
+
+    /// Ends the attempts of earlier terms. All results up to an entry of this term were returned.
+    pub(super) fn on_term_applied(&self, term: Term) {
+        let outdated = lock(&self.submissions).take_outdated(term);
+        for attempt in outdated {
+            if attempt.may_be_in_snapshot {
+                attempt.job.fail(RequestError::Interrupted);
+            } else {
+                self.retry(&attempt.job, RequestError::Overwritten);
+            }
+        }
+    }
+
+    /// Notes that a snapshot which ends in this term has replaced the state.
+    pub(super) fn on_snapshot(&self, term: Term) {
+        lock(&self.submissions).on_snapshot(term);
+        self.on_term_applied(term);
+    }
+
+    /// Waits until no submitted command is in flight, or the timeout has expired.
+    pub(super) fn await_submissions(&self, timeout: Duration) {
+        let begun = Instant::now();
+        while !lock(&self.submissions).is_empty() && begun.elapsed() < timeout {
+            thread::sleep(TICK);
+        }
+    }
+
+    /// Runs the timer until the node has ended, and the program has dropped it.
+    pub(super) fn run_timer(self: &Arc<Self>, is_dropped: &AtomicBool) {
+        loop {
+            let is_last =
+                is_dropped.load(Ordering::Acquire) && self.has_ended.load(Ordering::Acquire);
+            self.tick();
+            if is_last {
+                return;
+            }
+            thread::park_timeout(TICK);
+        }
+    }
+
+    fn tick(self: &Arc<Self>) {
+        let retries = std::mem::take(&mut lock(&self.timer).retries);
+        for job in retries {
+            self.attempt(&job);
+        }
+        let now = Instant::now();
+        let mut timer = lock(&self.timer);
+        let is_over = |job: &mut Arc<Job<S>>| job.deadline() <= now || !job.is_open();
+        let over: Vec<_> = std::iter::from_fn(|| timer.jobs.pop_front_if(is_over)).collect();
+        let failures = std::mem::take(&mut timer.failures);
+        drop(timer);
+        for (job, why) in failures {
+            job.fail(why);
+        }
+        for job in over {
+            job.expire();
+        }
+        lock(&self.submissions).prune(|job| job.is_open());
+        self.ask_for_commit();
+    }
+
+    /// Rejects further requests, because the loop has ended.
+    pub(super) fn close(&self) {
+        self.closed_at.get_or_init(Instant::now);
+        lock(&self.to_loop).take();
+        self.forwarding.get().into_iter().for_each(Forwarding::close);
+    }
+
+    /// Returns how long ago the loop ended.
+    pub(super) fn closed_for(&self) -> Option<Duration> {
+        self.closed_at.get().map(Instant::elapsed)
+    }
+
+    /// Fails the remaining requests, because the apply thread has ended too.
+    pub(super) fn end(&self) {
+        let jobs = std::mem::take(&mut lock(&self.timer).jobs);
+        for job in jobs {
+            job.give_up(|may_be_applied| {
+                if may_be_applied { RequestError::Interrupted } else { RequestError::ShuttingDown }
+            });
+        }
+        self.has_ended.store(true, Ordering::Release);
+    }
+}
+
+impl<S: StateStore> Waiter<S> {
+    pub(super) fn succeed(self, outcome: Outcome<'_, S>) {
+        match self.target {
+            Target::Job(job) => job.succeed(outcome),
+            // An error means that the connection is closed.
+            Target::Follower(responder, number) => _ = responder.send((number, Verdict::Committed)),
+            // A submission gets its result by its tag.
+            Target::Submission(_) | Target::Nobody => {}
+        }
+    }
+
+    pub(super) fn respond(self, response: Response) {
+        let Self { dispatcher, target } = self;
+        match (target, response) {
+            (Target::Job(job), Response::Status(status)) => job.succeed(Outcome::Status(status)),
+            (Target::Job(job), Response::Failed(why)) if job.is_temporary(&why) => {
+                dispatcher.retry(&job, why);
+            }
+            (Target::Job(job), Response::Failed(why)) => job.fail(why),
+            (Target::Submission(number), response) => {
+                let verdicts = verdict(response).map(|verdict| (number, verdict));
+                dispatcher.on_verdicts(dispatcher.own, verdicts.into_iter().collect());
+            }
+            (Target::Follower(responder, number), response) => {
+                _ = verdict(response).map(|verdict| responder.send((number, verdict)));
+            }
+            // Only commands with a tag are unsupported.
+            (Target::Job(_), Response::Unsupported(_)) | (Target::Nobody, _) => {}
+        }
+    }
+}
+
+/// Returns the verdict on a submitted command, or `None` if only the log can tell its outcome.
+fn verdict(response: Response) -> Option<Verdict> {
+    let why = match response {
+        Response::Failed(why) if !why.may_be_applied() => why,
+        Response::Unsupported(verdict) => return Some(verdict),
+        Response::Failed(_) | Response::Status(_) => return None,
+    };
+    Some(match why {
+        RequestError::Busy | RequestError::Rejected(Rejection::Busy) => Verdict::Busy,
+        RequestError::NoSpace => Verdict::NoSpace,
+        RequestError::Rejected(Rejection::TooLarge { size_bytes, limit_bytes }) => {
+            Verdict::TooLarge { size_bytes: size_bytes as u64, limit_bytes: limit_bytes as u64 }
+        }
+        _ => Verdict::NotLeader,
+    })
+}
+
+impl<S: StateStore> fmt::Debug for Waiter<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Waiter")
+    }
+}

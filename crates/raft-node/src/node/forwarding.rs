@@ -1,0 +1,264 @@
+//! Carries submitted commands to the leader, on a connection of the Raft port.
+//!
+//! A follower sends each command in a frame, and the leader returns a [`Verdict`]. Frames may be
+//! lost with their connection, but are never sent twice: `submissions` decides about retries. Each
+//! end of a connection has a thread that reads and one that writes, so no other thread blocks.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::net::Shutdown;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use log::{debug, warn};
+use raft_core::{Command, Limits, NodeId, Term};
+use raft_net_tcp::{Requests, RequestsError};
+use serde::{Deserialize, Serialize};
+use wire::codec;
+use wire::frame::{FrameReader, write_frame};
+use wire::transport::Transport;
+
+use super::lock;
+use crate::member::NodeCommand;
+
+/// The maximum number of commands that wait for the connection to the leader.
+const MAX_QUEUED: usize = 1 << 14;
+
+/// Queued frames are sent together, up to about this size.
+const WRITE_BYTES: usize = 256 << 10;
+
+/// A connection that accepts no bytes for this long is closed.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause after a failed attempt to connect.
+const CONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The metadata of a frame with a command.
+const COMMAND: u8 = 0;
+
+/// The leader's response to a command. All but the first guarantee that it is not applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Verdict {
+    Committed,
+    NotLeader,
+    Busy,
+    NoSpace,
+    TooLarge {
+        size_bytes: u64,
+        limit_bytes: u64,
+    },
+    /// A member runs a release that cannot read submitted commands.
+    OldMember,
+    /// The leader does not know which release a member runs.
+    UnmetMember,
+}
+
+/// Receives a leader's verdicts, each with the number of its attempt.
+pub(super) type OnVerdicts = Arc<dyn Fn(NodeId, Vec<(u64, Verdict)>) + Send + Sync>;
+
+/// Returns verdicts to a follower.
+pub(super) type Responder = handoff::Sender<(u64, Verdict)>;
+
+/// The connections of this node.
+pub(super) struct Forwarding {
+    network: Requests,
+    on_verdicts: OnVerdicts,
+    /// `None` when the node has stopped.
+    connections: Mutex<Option<Connections>>,
+}
+
+#[derive(Default)]
+struct Connections {
+    to_leader: Option<Link>,
+    from_followers: BTreeMap<NodeId, Closing>,
+}
+
+/// The queue to the leader of one term.
+struct Link {
+    term: Term,
+    commands: handoff::Sender<(u64, Command)>,
+    /// The thread holds this weakly, so that dropping the link closes the connection.
+    _connection: Arc<Mutex<Option<Closing>>>,
+}
+
+/// Closes a connection when it is dropped, which ends its threads.
+struct Closing(Arc<dyn Transport>);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        // An error means that it is closed already.
+        let _ = self.0.socket().shutdown(Shutdown::Both);
+    }
+}
+
+impl Forwarding {
+    pub(super) fn new(network: Requests, on_verdicts: OnVerdicts) -> Self {
+        Self { network, on_verdicts, connections: Mutex::new(Some(Connections::default())) }
+    }
+
+    /// Queues a command for the leader of `term`. Returns false if it will not be sent.
+    pub(super) fn send(&self, leader: NodeId, term: Term, number: u64, command: Command) -> bool {
+        let mut connections = lock(&self.connections);
+        let Some(Connections { to_leader, .. }) = &mut *connections else { return false };
+        // A former leader may be frozen, and its connection blocked.
+        if to_leader.as_ref().is_none_or(|link| link.term < term) {
+            *to_leader = self.link(leader, term).map_err(|error| warn_of(&error)).ok();
+        }
+        let link = to_leader.as_ref().filter(|link| link.term == term);
+        link.is_some_and(|link| link.commands.try_send((number, command)).is_ok())
+    }
+
+    fn link(&self, leader: NodeId, term: Term) -> io::Result<Link> {
+        let (commands, queue) = handoff::bounded(MAX_QUEUED);
+        let connection = Arc::new(Mutex::new(None));
+        let (network, on_verdicts) = (self.network.clone(), Arc::clone(&self.on_verdicts));
+        let weak = Arc::downgrade(&connection);
+        thread::Builder::new().name("forward".into()).spawn(move || {
+            while let Ok(first) = queue.recv() {
+                let (unsent, verdict) = match network.connect(leader) {
+                    Ok(stream) => {
+                        let Some(slot) = weak.upgrade() else { return };
+                        *lock(&slot) = Some(Closing(Arc::clone(&stream)));
+                        drop(slot);
+                        let report = |verdicts| on_verdicts(leader, verdicts);
+                        (forward(&stream, first, &queue, &report), Verdict::NotLeader)
+                    }
+                    Err(RequestsError::Unsupported) => (Some(first), Verdict::OldMember),
+                    Err(error) => {
+                        debug!("cannot forward commands: {error}");
+                        thread::sleep(CONNECT_PAUSE);
+                        (Some(first), Verdict::NotLeader)
+                    }
+                };
+                let unsent = unsent.into_iter().chain(queue.try_iter().take(MAX_QUEUED));
+                on_verdicts(leader, unsent.map(|(number, _)| (number, verdict)).collect());
+            }
+        })?;
+        Ok(Link { term, commands, _connection: connection })
+    }
+
+    /// Serves a follower's connection, in place of its previous one. `propose` is called with each
+    /// command and its number.
+    pub(super) fn serve(
+        &self,
+        follower: NodeId,
+        stream: Arc<dyn Transport>,
+        propose: impl Fn(Command, u64, &Responder) + Send + 'static,
+    ) {
+        let mut connections = lock(&self.connections);
+        let Some(Connections { from_followers, .. }) = &mut *connections else { return };
+        from_followers.retain(|id, _| self.network.is_member(*id));
+        from_followers.insert(follower, Closing(Arc::clone(&stream)));
+        // It has at most one verdict for each pending request, and the writer drains it or ends.
+        let (responder, verdicts) = handoff::unbounded();
+        let (network, reading) = (self.network.clone(), Closing(Arc::clone(&stream)));
+        let read = move || {
+            read_frames(&*reading.0, |frames| {
+                // Anything but a submitted command could stop every node that applies it.
+                frames.iter().all(|frame| match frame.split_first() {
+                    Some((&COMMAND, bytes)) if network.is_member(follower) => {
+                        let Ok(NodeCommand::Submitted(tag, _)) = NodeCommand::decode(bytes) else {
+                            return false;
+                        };
+                        propose(bytes.into(), tag.number, &responder);
+                        true
+                    }
+                    _ => false,
+                })
+            });
+        };
+        let writing = Closing(stream);
+        let write = move || {
+            while let Ok(first) = verdicts.recv()
+                && write_frames(&*writing.0, first, &verdicts, |out, it| write_frame(out, it, &[]))
+            {
+            }
+        };
+        let named = || thread::Builder::new().name("forwarded".into());
+        if let Err(error) = named().spawn(write).and_then(|_| named().spawn(read)) {
+            warn_of(&error);
+        }
+    }
+
+    /// Closes all connections, and accepts no more.
+    pub(super) fn close(&self) {
+        lock(&self.connections).take();
+    }
+}
+
+fn warn_of(error: &io::Error) {
+    warn!("cannot start a thread to forward commands: {error}");
+}
+
+/// Sends commands until the connection or the queue is closed. Returns a command that was taken
+/// from the queue and not sent.
+fn forward(
+    stream: &Arc<dyn Transport>,
+    first: (u64, Command),
+    queue: &handoff::Receiver<(u64, Command)>,
+    report: &(dyn Fn(Vec<(u64, Verdict)>) + Sync),
+) -> Option<(u64, Command)> {
+    let is_closed = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let read = || {
+            read_frames(&**stream, |frames| {
+                let verdicts = frames.iter().map(|frame| codec::decode_all(frame));
+                verdicts.collect::<Result<_, _>>().map(report).is_ok()
+            });
+            is_closed.store(true, Ordering::Relaxed);
+        };
+        // The scope waits for the reader, which ends when this is dropped.
+        let _closing = Closing(Arc::clone(stream));
+        if let Err(error) = thread::Builder::new().name("verdicts".into()).spawn_scoped(scope, read)
+        {
+            warn_of(&error);
+            return Some(first);
+        }
+        let mut next = first;
+        // A command that is written to a closed connection would have an unknown outcome.
+        while !is_closed.load(Ordering::Relaxed) {
+            if !write_frames(&**stream, next, queue, |out, it| write_frame(out, &COMMAND, &[&it.1]))
+            {
+                return None;
+            }
+            next = queue.recv().ok()?;
+        }
+        Some(next)
+    })
+}
+
+/// Writes `first`, and the items that wait behind it. Returns false if the connection has failed.
+fn write_frames<T>(
+    mut stream: &dyn Transport,
+    first: T,
+    queue: &handoff::Receiver<T>,
+    encode: impl Fn(&mut Vec<u8>, &T) -> Result<(), codec::CodecError>,
+) -> bool {
+    let mut bytes = Vec::new();
+    for item in std::iter::once(first).chain(queue.try_iter()) {
+        if encode(&mut bytes, &item).is_err() || bytes.len() >= WRITE_BYTES {
+            break;
+        }
+    }
+    stream.socket().set_write_timeout(Some(WRITE_TIMEOUT)).is_ok()
+        && stream.write_all(&bytes).is_ok()
+}
+
+/// Passes the frames of each read to `take`, until it returns false or the connection ends.
+fn read_frames(mut stream: &dyn Transport, take: impl Fn(&[Vec<u8>]) -> bool) {
+    let mut reader = FrameReader::new(2 * Limits::default().max_proposal_bytes);
+    loop {
+        match reader.fill(&mut stream) {
+            Ok(1..) => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Ok(0) | Err(_) => return,
+        }
+        let next = || reader.next_frame().map(|frame| frame.map(<[u8]>::to_vec)).transpose();
+        let frames: Result<Vec<_>, _> = std::iter::from_fn(next).collect();
+        if !frames.is_ok_and(|frames| take(&frames)) {
+            return;
+        }
+    }
+}

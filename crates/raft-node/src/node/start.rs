@@ -1,0 +1,277 @@
+//! Starts a [`Node`]: finds its data, and starts its threads.
+
+use std::io;
+use std::net::{TcpListener, ToSocketAddrs};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use log::{error, info};
+use raft_core::{NodeId, Raft, RoleKind, Time};
+use raft_net_tcp::{Directory, DirectoryId, Discovery};
+use raft_storage::{FileDisk, META_FILE, Options};
+
+use super::Node;
+use super::backend::{Outlets, StateBackend};
+use super::changes::Published;
+use super::dispatcher::{Dispatcher, Waiter};
+use super::in_loop::{InLoop, Response};
+use super::replicated::Replicated;
+use super::status::Progress;
+use crate::arrival::Arrival;
+use crate::clock::Clock;
+use crate::engine::{Engine, Parts};
+use crate::event_loop::unbounded_queues;
+use crate::member::{FEATURE_LEVEL, NodeCommand, TIMELINE};
+use crate::peers::PeerSettings;
+use crate::rejoin::Rejoin;
+use crate::replica::{Event, Replica, Request, RequestError};
+use crate::saved_state::{Checkpoint, StateFile};
+use crate::settings::Settings;
+use crate::start_error::StartError;
+use crate::startup::{OpenLogError, OpenedLog, boot, open_log, seed};
+use crate::state_store::StateStore;
+use crate::superseded::Superseded;
+
+/// How many of the longest election timeouts the other members have to answer a node that returns.
+const ANSWER_TIMEOUTS: u32 = 20;
+
+/// How many round trips must fit into the shortest election timeout.
+const ROUND_TRIPS_PER_ELECTION: u32 = 3;
+
+impl<S: StateStore> Node<S> {
+    /// Starts the node. `empty` is the initial state of a new cluster; a restarted node resumes
+    /// from its own state, and a joining node receives the state from its peers. A member that has
+    /// lost its data directory rejoins, which requires all other members to be running.
+    ///
+    /// # Errors
+    ///
+    /// If the data directory or the address cannot be used.
+    pub fn start(mut settings: Settings, empty: S) -> Result<Self, StartError> {
+        let (id, file) = (settings.id, StateFile::new(&settings.dir));
+        let unreadable = |source| StartError::State { file: file.path().to_owned(), source };
+        let mut listener = listen(&mut settings)?;
+        let listen = listener.local_addr()?;
+        let log_options = Options::new(id, settings.cluster_id(), &*settings.cluster);
+        let has_database = Replicated::stored_checkpoint(&empty).map_err(unreadable)?.is_some();
+        if let Some((rejoin, arrival)) = arrive(&settings, &file, &listener, has_database)? {
+            // The network that asks the others listens as well, and shuts its socket.
+            drop(listener);
+            let network = settings.network(listen, arrival.peers);
+            let timeout = answer_timeout(&settings);
+            rejoin.finish(&log_options, network, FEATURE_LEVEL, timeout, |_| None)?;
+            listener = bind(&listen)?;
+        }
+        let members = settings.bootstrap_members();
+        let checkpoint = Checkpoint::at_the_beginning(settings.cluster_id(), members);
+        let mut replicated = Replicated { state: empty, checkpoint };
+        let saved_bytes = replicated.resume(&file).map_err(unreadable)?;
+        let Checkpoint { at, records, .. } = replicated.checkpoint.clone();
+        let peers = records.peers(id, &at.cluster, &settings.members);
+        let disk = FileDisk::create(&settings.dir).map_err(OpenLogError::Open)?;
+        let opened = open_log(&disk, &log_options, !peers.is_empty())?;
+        if let Some(repaired) = &opened.repaired {
+            error!("{}: this node will recover the lost entries from its peers", repaired.damage);
+        }
+        if at.at.index < opened.recovered.start.index {
+            return Err(StartError::StateMissing { file: file.path().to_owned() });
+        }
+        let saved_bytes = settle(&mut replicated, &file, saved_bytes)?;
+        let (replica, published) = replica(&settings, &opened, &replicated.checkpoint)?;
+        let mut network = settings.network(listen, peers);
+        let (directory, path) = (DirectoryId::new(opened.log.id()), settings.dir.clone());
+        network.directory = Some(Directory { id: directory, path, rejoins: false });
+        let (senders, inbox) = unbounded_queues();
+        let dispatcher =
+            Dispatcher::new(id, settings.timeout, Arc::clone(&published), senders.clients.clone());
+        let outlets = Outlets {
+            events: senders.inside.clone(),
+            dispatcher: Arc::clone(&dispatcher),
+            published: Arc::clone(&published),
+            progress: Arc::default(),
+        };
+        let progress = Arc::clone(&outlets.progress);
+        let parts = Parts {
+            replica,
+            clock: Clock::start(),
+            log: opened.log,
+            peers: PeerSettings {
+                listener,
+                network,
+                feature_level: FEATURE_LEVEL,
+                longest_round_trip: settings.election_timeout.0 / ROUND_TRIPS_PER_ELECTION,
+            },
+            cluster: replicated.checkpoint.version(),
+            snapshot_files: file.clone(),
+            fail: Box::new(|responses: Vec<(Waiter<S>, Response)>| {
+                for (waiter, response) in responses {
+                    waiter.respond(response);
+                }
+            }),
+            problems: settings.problems.clone(),
+        };
+        let mut discovery = Discovery::default();
+        (discovery.address, discovery.security) =
+            (settings.own_address(), settings.security.clone());
+        (discovery.hints, discovery.applied) = (settings.peers().into_iter().collect(), at.at);
+        let engine = Engine::start_discovering(parts, discovery, senders, inbox, |_, _| {
+            Ok(StateBackend::new(replicated, saved_bytes, &settings, file, outlets))
+        })?;
+        Ok(Self::run(id, engine, dispatcher, published, progress)?)
+    }
+
+    /// Starts the threads that outlive the engine.
+    fn run(
+        id: NodeId,
+        engine: Engine<StateBackend<S>>,
+        dispatcher: Arc<Dispatcher<S>>,
+        published: Arc<Published>,
+        progress: Arc<Mutex<Progress>>,
+    ) -> io::Result<Self> {
+        dispatcher.connect(&engine.requests());
+        // If a thread cannot be started, dropping this stops the others.
+        let mut node = Self {
+            id,
+            raft_address: engine.raft_address(),
+            meters: engine.meters().clone(),
+            events: engine.events().clone(),
+            problems: engine.problems().clone(),
+            dispatcher: Arc::clone(&dispatcher),
+            published: Arc::clone(&published),
+            progress,
+            is_dropped: Arc::new(AtomicBool::new(false)),
+            threads: Vec::new(),
+        };
+        let (problems, timer) = (node.problems.clone(), Arc::clone(&dispatcher));
+        // A node that halts releases its directory and its port without a call of the program.
+        let supervise = move || {
+            let close = || {
+                dispatcher.close();
+                published.update(|it| {
+                    (it.role, it.leader) = (RoleKind::Follower, None);
+                    (it.is_stopped, it.problem) = (true, problems.fatal().cloned());
+                });
+            };
+            engine.wait(close, refuse);
+            dispatcher.end();
+        };
+        node.threads.push(thread::Builder::new().name("node".into()).spawn(supervise)?);
+        let is_dropped = Arc::clone(&node.is_dropped);
+        let run_timer = move || timer.run_timer(&is_dropped);
+        node.threads.push(thread::Builder::new().name("timer".into()).spawn(run_timer)?);
+        Ok(node)
+    }
+
+    /// Asks the event loop to stop.
+    pub(super) fn begin_stop(&self) {
+        // If the loop is gone, it has stopped.
+        let _ = self.events.send(Event::Stop);
+    }
+}
+
+fn refuse<S: StateStore>(requests: Vec<Request<InLoop<S>>>) {
+    for request in requests {
+        request.waiter.respond(Response::Failed(RequestError::ShuttingDown));
+    }
+}
+
+/// Stores a new state, now that the directory is locked. Returns the size of the state file.
+fn settle<S: StateStore>(
+    replicated: &mut Replicated<S>,
+    file: &StateFile,
+    loaded_bytes: Option<u64>,
+) -> io::Result<u64> {
+    match loaded_bytes {
+        // It was a snapshot for another node, or has been loaded into the database.
+        Some(_) if S::IS_DURABLE => file.remove().map(|()| 0),
+        Some(loaded_bytes) => Ok(loaded_bytes),
+        // From now on, the members with which the cluster began are known from here.
+        None => {
+            if S::IS_DURABLE {
+                replicated.apply(&[])?;
+            }
+            replicated.store(file)
+        }
+    }
+}
+
+fn replica<S: StateStore>(
+    settings: &Settings,
+    opened: &OpenedLog,
+    checkpoint: &Checkpoint,
+) -> Result<(Replica<InLoop<S>>, Arc<Published>), StartError> {
+    let boot = boot(&opened.recovered, (*checkpoint.at.cluster).clone(), checkpoint.at.at);
+    let raft = Raft::restore(settings.core_config(), boot, Time::ZERO)?;
+    info!("{} starts with its log up to {}", settings.id, opened.recovered.last);
+    let published = Published::new(raft.term());
+    let may_be_old = settings.may_have_old_members && checkpoint.feature_level < FEATURE_LEVEL;
+    let application = InLoop::new(seed(settings.id), may_be_old, Arc::clone(&published));
+    let (_, longest) = settings.election_timeout;
+    let mut replica = Replica::new(raft, application, longest, settings.log_retention)
+        .electing_at_start(settings.heartbeat_interval);
+    let limits = replica.apply_limits_mut();
+    // A request that finds the leader hanging has half of its time left for the next one.
+    limits.max_lag = (settings.timeout / 2).max(longest);
+    limits.max_queued_bytes = settings.max_queued_bytes;
+    Ok((if settings.never_leads { replica.never_leading() } else { replica }, published))
+}
+
+/// Begins to rejoin if the node has lost its data directory. The arrival has the other members.
+fn arrive(
+    settings: &Settings,
+    file: &StateFile,
+    listener: &TcpListener,
+    has_database: bool,
+) -> Result<Option<(Rejoin, Arrival)>, StartError> {
+    let (id, dir) = (settings.id, &settings.dir);
+    let mut arrival =
+        Arrival::new(id, settings.cluster_id(), settings.peers(), settings.heartbeat_interval);
+    arrival.security = settings.security.clone();
+    let superseded = Superseded::find(dir)?;
+    if let Some(superseded) = &superseded {
+        let is_of_client = |command: &[u8]| {
+            !matches!(NodeCommand::decode(command), Ok(NodeCommand::Record { id: TIMELINE, .. }))
+        };
+        if !superseded.discard_unless_written(file.path(), is_of_client)? {
+            return Err(StartError::Superseded { marker: superseded.marker.clone() });
+        }
+        arrival.contacts.extend(superseded.contact.clone());
+    }
+    let is_unfinished = Rejoin::is_unfinished(dir);
+    if dir.join(META_FILE).exists() && !is_unfinished {
+        return Ok(None);
+    }
+    // A database that was loaded from a restored state file may have been interrupted.
+    if has_database && !file.path().exists() {
+        return Err(StartError::StateWithoutLog { dir: dir.clone() });
+    }
+    let is_known = settings.rejoins || is_unfinished || superseded.is_some();
+    if !arrival.was_member(|| listener.try_clone())? && !is_known {
+        return Ok(None);
+    }
+    // A state without a log is rejected, without waiting for the others.
+    if !file.path().exists() {
+        arrival.await_members(Some(answer_timeout(settings)))?;
+    }
+    let begun = Rejoin::begin(dir, file.path(), true, !arrival.peers.is_empty())?;
+    let begun = begun.map(|rejoin| rejoin.reached_at(settings.own_address()));
+    Ok(begun.map(|rejoin| (rejoin.secured(settings.security.clone()), arrival)))
+}
+
+fn answer_timeout(settings: &Settings) -> Duration {
+    ANSWER_TIMEOUTS * settings.election_timeout.1
+}
+
+fn listen(settings: &mut Settings) -> Result<TcpListener, StartError> {
+    if let Some(listener) = settings.listener.take() {
+        return Ok(listener);
+    }
+    let own = settings.members.get(&settings.id).ok_or(StartError::NoMember(settings.id))?;
+    bind(&own.address)
+}
+
+fn bind(address: &(impl ToSocketAddrs + ToString)) -> Result<TcpListener, StartError> {
+    let refused = |source| StartError::Listen { address: address.to_string(), source };
+    TcpListener::bind(address).map_err(refused)
+}

@@ -1,0 +1,117 @@
+//! [`StateStore`]: a state that holds handles, sees log indexes, or lives on disk.
+
+use std::io::{self, Read};
+
+use raft_core::Index;
+
+use crate::state_machine::{StateMachine, View};
+
+/// The general form of a replicated state, which a [`Node`](crate::Node) runs. Every
+/// [`StateMachine`] is one. Implement it directly for a state that
+///
+/// - holds handles, such as a channel to the rest of the program: it is loaded in place, and never
+///   replaced;
+/// - needs the log index of each command, for example as a fencing token;
+/// - or keeps its data in a database of its own: see [`IS_DURABLE`](Self::IS_DURABLE).
+///
+/// One thread calls all methods. Commands must be deterministic, as for a [`StateMachine`].
+pub trait StateStore: Send + 'static {
+    /// The result of a command.
+    type Output: Send + 'static;
+
+    /// Whether the state survives a restart by itself. The node then keeps no copy of it, and
+    /// replays only the commands after the [stored checkpoint](Self::stored_checkpoint).
+    ///
+    /// Such a state stores each checkpoint that it is passed in the same transaction as the changes
+    /// that come with it. A crash may undo whole transactions, back to the last
+    /// [`sync`](Self::sync).
+    const IS_DURABLE: bool = false;
+
+    /// Applies committed commands, and returns one result for each. A batch may be empty.
+    ///
+    /// # Errors
+    ///
+    /// If the state has failed, which is a fatal [`Problem`](crate::Problem). Reject an invalid
+    /// command with its result instead.
+    fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<Self::Output>>;
+
+    /// Returns a view of the current state, from which a snapshot or a backup is written.
+    ///
+    /// # Errors
+    ///
+    /// If the state has failed.
+    fn view(&self) -> io::Result<View<'_>>;
+
+    /// Replaces the contents of the state with a snapshot that a [view](Self::view) wrote, on this
+    /// node or another.
+    ///
+    /// # Errors
+    ///
+    /// If the snapshot cannot be read or is invalid. The state must then be unchanged.
+    fn load(&mut self, snapshot: &mut dyn Read, checkpoint: &[u8]) -> io::Result<()>;
+
+    /// For a [durable](Self::IS_DURABLE) state: makes all transactions durable, so that the log can
+    /// be compacted.
+    ///
+    /// # Errors
+    ///
+    /// If the state has failed.
+    fn sync(&mut self) -> io::Result<()> {
+        Err(unimplemented("sync"))
+    }
+
+    /// For a [durable](Self::IS_DURABLE) state: returns the checkpoint of its last transaction, or
+    /// `None` if it is new.
+    ///
+    /// # Errors
+    ///
+    /// If the state has failed.
+    fn stored_checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+        Err(unimplemented("stored_checkpoint"))
+    }
+}
+
+/// A default that succeeded would lose data silently.
+fn unimplemented(method: &str) -> io::Error {
+    let why = format!("a state with `IS_DURABLE` must implement `StateStore::{method}`");
+    io::Error::new(io::ErrorKind::Unsupported, why)
+}
+
+/// Committed commands, in the order of the log.
+#[derive(Clone, Copy, Debug)]
+pub struct Batch<'a> {
+    pub(crate) indexes: &'a [Index],
+    pub(crate) commands: &'a [&'a [u8]],
+    pub(crate) checkpoint: &'a [u8],
+}
+
+impl<'a> Batch<'a> {
+    /// Returns the commands with their log indexes. These are the same on every node, and increase,
+    /// with gaps for the node's own entries.
+    pub fn commands(&self) -> impl ExactSizeIterator<Item = (Index, &'a [u8])> + use<'a> {
+        self.indexes.iter().copied().zip(self.commands.iter().copied())
+    }
+
+    /// Returns the opaque checkpoint that a [durable](StateStore::IS_DURABLE) state stores with
+    /// this batch: its position in the log, and the members there. It is empty for other states.
+    pub fn checkpoint(&self) -> &'a [u8] {
+        self.checkpoint
+    }
+}
+
+impl<S: StateMachine> StateStore for S {
+    type Output = S::Answer;
+
+    fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<S::Answer>> {
+        Ok(self.apply_batch(batch.commands))
+    }
+
+    fn view(&self) -> io::Result<View<'_>> {
+        Ok(self.snapshot_view())
+    }
+
+    fn load(&mut self, mut snapshot: &mut dyn Read, _checkpoint: &[u8]) -> io::Result<()> {
+        *self = S::restore(&mut snapshot)?;
+        Ok(())
+    }
+}

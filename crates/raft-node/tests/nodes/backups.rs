@@ -1,0 +1,137 @@
+//! Backups, recovery after a lost majority, and a state on disk.
+
+use std::path::Path;
+
+use raft_node::{BackupError, Node, Settings, StartError, StateStore};
+
+use crate::disk_map::DiskMap;
+use crate::{Cluster, TIMEOUT, Text, settings, wait_until};
+
+/// Starts a new cluster of three from a backup.
+fn restored<S: StateStore>(
+    backup: &Path,
+    empty: impl Fn(&Settings) -> S + Send + Sync + 'static,
+) -> Cluster<S> {
+    let mut cluster = Cluster::unstarted(3, empty);
+    for id in 1..=3 {
+        cluster.start_node(id, |settings| {
+            (settings.cluster, settings.timeout) = ("restored".to_owned(), TIMEOUT);
+            raft_node::restore(backup, settings).unwrap();
+        });
+    }
+    cluster
+}
+
+#[test]
+fn a_backup_becomes_a_new_cluster_whose_members_can_rejoin() {
+    let old = Cluster::start(1);
+    old.write("before ");
+    let backup = old.dir.path().join("backup");
+    let index = old.nodes[&1].backup(&backup).unwrap();
+    old.write("lost ");
+    let mut new = restored(&backup, |_| Text::default());
+    assert_eq!(new.nodes[&2].submit(b"after").wait(), Ok(12));
+    assert!(new.nodes[&2].status().unwrap().applied > index, "indexes continue");
+    new.write_everywhere();
+    new.stop(3);
+    std::fs::remove_dir_all(new.dir(3)).unwrap();
+    new.start_node(3, |it| (it.cluster, it.rejoins) = ("restored".to_owned(), true));
+    wait_until("it has what was never in a log", || {
+        new.nodes[&3].read_local(|text| text.0.starts_with(b"before after")).unwrap()
+    });
+}
+
+#[test]
+fn a_backup_is_not_restored_if_it_is_damaged_or_could_mix_two_clusters() {
+    let cluster = Cluster::start(1);
+    cluster.write("text");
+    let (backup, elsewhere) = (cluster.dir.path().join("backup"), cluster.dir(7));
+    let nowhere = cluster.nodes[&1].backup(elsewhere.join("backup")).unwrap_err();
+    assert!(nowhere.to_string().contains("7/backup"), "{nowhere}");
+    cluster.nodes[&1].backup(&backup).unwrap();
+    let mut settings = settings(1, cluster.members.clone(), cluster.dir.path());
+    let restore = |settings: &Settings| raft_node::restore(&backup, settings).unwrap_err();
+    assert!(matches!(restore(&settings), BackupError::SameName(_)));
+    settings.cluster = "new".to_owned();
+    assert!(matches!(restore(&settings), BackupError::NotEmpty(_)));
+    settings.dir = elsewhere;
+    let bytes = std::fs::read(&backup).unwrap();
+    std::fs::write(&backup, &bytes[..bytes.len() - 1]).unwrap();
+    assert!(matches!(restore(&settings), BackupError::File { path, .. } if path == backup));
+    assert_eq!(settings.dir.read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn a_survivor_is_recovered_with_its_whole_log() {
+    let mut old = Cluster::start_with(3, |settings| settings.save_after_bytes = u64::MAX);
+    let state = old.dir(1).join("state");
+    let at_the_start = std::fs::read(&state).unwrap();
+    old.write("all of it ");
+    old.write_everywhere();
+    let (text, backup) = (old.nodes[&1].read_local(|text| text.0.clone()), old.dir(9));
+    let recover = |old: &Cluster| raft_node::recover(old.dir(1), Text::default(), &backup);
+    assert!(recover(&old).is_err(), "the node is running");
+    old.nodes.clear();
+    // As after a crash, only the log has the commands.
+    std::fs::write(state, at_the_start).unwrap();
+    let recovery = recover(&old).unwrap();
+    assert!(recovery.committed <= recovery.last);
+    let new = restored(&backup, |_| Text::default());
+    assert_eq!(new.nodes[&3].read_local(|text| text.0.clone()), text);
+    new.write_everywhere();
+}
+
+fn open(settings: &Settings) -> DiskMap {
+    DiskMap::open(&settings.dir.with_extension("database")).unwrap()
+}
+
+fn has(node: &Node<DiskMap>, key: &'static str, value: &str) -> bool {
+    node.read_local(|map| map.get(key).unwrap()).unwrap().as_deref() == Some(value)
+}
+
+#[test]
+fn a_state_on_disk_is_kept_once_and_sent_to_a_node_that_is_behind() {
+    let mut cluster = Cluster::of(3, open, |settings| settings.timeout = TIMEOUT);
+    cluster.nodes[&3].submit(b"first=1").wait().unwrap();
+    cluster.stop(3);
+    let before = cluster.leader().status().unwrap().node.raft.last.index;
+    let filler = format!("filler={}", "x".repeat(2000));
+    wait_until("the logs are cut", || {
+        cluster.nodes[&1].submit(filler.as_bytes()).wait().unwrap();
+        cluster.nodes.values().all(|it| it.status().unwrap().node.raft.start.index > before)
+    });
+    let has_copy = |cluster: &Cluster<_>| (1..=3).any(|id| cluster.dir(id).join("state").exists());
+    assert!(!has_copy(&cluster));
+    assert_eq!(cluster.nodes[&2].submit(b"first=2").wait(), Ok(Some("1".to_owned())));
+    cluster.start_node(3, |_| {});
+    wait_until("it catches up", || has(&cluster.nodes[&3], "first", "2"));
+    assert!(cluster.nodes[&3].status().unwrap().node.counters.snapshots_installed > 0);
+    wait_until("the snapshot is removed", || {
+        cluster.nodes[&1].submit(filler.as_bytes()).wait().unwrap();
+        !has_copy(&cluster)
+    });
+
+    let backup = cluster.dir(9);
+    cluster.nodes[&1].backup(&backup).unwrap();
+    let new = restored(&backup, open);
+    assert_eq!(new.nodes[&2].submit(b"first=3").wait(), Ok(Some("2".to_owned())));
+    assert!(!has_copy(&new));
+}
+
+#[test]
+fn a_database_is_rejected_without_its_log_and_in_another_cluster() {
+    let mut cluster = Cluster::of(1, open, |_| {});
+    cluster.nodes[&1].propose(b"key=value").unwrap();
+    cluster.stop(1);
+    let start = |change: fn(&mut Settings)| {
+        let mut settings = settings(1, cluster.members.clone(), cluster.dir.path());
+        let state = open(&settings);
+        change(&mut settings);
+        Node::start(settings, state)
+    };
+    let without_log = start(|settings| settings.dir.push("empty")).unwrap_err();
+    assert!(matches!(without_log, StartError::StateWithoutLog { .. }), "{without_log}");
+    let foreign = start(|settings| settings.cluster.push('2')).unwrap_err();
+    assert!(foreign.to_string().contains("another cluster"), "{foreign}");
+    assert!(has(&start(|_| {}).unwrap(), "key", "value"));
+}

@@ -1,0 +1,131 @@
+//! A node does not end or block the program that hosts it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use raft_node::{Node, NodeId, Problem, ProblemHandler, RequestError};
+
+use crate::probe::{Probe, probes};
+use crate::{Cluster, TIMEOUT, Text, wait_until};
+
+fn without_exit() -> (ProblemHandler, Receiver<Problem>) {
+    let (sender, problems) = channel();
+    (ProblemHandler::without_exit(move |problem| _ = sender.send(problem.clone())), problems)
+}
+
+#[test]
+fn a_removed_node_halts_and_its_process_continues() {
+    let (handler, problems) = without_exit();
+    let cluster = Cluster::start_with(3, |settings| settings.problems = handler.clone());
+    cluster.write_everywhere();
+    cluster.change(|leader| leader.transfer_leadership(Some(NodeId::new(1))));
+    cluster.change(|leader| leader.remove(NodeId::new(3)));
+    let last = cluster.nodes[&3].changes().last().unwrap();
+    assert!(matches!(last.problem, Some(Problem::Removed { .. })), "{last:?}");
+    assert!(problems.iter().any(|problem| problem.is_fatal()));
+    assert_eq!(cluster.nodes[&3].read_local(|_| ()), Err(RequestError::ShuttingDown));
+    assert!(cluster.nodes[&1].problem().is_none(), "the nodes share only the handler");
+    cluster.write(".");
+}
+
+#[test]
+fn a_panic_in_apply_halts_the_node_without_saving_its_state() {
+    let (handler, problems) = without_exit();
+    let (mut cluster, _) = probes(1, |settings| settings.problems = handler.clone());
+    cluster.nodes[&1].propose(b"x").unwrap();
+    assert!(cluster.nodes[&1].propose(b"panic").unwrap_err().may_be_applied());
+    assert!(matches!(problems.recv_timeout(TIMEOUT), Ok(Problem::StateFailed(_))));
+    assert_eq!(cluster.nodes[&1].submit(b"x").wait(), Err(RequestError::ShuttingDown));
+    cluster.stop(1);
+    cluster.start_node(1, |settings| settings.problems = handler.clone());
+    assert!(matches!(problems.recv_timeout(TIMEOUT), Ok(Problem::StateFailed(_))), "it replays");
+}
+
+#[test]
+fn a_panic_in_a_read_or_a_callback_affects_only_its_request() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[&1];
+    assert_eq!(node.read(|text| text.0[7]), Err(RequestError::Panicked));
+    node.propose_then(b"a", |_| panic!("in a callback"));
+    assert_eq!(node.propose(b"b"), Ok(2));
+}
+
+fn propose_twice(node: Arc<Node<Text>>, over: Sender<()>) {
+    Arc::clone(&node).propose_then(b"a", move |_| {
+        Arc::clone(&node).propose_then(b"a", move |_| {
+            // The last of these stops the node, on one of its own threads.
+            drop(node);
+            _ = over.send(());
+        });
+    });
+}
+
+#[test]
+fn callbacks_retry_and_drop_their_node_without_a_deadlock() {
+    let mut cluster = Cluster::start_with(3, |it| it.never_leads = it.id.get() == 3);
+    cluster.write_everywhere();
+    let (node, (sender, over)) = (Arc::new(cluster.nodes.remove(&3).unwrap()), channel());
+    let changes = node.changes();
+    (0..5000).for_each(|_| propose_twice(Arc::clone(&node), sender.clone()));
+    propose_twice(node, sender);
+    (0..5001).for_each(|_| over.recv_timeout(TIMEOUT).unwrap());
+    assert!(changes.last().unwrap().is_stopped);
+    wait_until("it has released its directory", || {
+        raft_node::recover(cluster.dir(3), Text::default(), cluster.dir(9)).is_ok()
+    });
+}
+
+/// Stops node 3, and writes until it needs a snapshot. Returns the number of commands.
+fn leave_behind(cluster: &mut Cluster<Probe>) -> u64 {
+    cluster.nodes[&3].submit(b"x").wait().unwrap();
+    cluster.stop(3);
+    let (mut count, before) = (0, cluster.leader().status().unwrap().node.raft.last.index);
+    wait_until("the logs are cut", || {
+        count = cluster.nodes[&1].submit([0; 2000]).wait().unwrap().0;
+        cluster.nodes.values().all(|it| it.status().unwrap().node.raft.start.index > before)
+    });
+    count
+}
+
+#[test]
+fn a_snapshot_that_cannot_be_restored_is_sent_again() {
+    let (mut cluster, controls) = probes(3, |settings| settings.timeout = TIMEOUT);
+    let (count, (handler, problems)) = (leave_behind(&mut cluster), without_exit());
+    controls[2].fails_next_load.store(true, Ordering::Relaxed);
+    cluster.start_node(3, |settings| settings.problems = handler);
+    wait_until("it catches up", || cluster.nodes[&3].read_local(|it| it.count) == Ok(count));
+    assert!(problems.try_iter().any(|problem| matches!(problem, Problem::SnapshotRejected(_))));
+}
+
+#[test]
+fn a_leader_whose_saved_state_is_damaged_or_gone_saves_it_again() {
+    for is_gone in [false, true] {
+        let (mut cluster, controls) = probes(3, |settings| settings.timeout = TIMEOUT);
+        for it in &controls {
+            it.saves_in_background.store(true, Ordering::Relaxed);
+        }
+        let count = leave_behind(&mut cluster);
+        for id in [1, 2] {
+            let node = &cluster.nodes[&id];
+            wait_until("it has all", || node.read(|it| it.count) == Ok(count));
+            wait_until("it is idle", || !node.status().unwrap().is_saving);
+            let file = cluster.dir(id).join("state");
+            let mut bytes = std::fs::read(&file).unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            if is_gone { std::fs::remove_file(file) } else { std::fs::write(file, bytes) }.unwrap();
+        }
+        cluster.start_node(3, |settings| settings.timeout = TIMEOUT);
+        wait_until("it catches up", || cluster.nodes[&3].read_local(|it| it.count) == Ok(count));
+    }
+}
+
+#[test]
+fn a_node_restarts_with_the_state_at_which_it_stopped() {
+    let mut cluster = Cluster::start_with(3, |settings| settings.save_after_bytes = u64::MAX);
+    cluster.write_everywhere();
+    let before = cluster.nodes[&3].read_local(|text| text.0.clone());
+    cluster.nodes.clear();
+    cluster.start_node(3, |_| {});
+    assert_eq!(cluster.nodes[&3].read_local(|text| text.0.clone()), before);
+}
