@@ -314,6 +314,7 @@ where
         for event in events {
             process.replica.handle(now, event, &mut effects);
         }
+        process.replica.note_applied(now, process.applied_bytes, &mut effects);
         if now >= process.replica.deadline() {
             process.replica.handle(now, Event::Wake, &mut effects);
         }
@@ -463,6 +464,7 @@ where
         let commands = entries.iter().filter_map(|entry| Some((entry.at.index, command(entry)?.1)));
         let (indexes, commands): (Vec<Index>, Vec<&[u8]>) = commands.unzip();
         let answers = process.state.apply_batch(&commands);
+        process.applied_bytes += entries.size_bytes() as u64;
         check(
             answers.len() == commands.len(),
             "`apply_batch` returns a result for every command",

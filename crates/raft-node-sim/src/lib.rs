@@ -55,7 +55,8 @@
 //!    that reads a clock, draws random numbers, or depends on the order of a `HashMap`. A clock
 //!    with a resolution of seconds may go unnoticed, because a run takes less.
 //! 2. [`restore`](StateMachine::restore) returns the state that was saved: it saves to the same
-//!    bytes, and behaves the same way afterwards.
+//!    bytes, and behaves the same way afterwards. Its
+//!    [`snapshot_view`](StateMachine::snapshot_view) writes those bytes too.
 //! 3. [`apply_batch`](StateMachine::apply_batch) is equivalent to [`apply`](StateMachine::apply).
 //! 4. The history is linearizable: every acknowledged command was applied once, in an order
 //!    consistent with what the clients saw, and every read sees all commands acknowledged before

@@ -103,6 +103,7 @@ pub(crate) struct Process<S> {
     pub(crate) links: BTreeMap<NodeId, Link>,
     pub(crate) works: VecDeque<ApplyWork<Loop>>,
     pub(crate) is_applying: bool,
+    pub(crate) applied_bytes: u64,
     /// A snapshot that waits to be installed.
     pub(crate) arrived: Option<Transfer>,
     pub(crate) leads: bool,
@@ -170,11 +171,18 @@ impl<S: StateMachine> Node<S> {
         let keep = LogRetention { entries, bytes: sizes.pick(&[0, 4000]) };
         let (heartbeat, longest) = (config.heartbeat_interval, config.election_timeout_max);
         let raft = Raft::restore(config, boot, now).map_err(|error| broken(error.to_string()))?;
+        let mut replica =
+            Replica::new(raft, Loop::default(), longest, keep).electing_at_start(heartbeat);
+        // With the lower limit, entries often wait in the log for the state machine.
+        replica.apply_limits_mut().max_queued_bytes = sizes.pick(&[0, 1 << 20]);
+        if self.id.get() == 3 && sizes.coin() {
+            replica = replica.never_leading();
+        }
         self.starts += 1;
         self.process = Some(Process {
             start: self.starts,
-            replica: Replica::new(raft, Loop::default(), longest, keep)
-                .electing_at_start(heartbeat),
+            replica,
+            applied_bytes: 0,
             wakes_at: None,
             log: LogWork::new(log),
             requests: LogQueue::default(),

@@ -30,6 +30,11 @@ where
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return Ok(()) };
         let bytes = save(&process.state)?;
+        let mut viewed = Vec::new();
+        let is_written = process.state.snapshot_view().write(&mut viewed).is_ok();
+        check(is_written && viewed == bytes, "`snapshot_view` writes what `save` writes", || {
+            format!("they differ on node {} after {} entries", at + 1, process.at.at.index)
+        })?;
         let restored: S = restore(&bytes)?;
         check(save(&restored)? == bytes, "`restore` returns the state that was saved", || {
             format!(
