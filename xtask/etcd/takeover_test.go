@@ -143,7 +143,8 @@ func TestAnEtcdWithTlsAndUsersIsReplacedInPlace(t *testing.T) {
 	}
 	const oldest = 40
 	must(root.Compact(ctx, oldest))
-	events := app.Watch(ctx, "app/live", clientv3.WithCreatedNotify())
+	// At the member that stops before the quorum is lost: etcd would end a watch after that.
+	events := root.Watch(ctx, "app/live", clientv3.WithCreatedNotify())
 	<-events
 
 	// One member alone cannot switch, and then falls behind.
