@@ -9,6 +9,7 @@
 mod debian;
 mod files;
 mod image;
+mod notices;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -146,7 +147,7 @@ fn fill_prefix(programs: &Programs, prefix: &Path) -> Result<(), Failure> {
     ] {
         copy(&source_path(source), &prefix.join(dir))?;
     }
-    Ok(())
+    write(&prefix.join("share/doc/quorate/THIRD-PARTY"), notices::collect()?)
 }
 
 /// Builds the versions that `cargo xtask etcd` tests with, and returns `dir`.
