@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use crate::dist::output_of;
 use crate::failure::{Context, Failure};
 use crate::workspace::{self, Profile, succeed};
 
@@ -59,7 +60,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 
 fn check(server: &Path, work: &Path) -> Result<(), Failure> {
     symlink(server, work.join("etcd")).context(|| "cannot link the server".into())?;
-    output(Command::new("sh").args(["-ec", "ip link add hub type bridge; ip link set hub up"]))?;
+    output_of(Command::new("sh").args(["-ec", "ip link add hub type bridge; ip link set hub up"]))?;
     let [first, second, third] = [1, 2, 3].map(|number| Node::create(number, work));
     let [first, second, third] = [first?, second?, third?];
     let version = first.sh("kubeadm version -o short")?;
@@ -133,7 +134,7 @@ impl Node {
         let keeper = keeper.spawn().context(|| "cannot run unshare".into())?;
         let node = Self { number, dir, keeper };
         node.until("test -e /etc/ready")?;
-        output(Command::new("sh").arg("-ec").arg(format!(
+        output_of(Command::new("sh").arg("-ec").arg(format!(
             "ip link add cp{number} type veth peer name eth0 netns {}; \
              ip link set cp{number} master hub up",
             node.keeper.id()
@@ -157,7 +158,8 @@ impl Node {
     }
 
     fn sh(&self, script: &str) -> Result<String, Failure> {
-        output(self.command().args(["sh", "-ec", script])).context(|| format!("cp{}", self.number))
+        output_of(self.command().args(["sh", "-ec", script]))
+            .context(|| format!("cp{}: {script}", self.number))
     }
 
     /// Retries a script until it succeeds.
@@ -250,14 +252,4 @@ impl Node {
         println!("cp{number} has joined as a learner, and was promoted");
         Ok(member)
     }
-}
-
-/// Returns the standard output of a command that must succeed.
-fn output(command: &mut Command) -> Result<String, Failure> {
-    let output = command.output().context(|| "cannot run a command".into())?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let script = command.get_args().last().unwrap_or_default().display();
-    Err(Failure::new(format!("'{script}' has failed: {}", String::from_utf8_lossy(&output.stderr))))
 }
