@@ -15,6 +15,7 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram, Unknown};
 use prometheus_client::registry::Registry;
 
+use crate::etcd::{CLUSTER_VERSION, VERSION};
 use crate::etcd::{CODE_NAMES, Meters};
 use crate::process::Process;
 use crate::report::{
@@ -48,6 +49,13 @@ impl Collector for Numbers {
             &self.report;
         let labels = [("version", *version)];
         page.labelled(Gauge, "kv_build_info", "The version of the binary", once((labels, 1)))?;
+        let cluster_version = CLUSTER_VERSION.trim_end_matches(".0");
+        for (name, label) in [
+            ("etcd_server_version", ("server_version", VERSION)),
+            ("etcd_cluster_version", ("cluster_version", cluster_version)),
+        ] {
+            page.labelled(Gauge, name, "The version of etcd's API", once(([label], 1)))?;
+        }
         page.raft(raft)?;
         page.peers(*node_id, peers, self.report.peer_connections_refused)?;
         page.log(log)?;
@@ -184,6 +192,8 @@ impl Page<'_> {
     fn store(&mut self, store: &StoreReport) -> fmt::Result {
         let help = "The number of keys";
         self.gauge(&["kv_store_keys", "etcd_debugging_mvcc_keys_total"], help, store.keys)?;
+        self.counter(&["etcd_mvcc_put"], "Keys that were put", store.puts)?;
+        self.counter(&["etcd_mvcc_delete"], "Keys that were deleted", store.deletes)?;
         self.gauge(&["kv_store_history_bytes"], "The size of old versions", store.history_bytes)?;
         let help = "Overwritten and deleted versions retained";
         self.gauge(&["kv_store_old_versions"], help, store.old_versions)?;

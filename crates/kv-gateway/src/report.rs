@@ -138,6 +138,10 @@ pub struct LogReport {
 pub struct StoreReport {
     /// The keys that exist.
     pub keys: u64,
+    /// The keys that were put.
+    pub puts: u64,
+    /// The keys that were deleted.
+    pub deletes: u64,
     /// The older versions that can still be read, or are not removed yet.
     pub old_versions: u64,
     /// The size of these versions.

@@ -186,7 +186,10 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
 fn serve(settings: &Settings, signals: SignalThread) -> Outcome {
     let server = Server::start(settings)?;
     signals.control(&server);
-    print_addresses(&server, settings);
+    // A collector of etcd's log expects nothing but JSON, on both outputs.
+    if !settings.has_etcd_layout() {
+        print_addresses(&server, settings);
+    }
     server.follow_start(settings)?;
     let outcome = server.wait();
     signals.finish();

@@ -22,7 +22,10 @@ impl Store {
         digest.number(record.modified.get());
         digest.number(u64::from(record.sub));
         match &record.put {
-            None => digest.number(0),
+            None => {
+                digest.number(0);
+                self.deletes += 1;
+            }
             Some(put) => {
                 digest.number(put.version);
                 digest.number(put.created.get());

@@ -65,6 +65,9 @@ pub struct Store {
     pub(crate) values: Values,
     /// The number of the next record.
     pub(crate) next_seq: u64,
+    /// That number when the store was opened, and how many of the records since are deletions.
+    first_seq: u64,
+    pub(crate) deletes: u64,
     position: Position,
     pub(crate) tables: Tables,
     /// The decoded users and roles.
@@ -175,6 +178,8 @@ impl Store {
             changed_keys: ChangedKeys::default(),
             values: Values::Memory(BTreeMap::new()),
             next_seq: 0,
+            first_seq: 0,
+            deletes: 0,
             position: Position::default(),
             tables: Tables::default(),
             auth: Arc::default(),
@@ -261,7 +266,7 @@ impl Store {
         if built.has_leases {
             store.leased_keys = store.find_leased_keys();
         }
-        store.tables = loaded.state.tables.clone();
+        (store.first_seq, store.tables) = (next_seq, loaded.state.tables.clone());
         let cluster = store.tables.cluster();
         store.cluster = cluster.ok_or_else(|| file.damaged("its cluster table is invalid"))?;
         // Before anything is written: this release might damage what it does not know.
@@ -653,6 +658,11 @@ impl Store {
             superseded_bytes: self.links.size_bytes(),
             overdue_versions: self.links.overdue(),
         }
+    }
+
+    /// How many keys were put, and how many deleted, since the store was opened.
+    pub fn change_counts(&self) -> (u64, u64) {
+        (self.next_seq - self.first_seq - self.deletes, self.deletes)
     }
 
     fn begin(&mut self, at: Position) -> Result<(), StoreError> {

@@ -61,7 +61,8 @@ impl<N: Node> Etcd<N> {
             raft_term: report.raft.term,
             raft_applied_index: report.raft.applied_index,
             errors: no_leader.into_iter().chain(alarms).collect(),
-            db_size_in_use: signed(report.store.in_use_bytes),
+            // Tools divide by it, and JSON would leave a zero out.
+            db_size_in_use: signed(report.store.in_use_bytes.max(1)),
             // etcd reports the negative number that disables its quota.
             db_size_quota: report.store.quota_bytes.map_or(-1, signed),
             is_learner: report.raft.is_learner,

@@ -90,6 +90,11 @@ impl Settings {
         self.members.address(self.node_id).cloned().unwrap_or_else(|| self.raft_bind.into())
     }
 
+    /// Returns true if the node stands in for an etcd.
+    pub fn has_etcd_layout(&self) -> bool {
+        self.etcd.etcd_layout
+    }
+
     /// Returns the TCP addresses at which to listen for clients.
     pub(crate) fn client_ports(&self) -> impl Iterator<Item = &SocketAddr> {
         self.client_binds.iter().filter_map(ClientBind::tcp)

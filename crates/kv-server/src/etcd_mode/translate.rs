@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs;
+use std::net::TcpListener;
 
 use addresses::Address;
 use flags::Size;
@@ -66,6 +67,12 @@ impl Url {
         };
         let address = address.trim_end_matches('/');
         let address = if address.starts_with(':') { &format!("0.0.0.0{address}") } else { address };
+        // Port 0 asks for any free one. The flags of a node need its number.
+        let free = address.strip_suffix(":0").and_then(|host| {
+            let port = TcpListener::bind("0.0.0.0:0").ok()?.local_addr().ok()?.port();
+            Some(format!("{host}:{port}"))
+        });
+        let address = free.as_deref().filter(|_| flag.contains("client")).unwrap_or(address);
         Ok(Self { text: text.into(), is_tls, address: address.parse().map_err(|why| wrong(&why))? })
     }
 
@@ -177,7 +184,8 @@ impl<'a> Translator<'a> {
         let advertised = given.or(default.as_ref().map(|url| &*url.text)).unwrap_or(listeners[0]);
         let advertised: Vec<_> = items(advertised).collect();
         // A proxy in front of the node may add TLS, so the advertised scheme is free.
-        let reached = parse("advertise-client-urls", &advertised)?;
+        let mut reached = parse("advertise-client-urls", &advertised)?;
+        reached.retain(|url| !url.text.ends_with(":0"));
         if let Some(url) = reached.iter().find(|url| url.is_tls).or(reached.first()) {
             self.flag("client-advertise", &url.address);
         }
@@ -534,6 +542,9 @@ mod tests {
         assert_eq!(binds.collect::<Vec<_>>(), expected);
         let node = settings(with_variables("--listen-client-urls unix:///s", &[]).unwrap());
         assert_eq!(node.client_ports().count(), 0);
+        let any = "--listen-client-urls http://127.0.0.1:0 --advertise-client-urls http://a:0";
+        let node = settings(with_variables(any, &[]).unwrap());
+        assert_eq!(node.client_address.to_string(), node.client_binds[0].to_string());
     }
 
     #[test]

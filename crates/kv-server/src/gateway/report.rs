@@ -142,7 +142,10 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     }
     report.log.written_bytes = counters.entry_bytes_written;
     let (stats, in_use_bytes) = (store.stats(), store.size_in_use());
+    let (puts, deletes) = store.change_counts();
     report.store = StoreReport {
+        puts,
+        deletes,
         keys: stats.live_keys,
         old_versions: stats.superseded_versions,
         history_bytes: stats.superseded_bytes,

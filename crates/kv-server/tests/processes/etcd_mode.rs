@@ -241,6 +241,10 @@ fn the_alarm_of_the_quota_stays_until_it_is_disarmed() {
     assert!(metrics.contains(&format!("_in_use_in_bytes {}\n", compacted.db_size_in_use)));
     assert!(metrics.contains("etcd_server_quota_backend_bytes 100000\n"), "{metrics}");
     assert!(get(&site.address('b', 2), "/health").1.contains("ALARM NOSPACE"));
+    site.kv('b').delete("k").unwrap();
+    status();
+    let metrics = get(&site.address('b', 2), "/metrics").1;
+    assert!(metrics.contains("etcd_mvcc_delete_total 1\n"), "{metrics}");
     assert_eq!(get(&site.address('b', 2), "/readyz").0, 200, "a restart would not help");
     assert!(site.kv('a').put("k", "v").is_err());
     let mut call = |request: AlarmRequest| -> AlarmResponse {
