@@ -113,7 +113,11 @@ impl<B: Backend> Worker<B> {
         if let Err(problem) = served {
             self.surroundings.problems.halt(&problem);
         }
-        self.backend.stop();
+        if self.surroundings.problems.fatal().is_some() {
+            self.backend.stop_after_halt();
+        } else {
+            self.backend.stop();
+        }
     }
 
     /// Carries out work until the queue is closed, or the node has halted.

@@ -125,6 +125,15 @@ pub trait Backend: Send + 'static {
         Self: Sized,
     {
     }
+
+    /// Is called in place of [`stop`](Self::stop) after a fatal problem, and calls it by default.
+    /// Nothing should be stored now: the state may be half changed, or its directory replaced.
+    fn stop_after_halt(self)
+    where
+        Self: Sized,
+    {
+        self.stop();
+    }
 }
 
 /// Receives snapshots from other nodes, separately from the state. Called on network threads.

@@ -49,8 +49,6 @@ pub(super) struct Outlets<S: StateStore> {
 
 pub(super) struct StateBackend<S: StateStore> {
     replicated: Replicated<S>,
-    /// The state has failed, and may be half changed.
-    is_broken: bool,
     own: NodeId,
     started_with: BTreeMap<NodeId, Member>,
     /// The last index at which the state is durable, and at which it changed.
@@ -79,12 +77,13 @@ struct Contents {
     index: Index,
     /// Set by a thread that sends the file.
     is_damaged: Arc<AtomicBool>,
-    was_sent: bool,
+    /// A durable state removes the file at its next sync.
+    is_expiring: bool,
 }
 
 impl Contents {
     fn at(index: Index) -> Self {
-        Self { index, is_damaged: Arc::default(), was_sent: false }
+        Self { index, is_damaged: Arc::default(), is_expiring: false }
     }
 }
 
@@ -100,7 +99,6 @@ impl<S: StateStore> StateBackend<S> {
         let stored = replicated.checkpoint.index();
         let backend = Self {
             replicated,
-            is_broken: false,
             own: settings.id,
             started_with: settings.members.clone(),
             stored,
@@ -175,12 +173,15 @@ impl<S: StateStore> StateBackend<S> {
             self.on_file_written(saver.index, saver.finish())?;
         }
         if S::IS_DURABLE && self.is_save_due() {
-            self.replicated.state.sync().map_err(|error| self.failed("synced", &error))?;
+            self.replicated.state.sync().map_err(|error| failed("synced", &error))?;
             self.unsaved_bytes = 0;
             self.on_stored(self.applied());
-            if self.saver.is_none() && self.contents.take_if(|it| it.was_sent).is_some() {
+            // A new file outlasts one sync, so that its request finds it. That request may also
+            // have been cancelled.
+            let has_expired = |it: &mut Contents| std::mem::replace(&mut it.is_expiring, true);
+            if self.saver.is_none() && self.contents.take_if(has_expired).is_some() {
                 // A transfer that is in progress keeps its contents.
-                self.file.remove().map_err(|error| self.failed("removed", &error))?;
+                self.file.remove().map_err(|error| failed("removed", &error))?;
             }
         }
         let may_write = self.saver.is_none() && self.retry_at.is_none_or(|at| at <= Instant::now());
@@ -223,9 +224,7 @@ impl<S: StateStore> StateBackend<S> {
                     self.saved_bytes = length_bytes;
                     self.on_stored(index);
                 }
-                if self.retry_at.take().is_some() && !S::IS_DURABLE {
-                    self.notify(Event::StateRoom(false));
-                }
+                self.end_wait_for_space();
             }
             Err(error) if is_full(&error) => {
                 let is_news = self.retry_at.replace(Instant::now() + RETRY_PAUSE).is_none();
@@ -237,9 +236,15 @@ impl<S: StateStore> StateBackend<S> {
                     self.notify(Event::StateRoom(true));
                 }
             }
-            Err(error) => return Err(self.failed("written", &error)),
+            Err(error) => return Err(failed("written", &error)),
         }
         Ok(())
+    }
+
+    fn end_wait_for_space(&mut self) {
+        if self.retry_at.take().is_some() && !S::IS_DURABLE {
+            self.notify(Event::StateRoom(false));
+        }
     }
 
     fn on_stored(&mut self, index: Index) {
@@ -259,7 +264,7 @@ impl<S: StateStore> StateBackend<S> {
         };
         match self.file.pieces(Arc::clone(&contents.is_damaged)) {
             Ok(prepared) if !contents.is_damaged.load(Ordering::Relaxed) => {
-                (self.prepared, contents.was_sent) = (Some(prepared), true);
+                (self.prepared, contents.is_expiring) = (Some(prepared), true);
             }
             _ => {
                 warn!("{} is missing or damaged: saving it again", self.file.path().display());
@@ -273,11 +278,6 @@ impl<S: StateStore> StateBackend<S> {
     /// work in its queue, which the log keeps for the next start.
     fn skips_work(&self) -> bool {
         self.outlets.dispatcher.closed_for().is_some_and(|time| time > STOP_TIMEOUT)
-    }
-
-    fn failed(&mut self, what: &str, error: &io::Error) -> Problem {
-        self.is_broken = true;
-        Problem::StateFailed(format!("the saved state cannot be {what}: {error}"))
     }
 }
 
@@ -295,7 +295,6 @@ impl<S: StateStore> Backend for StateBackend<S> {
             return Ok(());
         }
         let applied = self.replicated.apply(entries);
-        self.is_broken |= applied.is_err();
         let Applied { outputs, changes_members } =
             applied.map_err(|error| Problem::StateFailed(error.to_string()))?;
         self.unsaved_bytes += entries.size_bytes() as u64 + BYTES_PER_ENTRY * entries.len() as u64;
@@ -391,11 +390,13 @@ impl<S: StateStore> Backend for StateBackend<S> {
         lock(&self.outlets.progress).is_saving = false;
         let index = self.applied();
         if S::IS_DURABLE {
-            self.replicated.state.sync().map_err(|error| self.failed("synced", &error))?;
+            self.replicated.state.sync().map_err(|error| failed("synced", &error))?;
         } else {
-            self.saved_bytes = reader.finish().map_err(|error| self.failed("read", &error))?;
-            self.file.install_incoming().map_err(|error| self.failed("replaced", &error))?;
-            self.contents = Some(Contents::at(index));
+            self.saved_bytes = reader.finish().map_err(|error| failed("read", &error))?;
+            self.file.install_incoming().map_err(|error| failed("replaced", &error))?;
+            (self.contents, self.needs_file) = (Some(Contents::at(index)), false);
+            // The cancelled save may have been the retry after a full disk.
+            self.end_wait_for_space();
         }
         (self.stored, self.changed, self.unsaved_bytes) = (index, index, 0);
         self.report_progress();
@@ -408,12 +409,18 @@ impl<S: StateStore> Backend for StateBackend<S> {
     fn stop(mut self) {
         self.saver = None;
         if self.changed > self.stored
-            && !self.is_broken
             && let Err(error) = self.replicated.store(&self.file)
         {
             warn!("cannot save the state, so the next start will replay the log: {error}");
         }
     }
+
+    /// A state file in a directory whose log is gone would prevent a rejoin.
+    fn stop_after_halt(self) {}
+}
+
+fn failed(what: &str, error: &io::Error) -> Problem {
+    Problem::StateFailed(format!("the saved state cannot be {what}: {error}"))
 }
 
 fn is_full(error: &io::Error) -> bool {

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::sync_channel;
 
-use raft_core::{ClusterConfig, Index, Position};
+use raft_core::{ClusterConfig, Index, Position, Term};
 use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered};
 
 use super::Node;
@@ -118,11 +118,15 @@ pub struct Recovery {
     pub committed: Index,
     /// The last index in the backup. If the node's log was damaged, the entries end there.
     pub last: Index,
+    /// The term of that entry.
+    pub last_term: Term,
 }
 
 /// Writes a backup from the data directory of a stopped node, for a cluster that has lost its
 /// majority for ever. [`restore`] then creates a new cluster from it. Of several survivors, use the
-/// one with the highest [`committed`](Recovery::committed) index.
+/// one with the highest [`last_term`](Recovery::last_term), and among those the highest
+/// [`last`](Recovery::last) index. The commit index that a node knows may lag behind acknowledged
+/// commands.
 ///
 /// The backup has the node's whole log, including commands that were never acknowledged. Commands
 /// that only the lost members had are missing.
@@ -140,7 +144,8 @@ pub fn recover<S: StateStore>(
 ) -> Result<Recovery, BackupError> {
     let (replicated, committed) = replay(dir.as_ref(), state).map_err(in_file(dir.as_ref()))?;
     replicated.save(&StateFile::at(backup.as_ref())).map_err(in_file(backup.as_ref()))?;
-    Ok(Recovery { committed, last: replicated.checkpoint.index() })
+    let Position { term: last_term, index: last } = replicated.checkpoint.at.at;
+    Ok(Recovery { committed, last, last_term })
 }
 
 /// Returns the state after the whole log, and the last index that is known to be committed.

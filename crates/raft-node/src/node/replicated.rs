@@ -28,7 +28,7 @@ impl<S: StateStore> Replicated<S> {
     }
 
     /// Resumes from the state's own checkpoint, or else from `file`. Returns the size of what was
-    /// loaded, or `None` if the state is new.
+    /// loaded, or `None` if the state is new. A durable state is not synced yet.
     pub(super) fn resume(&mut self, file: &StateFile) -> io::Result<Option<u64>> {
         if let Some(stored) = Self::stored_checkpoint(&self.state)? {
             if stored.cluster_id != self.checkpoint.cluster_id {
@@ -43,9 +43,6 @@ impl<S: StateStore> Replicated<S> {
         }
         let Some(mut reader) = file.open()? else { return Ok(None) };
         self.load(&mut reader)?;
-        if S::IS_DURABLE {
-            self.state.sync()?;
-        }
         reader.finish().map(Some)
     }
 

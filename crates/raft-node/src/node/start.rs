@@ -183,8 +183,13 @@ fn settle<S: StateStore>(
     loaded_bytes: Option<u64>,
 ) -> io::Result<u64> {
     match loaded_bytes {
-        // It was a snapshot for another node, or has been loaded into the database.
-        Some(_) if S::IS_DURABLE => file.remove().map(|()| 0),
+        Some(_) if S::IS_DURABLE => {
+            // After a kill, a database may have transactions that a power failure would undo. The
+            // log is about to be cut up to its checkpoint.
+            replicated.state.sync()?;
+            // It was a snapshot for another node, or has been loaded into the database.
+            file.remove().map(|()| 0)
+        }
         Some(loaded_bytes) => Ok(loaded_bytes),
         // From now on, the members with which the cluster began are known from here.
         None => {

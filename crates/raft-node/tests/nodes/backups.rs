@@ -1,10 +1,13 @@
 //! Backups, recovery after a lost majority, and a state on disk.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use raft_node::{BackupError, Node, Settings, StartError, StateStore};
 
 use crate::disk_map::DiskMap;
+use crate::probe::probes_of;
+use crate::problems::leave_behind;
 use crate::{Cluster, TIMEOUT, Text, settings, wait_until};
 
 /// Starts a new cluster of three from a backup.
@@ -68,6 +71,7 @@ fn a_survivor_is_recovered_with_its_whole_log() {
     let at_the_start = std::fs::read(&state).unwrap();
     old.write("all of it ");
     old.write_everywhere();
+    let logged = old.nodes[&1].status().unwrap().node.raft.last;
     let (text, backup) = (old.nodes[&1].read_local(|text| text.0.clone()), old.dir(9));
     let recover = |old: &Cluster| raft_node::recover(old.dir(1), Text::default(), &backup);
     assert!(recover(&old).is_err(), "the node is running");
@@ -76,6 +80,7 @@ fn a_survivor_is_recovered_with_its_whole_log() {
     std::fs::write(state, at_the_start).unwrap();
     let recovery = recover(&old).unwrap();
     assert!(recovery.committed <= recovery.last);
+    assert!((recovery.last_term, recovery.last) >= (logged.term, logged.index));
     let new = restored(&backup, |_| Text::default());
     assert_eq!(new.nodes[&3].read_local(|text| text.0.clone()), text);
     new.write_everywhere();
@@ -101,21 +106,66 @@ fn a_state_on_disk_is_kept_once_and_sent_to_a_node_that_is_behind() {
         cluster.nodes.values().all(|it| it.status().unwrap().node.raft.start.index > before)
     });
     let has_copy = |cluster: &Cluster<_>| (1..=3).any(|id| cluster.dir(id).join("state").exists());
-    assert!(!has_copy(&cluster));
+    // The leader may have prepared a snapshot before it noticed that node 3 is down.
+    let fill_until_without_copy = |cluster: &Cluster<_>| {
+        wait_until("no snapshot remains", || {
+            // A follower that needs a snapshot would not learn the result of its command.
+            _ = cluster.leader().propose(filler.as_bytes());
+            !has_copy(cluster)
+        });
+    };
+    fill_until_without_copy(&cluster);
     assert_eq!(cluster.nodes[&2].submit(b"first=2").wait(), Ok(Some("1".to_owned())));
     cluster.start_node(3, |_| {});
     wait_until("it catches up", || has(&cluster.nodes[&3], "first", "2"));
     assert!(cluster.nodes[&3].status().unwrap().node.counters.snapshots_installed > 0);
-    wait_until("the snapshot is removed", || {
-        cluster.nodes[&1].submit(filler.as_bytes()).wait().unwrap();
-        !has_copy(&cluster)
-    });
+    fill_until_without_copy(&cluster);
 
     let backup = cluster.dir(9);
-    cluster.nodes[&1].backup(&backup).unwrap();
+    wait_until("it takes a backup", || cluster.nodes[&1].backup(&backup).is_ok());
     let new = restored(&backup, open);
     assert_eq!(new.nodes[&2].submit(b"first=3").wait(), Ok(Some("2".to_owned())));
     assert!(!has_copy(&new));
+}
+
+#[test]
+fn a_database_that_was_not_synced_before_a_kill_survives_a_later_power_failure() {
+    let (mut cluster, controls) = probes_of::<true>(1, |it| it.save_after_bytes = u64::MAX);
+    let database = || controls[0].database.lock().unwrap();
+    let at_the_start = database().synced.clone();
+    (0..3).for_each(|_| _ = cluster.nodes[&1].propose(b"x").unwrap());
+    cluster.stop(1);
+    // As after a kill, the commands have reached only the operating system.
+    database().synced = at_the_start;
+    cluster.start_node(1, |_| {});
+    wait_until("it cuts its log", || {
+        cluster.nodes[&1].status().unwrap().node.raft.start.index.get() > 0
+    });
+    let after_power_failure = database().synced.clone();
+    assert_eq!(after_power_failure.map(|(count, _)| count), Some(3));
+}
+
+#[test]
+fn the_snapshot_of_a_database_is_removed_although_it_was_never_sent() {
+    let (mut cluster, controls) = probes_of::<true>(3, |settings| settings.timeout = TIMEOUT);
+    for it in &controls {
+        it.saves_in_background.store(true, Ordering::Relaxed);
+    }
+    let closed: Vec<_> = controls.iter().map(|it| it.save.close()).collect();
+    leave_behind(&mut cluster);
+    cluster.start_node(3, |_| {});
+    let is_saving = |id: &u64| cluster.nodes[id].status().unwrap().is_saving;
+    wait_until("the leader writes a snapshot", || [1, 2].iter().any(is_saving));
+    let (old, new) = if is_saving(&1) { (1, 2) } else { (2, 1) };
+    cluster.change(|leader| leader.transfer_leadership(Some(raft_node::NodeId::new(new))));
+    // This is queued behind the cancellation of the snapshot.
+    cluster.nodes[&old].read_local(|_| ()).unwrap();
+    drop(closed);
+    wait_until("the file is written", || !is_saving(&old));
+    wait_until("it is removed", || {
+        _ = cluster.leader().propose(vec![0; 2000]);
+        !cluster.dir(old).join("state").exists()
+    });
 }
 
 #[test]

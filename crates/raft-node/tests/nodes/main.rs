@@ -17,7 +17,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use raft_core::{NodeId, Time};
+use raft_core::{NodeId, Rejection, Time};
 use raft_net_tcp::tls::{KeyFiles, Options, PeerTls};
 use raft_node::{
     Member, Node, RequestError, Security, Settings, StartError, StateMachine, StateStore,
@@ -135,6 +135,11 @@ impl<S: StateStore> Cluster<S> {
             Ok(()) => true,
             // Another node leads since.
             Err(why) if why.leader().is_some() || why.may_be_applied() => false,
+            // On a busy machine, a running node may be silent for an election timeout.
+            Err(
+                RequestError::Rejected(Rejection::TransferFailed { .. })
+                | RequestError::NoMajority { .. },
+            ) => false,
             Err(why) => panic!("{why}"),
         });
     }

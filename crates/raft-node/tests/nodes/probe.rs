@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
 
 use raft_node::{Batch, Index, StateStore, View};
 
@@ -39,17 +40,30 @@ pub(crate) struct Controls {
     pub(crate) save: Gate,
     pub(crate) saves_in_background: AtomicBool,
     pub(crate) fails_next_load: AtomicBool,
+    pub(crate) is_disk_full: AtomicBool,
+    /// A save continues until it is cancelled, or this is cleared.
+    pub(crate) prolongs_saves: AtomicBool,
+    pub(crate) database: Mutex<Database>,
+}
+
+/// The count and the checkpoint of a durable probe.
+#[derive(Default)]
+pub(crate) struct Database {
+    /// What survives the end of the process.
+    pub(crate) written: Option<(u64, Vec<u8>)>,
+    /// What survives a power failure.
+    pub(crate) synced: Option<(u64, Vec<u8>)>,
 }
 
 /// Counts its commands, and returns the count and the index of each.
-#[derive(Default)]
-pub(crate) struct Probe {
+pub(crate) struct Probe<const IS_DURABLE: bool = false> {
     pub(crate) count: u64,
     controls: Arc<Controls>,
 }
 
-impl StateStore for Probe {
+impl<const IS_DURABLE: bool> StateStore for Probe<IS_DURABLE> {
     type Output = (u64, Index);
+    const IS_DURABLE: bool = IS_DURABLE;
 
     fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<(u64, Index)>> {
         let apply = |(index, command): (Index, &[u8])| {
@@ -58,20 +72,32 @@ impl StateStore for Probe {
             self.count += 1;
             (self.count, index)
         };
-        Ok(batch.commands().map(apply).collect())
+        let outputs = batch.commands().map(apply).collect();
+        self.controls.database.lock().unwrap().written =
+            Some((self.count, batch.checkpoint().to_vec()));
+        Ok(outputs)
     }
 
     fn view(&self) -> io::Result<View<'_>> {
         let (count, controls) = (self.count, Arc::clone(&self.controls));
         let write = move |file: &mut dyn io::Write| {
             controls.save.pass();
+            if controls.is_disk_full.load(Ordering::SeqCst) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            // The limit lets a failed test stop its nodes.
+            let begun = Instant::now();
+            while controls.prolongs_saves.load(Ordering::SeqCst) && begun.elapsed() < 2 * TIMEOUT {
+                std::thread::sleep(Duration::from_millis(10));
+                _ = file.write(&[])?;
+            }
             file.write_all(&count.to_le_bytes())
         };
         let is_background = self.controls.saves_in_background.load(Ordering::Relaxed);
         Ok(if is_background { View::background(write) } else { View::blocking(write) })
     }
 
-    fn load(&mut self, snapshot: &mut dyn Read, _: &[u8]) -> io::Result<()> {
+    fn load(&mut self, snapshot: &mut dyn Read, checkpoint: &[u8]) -> io::Result<()> {
         // Not at the start, where the state is still empty.
         if self.count > 0 && self.controls.fails_next_load.swap(false, Ordering::Relaxed) {
             return Err(io::Error::other("it fails once"));
@@ -79,7 +105,18 @@ impl StateStore for Probe {
         let mut bytes = [0; 8];
         snapshot.read_exact(&mut bytes)?;
         self.count = u64::from_le_bytes(bytes);
+        self.controls.database.lock().unwrap().written = Some((self.count, checkpoint.to_vec()));
         Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let Database { written, synced } = &mut *self.controls.database.lock().unwrap();
+        synced.clone_from(written);
+        Ok(())
+    }
+
+    fn stored_checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.controls.database.lock().unwrap().written.clone().map(|(_, checkpoint)| checkpoint))
     }
 }
 
@@ -88,11 +125,26 @@ pub(crate) fn probes(
     size: u64,
     change: impl Fn(&mut raft_node::Settings),
 ) -> (Cluster<Probe>, Vec<Arc<Controls>>) {
+    probes_of(size, change)
+}
+
+/// Like [`probes`], but they may be durable.
+pub(crate) fn probes_of<const IS_DURABLE: bool>(
+    size: u64,
+    change: impl Fn(&mut raft_node::Settings),
+) -> (Cluster<Probe<IS_DURABLE>>, Vec<Arc<Controls>>) {
     let controls: Vec<Arc<Controls>> = (0..size).map(|_| Arc::default()).collect();
     let shared = controls.clone();
     let empty = move |settings: &raft_node::Settings| {
         let at = usize::try_from(settings.id.get() - 1).unwrap();
-        Probe { count: 0, controls: Arc::clone(&shared[at]) }
+        let written = shared[at].database.lock().unwrap().written.clone();
+        let count = written.filter(|_| IS_DURABLE).map_or(0, |(count, _)| count);
+        Probe { count, controls: Arc::clone(&shared[at]) }
+    };
+    let change = |settings: &mut raft_node::Settings| {
+        // Otherwise the first commands may be plain proposals, which fail at a leader change.
+        settings.may_have_old_members = false;
+        change(settings);
     };
     (Cluster::of(size, empty, change), controls)
 }

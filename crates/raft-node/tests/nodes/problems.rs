@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use raft_node::replica::DiskState;
 use raft_node::{Node, NodeId, Problem, ProblemHandler, RequestError};
 
 use crate::probe::{Probe, probes};
@@ -43,6 +44,23 @@ fn a_panic_in_apply_halts_the_node_without_saving_its_state() {
 }
 
 #[test]
+fn a_node_whose_files_are_gone_writes_no_state_that_would_prevent_its_rejoin() {
+    let (handler, _problems) = without_exit();
+    let (mut cluster, _) = probes(1, |settings| {
+        (settings.problems, settings.save_after_bytes) = (handler.clone(), u64::MAX);
+    });
+    cluster.nodes[&1].propose(b"x").unwrap();
+    std::fs::rename(cluster.dir(1), cluster.dir(9)).unwrap();
+    std::fs::create_dir(cluster.dir(1)).unwrap();
+    wait_until("it halts", || {
+        _ = cluster.nodes[&1].propose(b"x");
+        cluster.nodes[&1].problem().is_some()
+    });
+    cluster.stop(1);
+    assert!(!cluster.dir(1).join("state").exists());
+}
+
+#[test]
 fn a_panic_in_a_read_or_a_callback_affects_only_its_request() {
     let cluster = Cluster::start(1);
     let node = &cluster.nodes[&1];
@@ -77,7 +95,9 @@ fn callbacks_retry_and_drop_their_node_without_a_deadlock() {
 }
 
 /// Stops node 3, and writes until it needs a snapshot. Returns the number of commands.
-fn leave_behind(cluster: &mut Cluster<Probe>) -> u64 {
+pub(crate) fn leave_behind<const IS_DURABLE: bool>(
+    cluster: &mut Cluster<Probe<IS_DURABLE>>,
+) -> u64 {
     cluster.nodes[&3].submit(b"x").wait().unwrap();
     cluster.stop(3);
     let (mut count, before) = (0, cluster.leader().status().unwrap().node.raft.last.index);
@@ -118,6 +138,32 @@ fn a_leader_whose_saved_state_is_damaged_or_gone_saves_it_again() {
         cluster.start_node(3, |settings| settings.timeout = TIMEOUT);
         wait_until("it catches up", || cluster.nodes[&3].read_local(|it| it.count) == Ok(count));
     }
+}
+
+#[test]
+fn a_snapshot_that_cancels_the_save_after_a_full_disk_ends_the_wait_for_space() {
+    let (cluster, controls) = probes(3, |settings| {
+        (settings.timeout, settings.never_leads) = (TIMEOUT, settings.id.get() == 3);
+    });
+    let status = || cluster.nodes[&3].status().unwrap();
+    let write = |size| _ = cluster.leader().propose(vec![0; size]);
+    controls[2].saves_in_background.store(true, Ordering::SeqCst);
+    controls[2].is_disk_full.store(true, Ordering::SeqCst);
+    wait_until("its disk is full", || {
+        write(2000);
+        status().node.disk == DiskState::Full
+    });
+    controls[2].prolongs_saves.store(true, Ordering::SeqCst);
+    controls[2].is_disk_full.store(false, Ordering::SeqCst);
+    wait_until("it saves again", || status().is_saving);
+    let installed = status().node.counters.snapshots_installed;
+    // It drops these once its budget for a full disk is used up.
+    wait_until("it gets a snapshot", || {
+        write(1 << 20);
+        status().node.counters.snapshots_installed > installed
+    });
+    controls[2].prolongs_saves.store(false, Ordering::SeqCst);
+    wait_until("it accepts commands again", || status().node.disk != DiskState::Full);
 }
 
 #[test]
