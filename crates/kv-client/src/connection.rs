@@ -343,10 +343,12 @@ impl Connection {
     }
 
     /// Moves the receiving half out of the connection, for a thread of its own. From then on this
-    /// half can only send.
-    pub(crate) fn take_receiver(&mut self) -> Receiver {
+    /// half can only send, and the socket has no timeouts.
+    pub(crate) fn take_receiver(&mut self) -> Result<Receiver, ConnectionError> {
+        self.stream.socket().set_read_timeout(None)?;
+        self.stream.socket().set_write_timeout(None)?;
         let frames = mem::replace(&mut self.frames, FrameReader::new(0));
-        Receiver { stream: self.stream(), frames, awaited: self.awaited.clone() }
+        Ok(Receiver { stream: self.stream(), frames, awaited: self.awaited.clone() })
     }
 
     /// Returns the underlying stream, which stays open as long as either of them exists.
@@ -388,12 +390,18 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    /// As [`Connection::next_response`].
-    pub(crate) fn next_response(
-        &mut self,
-        deadline: &Deadline,
-    ) -> Result<RpcResponse, ConnectionError> {
-        read_response(&*self.stream, &mut self.frames, self.awaited.as_ref(), deadline)
+    /// Returns the next buffered response. If there is none, it waits for more bytes and returns
+    /// `None`, so that the caller notices the progress of a large response.
+    pub(crate) fn advance(&mut self) -> Result<Option<RpcResponse>, ConnectionError> {
+        while let Some(response) = next_frame(&mut self.frames, RpcResponse::decode)? {
+            if !self.awaited.as_ref().map_or(Ok(false), |awaited| awaited.consume(&response))? {
+                return Ok(Some(response));
+            }
+        }
+        match self.frames.fill(&mut Interruptible(&*self.stream))? {
+            0 => Err(ConnectionError::Lost(CLOSED.into())),
+            _ => Ok(None),
+        }
     }
 }
 
@@ -455,7 +463,7 @@ fn secure(
 }
 
 /// Writes all of `out`, and empties it even on an error.
-pub(crate) fn write_all(
+fn write_all(
     stream: &dyn Transport,
     out: &mut Vec<u8>,
     deadline: &Deadline,

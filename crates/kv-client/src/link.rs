@@ -6,6 +6,7 @@
 //!    be withdrawn and has certainly not been applied. Urgent requests leave it first.
 //! 3. Silence is a property of the connection, not of a call. So a long queue at a busy node is not
 //!    mistaken for a failure, and a hanging node is noticed even if every call is cancelled early.
+//!    The time in which a large request or response is still passing does not count.
 //! 4. A link that has been silent is retired, and takes no new calls: a router may have forgotten
 //!    it, and the system would need many minutes to notice. Its requests still get their responses.
 //! 5. The connection closes when the link is dropped.
@@ -13,6 +14,7 @@
 //! A link does not retry, choose nodes, or know what a watch is.
 
 use std::collections::{BTreeMap, HashMap};
+use std::io::{self, Write};
 use std::net::Shutdown;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -28,7 +30,7 @@ use wire::transport::Transport;
 use crate::answer::Answer;
 use crate::attempt::Failure;
 use crate::background::{locked, sleep, within};
-use crate::connection::{ConnectionError, Connector, Receiver, queue_request, write_all};
+use crate::connection::{ConnectionError, Connector, Receiver, queue_request};
 use crate::deadline::Deadline;
 use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
 use crate::pin::{AwaitedTimeline, OpenError};
@@ -41,6 +43,10 @@ const MEMBERS_REQUEST: u64 = 1;
 
 /// No further request leaves the queue while this much waits for the socket.
 const MAX_BATCH_BYTES: usize = 64 << 10;
+
+/// The system takes no more bytes while it has this many that it cannot send yet.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+const MAX_UNSENT_BYTES: u32 = 64 << 10;
 
 /// Up to this many requests in flight, a caller writes its own, which saves a thread switch. Beyond
 /// it, the writing thread combines many in one system call.
@@ -187,6 +193,11 @@ impl Link {
     /// Returns whether the handshake has succeeded, even if the connection has closed since.
     pub(crate) fn has_opened(&self) -> bool {
         self.0.socket().is_ok()
+    }
+
+    /// Returns whether the link has been connecting for longer than `timeout`.
+    pub(crate) fn is_overdue(&self, timeout: Duration) -> bool {
+        self.0.opened.get().is_none() && locked(&self.0.state).silent_since.elapsed() > timeout
     }
 
     /// Returns whether a new call to this address should use this link.
@@ -348,8 +359,11 @@ impl Inner {
     /// Opens the connection, and returns its receiving half.
     fn connect(self: &Arc<Self>, deadline: &Deadline) -> Option<Receiver> {
         let opened = self.connector.open_pinned(&self.address, deadline);
-        let mut connection = opened.map_err(|error| self.fail_to_open(error)).ok()?;
-        let receiver = connection.take_receiver();
+        let opened = opened.and_then(|mut it| Ok((it.take_receiver()?, it)));
+        let (receiver, connection) = opened.map_err(|error| self.fail_to_open(error)).ok()?;
+        // Otherwise the system takes megabytes at once, and `write` sees no progress.
+        #[cfg(any(target_os = "linux", target_os = "android"))]
+        let _ = socket2::SockRef::from(&connection).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
         let socket = Socket {
             stream: AssertUnwindSafe(connection.stream()),
             welcome: connection.welcome().clone(),
@@ -455,21 +469,41 @@ impl Inner {
             state.writer = Writer::Busy;
             mem::swap(&mut batch, &mut state.out);
             drop(state);
-            if write_all(&**socket.stream, &mut batch, &Deadline::after(Duration::MAX)).is_err() {
+            if self.write(&**socket.stream, &batch).is_err() {
                 // The receiving thread closes the link, after the responses that have arrived.
                 let _ = socket.stream.socket().shutdown(Shutdown::Both);
                 return;
             }
+            batch.clear();
+            batch.shrink_to(2 * MAX_BATCH_BYTES);
             state = locked(&self.state);
         }
+    }
+
+    /// Writes a batch. The node cannot respond to what it has not received, so the time that this
+    /// takes is not silence. At a node that hangs, a write either takes no time or never ends.
+    fn write(&self, mut stream: &dyn Transport, batch: &[u8]) -> io::Result<()> {
+        for piece in batch.chunks(MAX_BATCH_BYTES) {
+            let began = Instant::now();
+            stream.write_all(piece)?;
+            let (took, mut state) = (began.elapsed(), locked(&self.state));
+            let now = Instant::now();
+            state.silent_since = now.min(state.silent_since + took);
+            state.probed_at = state.probed_at.map(|at| now.min(at + took));
+        }
+        Ok(())
     }
 
     /// Dispatches responses until the connection ends. Returns the reason.
     fn receive_all(&self, mut receiver: Receiver, endpoints: &Mutex<Endpoints>) -> ConnectionError {
         loop {
-            let response = match receiver.next_response(&Deadline::after(Duration::MAX)) {
-                Ok(RpcResponse::Closing { error }) => return error.into(),
-                Ok(response) => response,
+            let response = match receiver.advance() {
+                Ok(Some(RpcResponse::Closing { error })) => return error.into(),
+                Ok(Some(response)) => response,
+                Ok(None) => {
+                    locked(&self.state).end_silence();
+                    continue;
+                }
                 Err(error) => return error,
             };
             match &response {
@@ -487,7 +521,7 @@ impl Inner {
     fn dispatch(&self, response: RpcResponse) {
         let Some(id) = response.id() else { return };
         let mut state = locked(&self.state);
-        (state.silent_since, state.probed_at) = (Instant::now(), None);
+        state.end_silence();
         if let RpcResponse::Done { header, .. } = &response {
             state.term = state.term.max(header.term);
         }
@@ -539,6 +573,10 @@ impl Inner {
 }
 
 impl State {
+    fn end_silence(&mut self) {
+        (self.silent_since, self.probed_at) = (Instant::now(), None);
+    }
+
     /// Moves requests from the queue to the output, as far as the server has room for them.
     fn dequeue(&mut self, socket: &Socket) {
         let max_in_flight = socket.welcome.limits.max_in_flight.max(1) as usize;

@@ -23,7 +23,7 @@ pub(crate) struct Shared {
     /// The limits of the last connected node.
     pub(crate) limits: Mutex<Limits>,
     pub(crate) write_ids: Mutex<WriteIds>,
-    /// At most one for each address.
+    /// One for each address, unless a handshake is overdue. The oldest comes first.
     links: Mutex<Vec<Arc<Link>>>,
     /// The highest term in the result of any call, and the address that it came from.
     latest_term: Mutex<(u64, String)>,
@@ -63,20 +63,26 @@ impl Shared {
 
     /// Returns the link to `address`, or begins to open one. Closes the others that nobody uses.
     pub(crate) fn link(&self, address: &str, timeout: Duration) -> Arc<Link> {
-        let mut links = locked(&self.links);
-        links.retain(|link| {
-            let is_needed = link.address() == address || Arc::strong_count(link) > 1;
-            // One that is still connecting stays, or a hanging node would collect threads.
-            link.is_usable() && (is_needed || !link.has_opened())
-        });
-        if let Some(link) = links.iter().find(|link| link.address() == address) {
-            return Arc::clone(link);
+        let (timeout, mut links) = (self.connect_timeout(timeout), locked(&self.links));
+        links.retain(|link| link.is_usable());
+        let candidates = || links.iter().filter(|link| link.address() == address);
+        // A more patient call may be waiting for a handshake that the network has lost.
+        let connecting = || candidates().rfind(|link| !link.is_overdue(timeout));
+        let found = candidates().find(|link| link.has_opened()).or_else(connecting).cloned();
+        // One that is still connecting stays, or a hanging node would collect threads.
+        links.retain(|link| Arc::strong_count(link) > 1 || !link.has_opened());
+        if let Some(link) = found {
+            return link;
         }
-        // Other calls may have more time than the one that happens to connect.
-        let timeout = timeout.max(self.connector.config.timeout / ATTEMPT_PARTS);
         let link = Arc::new(Link::open(address, &self.connector, &self.endpoints, timeout));
         links.push(Arc::clone(&link));
         link
+    }
+
+    /// Returns how long a link may take to open, for a caller who would allow `timeout`. Other
+    /// calls may have more time than the one that happens to connect.
+    pub(crate) fn connect_timeout(&self, timeout: Duration) -> Duration {
+        timeout.max(self.connector.config.timeout / ATTEMPT_PARTS)
     }
 
     /// Notes that the node at `address` has served a call in this term.

@@ -204,8 +204,8 @@ impl Watches {
 
     /// Creates the watches at a node, and waits for a reason to leave it.
     async fn stay_at(self: &Arc<Self>, link: &Arc<Link>, limit: Duration) -> Departure {
-        // The link has a timeout of its own, which allows for a client with a slow network.
-        let version = match link.ready(Duration::MAX).await {
+        // The link's own timeout may be that of a far more patient call.
+        let version = match link.ready(self.shared.connect_timeout(limit)).await {
             Ok(welcome) => welcome.version,
             Err(error) => return error.into(),
         };

@@ -256,3 +256,21 @@ fn a_watch_leaves_a_node_that_does_not_respond_to_pings() {
     let (_other, _kv, mut watcher) = watching_elsewhere(&silent, &created);
     assert_eq!(watcher.next_within(Duration::from_secs(30)), Ok(Some(event("k", 43))));
 }
+
+/// A read that was left half done would time out until the next call, and fail that one.
+#[test]
+fn an_observer_completes_the_read_that_follows_a_change() -> Result<(), Error> {
+    let (server, long) = (Fake::real_store(), Duration::from_mins(1));
+    let kv = Kv::with_options([&server.address], Options { timeout: long })?;
+    let mut observer = kv.election("boss").observe()?;
+    let leadership = kv.election("boss").campaign("0", long)?;
+    assert!(observer.next_within(long)?.is_some());
+    for value in ["1", "2", "3"] {
+        leadership.announce(value)?;
+        // This server sends the event ahead of the next response.
+        kv.revision()?;
+        let leader = observer.next_within(Duration::ZERO)?;
+        assert_eq!(leader.map(|leader| leader.value), Some(value.into()));
+    }
+    Ok(())
+}

@@ -9,3 +9,4 @@ mod fake;
 mod kv;
 mod leases;
 mod namespaces;
+mod slow_networks;

@@ -110,7 +110,7 @@ impl Election {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn observe(&self) -> Result<Observer, Error> {
-        block_on(self.0.observe()).map(Observer)
+        block_on(Observation::start(&self.0)).map(Observer)
     }
 }
 
@@ -147,14 +147,7 @@ impl AsyncElection {
     /// Yields the current leader, then each new leader and each announced value. The stream has no
     /// end, and can be read further after an error.
     pub async fn observe(&self) -> Result<ResultStream<Leader>, Error> {
-        let mut observation = Observation {
-            election: self.clone(),
-            watcher: None,
-            current: None,
-            reported: None,
-            is_stale: true,
-        };
-        observation.refresh().await?;
+        let observation = Observation::start(self).await?;
         Ok(ResultStream::new(stream::unfold(observation, |mut observation| async move {
             Some((observation.next().await, observation))
         })))
@@ -221,7 +214,7 @@ impl Leadership {
 
 /// Iterator over the leaders of an election.
 #[derive(Debug)]
-pub struct Observer(ResultStream<Leader>);
+pub struct Observer(Observation);
 
 impl Observer {
     /// Waits up to `timeout` for the next leader. Returns `None` on timeout.
@@ -230,7 +223,7 @@ impl Observer {
     ///
     /// Returns an [`Error`] if a request fails.
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Leader>, Error> {
-        block_on(within(timeout, self.0.recv())).flatten().transpose()
+        block_on(self.0.next_within(timeout))
     }
 }
 
@@ -238,11 +231,12 @@ impl Iterator for Observer {
     type Item = Result<Leader, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.0.blocking_recv()
+        Some(block_on(self.0.next()))
     }
 }
 
 /// What an observer knows about an election.
+#[derive(Debug)]
 struct Observation {
     election: AsyncElection,
     watcher: Option<AsyncWatcher>,
@@ -253,6 +247,13 @@ struct Observation {
 }
 
 impl Observation {
+    async fn start(election: &AsyncElection) -> Result<Self, Error> {
+        let election = election.clone();
+        let mut new =
+            Self { election, watcher: None, current: None, reported: None, is_stale: true };
+        new.refresh().await.map(|()| new)
+    }
+
     async fn refresh(&mut self) -> Result<(), Error> {
         let (leader, revision) = self.election.leader_and_revision().await?;
         let AsyncElection { kv, name } = &self.election;
@@ -264,19 +265,33 @@ impl Observation {
 
     async fn next(&mut self) -> Result<Leader, Error> {
         loop {
+            if let Some(leader) = self.next_within(Duration::MAX).await? {
+                return Ok(leader);
+            }
+        }
+    }
+
+    /// The timeout limits only the wait for a change. A read that was left half done would time
+    /// out while the caller does something else.
+    async fn next_within(&mut self, timeout: Duration) -> Result<Option<Leader>, Error> {
+        let deadline = Deadline::after(timeout);
+        let mut left = Some(timeout);
+        loop {
             if self.is_stale {
                 self.refresh().await?;
             }
             if let Some(leader) = self.current.take()
                 && self.reported.as_ref() != Some(&leader)
             {
-                return Ok(self.reported.insert(leader).clone());
+                return Ok(Some(self.reported.insert(leader).clone()));
             }
+            // Even without time, the first round takes an event that has arrived.
+            let left = left.take().or_else(|| deadline.remaining());
+            let Some((watcher, left)) = self.watcher.as_mut().zip(left) else { return Ok(None) };
+            let Some(event) = within(left, watcher.recv()).await else { return Ok(None) };
             // Any change of the queue may have changed its first key, and so may missing ones.
             self.is_stale = true;
-            if let Some(watcher) = &mut self.watcher
-                && let Some(Err(error)) = watcher.recv().await
-            {
+            if let Some(Err(error)) = event {
                 self.watcher = None;
                 if !matches!(error, Error::Server(kv_proto::Error::Compacted { .. })) {
                     return Err(error);

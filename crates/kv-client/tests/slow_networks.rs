@@ -1,0 +1,95 @@
+//! Tests shared connections on a network that is slow, or that loses a connection without notice.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Mutex;
+use std::thread;
+use std::time::Duration;
+
+use kv_client::kv_proto::{PutReply, RangeReply, RpcReply};
+use kv_client::{Deadline, Error, Kv, Options};
+
+use crate::fake::{Fake, Play, Store};
+
+const LONG: Duration = Duration::from_mins(1);
+
+/// A node may be silent for a third of this, and a large value takes longer than that to pass.
+const OPTIONS: Options = Options { timeout: Duration::from_secs(3) };
+
+const LARGE_BYTES: usize = 1 << 20;
+
+/// Returns a listener, and a client that knows only its address.
+fn client() -> (TcpListener, Kv) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("a bound socket").to_string();
+    (listener, Kv::with_options([address], OPTIONS).expect("an address"))
+}
+
+/// Passes further connections on to `server`, at 640 KiB/s in each direction.
+fn relay_slowly(listener: TcpListener, server: &Fake) {
+    let copy = |mut from: &TcpStream, mut to: &TcpStream| {
+        let mut buffer = vec![0; 32 << 10];
+        while let Ok(count @ 1..) = from.read(&mut buffer)
+            && to.write_all(&buffer[..count]).is_ok()
+        {
+            thread::sleep(Duration::from_micros(count as u64 * 1_000_000 / (640 << 10)));
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    };
+    let address = server.address.clone();
+    thread::spawn(move || {
+        while let Ok((client, _)) = listener.accept()
+            && let Ok(server) = TcpStream::connect(&address)
+        {
+            thread::spawn(move || {
+                thread::scope(|scope| {
+                    scope.spawn(|| copy(&client, &server));
+                    copy(&server, &client);
+                });
+            });
+        }
+    });
+}
+
+/// On a loaded machine, any one call may time out.
+fn eventually<T>(call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+    let deadline = Deadline::after(LONG);
+    loop {
+        match call() {
+            Err(error) if error.is_temporary() && deadline.remaining().is_some() => {}
+            result => return result,
+        }
+    }
+}
+
+#[test]
+fn a_node_that_is_still_receiving_a_large_request_is_not_silent() -> Result<(), Error> {
+    let server = Fake::start(|_| Play::Reply(RpcReply::Put(PutReply::default()))).with_time(5);
+    let (listener, kv) = client();
+    relay_slowly(listener, &server);
+    eventually(|| kv.put("k", vec![0; LARGE_BYTES])).map(drop)
+}
+
+#[test]
+fn a_node_that_is_still_sending_a_large_response_is_not_silent() -> Result<(), Error> {
+    // Unlike `Fake::store`, it reports no address, so the client has no way around the relay.
+    let store = Mutex::new(Store::default());
+    let server = Fake::start(move |call| store.lock().expect("no panic").call(call));
+    let direct = Kv::with_options([&server.address], Options { timeout: LONG })?;
+    direct.put("k", vec![0; LARGE_BYTES])?;
+    let (listener, kv) = client();
+    relay_slowly(listener, &server);
+    assert_eq!(eventually(|| kv.get("k"))?.map(|pair| pair.value.len()), Some(LARGE_BYTES));
+    Ok(())
+}
+
+#[test]
+fn a_patient_call_whose_handshake_is_lost_holds_up_no_other_call() -> Result<(), Error> {
+    let server = Fake::start(|_| Play::Reply(RpcReply::Range(RangeReply::default())));
+    let (listener, kv) = client();
+    let patient = kv.and_options(Options { timeout: Duration::from_hours(1) });
+    thread::spawn(move || patient.get("k"));
+    let _lost = listener.accept().expect("a client");
+    relay_slowly(listener, &server);
+    eventually(|| kv.get("k")).map(drop)
+}
