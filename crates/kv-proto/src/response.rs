@@ -5,7 +5,7 @@ use std::vec;
 
 use serde::{Deserialize, Serialize};
 use wire::codec::{self, CodecError};
-use wire::frame::write_frame;
+use wire::frame::{write_frame, write_frame_of};
 
 use crate::admin::AdminReply;
 pub use crate::compat::messages::response::*;
@@ -375,16 +375,59 @@ fn watch_body<'a>(reply: &'a WatchReply, raw: &mut Vec<&'a [u8]>) -> WatchBody {
     match reply {
         WatchReply::Created => WatchBody::Created,
         WatchReply::Events { events, continues } => {
-            let event = |Event { kind, kv, prev }: &'a Event| EventBody {
-                kind: *kind,
-                pair: pair(kv, raw),
-                prev: prev.as_ref().map(|prev| pair(prev, raw)),
-            };
-            WatchBody::Events { events: events.iter().map(event).collect(), continues: *continues }
+            let events = events.iter().map(|event| event_body(event, raw)).collect();
+            WatchBody::Events { events, continues: *continues }
         }
         WatchReply::Progress => WatchBody::Progress,
         WatchReply::Ended(why) => WatchBody::Ended(why.clone()),
     }
+}
+
+fn event_body<'a>(Event { kind, kv, prev }: &'a Event, raw: &mut Vec<&'a [u8]>) -> EventBody {
+    EventBody { kind: *kind, pair: pair(kv, raw), prev: prev.as_ref().map(|prev| pair(prev, raw)) }
+}
+
+/// The encoded metadata of an [`Event`], for a server that sends the event to many watches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventMetadata(Vec<u8>);
+
+impl EventMetadata {
+    /// Encodes the metadata.
+    pub fn new(event: &Event) -> Self {
+        let mut bytes = Vec::new();
+        // This cannot fail: it has a few fields of fixed size.
+        let _ = codec::encode(&mut bytes, &event_body(event, &mut Vec::new()));
+        Self(bytes)
+    }
+}
+
+/// Appends the frame that [`RpcResponse::write`] does for [`WatchReply::Events`], without encoding
+/// the events again.
+///
+/// # Errors
+///
+/// As [`RpcResponse::write`].
+pub fn write_events<'a>(
+    out: &mut Vec<u8>,
+    id: u64,
+    header: Header,
+    events: &(impl ExactSizeIterator<Item = (&'a Event, &'a EventMetadata)> + Clone),
+    continues: bool,
+) -> Result<(), CodecError> {
+    /// The numbers of the variants [`Meta::Watch`] and [`WatchBody::Events`].
+    const WATCH: u32 = 5;
+    const EVENTS: u32 = 1;
+    let metadata = events.clone().map(|(_, metadata)| metadata.0.as_slice());
+    if metadata.clone().map(<[u8]>::len).sum::<usize>() > codec::MAX_METADATA_BYTES - 128 {
+        // Near its limit, the codec decides.
+        let events = events.clone().map(|(event, _)| event.clone()).collect();
+        let reply = RpcReply::Watch(WatchReply::Events { events, continues });
+        return RpcResponse::Done { id, header, reply }.write(out);
+    }
+    let continues: &[u8] = if continues { &[1] } else { &[0] };
+    let pairs = events.clone().flat_map(|(event, _)| std::iter::once(&event.kv).chain(&event.prev));
+    let rest = metadata.chain([continues]).chain(pairs.flat_map(|kv| [&*kv.key, &*kv.value]));
+    write_frame_of(out, &(WATCH, id, header, EVENTS, events.len() as u64), rest)
 }
 
 fn misplaced() -> RpcError {

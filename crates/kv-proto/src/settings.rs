@@ -49,6 +49,12 @@ pub enum Setting {
     AuditSize = 13,
     /// The size of all readable versions, in bytes, above which the `NOSPACE` alarm is raised.
     Quota = 14,
+    /// The maximum memory for the index of the history, in bytes. Beyond it, the oldest revisions
+    /// are compacted. The default depends on the memory of the leader.
+    KeepMemory = 15,
+    /// The memory of each node for cached values and events, in bytes. The default depends on the
+    /// memory of that node.
+    CacheSize = 16,
 }
 
 /// The unit of a setting's value.
@@ -81,6 +87,8 @@ impl Setting {
         Self::AuthTokenTtl,
         Self::AuditSize,
         Self::Quota,
+        Self::KeepMemory,
+        Self::CacheSize,
     ];
 
     /// Returns the name, which is also that of the corresponding server flag, if any.
@@ -101,6 +109,8 @@ impl Setting {
             Self::AuthTokenTtl => "auth-token-ttl",
             Self::AuditSize => "audit-size",
             Self::Quota => "quota",
+            Self::KeepMemory => "keep-memory",
+            Self::CacheSize => "cache-size",
         }
     }
 
@@ -120,11 +130,13 @@ impl Setting {
             | Self::MaxRequestMemory
             | Self::MaxAnswerMemory
             | Self::AuditSize
-            | Self::Quota => Unit::Bytes,
+            | Self::Quota
+            | Self::KeepMemory
+            | Self::CacheSize => Unit::Bytes,
         }
     }
 
-    /// Returns the default value, or `None` if it comes from each server's flag.
+    /// Returns the default value, or `None` if it comes from each server's flag or machine.
     pub fn default_value(self) -> Option<u64> {
         match self {
             Self::KeepRevisions
@@ -132,7 +144,9 @@ impl Setting {
             | Self::LogKeepEntries
             | Self::LogKeepSize
             | Self::SnapshotRate
-            | Self::Quota => None,
+            | Self::Quota
+            | Self::KeepMemory
+            | Self::CacheSize => None,
             // Replicas check these two when they apply a command. So other defaults would need a
             // new feature level.
             Self::MaxTxnOps => Some(128),
@@ -177,6 +191,12 @@ impl Setting {
             }
             Self::KeepSize if value < 16 << 10 => {
                 format!("at least 16KiB, or watches could not resume; {NO_LIMIT}")
+            }
+            Self::KeepMemory if value < 1 << 20 => {
+                format!("at least 1MiB, or watches could not resume; {NO_LIMIT}")
+            }
+            Self::CacheSize if value > 1 << 40 => {
+                "at most 1TiB: a cache without a limit would take all memory".to_owned()
             }
             Self::SnapshotRate if (1..16 << 10).contains(&value) => {
                 format!("at least 16KiB, or a lagging node would never catch up; {NO_LIMIT}")

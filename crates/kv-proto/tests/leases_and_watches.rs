@@ -1,9 +1,11 @@
 //! Requests and answers of protocol version 5: every one comes back, and has the documented bytes.
 
+use kv_proto::response::{EventMetadata, write_events};
 use kv_proto::{
     AdminCall, AdminReply, AnyCall, AnyReply, AnyRequest, AnyResponse, Error, Event, EventKind,
     Filters, Header, Identity, KeyValue, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Limits,
-    Query, Range, Request, Response, Revision, Watch, WatchEnd, WatchReply, Write, WriteOutcome,
+    Query, Range, Request, Response, Revision, RpcReply, RpcResponse, Watch, WatchEnd, WatchReply,
+    Write, WriteOutcome,
 };
 use wire::frame::HEADER_BYTES;
 
@@ -159,4 +161,19 @@ fn the_health_of_a_node_has_the_documented_bytes() {
     ];
     assert!(body.ends_with(&documented.concat()), "{body:?}");
     assert_eq!(AnyResponse::decode(&body), Ok(response));
+}
+
+#[test]
+fn events_with_encoded_metadata_give_the_same_frame_or_the_same_error() {
+    let put = Event::new(EventKind::Put, key_value(2), Some(key_value(1)));
+    let deletion = Event::new(EventKind::Delete, KeyValue { lease: None, ..key_value(0) }, None);
+    for (count, continues, fits) in [(0, false, true), (3, true, true), (20_000, false, false)] {
+        let events: Vec<_> = [&put, &deletion].into_iter().cycle().take(count).cloned().collect();
+        let metadata: Vec<_> = events.iter().map(EventMetadata::new).collect();
+        let (mut shared, mut plain) = (Vec::new(), Vec::new());
+        let result = write_events(&mut shared, 7, HEADER, &events.iter().zip(&metadata), continues);
+        let reply = RpcReply::Watch(WatchReply::Events { events, continues });
+        assert_eq!(result, RpcResponse::Done { id: 7, header: HEADER, reply }.write(&mut plain));
+        assert_eq!((result.is_ok(), shared), (fits, plain));
+    }
 }
