@@ -18,6 +18,9 @@ use crate::tables::cluster::ImportState;
 use crate::value_log::lineage::Lineage;
 use crate::value_log::{ChangeReader, Checkpoint, Chunk, Record, Row, Rows, Sources};
 
+/// The least size that a change counts for if it is read alone, which may take a block of the file.
+const SINGLE_READ_BYTES: usize = 1 << 10;
+
 /// Reads the changes of a store, on any thread and while the store applies further entries. It
 /// keeps the state file open.
 #[derive(Clone, Debug)]
@@ -42,7 +45,7 @@ pub enum FeedError {
     Failed(StoreError),
 }
 
-/// Consecutive changes.
+/// The changes between two positions: all of them, or those that were asked for.
 #[derive(Debug)]
 pub struct Changes {
     from: u64,
@@ -54,6 +57,8 @@ pub struct Changes {
 enum Records {
     Memory(Vec<Arc<Chunk>>),
     File(Rows),
+    /// Copies of single records, with their numbers.
+    Picked(Vec<(u64, Vec<u8>)>),
 }
 
 /// One change of one key.
@@ -69,6 +74,7 @@ pub struct Change<'a> {
 pub struct PreviousPairs {
     feed: Feed,
     may_read_file: bool,
+    /// The view of the file, once one is needed.
     file: Option<ChangeReader>,
 }
 
@@ -156,6 +162,65 @@ impl Feed {
         Err(FeedError::Compacted(changes.end.revision.next()))
     }
 
+    /// As [`read`](Self::read), but up to `until` it returns only the changes with these `numbers`,
+    /// which a [search](crate::ChangeSearch) has found.
+    ///
+    /// # Errors
+    ///
+    /// If changes were discarded, or the file has failed.
+    pub fn read_only(
+        &self,
+        numbers: &[u64],
+        from: FeedPosition,
+        until: FeedPosition,
+        max_bytes: usize,
+    ) -> Result<Changes, FeedError> {
+        // Also if no number is left: the search has missed what was compacted before it ended.
+        let compacted = self.compacted();
+        if from.revision.next() < compacted {
+            return Err(FeedError::Compacted(compacted));
+        }
+        let copy = |record: &Record<'_>| {
+            let mut bytes = Vec::new();
+            record.encode(&mut bytes);
+            bytes
+        };
+        let (mut records, mut bytes, mut file) = (Vec::new(), 0, None);
+        for &seq in &numbers[numbers.partition_point(|seq| *seq < from.next)..] {
+            if bytes >= max_bytes {
+                return Ok(self.changes(from, Records::Picked(records)));
+            }
+            let record = match self.0.queue().with_record(seq, copy) {
+                Some(record) => Some(record),
+                None => self.read_record(&mut file, seq, copy)?,
+            };
+            // It was compacted since the check above.
+            let gone = || FeedError::Compacted(self.compacted().max(from.revision.next().next()));
+            let record = record.ok_or_else(gone)?;
+            bytes += record.len().max(SINGLE_READ_BYTES);
+            records.push((seq, record));
+        }
+        Ok(Changes { from: from.next, records: Records::Picked(records), end: until })
+    }
+
+    /// Passes a record that is not in memory to `read`, unless it is compacted. Opens `file` when
+    /// necessary.
+    fn read_record<T>(
+        &self,
+        file: &mut Option<ChangeReader>,
+        seq: u64,
+        read: impl Fn(&Record<'_>) -> T,
+    ) -> Result<Option<T>, StoreError> {
+        if let Some(file) = file
+            && let Some(found) = file.read(seq, &read)?
+        {
+            return Ok(Some(found));
+        }
+        // The record may have been written after that view of the file was opened. If a new one
+        // does not have it either, it is compacted.
+        file.insert(ChangeReader::open(&self.0)?).read(seq, read)
+    }
+
     /// Returns a reader for the pairs before changes.
     pub fn previous_pairs(&self, may_read_file: bool) -> PreviousPairs {
         PreviousPairs { feed: self.clone(), may_read_file, file: None }
@@ -193,7 +258,7 @@ impl Changes {
         self.end
     }
 
-    /// Returns true if there are none.
+    /// Returns true if the position has not advanced.
     pub fn is_empty(&self) -> bool {
         self.end.next == self.from
     }
@@ -217,12 +282,14 @@ impl Changes {
 impl Records {
     /// Returns all of them with their numbers. The first ones may come before the changes.
     fn iter(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        let (chunks, rows) = match self {
-            Self::Memory(chunks) => (&**chunks, &[][..]),
-            Self::File(file) => (&[][..], &*file.rows),
+        let (chunks, rows, picked) = match self {
+            Self::Memory(chunks) => (&**chunks, &[][..], &[][..]),
+            Self::File(file) => (&[][..], &*file.rows, &[][..]),
+            Self::Picked(picked) => (&[][..], &[][..], &**picked),
         };
         let chunks = chunks.iter().flat_map(|chunk| chunk.numbered());
-        chunks.chain(rows.iter().flat_map(Row::records))
+        let picked = picked.iter().map(|(number, bytes)| (*number, bytes.as_slice()));
+        chunks.chain(rows.iter().flat_map(Row::records)).chain(picked)
     }
 }
 
@@ -286,15 +353,7 @@ impl PreviousPairs {
         if !self.may_read_file {
             return Ok(Previous::InFile);
         }
-        if let Some(file) = &mut self.file
-            && let Some(pair) = file.read(seq, pair)?
-        {
-            return Ok(Previous::Known(pair));
-        }
-        // The record may have been written after that view of the file was opened. If a new one
-        // does not have it either, it is compacted.
-        let file = self.file.insert(ChangeReader::open(sources)?);
-        Ok(Previous::Known(file.read(seq, pair)?.flatten()))
+        Ok(Previous::Known(self.feed.read_record(&mut self.file, seq, pair)?.flatten()))
     }
 }
 

@@ -26,7 +26,7 @@
 //! * `store`: [`Store`], which applies entries. `error`: what can go wrong with its file.
 //! * `apply`: what each command does. `changes`: the one place that every change of a key passes.
 //! * `auth`: users and roles, and the function that permits or denies an operation.
-//! * `feed`: the changes in order, for watches.
+//! * `feed`: the changes in order, for watches. `change_search`: those of certain keys.
 //! * `read`: ranges, and the [`PendingRange`] whose values are still to be read from the disk.
 //! * `mvcc`: the keys and their versions, in memory.
 //! * `value_log`: the values and everything that a restart needs, in a file.
@@ -57,6 +57,7 @@
 
 mod apply;
 mod auth;
+mod change_search;
 mod changed_keys;
 mod changes;
 mod codec;
@@ -72,6 +73,7 @@ mod value_log;
 
 pub use apply::LeaseCounts;
 pub use auth::{Auth, Need, SharedAuth};
+pub use change_search::ChangeSearch;
 pub use changed_keys::ChangedKey;
 pub use error::StoreError;
 pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Previous, PreviousPairs};

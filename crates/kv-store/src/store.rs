@@ -465,6 +465,25 @@ impl Store {
         self.retention_by_log.history_bytes = history_bytes;
     }
 
+    /// Sets the [memory of the history](Self::history_memory_bytes) beyond which
+    /// [`excess`](Self::excess) asks for a compaction. A store opens without such a limit.
+    pub fn keep_memory(&mut self, memory_bytes: u64) {
+        self.links.max_memory_bytes = memory_bytes;
+    }
+
+    /// The memory that finds old versions and deleted keys, approximately.
+    pub fn history_memory_bytes(&self) -> u64 {
+        self.links.memory_bytes()
+    }
+
+    /// Changes [`Options::cache_bytes`] and [`Options::read_cache_bytes`]. The first cache shrinks
+    /// with the next entry.
+    pub fn resize_caches(&mut self, cache_bytes: usize, read_cache_bytes: usize) {
+        if let Values::Disk(disk) = &self.values {
+            disk.resize_caches(cache_bytes, read_cache_bytes);
+        }
+    }
+
     /// Makes the store the initial state of a new cluster. Removes the members of the old cluster,
     /// as if they had never been [set](Self::set_members), and [awaits](Timeline::Awaited) a
     /// timeline. Waits for the disk.
@@ -626,8 +645,7 @@ impl Store {
     }
 
     /// Returns the revision to compact to, if there is more history than
-    /// [`Options::retention_by_log`] allows, or if it takes too much memory: a sixteenth of that
-    /// size, but at least 64 MiB.
+    /// [`Options::retention_by_log`] allows, or if it takes [too much memory](Self::keep_memory).
     ///
     /// From feature level 3 on, only commands of the log compact history. So the leader has to
     /// propose one. Below that level, the store compacts by itself, and this returns `None`.

@@ -7,7 +7,7 @@ use kv_proto::{
     Bytes, Command, Compact, Delete, Event, EventKind, KeyValue, Operation, Put, Range, Revision,
     Transaction, Write,
 };
-use kv_store::{Feed, FeedError, FeedPosition, Options, Previous, Store};
+use kv_store::{ChangeSearch, Feed, FeedError, FeedPosition, Options, Previous, Store};
 
 use crate::support::sim_disk::{Dice, SimDisk};
 use crate::support::workload::{command, forgetful};
@@ -77,12 +77,57 @@ pub(crate) fn read(
     }
 }
 
+/// Prepares a search for the changes that [`is_sought`] selects.
+fn search(from: FeedPosition, until: FeedPosition) -> ChangeSearch {
+    let key = |text: &str| Bytes::from(text.as_bytes());
+    let ranges = vec![(key("key/010"), Some(key("key/030"))), (key("key/055"), None)];
+    ChangeSearch::new(ranges, from.next..until.next)
+}
+
+fn is_sought(event: &Event) -> bool {
+    let key = &*event.kv.key;
+    (b"key/010".as_slice()..b"key/030").contains(&key) || key >= b"key/055".as_slice()
+}
+
+/// Reads the changes that a search has found, in steps of this size.
+fn read_only(
+    feed: &Feed,
+    search: ChangeSearch,
+    mut at: FeedPosition,
+    until: FeedPosition,
+    step_bytes: usize,
+) -> Vec<Event> {
+    let (numbers, mut events, mut previous) =
+        (search.into_numbers(), Vec::new(), feed.previous_pairs(true));
+    while at.next < until.next {
+        let changes = feed.read_only(&numbers, at, until, step_bytes).expect("it is not compacted");
+        for change in changes.iter() {
+            assert!(change.revision() > at.revision, "the position was right about the revision");
+            let Ok(Previous::Known(pair)) = previous.get(change.number) else {
+                panic!("it may read")
+            };
+            events.push(change.event(pair));
+        }
+        at = changes.end();
+    }
+    events
+}
+
 fn check(store: &Store, naive: &Naive, revision: u64, step_bytes: usize) {
     let (revision, compacted) = (Revision::new(revision), store.compacted_revision());
     let feed = store.feed().expect("it has a file");
     let found = feed.after(revision).and_then(|at| read(&feed, at, step_bytes));
     match found {
-        Ok(events) => assert_eq!(events, naive.after(revision), "after {revision}"),
+        Ok(events) => {
+            assert_eq!(events, naive.after(revision), "after {revision}");
+            let (from, until) = (feed.after(revision).expect("it was read"), feed.end());
+            let mut search = search(from, until);
+            while !search.is_complete() {
+                search.advance(store, step_bytes as u64);
+            }
+            let found = read_only(&feed, search, from, until, step_bytes);
+            assert!(found.iter().eq(events.iter().filter(|it| is_sought(it))), "after {revision}");
+        }
         Err(FeedError::Compacted(oldest)) => {
             assert_eq!(oldest, compacted);
             assert!(revision.next() < compacted, "{revision} is not compacted");
@@ -130,6 +175,52 @@ fn rule_20_every_change_is_reported_after_restarts_too() {
         drop(store);
         open(&path)
     });
+}
+
+#[test]
+fn a_search_misses_nothing_while_its_keys_are_put_and_deleted() {
+    let store = Store::open_on(SimDisk::default(), "state".as_ref(), &Options::default());
+    let (mut store, mut naive) = (store.expect("it is empty"), Naive::default());
+    let mut apply = |store: &mut Store| {
+        let index = store.applied_index() + 1;
+        store.apply(entry(index), &command(index)).expect("the disk works");
+        naive.compare(store);
+    };
+    (0..400).for_each(|_| apply(&mut store));
+    let feed = store.feed().expect("it has a file");
+    let (from, until) = (feed.after(Revision::new(50)).expect("it is kept"), feed.end());
+    let mut search = search(from, until);
+    while !search.is_complete() {
+        search.advance(&store, 1);
+        apply(&mut store);
+    }
+    let is_due = |event: &&Event| is_sought(event) && event.kv.mod_revision <= until.revision;
+    let due: Vec<_> = naive.after(from.revision).iter().filter(is_due).cloned().collect();
+    assert!(due.len() > 50);
+    assert_eq!(read_only(&feed, search, from, until, 5_000), due);
+}
+
+#[test]
+fn a_change_that_is_read_alone_and_its_previous_pair_cost_one_block_each() {
+    let (disk, value) = (SimDisk::default(), "v".repeat(1_000));
+    let options = Options { cache_bytes: 0, page_cache_bytes: 0, ..Options::default() };
+    let store = Store::open_on(disk.clone(), "state".as_ref(), &options);
+    let mut replica = Fed { store: store.expect("it is empty") };
+    for number in 0..4_000 {
+        let key = if number % 1_000 == 500 { "key/010".to_owned() } else { format!("a/{number}") };
+        replica.put(&key, &value);
+    }
+    replica.store.flush().expect("the disk works");
+    replica.skip();
+    let feed = replica.store.feed().expect("it has a file");
+    let (from, until) = (feed.after(Revision::FRESH).expect("it is kept"), feed.end());
+    let (mut search, before_bytes) = (search(from, until), disk.read_bytes());
+    search.advance(&replica.store, 100);
+    assert!(search.is_complete());
+    assert_eq!(read_only(&feed, search, from, until, 1 << 20).len(), 4);
+    // Four changes and three previous pairs: a block of 16 KiB each, and the pages that lead to it.
+    let read_bytes = disk.read_bytes() - before_bytes;
+    assert!(read_bytes <= 7 * (28 << 10), "{read_bytes} bytes of 4 MB");
 }
 
 /// The changes of one revision may be more than a reader takes at a time. It learns that the

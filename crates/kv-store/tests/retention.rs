@@ -222,3 +222,18 @@ fn rule_07_the_store_says_what_to_compact_when_there_is_too_much_history() {
     let left = fed.store.stats().superseded_versions;
     assert!((15..=20).contains(&left), "{left} of 20 that fit");
 }
+
+#[test]
+fn rule_07_only_the_given_limit_bounds_the_memory_of_the_history() {
+    let mut fed = Fed::new();
+    fed.raise_feature_level(3);
+    for number in 0..100 {
+        fed.put(&format!("key/{number}"), "");
+    }
+    fed.delete("key/", "key0");
+    let memory_bytes = fed.store.history_memory_bytes();
+    fed.store.keep_memory(memory_bytes);
+    assert_eq!(fed.store.excess(), None);
+    fed.store.keep_memory(memory_bytes - 1_000);
+    assert!(fed.store.excess().is_some_and(|oldest| oldest.get() < 20));
+}

@@ -158,6 +158,12 @@ impl Index {
         all.filter_map(|(_, id)| self.history(id).latest.as_ref())
     }
 
+    /// Returns the keys of `span` in order, deleted ones too, with the number of their last record.
+    pub(crate) fn latest_records(&self, span: Span<'_>) -> impl Iterator<Item = (&[u8], u64)> {
+        merged(self.live.within(span), self.deleted.within(span))
+            .filter_map(|(key, id)| Some((key.as_slice(), self.history(id).latest.as_ref()?.seq)))
+    }
+
     /// Returns the keys of `span` that existed at `revision`, in order. The revision must not be
     /// compacted.
     pub(crate) fn at<'a>(

@@ -83,6 +83,8 @@ pub(crate) struct Links {
     /// The number of superseded versions, and the size of their keys and values.
     superseded: u64,
     superseded_bytes: u64,
+    /// The [memory](Self::memory_bytes) above which there is an [excess](Self::excess).
+    pub(crate) max_memory_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -206,6 +208,7 @@ impl Links {
             far: BTreeMap::new(),
             superseded: 0,
             superseded_bytes: 0,
+            max_memory_bytes: u64::MAX,
         }
     }
 
@@ -223,7 +226,8 @@ impl Links {
     pub(crate) fn pin(&mut self, pinned: Option<Revision>, retention: Retention) {
         self.pinned = pinned.filter(|_| {
             self.size_bytes() <= retention.history_bytes.saturating_add(MAX_PINNED_BYTES)
-                && self.memory_bytes() <= retention.memory_bytes() + MAX_PINNED_MEMORY_BYTES
+                && self.memory_bytes()
+                    <= self.max_memory_bytes.saturating_add(MAX_PINNED_MEMORY_BYTES)
         });
     }
 
@@ -334,6 +338,11 @@ impl Links {
         Some(Link { seq, revision, previous, superseded_bytes, skip })
     }
 
+    /// Returns the record of the same key before the record `seq`, unless either is compacted.
+    pub(crate) fn previous(&self, seq: u64) -> Option<u64> {
+        self.get(seq).map(|link| link.previous).filter(|previous| *previous < seq)
+    }
+
     /// Returns the version of a key that was current at `revision`, if the key existed then. The
     /// record `latest` is the last one of the key, and was made after that revision.
     ///
@@ -383,7 +392,7 @@ impl Links {
         let mut oldest = Revision::new(current.get().saturating_sub(retention.revisions));
         let limits = [
             (self.size_bytes(), retention.history_bytes),
-            (self.memory_bytes(), retention.memory_bytes()),
+            (self.memory_bytes(), self.max_memory_bytes),
         ];
         let links = self.next() - self.front();
         for (size_bytes, limit_bytes) in limits {
@@ -494,7 +503,7 @@ impl Links {
     }
 
     /// The memory of the links, and of everything about keys that are deleted.
-    fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         // The queue and the index have each key.
         let deleted_bytes = DELETION_BYTES * self.deletions.len() as u64 + 2 * self.deleted_bytes;
         RECORD_BYTES * (self.next() - self.front()) + deleted_bytes

@@ -23,12 +23,6 @@ impl Retention {
 
     /// Keeps everything, until a command compacts it.
     pub(crate) const ALL: Self = Self { revisions: u64::MAX, history_bytes: u64::MAX };
-
-    /// The maximum memory for history. It grows with the limit in the file, so that an operator who
-    /// raises that one does get more history.
-    pub(crate) fn memory_bytes(self) -> u64 {
-        (self.history_bytes / 16).max(64 << 20)
-    }
 }
 
 impl Default for Retention {

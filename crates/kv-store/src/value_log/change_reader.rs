@@ -78,8 +78,20 @@ impl ChangeReader {
         if let Some(found) = read_last(&self.last) {
             return Ok(Some(found));
         }
+        // The exact key reads one block, and a search reads two.
+        self.last = self.sources.checked(self.guess_row(seq))?;
+        if let Some(found) = read_last(&self.last) {
+            return Ok(Some(found));
+        }
         self.last = self.sources.checked(self.find_row(seq))?;
         Ok(read_last(&self.last))
+    }
+
+    /// Returns the row that probably has the record `seq`.
+    fn guess_row(&self, seq: u64) -> Result<Option<Row>, StoreError> {
+        let Some(first) = self.sources.starts.guess(seq) else { return Ok(None) };
+        let block = self.view.0.get(first).map_err(|error| self.sources.file.fault(error))?;
+        Ok(block.map(|block| Row { first, block }))
     }
 
     /// Returns the last row of the segment that begins at or before the record `seq`.

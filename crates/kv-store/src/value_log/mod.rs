@@ -200,6 +200,12 @@ impl ValueLog {
         Ok(Reader::new(Arc::clone(&self.sources), read_view))
     }
 
+    /// Changes the limits for the latest values, and for those that were read from the file.
+    pub(crate) fn resize_caches(&self, cache_bytes: usize, read_cache_bytes: usize) {
+        self.sources.queue.resize_cache(cache_bytes);
+        self.sources.read.resize(read_cache_bytes);
+    }
+
     /// Sets the lineage of the loaded records, before the first entry.
     pub(crate) fn set_lineage(&self, lineage: Lineage) {
         self.sources.queue.set_lineage(lineage);

@@ -192,6 +192,11 @@ impl Queue {
         self.to_store.notify_all();
     }
 
+    /// Sets the limit for written values. They leave memory with the next entry, as always.
+    pub(crate) fn resize_cache(&self, cache_bytes: usize) {
+        self.lock().recent.cache_bytes = cache_bytes;
+    }
+
     /// Returns a value if it is in memory.
     pub(crate) fn recent(&self, seq: u64) -> Option<Bytes> {
         self.lock().recent.get(seq)

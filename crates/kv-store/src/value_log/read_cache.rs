@@ -1,5 +1,7 @@
 //! Caches values that were read from the file.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use kv_proto::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
@@ -20,7 +22,7 @@ const USUAL_BYTES: usize = 512;
 #[derive(Debug)]
 pub(crate) struct ReadCache {
     values: Cache<u64, Bytes, Weight>,
-    max_bytes: usize,
+    max_bytes: AtomicUsize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +44,17 @@ impl ReadCache {
             .build()
             .unwrap_or_else(|error| unreachable!("both capacities are given: {error}"));
         let (hash, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
-        Self { values: Cache::with_options(options, Weight, hash, lifecycle), max_bytes }
+        Self {
+            values: Cache::with_options(options, Weight, hash, lifecycle),
+            max_bytes: max_bytes.into(),
+        }
+    }
+
+    /// Changes the memory limit, and evicts the values beyond it.
+    pub(crate) fn resize(&self, max_bytes: usize) {
+        self.max_bytes.store(max_bytes, Ordering::Relaxed);
+        // The cache scales its parts by the ratio to the last limit, which 0 would lose.
+        self.values.set_capacity(max_bytes.max(SHARDS * USUAL_BYTES) as u64);
     }
 
     /// Returns the value of the record `seq` if it is cached.
@@ -52,7 +64,7 @@ impl ReadCache {
 
     /// Adds a value, and evicts less used ones for it.
     pub(crate) fn keep(&self, seq: u64, value: &Bytes) {
-        if size_bytes(value) <= self.max_bytes / LARGEST_PART {
+        if size_bytes(value) <= self.max_bytes.load(Ordering::Relaxed) / LARGEST_PART {
             self.values.insert(seq, value.clone());
         }
     }
@@ -91,6 +103,16 @@ mod tests {
             }
         }
         assert!(kept_bytes(&cache, 5_000) > max_bytes / 2);
+    }
+
+    #[test]
+    fn the_cache_follows_a_new_limit_in_both_directions() {
+        let cache = ReadCache::up_to(100_000);
+        for max_bytes in [400_000, 0, 200_000] {
+            cache.resize(max_bytes);
+            (0..2_000).for_each(|seq| cache.keep(seq, &value(seq, 500)));
+            assert!((max_bytes / 2..=max_bytes).contains(&kept_bytes(&cache, 2_000)));
+        }
     }
 
     #[test]

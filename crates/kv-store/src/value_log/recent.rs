@@ -128,7 +128,7 @@ pub(crate) struct Recent {
     /// The number of frozen chunks that the writer has not taken yet.
     new_chunks: usize,
     /// The memory limit for chunks that are in the file as well.
-    cache_bytes: usize,
+    pub(super) cache_bytes: usize,
 }
 
 impl Recent {
