@@ -18,7 +18,17 @@ pub(crate) enum Body {
     /// Only the rest of a [`Message`](Self::Message).
     Trailers(HeaderMap),
     /// Whatever arrives, until its sender is dropped. Boxes keep an idle channel small.
-    Stream(Receiver<Box<Frame<Bytes>>>),
+    Stream(Receiver<Box<Streamed>>),
+    /// The remaining parts of a message, then the rest of a [`Stream`](Self::Stream).
+    Parts(std::vec::IntoIter<Bytes>, Receiver<Box<Streamed>>),
+}
+
+/// An item of a [`Body::Stream`].
+#[derive(Debug)]
+pub(crate) enum Streamed {
+    Frame(Frame<Bytes>),
+    /// One message. Its parts are queued together, so that no trailers can come between them.
+    Parts(Vec<Bytes>),
 }
 
 impl Body {
@@ -43,9 +53,22 @@ impl hyper::body::Body for Body {
             }
             Self::Trailers(trailers) => Some(Frame::trailers(trailers)),
             Self::Stream(mut frames) => {
-                let next = frames.poll_recv(context);
+                let next = frames.poll_recv(context).map(|next| next.map(|next| *next));
+                if let Poll::Ready(Some(Streamed::Parts(parts))) = next {
+                    *self = Self::Parts(parts.into_iter(), frames);
+                    return self.poll_frame(context);
+                }
                 *self = Self::Stream(frames);
-                return next.map(|frame| frame.map(|frame| Ok(*frame)));
+                match std::task::ready!(next) {
+                    Some(Streamed::Frame(frame)) => Some(frame),
+                    Some(Streamed::Parts(_)) | None => None,
+                }
+            }
+            Self::Parts(mut parts, frames) => {
+                let part = parts.next().unwrap_or_default();
+                *self =
+                    if parts.len() > 0 { Self::Parts(parts, frames) } else { Self::Stream(frames) };
+                Some(Frame::data(part))
             }
         };
         Poll::Ready(frame.map(Ok))
@@ -58,7 +81,9 @@ impl hyper::body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Message(..) | Self::Trailers(_) | Self::Stream(_) => SizeHint::default(),
+            Self::Message(..) | Self::Trailers(_) | Self::Stream(_) | Self::Parts(..) => {
+                SizeHint::default()
+            }
         }
     }
 }

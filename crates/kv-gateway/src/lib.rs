@@ -43,6 +43,7 @@ mod report;
 mod response_memory;
 mod routes;
 mod settings;
+mod shared_event;
 mod socket;
 mod watches;
 
@@ -60,7 +61,8 @@ pub use report::{
 };
 pub use response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 pub use settings::Settings;
-pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender};
+pub use shared_event::SharedEvent;
+pub use watches::{SharedReply, Unfetched, WatchAnswer, WatchCall, WatchSender};
 
 /// The configuration of property tests. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` override it.
 #[cfg(test)]

@@ -195,6 +195,10 @@ impl Page<'_> {
         self.counter(&["etcd_mvcc_put"], "Keys that were put", store.puts)?;
         self.counter(&["etcd_mvcc_delete"], "Keys that were deleted", store.deletes)?;
         self.gauge(&["kv_store_history_bytes"], "The size of old versions", store.history_bytes)?;
+        let help = "The memory for the index of old versions, which keep-memory limits";
+        self.gauge(&["kv_store_history_memory_bytes"], help, store.history_memory_bytes)?;
+        let help = "How far back the history reaches, at most to the start of this node";
+        self.gauge(&["kv_store_history_seconds"], help, store.history_seconds)?;
         let help = "Overwritten and deleted versions retained";
         self.gauge(&["kv_store_old_versions"], help, store.old_versions)?;
         self.gauge(
@@ -316,6 +320,12 @@ impl Page<'_> {
             "Watches whose clients are lagging",
             watches.stalled,
         )?;
+        let help = "Changes that were read for watches";
+        self.counter(&["kv_watch_scanned_changes"], help, watches.scanned_changes)?;
+        let help = "Previous values that were loaded for watches";
+        self.counter(&["kv_watch_previous_values"], help, watches.previous_pairs)?;
+        let help = "Encodings of events, each shared by all watches";
+        self.counter(&["kv_watch_encodings"], help, watches.encodings)?;
         let help = "Events sent to watches";
         self.counter(&["kv_watch_events", "etcd_debugging_mvcc_events"], help, watches.events)
     }

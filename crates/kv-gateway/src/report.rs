@@ -146,6 +146,10 @@ pub struct StoreReport {
     pub old_versions: u64,
     /// The size of these versions.
     pub history_bytes: u64,
+    /// The memory for finding them, which `keep-memory` limits.
+    pub history_memory_bytes: u64,
+    /// The oldest state that can be read is at least this old.
+    pub history_seconds: u64,
     /// The current revision.
     pub revision: u64,
     /// The oldest revision that can be read.
@@ -177,6 +181,12 @@ pub struct WatchReport {
     pub stalled: u64,
     /// The events that were sent.
     pub events: u64,
+    /// How often an event was encoded.
+    pub encodings: u64,
+    /// The changes that were read and compared with the watches.
+    pub scanned_changes: u64,
+    /// The previous pairs that were loaded, from memory or from the state file.
+    pub previous_pairs: u64,
 }
 
 /// The leases, as the node has applied them.

@@ -6,14 +6,16 @@
 
 use std::fmt;
 
-use kv_proto::{Header, Watch, WatchReply};
+use kv_proto::{Event, Header, Watch, WatchEnd, WatchReply};
 use tokio::sync::mpsc::UnboundedSender;
+
+use crate::shared_event::SharedEvent;
 
 /// What a client wants from the [`Node`](crate::Node) about one of its watches.
 #[derive(Debug)]
 pub enum WatchCall {
-    /// Begins a watch, whose answers go to `answers`. The first one is [`WatchReply::Created`],
-    /// unless the watch is refused. The last one is [`WatchReply::Ended`]. The node must refuse an
+    /// Begins a watch, whose answers go to `answers`. The first one is [`SharedReply::Created`],
+    /// unless the watch is refused. The last one is [`SharedReply::Ended`]. The node must refuse an
     /// id that another watch of the stream has.
     Create {
         /// The client's number for the watch.
@@ -23,13 +25,45 @@ pub enum WatchCall {
         /// Takes the answers.
         answers: WatchSender,
     },
-    /// Asks for [`WatchReply::Progress`] as soon as the watch with this number has reported
+    /// Asks for [`SharedReply::Progress`] as soon as the watch with this number has reported
     /// everything up to the current revision.
     Progress(u64),
     /// Ends the watch with this number. Has no effect if there is none.
     Cancel(u64),
     /// Ends all watches of the stream, without an answer.
     Close,
+}
+
+/// A [`WatchReply`] inside a node, where watches share their events.
+#[derive(Clone, Debug)]
+pub enum SharedReply {
+    /// See [`WatchReply::Created`].
+    Created,
+    /// See [`WatchReply::Events`].
+    Events {
+        /// The changes, in order.
+        events: Vec<SharedEvent>,
+        /// Whether the last revision may continue in the next response.
+        continues: bool,
+    },
+    /// See [`WatchReply::Progress`].
+    Progress,
+    /// See [`WatchReply::Ended`].
+    Ended(WatchEnd),
+}
+
+impl From<SharedReply> for WatchReply {
+    fn from(reply: SharedReply) -> Self {
+        match reply {
+            SharedReply::Created => Self::Created,
+            SharedReply::Events { events, continues } => Self::Events {
+                events: events.iter().map(|it| Event::clone(it)).collect(),
+                continues,
+            },
+            SharedReply::Progress => Self::Progress,
+            SharedReply::Ended(why) => Self::Ended(why),
+        }
+    }
 }
 
 /// One answer to a watch.
@@ -42,7 +76,7 @@ pub struct WatchAnswer {
     /// Origin of the answer, and the revision up to which the watch has reported all changes.
     pub header: Header,
     /// The answer.
-    pub reply: WatchReply,
+    pub reply: SharedReply,
     /// Tells the node that the client has the answer.
     pub(crate) unfetched: Unfetched,
 }
@@ -56,7 +90,7 @@ pub struct WatchSender(pub(crate) UnboundedSender<Box<WatchAnswer>>);
 
 impl WatchAnswer {
     /// Creates an answer. `unfetched` is dropped with it.
-    pub fn new(id: u64, header: Header, reply: WatchReply, unfetched: Unfetched) -> Self {
+    pub fn new(id: u64, header: Header, reply: SharedReply, unfetched: Unfetched) -> Self {
         Self { id, header, reply, unfetched }
     }
 }

@@ -17,5 +17,6 @@ pub use crate::startup::boot;
 pub use crate::state::apply::KvBackend;
 pub use crate::state::state_machine::{PendingRead, Read, StateMachine, version};
 pub use crate::watches::{
-    Answer, ClientId, Outlet, SteppedWatches, Unfetched, WatchCall, WatchThread, Watches,
+    Answer, ClientId, Outlet, Search, Searcher, SteppedWatches, Unfetched, WatchCall, WatchThread,
+    Watches,
 };

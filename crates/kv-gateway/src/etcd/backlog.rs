@@ -5,10 +5,11 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use kv_proto::{Event, KeyValue, Revision, WatchReply};
+use kv_proto::Revision;
 
 use crate::http2::Memory;
-use crate::watches::WatchAnswer;
+use crate::shared_event::SharedEvent;
+use crate::watches::{SharedReply, WatchAnswer};
 
 /// The waiting events of one stream.
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub(super) struct Backlog {
 #[derive(Debug, Default)]
 struct Share {
     /// Events of a revision that is not whole yet.
-    partial: Vec<Event>,
+    partial: Vec<SharedEvent>,
     partial_bytes: usize,
     deferred_bytes: usize,
 }
@@ -40,10 +41,11 @@ impl Backlog {
     pub(super) fn add(
         &mut self,
         number: u64,
-        mut events: Vec<Event>,
+        mut events: Vec<SharedEvent>,
         whole: Option<Revision>,
-    ) -> Vec<Event> {
-        let is_whole = |event: &Event| whole.is_none_or(|whole| event.kv.mod_revision <= whole);
+    ) -> Vec<SharedEvent> {
+        let is_whole =
+            |event: &SharedEvent| whole.is_none_or(|whole| event.kv.mod_revision <= whole);
         let partial = events.split_off(events.partition_point(is_whole));
         let earlier = self.shares.get(&number).and_then(|share| share.partial.first());
         if earlier.is_some_and(is_whole) {
@@ -65,7 +67,7 @@ impl Backlog {
     }
 
     /// Removes the events of the revision that a watch has in part.
-    pub(super) fn take_partial(&mut self, number: u64) -> Vec<Event> {
+    pub(super) fn take_partial(&mut self, number: u64) -> Vec<SharedEvent> {
         let Some(share) = self.shares.get_mut(&number) else { return Vec::new() };
         self.memory.remove(std::mem::take(&mut share.partial_bytes));
         std::mem::take(&mut share.partial)
@@ -120,7 +122,7 @@ impl Backlog {
         self.memory.remove(share.bytes());
         self.deferred.retain(|answer| {
             answer.id != number
-                || !matches!(answer.reply, WatchReply::Events { .. } | WatchReply::Progress)
+                || !matches!(answer.reply, SharedReply::Events { .. } | SharedReply::Progress)
         });
     }
 }
@@ -140,15 +142,11 @@ impl Share {
 /// Answers without events do not count: a watch has few of them.
 fn answer_bytes(answer: &WatchAnswer) -> usize {
     match &answer.reply {
-        WatchReply::Events { events, .. } => size_of::<WatchAnswer>() + size_bytes(events),
+        SharedReply::Events { events, .. } => size_of::<WatchAnswer>() + size_bytes(events),
         _ => 0,
     }
 }
 
-fn size_bytes(events: &[Event]) -> usize {
-    let pair_bytes = |pair: &KeyValue| pair.key.len() + pair.value.len();
-    let event_bytes = |event: &Event| {
-        size_of::<Event>() + pair_bytes(&event.kv) + event.prev.as_ref().map_or(0, pair_bytes)
-    };
-    events.iter().map(event_bytes).sum()
+fn size_bytes(events: &[SharedEvent]) -> usize {
+    events.iter().map(|event| size_of::<kv_proto::Event>() + event.size_bytes()).sum()
 }

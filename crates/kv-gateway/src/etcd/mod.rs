@@ -40,6 +40,7 @@ mod status;
 mod stream;
 mod transaction;
 mod watch;
+mod watch_events;
 mod watch_stream;
 
 use std::pin::pin;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::{Caller, Event, EventKind, Revision, Watch, WatchEnd, WatchReply, prefix_end};
+use kv_proto::{Caller, Event, EventKind, Revision, Watch, WatchEnd, prefix_end};
 use prost::bytes::Bytes;
 
 use super::Etcd;
@@ -25,6 +25,8 @@ use super::stream::{Answers, Requests};
 use super::watch_stream::WatchStream;
 use crate::drain::Hold;
 use crate::node::Node;
+use crate::shared_event::SharedEvent;
+use crate::watches::SharedReply;
 
 /// The time to live of a lease for a client that has none, in seconds.
 const LEASE_SECONDS: i64 = 60;
@@ -267,7 +269,7 @@ impl<N: Node> Etcd<N> {
 /// The changes of some keys. They end when the client should look at the keys again.
 struct Changes<N: Node> {
     stream: WatchStream<N>,
-    events: std::vec::IntoIter<Event>,
+    events: std::vec::IntoIter<SharedEvent>,
 }
 
 impl<N: Node> Changes<N> {
@@ -287,14 +289,14 @@ impl<N: Node> Changes<N> {
     async fn next(&mut self) -> Result<Option<Event>> {
         loop {
             if let Some(event) = self.events.next() {
-                return Ok(Some(event));
+                return Ok(Some(Event::clone(&event)));
             }
             match self.stream.next().await.reply {
-                WatchReply::Events { events, .. } => self.events = events.into_iter(),
-                WatchReply::Ended(WatchEnd::Failed(error)) if !error.is_temporary() => {
+                SharedReply::Events { events, .. } => self.events = events.into_iter(),
+                SharedReply::Ended(WatchEnd::Failed(error)) if !error.is_temporary() => {
                     return Err(error.into());
                 }
-                WatchReply::Ended(_) => {
+                SharedReply::Ended(_) => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     return Ok(None);
                 }

@@ -6,11 +6,13 @@ use prost::Message;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::grpc::{self, Messages};
-use super::json;
+use super::messages::WatchResponse;
 use super::meters::Meters;
 use super::schema::Method;
 use super::status::{Code, Result, Status};
-use crate::body::Body;
+use super::{json, watch_events};
+use crate::body::{Body, Streamed};
+use crate::shared_event::SharedEvent;
 use crate::watches::Unfetched;
 
 /// The most messages that wait for a client to take them.
@@ -60,7 +62,7 @@ impl Requests {
 /// Sends messages to a client, which may have left.
 #[derive(Clone, Debug)]
 pub(super) struct Answers {
-    frames: Sender<Box<Frame<Bytes>>>,
+    frames: Sender<Box<Streamed>>,
     format: Format,
     sent_bytes: Counter,
 }
@@ -101,21 +103,30 @@ impl Answers {
         self.send_encoded(self.encode(message)).await
     }
 
-    /// Sends events, which count as `unfetched` until their connection has taken all of them.
+    /// Sends a response with these events, which count as `unfetched` until their connection has
+    /// taken all of them.
     pub(super) async fn send_events(
         &self,
-        events: impl Message,
+        response: &WatchResponse,
+        events: Vec<SharedEvent>,
         unfetched: Unfetched,
     ) -> Result<()> {
-        let encoded = Counted { encoded: self.encode(&events), _unfetched: unfetched };
+        let mut parts = watch_events::encode(self.format, response, &events);
         drop(events);
-        self.send_encoded(Bytes::from_owner(encoded)).await
+        self.sent_bytes.inc_by(parts.iter().map(Bytes::len).sum::<usize>() as u64);
+        let last = parts.pop().map(|encoded| Counted { encoded, _unfetched: unfetched });
+        parts.extend(last.map(Bytes::from_owner));
+        self.queue(Streamed::Parts(parts)).await
     }
 
     /// Sends bytes that are in the client's format.
     pub(super) async fn send_encoded(&self, message: Bytes) -> Result<()> {
         self.sent_bytes.inc_by(message.len() as u64);
-        let sent = self.frames.send(Frame::data(message).into()).await;
+        self.queue(Streamed::Frame(Frame::data(message))).await
+    }
+
+    async fn queue(&self, item: Streamed) -> Result<()> {
+        let sent = self.frames.send(item.into()).await;
         sent.map_err(|_| Status::new(Code::Cancelled, "context canceled"))
     }
 
@@ -149,6 +160,6 @@ impl Answers {
             (Format::Json(_), Ok(())) => return,
         };
         // The client may have left.
-        let _ = self.frames.send(last.into()).await;
+        let _ = self.queue(Streamed::Frame(last)).await;
     }
 }

@@ -12,23 +12,21 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use kv_proto::{
-    Event, EventKind, Header, LimitKind, Revision, RpcError, Setting, Watch, WatchEnd, WatchReply,
-};
-use prost::Message;
+use kv_proto::{Event, EventKind, Header, LimitKind, Revision, RpcError, Setting, Watch, WatchEnd};
 
 use super::Etcd;
 use super::backlog::Backlog;
-use super::convert::{asked_revision, key_value, signed};
+use super::convert::{asked_revision, signed};
 use super::messages::{
-    self, EventType, FilterType, ResponseHeader, WatchCreateRequest, WatchRequest,
+    FilterType, ResponseHeader, WatchCreateRequest, WatchRequest,
     WatchRequestRequestUnion as Asked, WatchResponse,
 };
 use super::status::{COMPACTED, Code, Result, Status};
 use super::stream::{Answers, Requests};
 use super::watch_stream::WatchStream;
 use crate::node::Node;
-use crate::watches::{Unfetched, WatchAnswer};
+use crate::shared_event::SharedEvent;
+use crate::watches::{SharedReply, Unfetched, WatchAnswer};
 
 /// The id in answers that are about no watch, or about all of them.
 const NO_WATCH: i64 = -1;
@@ -244,16 +242,16 @@ impl<N: Node> Session<'_, N> {
         if !watch.is_created {
             self.uncreated -= 1;
         }
-        if !matches!(answer.reply, WatchReply::Progress) {
+        if !matches!(answer.reply, SharedReply::Progress) {
             self.reported = self.reported.max(header.revision);
         }
         match answer.reply {
-            WatchReply::Created => {
+            SharedReply::Created => {
                 watch.is_created = true;
                 self.answers.send(&WatchResponse { created: true, ..response }).await
             }
-            WatchReply::Events { .. } if watch.is_cancelled => Ok(()),
-            WatchReply::Events { mut events, continues } => {
+            SharedReply::Events { .. } if watch.is_cancelled => Ok(()),
+            SharedReply::Events { mut events, continues } => {
                 events.retain(|event| watch.wants(event));
                 let takes_fragments = watch.options.fragment;
                 let whole = self.backlog.add(number, events, continues.then_some(header.revision));
@@ -263,9 +261,7 @@ impl<N: Node> Session<'_, N> {
                 } else if takes_fragments {
                     send_fragments(self.answers, response.clone(), whole, answer.unfetched).await?;
                 } else {
-                    let events = whole.into_iter().map(event).collect();
-                    let whole = WatchResponse { events, ..response.clone() };
-                    self.answers.send_events(whole, answer.unfetched).await?;
+                    self.answers.send_events(&response, whole, answer.unfetched).await?;
                 }
                 if takes_fragments && self.backlog.partial_bytes(number) > MAX_ANSWER_BYTES {
                     Box::pin(self.send_long_revision(number, response)).await?;
@@ -274,7 +270,7 @@ impl<N: Node> Session<'_, N> {
                 }
                 Ok(())
             }
-            WatchReply::Progress => {
+            SharedReply::Progress => {
                 let is_notified = watch.options.progress_notify
                     && !watch.is_cancelled
                     && watch.has_begun(header.revision);
@@ -283,9 +279,7 @@ impl<N: Node> Session<'_, N> {
                 }
                 Ok(())
             }
-            WatchReply::Ended(why) => self.end(number, why, response).await,
-            // A later release of `kv-proto` may have more.
-            _ => Ok(()),
+            SharedReply::Ended(why) => self.end(number, why, response).await,
         }
     }
 
@@ -299,7 +293,7 @@ impl<N: Node> Session<'_, N> {
         response.header.iter_mut().for_each(|header| header.revision = signed(revision.get()));
         let is_own = |answer: &WatchAnswer| {
             answer.id == number
-                && matches!(answer.reply, WatchReply::Events { .. } | WatchReply::Ended(_))
+                && matches!(answer.reply, SharedReply::Events { .. } | SharedReply::Ended(_))
         };
         let (mut unfetched, mut may_be_deferred) = (None, true);
         loop {
@@ -314,7 +308,7 @@ impl<N: Node> Session<'_, N> {
                 Some(answer) => answer,
                 None => self.defer_until(is_own).await,
             };
-            let WatchReply::Events { events: more, continues } = &mut answer.reply else {
+            let SharedReply::Events { events: more, continues } = &mut answer.reply else {
                 // The end of the watch tells the client that no last fragment comes.
                 self.backlog.put_back(answer);
                 return Ok(());
@@ -338,7 +332,7 @@ impl<N: Node> Session<'_, N> {
             if is_awaited(&answer) {
                 return answer;
             }
-            let has_events = matches!(answer.reply, WatchReply::Events { .. });
+            let has_events = matches!(answer.reply, SharedReply::Events { .. });
             if self.watches.get(&answer.id).is_some_and(|it| !(it.is_cancelled && has_events)) {
                 let header = answer.header;
                 self.backlog.defer(answer);
@@ -365,7 +359,7 @@ impl<N: Node> Session<'_, N> {
                 (true, format!("{}; or {remedy}", status.message));
             self.stream.cancel(number);
             // The node may report progress before it confirms the end. That must come too late.
-            let ended = WatchReply::Ended(WatchEnd::Cancelled);
+            let ended = SharedReply::Ended(WatchEnd::Cancelled);
             self.backlog.defer(WatchAnswer::new(number, header, ended, None));
         }
     }
@@ -465,35 +459,21 @@ impl<N: Node> Session<'_, N> {
 async fn send_fragments(
     answers: &Answers,
     response: WatchResponse,
-    events: Vec<Event>,
+    events: Vec<SharedEvent>,
     unfetched: Unfetched,
 ) -> Result<()> {
-    let fragment = response.fragment;
-    let mut part = WatchResponse { fragment: true, ..response };
-    let mut part_bytes = 0;
-    for event in events.into_iter().map(event) {
-        let bytes = event.encoded_len();
-        if !part.events.is_empty() && part_bytes + bytes > MAX_ANSWER_BYTES {
-            answers.send(&part).await?;
-            (part_bytes, part.events) = (0, Vec::new());
+    let fragment = WatchResponse { fragment: true, ..response.clone() };
+    let (mut part, mut part_bytes) = (Vec::new(), 0);
+    for event in events {
+        if !part.is_empty() && part_bytes + event.size_bytes() > MAX_ANSWER_BYTES {
+            answers.send_events(&fragment, std::mem::take(&mut part), None).await?;
+            part_bytes = 0;
         }
-        part_bytes += bytes;
-        part.events.push(event);
+        part_bytes += event.size_bytes();
+        part.push(event);
     }
-    if part.events.is_empty() {
+    if part.is_empty() {
         return Ok(());
     }
-    answers.send_events(WatchResponse { fragment, ..part }, unfetched).await
-}
-
-fn event(event: Event) -> messages::Event {
-    let kind = match event.kind {
-        EventKind::Put => EventType::Put,
-        EventKind::Delete => EventType::Delete,
-    };
-    messages::Event {
-        r#type: kind as i32,
-        kv: Some(key_value(event.kv)),
-        prev_kv: event.prev.map(key_value),
-    }
+    answers.send_events(&response, part, unfetched).await
 }

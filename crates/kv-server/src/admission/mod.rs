@@ -35,7 +35,7 @@ use raft_core::{Index, NodeId};
 
 pub(crate) use self::reply_size::{range_reply_bytes, reply_bytes};
 use crate::replica::{Call, Denied, Event, Inspection, Inspector, Query, Request, RequestId};
-use crate::watches::WatchCall;
+use crate::watches::{Searcher, WatchCall};
 
 /// More than the envelopes of a write take: those of its origin and of its write ID.
 const ENVELOPES_BYTES: usize = 96;
@@ -171,6 +171,20 @@ pub(crate) fn inspect(
     if let Ok(Admitted::Request(request)) = admitted {
         let _ = events.send(Event::Requests(vec![request]));
     }
+}
+
+/// Returns the way on which the searches of watches reach the store.
+pub(crate) fn searcher(events: &Sender<Event>) -> Searcher {
+    let events = events.clone();
+    Box::new(move |search| {
+        // An inspector is shared, and a search runs once.
+        let search = std::sync::Mutex::new(Some(search));
+        inspect(Caller::Local, &events, false, Duration::from_secs(10), move |node| {
+            if let Some(search) = search.lock().ok().and_then(|mut search| search.take()) {
+                search.run(node.store);
+            }
+        });
+    })
 }
 
 /// Inspects the node for one of its own threads, and waits for the result. Returns `None` if the

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_gateway::HttpVersion;
+use kv_gateway::{HttpVersion, SharedEvent, SharedReply};
 use kv_proto::auth::{AuthCall, AuthReply, CertifiedUser};
+use kv_proto::response::write_events;
 use kv_proto::{
     AdminReply, Caller, ClientHello, Header, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, Part,
     Principal, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
@@ -430,12 +431,33 @@ impl Connection {
             && let Some(answer) = self.watch_answers.as_mut().and_then(|answers| answers.next())
         {
             let Answer { id, header, reply, unfetched } = answer;
-            self.write(RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) });
+            let is_written = matches!(&reply, SharedReply::Events { events, continues }
+                if self.write_events(id, header, events, *continues));
+            if !is_written {
+                self.write(RpcResponse::Done { id, header, reply: RpcReply::Watch(reply.into()) });
+            }
             let end = self.all_sent + self.unsent_bytes() as u64;
             if let Some(answers) = &mut self.watch_answers {
                 answers.encoded(end, unfetched);
             }
         }
+    }
+
+    /// Adds events that other watches may have encoded already. Returns false after an error, which
+    /// [`write`](Self::write) knows how to report.
+    fn write_events(
+        &mut self,
+        id: u64,
+        header: Header,
+        events: &[SharedEvent],
+        continues: bool,
+    ) -> bool {
+        // The client must know the cluster before it sees anything of its state.
+        if self.timeline_request.is_some() {
+            self.announce_timeline();
+        }
+        let events = events.iter().map(|event| (&**event, event.native()));
+        write_events(&mut self.unsent, id, header, &events, continues).is_ok()
     }
 
     /// Responds to the request for the timeline, if this node has one by now.

@@ -86,6 +86,11 @@ pub struct NodeOptions {
     #[arg(value_parser = whole(1..=u64::MAX))]
     pub replace: Option<u64>,
 
+    /// Memory for cached values and watch events, such as 1GiB [default: 1/64 of the memory of the
+    /// machine or container, up to 128MiB]
+    #[arg(long, value_name = "SIZE", value_parser = size_of_setting(Setting::CacheSize))]
+    pub cache_size: Option<u64>,
+
     /// What the node tells its cluster.
     #[command(flatten)]
     pub announcement: AnnouncementOptions,
@@ -190,7 +195,9 @@ impl NodeOptions {
         let optional = [
             (Setting::KeepRevisions, history.keep_revisions),
             (Setting::KeepSize, history.keep_size),
+            (Setting::KeepMemory, history.keep_memory),
             (Setting::Quota, history.quota),
+            (Setting::CacheSize, self.cache_size),
         ];
         let given = optional.into_iter().filter_map(|(setting, value)| Some((setting, value?)));
         values.into_iter().chain(given).collect()
@@ -226,8 +233,8 @@ pub struct MemberOptions {
     pub data_dir: PathBuf,
 }
 
-/// How long old revisions can be read: until a limit is exceeded, or until they take more than
-/// 1 GiB. The current value of a key always stays.
+/// How long old revisions can be read: until a limit is exceeded. The current value of a key always
+/// stays.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "History retention (use the same values on every node)")]
 pub struct HistoryOptions {
@@ -242,6 +249,11 @@ pub struct HistoryOptions {
     /// Default of the setting keep-size
     #[arg(long, value_name = "SIZE", hide = true, value_parser = size_limit)]
     pub keep_size: Option<u64>,
+
+    /// Maximum memory for the index of past revisions, such as 512MiB [default: an eighth of the
+    /// memory of the machine or container]
+    #[arg(long, value_name = "SIZE", value_parser = size_of_setting(Setting::KeepMemory))]
+    pub keep_memory: Option<u64>,
 
     /// Reject writes that add data while keys, values and history together exceed this size, such
     /// as 8GiB [default: unlimited]
@@ -334,6 +346,14 @@ fn size_limit(text: &str) -> Result<u64, String> {
     }
     let bytes = Some(text.parse::<Size>()?.0).filter(|bytes| *bytes > 0);
     bytes.ok_or_else(|| "expected a size above 0, as in 8GiB, or 'unlimited'".to_owned())
+}
+
+/// Returns a parser for the sizes that are valid for a setting.
+fn size_of_setting(setting: Setting) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| {
+        let bytes = text.parse().map(|Size(bytes)| bytes).or_else(|_| size_limit(text))?;
+        setting.check(bytes).map(|()| bytes)
+    }
 }
 
 /// Parses the id of a cluster, which is printed in hexadecimal.

@@ -403,6 +403,7 @@ impl<'a> Translator<'a> {
         }
         // Only the quota limits the history.
         self.flag("keep-size", "unlimited");
+        self.flag("keep-memory", "unlimited");
         if self.given.get(QUOTA).is_some_and(|quota| quota.starts_with('-')) {
             self.flag("quota", "unlimited");
         } else {

@@ -109,7 +109,7 @@ impl Reporter {
 
 /// Adds what the event loop and the store know.
 pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
-    let Inspection { replica, store, is_complete, commits } = node;
+    let Inspection { replica, store, is_complete, commits, history } = node;
     let NodeStatus { raft, counters, leaders_seen, disk, .. } = &replica.status;
     report.node_id = raft.id.get();
     report.members = Arc::clone(&replica.members);
@@ -149,6 +149,8 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         keys: stats.live_keys,
         old_versions: stats.superseded_versions,
         history_bytes: stats.superseded_bytes,
+        history_memory_bytes: store.history_memory_bytes(),
+        history_seconds: history.as_secs(),
         // The file is written in the background, but no client expects it to be the smaller.
         size_bytes: report.store.size_bytes.max(in_use_bytes),
         in_use_bytes,

@@ -139,6 +139,8 @@ pub(crate) struct Inspection<'a> {
     pub(crate) is_complete: bool,
     /// The durations of the commits of the state file.
     pub(crate) commits: &'a Histogram,
+    /// How far back the history reaches, at least.
+    pub(crate) history: std::time::Duration,
 }
 
 /// The event loop's part of an inspection.

@@ -17,6 +17,7 @@ use raft_node::{Engine, LoopTiming, Parts, PeerSettings, Problem, ProblemHandler
 
 pub use self::signals::SignalThread;
 use crate::admission::inspect;
+use crate::admission::searcher;
 use crate::auth::Tokens;
 use crate::clients::{
     Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Listener, Replies, Reply,
@@ -124,7 +125,8 @@ impl Server {
         let bounds = bounds(&in_force, settings);
         let completeness = Completeness::at_start(&settings.data_dir, &store, &mut replica);
         let (is_complete, halt) = (completeness.is_complete(), settings.halt.clone());
-        let watch_thread = WatchThread::start(&store, identity, is_complete, halt.clone())?;
+        let watch_thread =
+            WatchThread::start(&store, identity, is_complete, searcher(&events), halt.clone())?;
         let watches = watch_thread.watches();
         let clients = Clients::start(
             listeners,

@@ -25,7 +25,7 @@ use crate::audit::{AuditThread, Client};
 use crate::auth::{Job, Passwords, Tokens, random_key};
 use crate::clients::{Replies, Reply};
 use crate::cluster::peers::Peers;
-use crate::cluster::settings::SettingsInForce;
+use crate::cluster::settings::{CacheSizes, SettingsInForce};
 use crate::replica::{
     Deadline, Event, Inspection, KvApplication, Notice, PendingQuery, Query, RequestId,
 };
@@ -34,6 +34,7 @@ use crate::state::auth_calls::{AuthCalls, Step};
 use crate::state::backups::{Backups, Work};
 use crate::state::change_log::ChangeLog;
 use crate::state::completeness::Completeness;
+use crate::state::history_reach::HistoryReach;
 use crate::state::reads::{self, Keys, ReadRequest, Reads};
 use crate::state::state_machine::{StateMachine, version};
 use crate::state::watched_file::WatchedFile;
@@ -75,6 +76,7 @@ pub struct KvBackend {
     known_clock: StoreClock,
     /// When the size of the history was last checked.
     history_checked_at: Instant,
+    history_reach: HistoryReach,
     settings: Option<SettingsInForce>,
     /// How long it took to make batches durable in the store's file.
     commits: Arc<Histogram>,
@@ -139,6 +141,7 @@ impl KvBackend {
             known_term: 0,
             known_clock: StoreClock::default(),
             history_checked_at: Instant::now(),
+            history_reach: HistoryReach::default(),
             settings: None,
             commits: Arc::default(),
             sync_times: Arc::default(),
@@ -274,6 +277,9 @@ impl KvBackend {
         self.state_machine.store_mut().keep_revisions(values.get(Setting::KeepRevisions));
         let value = |setting| values.get(setting).unwrap_or_default();
         self.state_machine.store_mut().keep_bytes(value(Setting::KeepSize));
+        self.state_machine.store_mut().keep_memory(value(Setting::KeepMemory));
+        let caches = CacheSizes::of(&values);
+        self.state_machine.store_mut().resize_caches(caches.recent, caches.read);
         settings.follow(&values);
         self.replies.audit.set_size(value(Setting::AuditSize));
         self.replies.memory().set_limit(value(Setting::MaxAnswerMemory));
@@ -388,7 +394,9 @@ impl KvBackend {
         }
         self.history_checked_at = Instant::now();
         self.report_quota(true);
-        if let Some(oldest) = self.state_machine.store().excess() {
+        let store = self.state_machine.store();
+        self.history_reach.note(Instant::now(), store.revision(), store.compacted_revision());
+        if let Some(oldest) = store.excess() {
             self.notify(Notice::ExcessHistory(oldest));
         }
         // A change of the leader may have lost the last one.
@@ -477,7 +485,8 @@ impl Backend for KvBackend {
                 let (store, commits) = (self.state_machine.store(), &*self.commits);
                 let is_complete = self.completeness.is_complete();
                 if let Some(replica) = &replica {
-                    inspector.0(Inspection { replica, store, is_complete, commits });
+                    let history = self.history_reach.at(Instant::now(), store.compacted_revision());
+                    inspector.0(Inspection { replica, store, is_complete, commits, history });
                 }
             }
             Query::Admin(call) => {

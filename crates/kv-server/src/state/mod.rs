@@ -10,6 +10,7 @@ mod backups;
 mod change_log;
 pub(crate) mod completeness;
 mod continuations;
+mod history_reach;
 mod readers;
 mod reads;
 pub(crate) mod state_machine;

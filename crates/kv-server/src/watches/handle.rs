@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crossbeam_channel::{SendError, Sender, unbounded};
-use kv_gateway::WatchReport;
-use kv_proto::{ClusterSettings, Header, Principal, RpcError, Watch, WatchEnd, WatchReply};
-use kv_store::{Changes, Feed, FeedError};
+use kv_gateway::{SharedReply, WatchReport};
+use kv_proto::{ClusterSettings, Header, Principal, RpcError, Watch, WatchEnd};
+use kv_store::{ChangeSearch, Changes, Feed, FeedError};
 
 use super::scan::{Batch, ScanId};
 use super::window::Unfetched;
@@ -24,10 +24,10 @@ pub enum ClientId {
 /// What a client wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchCall {
-    /// Begins a watch. The first answer is [`WatchReply::Created`], unless the watch is refused;
-    /// the last one is [`WatchReply::Ended`]. It ends if the principal loses the right to it.
+    /// Begins a watch. The first answer is [`SharedReply::Created`], unless the watch is refused;
+    /// the last one is [`SharedReply::Ended`]. It ends if the principal loses the right to it.
     Create(Watch, Principal),
-    /// Asks for [`WatchReply::Progress`].
+    /// Asks for [`SharedReply::Progress`].
     Progress,
     /// Ends the watch. Has no effect if there is none.
     Cancel,
@@ -41,7 +41,7 @@ pub struct Answer {
     /// Origin of the answer, and the revision up to which the watch has reported all changes.
     pub header: Header,
     /// The answer.
-    pub reply: WatchReply,
+    pub reply: SharedReply,
     /// Must be dropped when the client has the answer.
     pub unfetched: Unfetched,
 }
@@ -67,6 +67,9 @@ pub(super) struct Signal {
     term: AtomicU64,
     /// The numbers of the hub after its last step.
     report: Mutex<WatchReport>,
+    /// The numbers that other threads count.
+    encodings: Arc<AtomicU64>,
+    previous_pairs: AtomicU64,
 }
 
 pub(super) enum Message {
@@ -86,9 +89,11 @@ pub(super) enum Message {
     Applied,
     /// The store was replaced by a snapshot.
     Replaced(Feed),
-    /// The history reader has read changes for a scan.
+    /// A slice of the search for a scan has run. `None` if the node could not run it.
+    Searched(ScanId, Option<ChangeSearch>),
+    /// A history reader has read changes for a scan.
     Read(ScanId, Result<Changes, FeedError>),
-    /// The history reader has added the previous pairs.
+    /// The history readers have loaded the previous pairs.
     Completed(ScanId, Batch),
     /// The node may not answer from its state, or may do so again.
     RefuseAll(Option<RpcError>),
@@ -119,8 +124,12 @@ impl Watches {
     }
 
     /// Returns the numbers for the metrics.
-    pub(crate) fn report(&self) -> WatchReport {
-        *self.signal.report.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn report(&self) -> WatchReport {
+        WatchReport {
+            encodings: self.signal.encodings.load(Ordering::Relaxed),
+            previous_pairs: self.signal.previous_pairs.load(Ordering::Relaxed),
+            ..*self.signal.report.lock().unwrap_or_else(PoisonError::into_inner)
+        }
     }
 
     /// Ends all watches with this error, and refuses new ones. `None` allows them again.
@@ -137,7 +146,7 @@ impl Watches {
 /// Rejects a message that does not reach the hub.
 pub(super) fn refuse(message: Message, why: &RpcError) {
     if let Message::Call { id, call: WatchCall::Create(..), outlet, .. } = message {
-        let reply = WatchReply::Ended(WatchEnd::Failed(why.clone().into()));
+        let reply = SharedReply::Ended(WatchEnd::Failed(why.clone().into()));
         outlet(Answer { id, header: Header::default(), reply, unfetched: Unfetched::none() });
     }
 }
@@ -162,6 +171,15 @@ impl Signal {
         *self.report.lock().unwrap_or_else(PoisonError::into_inner) = report;
     }
 
+    /// Returns the counter of encoded events.
+    pub(super) fn encodings(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.encodings)
+    }
+
+    pub(super) fn count_previous_pairs(&self, count: u64) {
+        self.previous_pairs.fetch_add(count, Ordering::Relaxed);
+    }
+
     pub(super) fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
     }
@@ -176,6 +194,7 @@ impl fmt::Debug for Message {
             Self::Open => "Open",
             Self::Applied => "Applied",
             Self::Replaced(_) => "Replaced",
+            Self::Searched(..) => "Searched",
             Self::Read(..) => "Read",
             Self::Completed(..) => "Completed",
             Self::RefuseAll(_) => "RefuseAll",

@@ -6,18 +6,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_channel::Sender;
-use kv_gateway::WatchReport;
+use kv_gateway::{SharedEvent, SharedReply, WatchReport};
 use kv_proto::{
-    ClusterSettings, Event, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting,
-    Watch, WatchEnd, WatchReply,
+    ClusterSettings, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting, Watch,
+    WatchEnd,
 };
-use kv_store::{Auth, Changes, Feed, FeedError, FeedPosition, ImportState, Need, StoreError};
+use kv_store::{
+    Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Need, StoreError,
+};
 
+use super::event_cache::{EventCache, Found};
 use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall};
-use super::history::{HistoryReader, Job};
+use super::history::{HistoryReaders, Job};
 use super::key_index::{Keys, WatchId, keys};
-use super::scan::{Batch, Found, Scan, ScanId, before, event_bytes};
+use super::route::{MAX_SEARCHES, Route, Search, Searcher, is_worthwhile};
+use super::scan::{Batch, Scan, ScanId, before};
 use super::window::{Unfetched, Window};
+use crate::cluster::settings::CacheSizes;
 use crate::output::halt::Halt;
 
 /// The changes that a scan reads at a time. Then the others have their turn.
@@ -51,7 +56,13 @@ pub(super) struct Hub {
     unplaced: Vec<WatchId>,
     /// Watches whose clients have asked for their progress.
     asked: Vec<WatchId>,
-    history: HistoryReader,
+    history: HistoryReaders,
+    searcher: Searcher,
+    /// The number of searches in progress.
+    searches: usize,
+    /// The number of changes in all routes.
+    routed_changes: Arc<AtomicUsize>,
+    cache: EventCache,
     unfetched_bytes: Arc<AtomicUsize>,
     messages: Sender<Message>,
     /// Why no watch is allowed now.
@@ -64,6 +75,7 @@ pub(super) struct Hub {
     /// The sum of [`Client::stalled`] over all clients.
     stalled: usize,
     sent_events: u64,
+    scanned_changes: u64,
     pub(super) halt: Halt,
 }
 
@@ -86,6 +98,8 @@ struct ActiveWatch {
     at: FeedPosition,
     /// Its scan. `None` while it is unplaced or stalled.
     scan: Option<ScanId>,
+    /// The route of its last scan, while it has none.
+    route: Option<Arc<Route>>,
     /// The last reported revision, if some of its events may be missing.
     incomplete: Option<Revision>,
     wants_progress: bool,
@@ -113,11 +127,14 @@ impl Hub {
         feed: Feed,
         identity: Header,
         signal: Arc<Signal>,
-        history: HistoryReader,
+        history: HistoryReaders,
+        searcher: Searcher,
         messages: Sender<Message>,
     ) -> Self {
+        let settings = ClusterSettings::default();
         Self {
             auth: feed.auth(),
+            cache: EventCache::new(CacheSizes::of(&settings).events, Arc::clone(&signal)),
             feed,
             identity,
             signal,
@@ -130,13 +147,17 @@ impl Hub {
             unplaced: Vec::new(),
             asked: Vec::new(),
             history,
+            searcher,
+            searches: 0,
+            routed_changes: Arc::default(),
             unfetched_bytes: Arc::default(),
             messages,
             refusal: None,
             import: ImportState::NotBegun,
-            settings: ClusterSettings::default(),
+            settings,
             stalled: 0,
             sent_events: 0,
+            scanned_changes: 0,
             halt: Halt::default(),
         }
     }
@@ -161,18 +182,26 @@ impl Hub {
                 self.feed = feed;
                 // Results for the old scans find nothing.
                 while let Some((_, scan)) = self.scans.pop_first() {
-                    self.dissolve(scan);
+                    self.dissolve(&scan);
                 }
+                self.cache.clear();
+            }
+            Message::Searched(id, search) => {
+                self.searches -= 1;
+                self.search(id, search);
             }
             Message::Read(id, result) => self.take_read(id, result),
-            Message::Completed(id, batch) => self.report(id, &batch),
+            Message::Completed(id, batch) => _ = self.complete(id, batch),
             Message::RefuseAll(why) => {
                 if let Some(why) = &why {
                     self.end_all(why);
                 }
                 self.refusal = why;
             }
-            Message::Settings(settings) => self.settings = settings,
+            Message::Settings(settings) => {
+                self.cache.resize(CacheSizes::of(&settings).events);
+                self.settings = settings;
+            }
             // The caller advances after every message, and ends after a stop.
             Message::Applied | Message::Open | Message::Stop => {}
         }
@@ -194,6 +223,8 @@ impl Hub {
             streams: self.clients.len() as u64,
             stalled: self.stalled as u64,
             events: self.sent_events,
+            scanned_changes: self.scanned_changes,
+            ..WatchReport::default()
         });
         has_more || !self.unplaced.is_empty()
     }
@@ -261,12 +292,12 @@ impl Hub {
         let span = match may.and_then(|()| Ok(watch.span()?)) {
             Ok(span) => span,
             Err(error) => {
-                let ended = WatchReply::Ended(WatchEnd::Failed(error.into()));
+                let ended = SharedReply::Ended(WatchEnd::Failed(error.into()));
                 return client.send(id, header, ended, 0);
             }
         };
         // As in etcd, a watch of a compacted revision is created first, and then cancelled.
-        client.send(id, header, WatchReply::Created, 0);
+        client.send(id, header, SharedReply::Created, 0);
         let from = watch.options.from.unwrap_or(end.revision.next());
         let at = match watch.options.from {
             Some(from) => self.feed.after(before(from)),
@@ -275,7 +306,7 @@ impl Hub {
         let at = match at {
             Ok(at) => at,
             Err(FeedError::Compacted(compacted)) => {
-                let ended = WatchReply::Ended(WatchEnd::Compacted { compacted });
+                let ended = SharedReply::Ended(WatchEnd::Compacted { compacted });
                 return client.send(id, header, ended, 0);
             }
             Err(FeedError::Failed(error)) => return self.fail(&error),
@@ -295,6 +326,7 @@ impl Hub {
             selection,
             at,
             scan: None,
+            route: None,
             incomplete: None,
             wants_progress: watch.options.progress,
             is_quiet: false,
@@ -338,7 +370,7 @@ impl Hub {
             watch.asked = None;
             let header = Header { revision, term: self.signal.term(), ..self.identity };
             // Counts, so that a client that only asks is slowed down as well.
-            client.send(watch.id, header, WatchReply::Progress, PROGRESS_BYTES);
+            client.send(watch.id, header, SharedReply::Progress, PROGRESS_BYTES);
         }
     }
 
@@ -363,7 +395,7 @@ impl Hub {
         let revision = self.remove(watch);
         let header = self.header(revision);
         if let Some(client) = self.clients.get(&client) {
-            client.send(id, header, WatchReply::Ended(why), 0);
+            client.send(id, header, SharedReply::Ended(why), 0);
         }
     }
 
@@ -395,6 +427,7 @@ impl Hub {
         let Some(watch) = self.watches.remove(&id) else { return Revision::ZERO };
         if self.watches.is_empty() {
             self.signal.set_watched(false);
+            self.cache.clear();
         }
         let Some(scan) = watch.scan.and_then(|scan| self.scans.get_mut(&scan)) else {
             return watch.at.revision;
@@ -415,9 +448,10 @@ impl Hub {
             .collect();
         unplaced.sort_unstable();
         for (_, id) in unplaced {
-            let Some(watch) = self.watches.get(&id) else { continue };
+            let Some(watch) = self.watches.get_mut(&id) else { continue };
             let (at, live) = (watch.at, usize::from(watch.selection.with_previous));
-            let scan_id = self.scan_for(at, live);
+            let route = watch.route.take().filter(|route| at.next < route.until.next);
+            let scan_id = self.scan_for(at, route, live);
             let Some(scan) = self.scans.get_mut(&scan_id) else { continue };
             let Some(watch) = self.watches.get_mut(&id) else { continue };
             scan.keys.insert(&watch.keys, id);
@@ -426,42 +460,41 @@ impl Hub {
         }
     }
 
-    /// Returns a scan that has not passed this position: the live one, if possible.
-    fn scan_for(&mut self, at: FeedPosition, live: usize) -> ScanId {
+    /// Returns a scan for a watch with this position and route: the live one, if possible.
+    fn scan_for(&mut self, at: FeedPosition, route: Option<Arc<Route>>, live: usize) -> ScanId {
         let is_recent = self.feed.end().next - at.next <= SHARED_CHANGES;
         // A live scan that began far back would delay every up-to-date watch that joins it.
         if is_recent && !self.scans.contains_key(&self.live[live]) {
-            self.live[live] = self.begin_scan(at);
+            self.live[live] = self.begin_scan(at, route.clone());
         }
-        // A scan never goes back, so a watch can only join one that has not passed it.
-        let takes = |scan: &Scan| scan.matched.next <= at.next;
-        if self.scans.get(&self.live[live]).is_some_and(takes) {
+        let covers = |scan: &Scan| scan.covers(at, route.as_ref());
+        if self.scans.get(&self.live[live]).is_some_and(covers) {
             return self.live[live];
         }
-        let is_near = |scan: &Scan| takes(scan) && at.next - scan.matched.next <= SHARED_CHANGES;
+        let is_near = |scan: &Scan| covers(scan) && at.next - scan.matched.next <= SHARED_CHANGES;
         let mut others = self.scans.iter().filter(|(id, _)| !self.live.contains(id));
-        match others.find(|(_, scan)| is_near(scan)) {
+        match others.find(|(_, scan)| is_near(scan) && scan.suits(route.as_ref())) {
             Some((id, _)) => *id,
-            None => self.begin_scan(at),
+            None => self.begin_scan(at, route),
         }
     }
 
-    fn begin_scan(&mut self, at: FeedPosition) -> ScanId {
+    fn begin_scan(&mut self, at: FeedPosition, route: Option<Arc<Route>>) -> ScanId {
         let id = self.next_scan;
         self.next_scan += 1;
-        self.scans.insert(id, Scan::new(at));
+        self.scans.insert(id, Scan::new(at, route));
         id
     }
 
     /// Lets the watches of a removed scan look for another one.
-    fn dissolve(&mut self, scan: Scan) {
-        for id in scan.keys.into_watches() {
+    fn dissolve(&mut self, scan: &Scan) {
+        for id in scan.keys.watches() {
             let Some(watch) = self.watches.get_mut(&id) else { continue };
             // While a watch is in a scan, only the scan's position advances, at no cost per watch.
             if watch.at.next < scan.reported.next {
                 watch.at = scan.reported;
             }
-            watch.scan = None;
+            (watch.scan, watch.route) = (None, scan.route.clone());
             self.unplaced.push(id);
         }
     }
@@ -482,19 +515,56 @@ impl Hub {
                 return false;
             }
             // It has caught up, and no live scan is further.
-            self.scans.remove(&id).into_iter().for_each(|scan| self.dissolve(scan));
+            self.scans.remove(&id).iter().for_each(|scan| self.dissolve(scan));
             return true;
         }
-        if let Some(changes) = self.feed.read_memory(scan.matched, STEP_BYTES) {
+        let route = scan.route.clone();
+        let reads_all = match &route {
+            Some(route) => !route.skips(),
+            // A large cache may have so many changes that a search pays there too.
+            None => self.live.contains(&id) || end.next - scan.matched.next <= SHARED_CHANGES,
+        };
+        if reads_all && let Some(changes) = self.feed.read_memory(scan.matched, STEP_BYTES) {
             return self.take_changes(id, &changes);
         }
-        // These changes are only on disk. The other scans continue while they are read.
-        scan.is_waiting = true;
-        self.history.submit(Job::Read(id, self.feed.clone(), scan.matched));
-        false
+        // The other scans continue while another thread works for this one.
+        if let Some(route) = route {
+            scan.is_waiting = true;
+            self.history.submit(Job::Read(id, self.feed.clone(), scan.matched, route));
+            return false;
+        }
+        // The end of another search wakes the hub.
+        if self.searches >= MAX_SEARCHES {
+            return false;
+        }
+        (scan.is_waiting, scan.searched_until) = (true, Some(end));
+        // Compacted changes cannot be found, but memory may still have them.
+        let is_intact = scan.matched.revision.next() >= self.feed.compacted();
+        let search = || ChangeSearch::new(scan.keys.ranges(), scan.matched.next..end.next);
+        let search = is_intact.then(search);
+        self.search(id, search)
     }
 
-    /// Takes the changes that the history reader has read.
+    /// Has the next slice of a search run, or gives the scan its route. Returns whether it has one.
+    fn search(&mut self, id: ScanId, search: Option<ChangeSearch>) -> bool {
+        let Some(scan) = self.scans.get_mut(&id) else { return false };
+        let Some(until) = scan.searched_until else { return false };
+        let changes = until.next - scan.matched.next;
+        match search.filter(|search| is_worthwhile(search, changes) && !scan.keys.is_empty()) {
+            Some(search) if !search.is_complete() => {
+                self.searches += 1;
+                (self.searcher)(Search::new(id, search, self.messages.clone()));
+                false
+            }
+            search => {
+                scan.route = Some(Route::new(until, search, &self.routed_changes));
+                (scan.is_waiting, scan.searched_until) = (false, None);
+                true
+            }
+        }
+    }
+
+    /// Takes the changes that a history reader has read.
     fn take_read(&mut self, id: ScanId, result: Result<Changes, FeedError>) {
         match result {
             Ok(changes) => _ = self.take_changes(id, &changes),
@@ -502,7 +572,7 @@ impl Hub {
                 // Some of its watches may be further than the scan.
                 let Some(scan) = self.scans.remove(&id) else { return };
                 let first = self.unplaced.len();
-                self.dissolve(scan);
+                self.dissolve(&scan);
                 for id in self.unplaced.split_off(first) {
                     let Some(watch) = self.watches.get_mut(&id) else { continue };
                     // A watch that began ahead of this node needs nothing before its start.
@@ -524,22 +594,30 @@ impl Hub {
     }
 
     /// Matches the next changes of a scan with its watches, and reports them. Returns whether that
-    /// is done: the history reader may have to add previous pairs first.
+    /// is done: the history readers may have to load previous pairs first.
     fn take_changes(&mut self, id: ScanId, changes: &Changes) -> bool {
         let Some(scan) = self.scans.get_mut(&id) else { return false };
         let watches = &self.watches;
         let wants_previous =
             |id| watches.get(&id).is_some_and(|watch| watch.selection.with_previous);
-        let mut batch = scan.matches(changes, wants_previous);
+        let batch = scan.matches(changes, &mut self.cache, wants_previous);
         scan.matched = batch.end;
-        match batch.add_previous(&mut self.feed.previous_pairs(false)) {
+        self.scanned_changes += batch.scanned;
+        self.complete(id, batch)
+    }
+
+    /// Reports a batch if its previous pairs are loaded or in memory, and returns whether they are.
+    fn complete(&mut self, id: ScanId, mut batch: Batch) -> bool {
+        let Some(scan) = self.scans.get_mut(&id) else { return false };
+        let mut pairs = self.feed.previous_pairs(false);
+        match batch.add_previous(&mut pairs, &mut self.cache, &self.signal) {
             Ok(true) => {
                 self.report(id, &batch);
                 true
             }
             Ok(false) => {
                 scan.is_waiting = true;
-                self.history.submit(Job::Complete(id, self.feed.clone(), batch));
+                self.history.complete(id, self.feed.clone(), batch, Arc::clone(&self.signal));
                 false
             }
             Err(error) => {
@@ -554,13 +632,15 @@ impl Hub {
         // After the changes were read: they may have been applied after a right was revoked.
         self.follow_auth();
         for matches in batch.matches.chunk_by(|(left, _), (right, _)| left == right) {
-            let found = matches.iter().filter_map(|(_, place)| batch.found.get(*place));
+            let found =
+                matches.iter().filter_map(|(_, place)| batch.found.get(*place).map(|it| &**it));
             self.report_to(matches[0].0, id, found, batch.end);
         }
         let Some(scan) = self.scans.get_mut(&id) else { return };
         scan.is_waiting = false;
         // The previous pairs may have shortened the batch.
         (scan.matched, scan.reported) = (batch.end, batch.end);
+        scan.route.take_if(|route| route.until.next <= batch.end.next);
         let incomplete = std::mem::take(&mut scan.incomplete);
         let header = self.header(batch.end.revision);
         for watch_id in incomplete {
@@ -577,7 +657,7 @@ impl Hub {
             }
             // The rest of that revision has no event for this watch.
             watch.incomplete = None;
-            let reply = WatchReply::Events { events: Vec::new(), continues: false };
+            let reply = SharedReply::Events { events: Vec::new(), continues: false };
             if let Some(client) = self.clients.get(&watch.client) {
                 client.send(watch.id, header, reply, PROGRESS_BYTES);
             }
@@ -607,7 +687,7 @@ impl Hub {
                 // Leave the scan, so that a slow client delays nobody and buffers nothing. The
                 // watch resumes from the store when the client has caught up.
                 watch.at = next.position();
-                watch.scan = None;
+                (watch.scan, watch.route) = (None, scan.route.clone());
                 scan.keys.remove(&watch.keys, id);
                 self.stalled += 1;
                 return client.stalled.push(id);
@@ -625,7 +705,7 @@ impl Hub {
             watch.incomplete = continues.then_some(last);
             watch.is_quiet = false;
             self.sent_events += events.len() as u64;
-            let reply = WatchReply::Events { events, continues };
+            let reply = SharedReply::Events { events, continues };
             client.send(watch.id, Header { revision, ..header }, reply, bytes);
         }
         scan.incomplete.extend(watch.incomplete.map(|_| id));
@@ -662,22 +742,23 @@ fn next_events<'a>(
     found: &mut Peekable<impl Iterator<Item = &'a Found>>,
     selection: Selection,
     max_bytes: usize,
-) -> (Vec<Event>, usize) {
+) -> (Vec<SharedEvent>, usize) {
     let (mut events, mut bytes, mut last) = (Vec::new(), 0, Revision::ZERO);
     while let Some(found) = found.next_if(|next| {
         bytes < max_bytes || (next.revision() == last && bytes < MAX_REVISION_BYTES)
     }) {
         last = found.revision();
-        let event = found.event(selection.with_previous && last > selection.previous_after);
-        bytes += event_bytes(&event);
-        events.push(event);
+        let wants_previous = selection.with_previous && last > selection.previous_after;
+        let event = found.with_previous().filter(|_| wants_previous).unwrap_or(&found.event);
+        bytes += event.size_bytes();
+        events.push(event.clone());
     }
     (events, bytes)
 }
 
 impl Client {
     /// Sends an answer. Its events take `bytes`; answers without any are few.
-    fn send(&self, id: u64, header: Header, reply: WatchReply, bytes: usize) {
+    fn send(&self, id: u64, header: Header, reply: SharedReply, bytes: usize) {
         let unfetched = if bytes > 0 { self.window.add(bytes) } else { Unfetched::none() };
         (self.outlet)(Answer { id, header, reply, unfetched });
     }
@@ -685,6 +766,6 @@ impl Client {
 
 impl Selection {
     fn takes(&self, found: &Found) -> bool {
-        found.revision() >= self.from && self.only.is_none_or(|only| found.kind() == only)
+        found.revision() >= self.from && self.only.is_none_or(|only| found.event.kind == only)
     }
 }

@@ -1,20 +1,21 @@
 //! [`Scan`]: reads the changes once for many watches.
 
-use kv_proto::{Event, EventKind, KeyValue, Revision};
-use kv_store::{Changes, FeedPosition, Previous, PreviousPairs, StoreError};
+use std::sync::Arc;
 
+use kv_proto::Revision;
+use kv_store::{Changes, FeedPosition, PreviousPairs, StoreError};
+
+use super::event_cache::{EventCache, Found};
+use super::handle::Signal;
 use super::key_index::{KeyIndex, WatchId};
+use super::route::Route;
 
 /// The number of a scan. Numbers are never reused, so a late result finds no other scan.
 pub(super) type ScanId = u64;
 
-/// The size of a pair besides its key and value. It exceeds the pair's metadata in a frame, so the
-/// limit of an answer keeps that within its own limit.
-const PAIR_BYTES: usize = 64;
-
 /// A batch takes no further change at this size. One revision may have millions of changes, and a
 /// deletion of a few bytes may have a previous pair of a mebibyte.
-const MAX_BATCH_BYTES: usize = 4 << 20;
+pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// The watches that are at about the same position.
 #[derive(Debug)]
@@ -26,42 +27,60 @@ pub(super) struct Scan {
     pub(super) keys: KeyIndex,
     /// Watches that may have reported only a part of a revision.
     pub(super) incomplete: Vec<WatchId>,
-    /// The history reader works for this scan.
+    /// Another thread works for this scan.
     pub(super) is_waiting: bool,
+    /// The end of the route that is being searched for.
+    pub(super) searched_until: Option<FeedPosition>,
+    /// The changes to read, until the scan has reached the end of this route.
+    pub(super) route: Option<Arc<Route>>,
 }
 
 /// The changes of a step that belong to some watch.
 #[derive(Debug)]
 pub(super) struct Batch {
     /// In order.
-    pub(super) found: Vec<Found>,
+    pub(super) found: Vec<Arc<Found>>,
     /// Each watch with the places of its events in `found`, in order.
     pub(super) matches: Vec<(WatchId, usize)>,
+    /// The places of the changes for which a watch needs the previous pair, in order.
+    with_previous: Vec<usize>,
     /// The position after all changes of the step.
     pub(super) end: FeedPosition,
-    /// The size of the previous pairs.
-    previous_bytes: usize,
-}
-
-/// A change that belongs to some watch.
-#[derive(Debug)]
-pub(super) struct Found {
-    pub(super) number: u64,
-    event: Event,
-    /// Whether the pair before the change is missing.
-    needs_previous: bool,
-    previous: Option<KeyValue>,
+    /// The number of changes that were compared with the watches.
+    pub(super) scanned: u64,
 }
 
 impl Scan {
     /// Begins at this position, without watches.
-    pub(super) fn new(at: FeedPosition) -> Self {
+    pub(super) fn new(at: FeedPosition, route: Option<Arc<Route>>) -> Self {
         Self {
             matched: at,
             reported: at,
             keys: KeyIndex::default(),
             incomplete: Vec::new(),
             is_waiting: false,
+            searched_until: None,
+            route,
+        }
+    }
+
+    /// Returns whether the scan will read every change that a watch at this position needs. `route`
+    /// is the one that the watch has followed so far.
+    pub(super) fn covers(&self, at: FeedPosition, route: Option<&Arc<Route>>) -> bool {
+        let is_foreign =
+            |own: &&Arc<Route>| own.skips() && route.is_none_or(|it| !Arc::ptr_eq(own, it));
+        let skips_until = self.route.as_ref().filter(is_foreign).map(|own| own.until);
+        // A scan never goes back, and skips what its own watches do not need.
+        self.matched.next <= at.next
+            && self.searched_until.or(skips_until).is_none_or(|until| until.next <= at.next)
+    }
+
+    /// Returns whether the scan reads no more changes than a watch with this route would alone.
+    pub(super) fn suits(&self, route: Option<&Arc<Route>>) -> bool {
+        match (&self.route, route) {
+            (None, None) => true,
+            (Some(own), Some(other)) => Arc::ptr_eq(own, other) || !(own.skips() || other.skips()),
+            _ => false,
         }
     }
 
@@ -69,30 +88,30 @@ impl Scan {
     pub(super) fn matches(
         &self,
         changes: &Changes,
+        cache: &mut EventCache,
         wants_previous: impl Fn(WatchId) -> bool,
     ) -> Batch {
-        let (found, matches, end) = (Vec::new(), Vec::new(), changes.end());
-        let mut batch = Batch { found, matches, end, previous_bytes: 0 };
+        let (found, matches, with_previous) = Default::default();
+        let mut batch = Batch { found, matches, with_previous, end: changes.end(), scanned: 0 };
         let mut event_bytes = 0;
         for change in changes.iter() {
             if event_bytes + size_of_val(batch.matches.as_slice()) >= MAX_BATCH_BYTES {
                 batch.end = position_before(change.number, change.revision());
                 break;
             }
+            batch.scanned += 1;
             let (place, known) = (batch.found.len(), batch.matches.len());
             self.keys.find(change.key(), |watch| batch.matches.push((watch, place)));
             let watches = &batch.matches[known..];
             if watches.is_empty() {
                 continue;
             }
-            let event = change.event(None);
-            event_bytes += pair_bytes(&event.kv);
-            batch.found.push(Found {
-                number: change.number,
-                event,
-                needs_previous: watches.iter().any(|(watch, _)| wants_previous(*watch)),
-                previous: None,
-            });
+            if watches.iter().any(|(watch, _)| wants_previous(*watch)) {
+                batch.with_previous.push(place);
+            }
+            let found = cache.get(&change);
+            event_bytes += found.event.size_bytes();
+            batch.found.push(found);
         }
         batch.matches.sort_unstable();
         batch
@@ -100,22 +119,44 @@ impl Scan {
 }
 
 impl Batch {
-    /// Adds the previous pairs. Returns whether none is missing. If they are large, the batch ends
+    /// Returns the changes for which a watch needs the previous pair.
+    pub(super) fn needing_previous(&self) -> impl Iterator<Item = &Found> {
+        self.with_previous.iter().map(|place| &*self.found[*place])
+    }
+
+    /// Returns one of those changes.
+    pub(super) fn nth_needing_previous(&self, nth: usize) -> Option<&Found> {
+        self.with_previous.get(nth).map(|place| &*self.found[*place])
+    }
+
+    /// Loads the previous pairs. Returns whether none is missing. If they are large, the batch ends
     /// earlier after this.
-    pub(super) fn add_previous(&mut self, pairs: &mut PreviousPairs) -> Result<bool, StoreError> {
-        for (place, found) in self.found.iter_mut().enumerate().filter(|(_, it)| it.needs_previous)
-        {
-            if self.previous_bytes >= MAX_BATCH_BYTES {
-                self.end = found.position();
-                self.found.truncate(place);
-                self.matches.retain(|(_, found)| *found < place);
-                break;
+    pub(super) fn add_previous(
+        &mut self,
+        pairs: &mut PreviousPairs,
+        cache: &mut EventCache,
+        signal: &Signal,
+    ) -> Result<bool, StoreError> {
+        let (mut bytes, mut is_complete, mut cut) = (0, true, None);
+        for (nth, found) in self.needing_previous().enumerate() {
+            if bytes >= MAX_BATCH_BYTES {
+                cut.get_or_insert(nth);
+            } else if is_complete {
+                let loaded = found.load_previous(pairs, signal)?;
+                is_complete = loaded.is_some();
+                bytes += loaded.unwrap_or(0);
             }
-            let Previous::Known(pair) = pairs.get(found.number)? else { return Ok(false) };
-            self.previous_bytes += pair.as_ref().map_or(0, pair_bytes);
-            (found.previous, found.needs_previous) = (pair, false);
+            // Also beyond the cut: the history readers may have loaded a few more.
+            cache.recount(found.number);
         }
-        Ok(true)
+        if let Some(nth) = cut {
+            let place = self.with_previous[nth];
+            self.end = self.found[place].position();
+            self.found.truncate(place);
+            self.with_previous.truncate(nth);
+            self.matches.retain(|(_, found)| *found < place);
+        }
+        Ok(is_complete)
     }
 }
 
@@ -128,25 +169,6 @@ impl Found {
     pub(super) fn revision(&self) -> Revision {
         self.event.kv.mod_revision
     }
-
-    pub(super) fn kind(&self) -> EventKind {
-        self.event.kind
-    }
-
-    /// Returns the event. Its keys and values are shared by all watches.
-    pub(super) fn event(&self, with_previous: bool) -> Event {
-        let previous = self.previous.as_ref().filter(|_| with_previous);
-        Event::new(self.event.kind, self.event.kv.clone(), previous.cloned())
-    }
-}
-
-/// Returns the memory of an event.
-pub(super) fn event_bytes(event: &Event) -> usize {
-    pair_bytes(&event.kv) + event.prev.as_ref().map_or(0, pair_bytes)
-}
-
-fn pair_bytes(pair: &KeyValue) -> usize {
-    PAIR_BYTES + pair.key.len() + pair.value.len()
 }
 
 fn position_before(number: u64, revision: Revision) -> FeedPosition {
@@ -180,16 +202,20 @@ mod tests {
         for key in 0..key_count {
             apply(Command::Put(Put::new(&key.to_be_bytes(), &vec![7; value_bytes])));
         }
-        let (mut scan, before) = (Scan::new(feed.end()), feed.end().revision);
+        let (mut scan, before) = (Scan::new(feed.end(), None), feed.end().revision);
         apply(Command::Delete(Delete { key: b"\0", range_end: b"\0", prev: false }));
         (0..watches).for_each(|id| scan.keys.insert(&keys(Span::From(b"")), id));
-        let mut counts = Vec::new();
+        let (mut counts, signal) = (Vec::new(), Arc::<Signal>::default());
+        let mut cache = EventCache::new(1 << 20, Arc::clone(&signal));
         while scan.matched != feed.end() {
             assert_eq!(scan.matched.revision, before, "the deletion is not complete yet");
-            let mut batch = scan.matches(&feed.read(scan.matched, usize::MAX).unwrap(), |_| true);
-            assert!(batch.add_previous(&mut feed.previous_pairs(true)).unwrap());
+            let changes = feed.read(scan.matched, usize::MAX).unwrap();
+            let mut batch = scan.matches(&changes, &mut cache, |_| true);
+            assert!(
+                batch.add_previous(&mut feed.previous_pairs(true), &mut cache, &signal).unwrap()
+            );
             assert!(batch.found.iter().map(|it| it.number).eq(scan.matched.next..batch.end.next));
-            assert!(batch.found.iter().all(|found| found.previous.is_some()));
+            assert!(batch.found.iter().all(|found| found.with_previous().unwrap().prev.is_some()));
             assert_eq!(batch.matches.len() as u64, watches * batch.found.len() as u64);
             scan.matched = batch.end;
             counts.push(batch.found.len());

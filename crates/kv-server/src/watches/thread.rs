@@ -12,8 +12,9 @@ use log::error;
 
 use super::gate::Gate;
 use super::handle::{Message, Signal, Watches, refuse};
-use super::history::HistoryReader;
+use super::history::HistoryReaders;
 use super::hub::Hub;
+use super::route::Searcher;
 use crate::output::halt::Halt;
 
 /// The most messages that are handled before the next changes are reported.
@@ -41,6 +42,7 @@ impl WatchThread {
         store: &Store,
         identity: Header,
         is_complete: bool,
+        searcher: Searcher,
         halt: Halt,
     ) -> io::Result<Self> {
         // Only tests have a store without a file.
@@ -50,9 +52,9 @@ impl WatchThread {
         let (messages, inbox) = unbounded();
         let signal = Arc::new(Signal::default());
         signal.applied(store.position().term);
-        let history = HistoryReader::start(messages.clone())?;
+        let history = HistoryReaders::start(&messages)?;
         let watches = Watches { messages: messages.clone(), signal: Arc::clone(&signal) };
-        let mut hub = Hub::new(feed, identity, signal, history, messages);
+        let mut hub = Hub::new(feed, identity, signal, history, searcher, messages);
         hub.halt = halt;
         let run = move || run(hub, Gate::new(is_complete), &inbox);
         let thread = thread::Builder::new().name("watch".into()).spawn(run)?;

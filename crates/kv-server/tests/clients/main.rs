@@ -2,6 +2,7 @@
 //! others are served.
 
 mod nodes;
+mod watch_costs;
 mod watches;
 
 use std::io::Write;

@@ -172,7 +172,7 @@ impl Listeners {
         let Answer { id, header, reply, .. } = answer;
         assert_eq!((header.node_id, header.term), (7, 3));
         let listener = self.all.get_mut(&id).expect("the watch exists");
-        match reply {
+        match WatchReply::from(reply) {
             WatchReply::Created => {
                 assert!(!std::mem::replace(&mut listener.is_created, true), "once");
                 if listener.watch.options.from.is_none() && listener.compacted.is_empty() {
@@ -241,10 +241,12 @@ fn any_watch(dice: &mut Dice, current: Revision, compacted: Revision) -> Watch {
 fn every_watch_reports_every_change_once_and_in_order() {
     let mut writer = Writer::new();
     (0..3_000).for_each(|_| writer.write());
+    let (sender, searches) = unbounded();
     let thread = WatchThread::start(
         &writer.store,
         Header { node_id: 7, ..Header::default() },
         true,
+        Box::new(move |search| _ = sender.send(search)),
         Halt::default(),
     );
     let thread = thread.unwrap();
@@ -259,6 +261,8 @@ fn every_watch_reports_every_change_once_and_in_order() {
             writer.write();
         }
         thread.applied(3);
+        // A node may drop a search, for example when it is overloaded.
+        searches.try_iter().filter(|_| round % 7 > 0).for_each(|it| it.run(&writer.store));
         while next < WATCHES.min(round * 5) {
             let (current, compacted) = (writer.store.revision(), writer.store.compacted_revision());
             let watch = any_watch(&mut dice, current, compacted);
@@ -292,6 +296,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
     // Each must report its progress, which it does after everything else.
     let give_up = Instant::now() + 4 * TIMEOUT;
     while listeners.all.values().any(|listener| !listener.has_progress) {
+        searches.try_iter().for_each(|search| search.run(&writer.store));
         // Those that had to begin again were asked for nothing.
         for (id, listener) in listeners.all.iter().filter(|(_, listener)| !listener.has_progress) {
             listeners.call(listener.client, *id, WatchCall::Progress);

@@ -1,8 +1,9 @@
 //! The removal of old revisions, by command and by age.
 
 use kv_client::{Client, Error};
-use kv_proto::{Compact, Range, Revision};
+use kv_proto::{Compact, Delete, Operation, Put, Range, Revision, Setting, Transaction};
 
+use crate::http::metrics;
 use crate::node::{Cluster, wait_for};
 
 /// Reads `key` at a revision.
@@ -75,4 +76,26 @@ fn a_flag_sets_the_number_of_kept_revisions() {
         is_compacted(&read_at(&mut client, b"key", 15)).then_some(())
     });
     assert_eq!(read_at(&mut client, b"key", 16).unwrap(), Some(vec![14]));
+}
+
+#[test]
+fn history_outlives_a_deletion_within_keep_memory_and_the_metrics_show_how_much_there_is() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_features();
+    let mut client = cluster.client();
+    let first = client.put(b"key", b"value").unwrap().header.revision.get();
+    let keys: Vec<_> = (0..256).map(|number| format!("long/{number:04000}")).collect();
+    for keys in keys.chunks(128) {
+        let puts = keys.iter().map(|key| Operation::Put(Put::new(key.as_bytes(), b"")));
+        client.transaction(&Transaction::new([], puts.collect::<Vec<_>>())).unwrap();
+    }
+    client.delete_with(Delete { key: b"long/", range_end: b"long0", prev: false }).unwrap();
+    client.put(b"key", b"later").unwrap();
+    let metric = |name| metrics(&cluster.client_address(1)).value(name);
+    wait_for("the history to age", || (metric("kv_store_history_seconds") > 0.5).then_some(()));
+    assert!(metric("kv_store_history_memory_bytes") > 2e6);
+    assert_eq!(read_at(&mut client, b"key", first).unwrap(), Some(b"value".to_vec()));
+
+    client.change_settings([(Setting::KeepMemory, Some(1 << 20))].into_iter().collect()).unwrap();
+    wait_for("a compaction", || is_compacted(&read_at(&mut client, b"key", first)).then_some(()));
 }

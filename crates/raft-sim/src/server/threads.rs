@@ -204,7 +204,7 @@ impl World {
         let reads_history = self.rng.coin();
         let Some(process) = self.process(at) else { return };
         process.is_hub_awake = false;
-        process.hub.step(reads_history);
+        process.hub.step(process.machine.store(), reads_history);
         self.wake_hub(at);
     }
 

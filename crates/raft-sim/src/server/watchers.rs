@@ -105,7 +105,7 @@ impl World {
         while let Some(watcher) = &mut self.watchers.all[place]
             && let Some(Answer { id, header, reply, .. }) = watcher.unfetched.pop_front()
         {
-            let revision = header.revision;
+            let (revision, reply) = (header.revision, WatchReply::from(reply));
             self.trace.note(self.now, || format!("watch {id} at {revision}: {}", brief(&reply)));
             watcher.take(revision, &reply, &self.ledger, &mut self.tally)?;
             if matches!(reply, WatchReply::Ended(_)) {

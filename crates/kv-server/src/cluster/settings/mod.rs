@@ -6,6 +6,7 @@
 //! [`ChangedFlags`] are proposed to the cluster.
 
 mod changed_flags;
+mod memory;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +15,7 @@ use std::time::Duration;
 use kv_proto::{ClusterSettings, Setting};
 
 pub(crate) use changed_flags::ChangedFlags;
+pub(crate) use memory::CacheSizes;
 
 /// The settings in force on this node. Clones share them.
 #[derive(Clone, Debug)]
@@ -28,7 +30,7 @@ impl SettingsInForce {
     /// Starts with the flags, and the defaults of all other settings.
     pub fn new(flags: &ClusterSettings) -> Self {
         let defaults = Setting::ALL.iter().filter_map(|it| Some((*it, it.default_value()?)));
-        let own = flags.or(&defaults.collect());
+        let own = flags.or(&defaults.collect()).or(&memory::defaults());
         Self { current: Setting::ALL.iter().map(|it| own.limit(*it).into()).collect(), own }
     }
 

@@ -7,7 +7,7 @@ use super::serve;
 use crate::node::TIMEOUT;
 
 /// Sends a request, and returns the connection.
-fn post(address: &str, path: &str, headers: &str, body: &str) -> TcpStream {
+pub(super) fn post(address: &str, path: &str, headers: &str, body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = body.len();

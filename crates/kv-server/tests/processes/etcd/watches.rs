@@ -1,5 +1,6 @@
 //! Watches.
 
+use std::io::{BufRead, BufReader};
 use std::thread;
 use std::time::Duration;
 
@@ -9,10 +10,12 @@ use kv_gateway::etcd::messages::{
     FilterType, PutRequest, PutResponse, WatchCancelRequest, WatchCreateRequest,
     WatchProgressRequest, WatchRequest, WatchRequestRequestUnion as Asked, WatchResponse,
 };
-use kv_proto::Setting;
+use kv_proto::{Revision, Setting, Watch};
 
+use super::json::post;
 use super::{PUT, Served, connect, put, serve};
-use crate::node::wait_for;
+use crate::http::metrics;
+use crate::node::{TIMEOUT, wait_for};
 use crate::watches::resident_kib;
 
 /// How long to wait for an answer that must not come.
@@ -87,6 +90,72 @@ fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_othe
         seen.extend(events(&next(&mut stalled[0])).iter().map(|(.., revision)| *revision));
     }
     assert_eq!(seen, revisions);
+}
+
+/// Waits until a counter of the watches has this value. The hub publishes it after the events.
+fn await_count(served: &Served, name: &str, count: u32) {
+    let series = format!("kv_watch_{name}_total");
+    wait_for(&series, || {
+        let value = metrics(&served.cluster.client_address(1)).value(&series);
+        assert!(value < f64::from(count) + 0.5, "{series} is {value}");
+        (value > f64::from(count) - 0.5).then_some(())
+    });
+}
+
+#[test]
+fn an_event_is_encoded_once_for_each_format_however_many_watch_it() {
+    let mut served = serve(1);
+    let (address, kv) = (served.cluster.client_address(1), served.cluster.kv());
+    served.put("a", "old");
+    let mut other = connect(&served.cluster, 1);
+    let mut streams = other.open_many("/etcdserverpb.Watch/Watch", 3).unwrap();
+    for stream in &mut streams {
+        create(stream, WatchCreateRequest { prev_kv: true, ..keys("a", "") });
+    }
+    let mut lines = [(); 3].map(|()| {
+        let request = r#"{"create_request":{"key":"YQ==","prev_kv":true}}"#;
+        let lines = BufReader::new(post(&address, "/v3/watch", "", request)).lines();
+        let mut lines = lines.map(Result::unwrap).filter(|line| line.starts_with('{'));
+        assert!(lines.next().unwrap().contains(r#""created":true"#));
+        lines
+    });
+    let mut watchers = [(); 3].map(|()| kv.watch(Watch::key("a").with_previous()).unwrap());
+    let put = PutRequest { value: vec![0; 20_000].into(), ..put("a", "") };
+    served.client.call::<PutResponse>(PUT, &put).unwrap();
+    for at in 0..3 {
+        let event = next(&mut streams[at]).events.remove(0);
+        assert_eq!(
+            (event.kv.unwrap().value, event.prev_kv.unwrap().value),
+            (put.value.clone(), "old".into())
+        );
+        assert!(lines[at].next().unwrap().ends_with(r#""value":"b2xk"}}]}}"#));
+        let event = watchers[at].next_within(TIMEOUT).unwrap().unwrap();
+        assert_eq!(
+            (event.kv.value.len(), &*event.prev.unwrap().value),
+            (20_000, b"old".as_slice())
+        );
+    }
+    for (name, count) in [("events", 9), ("previous_values", 1), ("encodings", 3)] {
+        await_count(&served, name, count);
+    }
+}
+
+#[test]
+fn a_watch_of_one_key_resumes_without_reading_the_other_changes() {
+    let mut served = serve(1);
+    for key in ["b", "a", "b", "b", "b", "a", "b", "b"] {
+        served.put(key, "");
+    }
+    // The changes are only in the file after this.
+    served.cluster.stop(1);
+    served.cluster.restart(1);
+    let watch = Watch::key("a").from_revision(Revision::new(2));
+    let kv = served.cluster.kv();
+    let mut watcher = kv.watch(watch).unwrap();
+    let revisions =
+        [(); 2].map(|()| watcher.next_within(TIMEOUT).unwrap().unwrap().kv.mod_revision);
+    assert_eq!(revisions, [3, 7].map(Revision::new));
+    await_count(&served, "scanned_changes", 2);
 }
 
 #[test]

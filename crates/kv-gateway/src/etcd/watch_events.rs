@@ -1,0 +1,136 @@
+//! Builds the responses of a watch from events that are encoded once for all watches.
+//!
+//! The events are the last field of a response, in protocol buffers and in JSON. So a response is
+//! its other fields, which differ between watches, followed by shared bytes.
+
+use hyper::body::Bytes;
+use kv_proto::{Event, EventKind};
+use prost::Message;
+
+use super::convert::key_value;
+use super::messages::{self, EventType, WatchResponse};
+use super::schema::Method;
+use super::stream::Format;
+use super::{grpc, json};
+use crate::shared_event::SharedEvent;
+
+/// From this size on, an event is a part of its own. Copying a smaller one costs less than a frame.
+const PART_BYTES: usize = 4 << 10;
+
+/// Returns the parts of `response` with these events, of which there is at least one.
+pub(super) fn encode(
+    format: Format,
+    response: &WatchResponse,
+    events: &[SharedEvent],
+) -> Vec<Bytes> {
+    match format {
+        Format::Grpc => grpc_parts(response, events),
+        // In one part, because some clients take each chunk of HTTP for a whole line.
+        Format::Json(method) => vec![json_line(method, response, events)],
+    }
+}
+
+fn grpc_parts(response: &WatchResponse, events: &[SharedEvent]) -> Vec<Bytes> {
+    let fields = || events.iter().map(|event| event.grpc(grpc_field));
+    let length = response.encoded_len() + fields().map(Bytes::len).sum::<usize>();
+    // Responses are limited to much less than 4 GiB.
+    let mut copied = grpc::prefix(u32::try_from(length).unwrap_or(u32::MAX)).to_vec();
+    let shared_bytes: usize = fields().map(Bytes::len).filter(|it| *it >= PART_BYTES).sum();
+    copied.reserve_exact(length - shared_bytes);
+    // The buffer grows, so that it is never too small.
+    let _ = response.encode(&mut copied);
+    let mut parts = Vec::new();
+    for field in fields() {
+        if field.len() < PART_BYTES {
+            copied.extend_from_slice(field);
+            continue;
+        }
+        if !copied.is_empty() {
+            parts.push(std::mem::take(&mut copied).into());
+        }
+        parts.push(field.clone());
+    }
+    if !copied.is_empty() {
+        parts.push(copied.into());
+    }
+    parts
+}
+
+fn json_line(method: &Method, response: &WatchResponse, events: &[SharedEvent]) -> Bytes {
+    const END: &[u8] = b"}}\n";
+    let objects = || events.iter().map(|event| event.json(json_object));
+    let others = json::line(method, &response.encode_to_vec());
+    let length = others.len() + objects().map(|object| object.len() + 1).sum::<usize>();
+    let mut line = Vec::with_capacity(length + 16);
+    line.extend_from_slice(others.strip_suffix(END).unwrap_or(&others));
+    // A comma is right, because every response has a header.
+    let mut separator: &[u8] = br#","events":["#;
+    for object in objects() {
+        line.extend_from_slice(std::mem::replace(&mut separator, b","));
+        line.extend_from_slice(object);
+    }
+    line.push(b']');
+    line.extend_from_slice(END);
+    line.into()
+}
+
+/// Encodes an event as a field of a response.
+fn grpc_field(event: &Event) -> Bytes {
+    WatchResponse { events: vec![message(event)], ..WatchResponse::default() }
+        .encode_to_vec()
+        .into()
+}
+
+fn json_object(event: &Event) -> Bytes {
+    json::object("mvccpb.Event", &message(event).encode_to_vec()).into()
+}
+
+fn message(event: &Event) -> messages::Event {
+    let kind = match event.kind {
+        EventKind::Put => EventType::Put,
+        EventKind::Delete => EventType::Delete,
+    };
+    messages::Event {
+        r#type: kind as i32,
+        kv: Some(key_value(event.kv.clone())),
+        prev_kv: event.prev.clone().map(key_value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kv_proto::{KeyValue, Revision};
+
+    use super::*;
+    use crate::etcd::messages::ResponseHeader;
+
+    #[test]
+    fn the_parts_are_the_bytes_of_the_whole_response() {
+        let pair = |value_bytes| KeyValue {
+            key: b"key".as_slice().into(),
+            value: vec![7; value_bytes].into(),
+            create_revision: Revision::new(2),
+            mod_revision: Revision::new(300),
+            version: 4,
+            lease: None,
+        };
+        let events = [(0, None), (9_000, Some(3)), (5_000, None), (1, None), (0, Some(9))];
+        let events = events.map(|(bytes, previous)| {
+            let kind = if bytes == 0 { EventKind::Delete } else { EventKind::Put };
+            SharedEvent::new(Event::new(kind, pair(bytes), previous.map(pair)), Arc::default())
+        });
+        let method = json::method("/v3/watch").expect("it exists");
+        for (watch_id, count) in (0..).zip(1..=events.len()) {
+            let (header, events) = (Some(ResponseHeader::default()), &events[..count]);
+            let fragment = watch_id % 2 == 1;
+            let others = WatchResponse { header, watch_id, fragment, ..WatchResponse::default() };
+            let messages = events.iter().map(|event| message(event)).collect();
+            let whole = WatchResponse { events: messages, ..others.clone() };
+            assert_eq!(encode(Format::Grpc, &others, events).concat(), grpc::encode(&whole));
+            let line = json::line(method, &whole.encode_to_vec());
+            assert_eq!(encode(Format::Json(method), &others, events), [line]);
+        }
+    }
+}
