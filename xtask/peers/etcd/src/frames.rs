@@ -1,15 +1,19 @@
 //! A client of gRPC that writes the frames of HTTP/2 itself.
 //!
-//! The load shares the processors with the servers. With tonic, it takes more time for a request
+//! The load shares the processors with the servers. A stock client takes more time for a request
 //! than three fast nodes together, and so measures itself. This client decodes no header fields: a
 //! call has succeeded if its stream ends after a message.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
+use prost::Message;
+use prost::bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
+
+use crate::Result;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -42,36 +46,102 @@ struct Call {
     sent_bytes: usize,
     /// What the server has added to the initial window of the stream.
     granted_bytes: usize,
-    answer: Vec<u8>,
-    caller: oneshot::Sender<Vec<u8>>,
+    /// What has arrived of the next response.
+    response: Vec<u8>,
+    /// What has arrived since the window of the stream was last extended.
+    received_bytes: usize,
+    caller: Caller,
+}
+
+/// Takes responses, with their prefix.
+enum Caller {
+    Unary(oneshot::Sender<Vec<u8>>),
+    Stream(mpsc::UnboundedSender<Vec<u8>>),
+}
+
+/// The responses of a stream.
+pub struct Responses {
+    messages: mpsc::UnboundedReceiver<Vec<u8>>,
+    /// Keeps the connection open.
+    _client: Client,
+}
+
+impl Responses {
+    pub async fn next<A: Message + Default>(&mut self) -> Result<A> {
+        decode(self.messages.recv().await).ok_or_else(|| "a stream has ended".into())
+    }
 }
 
 impl Client {
-    pub async fn connect(address: &str) -> io::Result<Self> {
-        let socket = TcpStream::connect(address).await?;
+    /// Connects to `HOST:PORT`.
+    pub async fn connect(address: &str) -> Result<Self> {
+        let socket = TcpStream::connect(address).await;
+        let socket = socket.map_err(|error| format!("cannot connect to {address}: {error}"))?;
         socket.set_nodelay(true)?;
         let (sender, calls) = mpsc::unbounded_channel();
         // An error drops the calls, which then fail.
-        tokio::spawn(Connection::new().serve(socket, calls));
+        tokio::task::spawn_local(Connection::new().serve(socket, calls));
         Ok(Self(sender))
     }
 
-    /// Returns the answer, or `None` if there is none.
-    pub async fn call<A: prost::Message + Default>(
+    pub async fn call<A: Message + Default>(
         &self,
         path: &'static str,
-        message: &impl prost::Message,
-    ) -> Option<A> {
+        request: &impl Message,
+    ) -> Result<A> {
+        let (caller, response) = oneshot::channel();
+        self.send(path, request, Caller::Unary(caller));
+        let failed = || format!("{path} has failed: --client go shows the reason").into();
+        decode(response.await.ok()).ok_or_else(failed)
+    }
+
+    /// Opens a stream with one request, and leaves it open.
+    pub fn open(&self, path: &'static str, request: &impl Message) -> Responses {
+        let (caller, messages) = mpsc::unbounded_channel();
+        self.send(path, request, Caller::Stream(caller));
+        Responses { messages, _client: self.clone() }
+    }
+
+    fn send(&self, path: &'static str, message: &impl Message, caller: Caller) {
         let length = message.encoded_len();
         let mut request = Vec::with_capacity(PREFIX_BYTES + length);
         request.push(0);
         request.extend(four_bytes(length));
-        message.encode(&mut request).ok()?;
-        let (caller, answer) = oneshot::channel();
+        // A vector always has room.
+        let _ = message.encode(&mut request);
+        let (sent_bytes, granted_bytes, received_bytes, response) = (0, 0, 0, Vec::new());
         let call =
-            Call { path, request, sent_bytes: 0, granted_bytes: 0, answer: Vec::new(), caller };
-        self.0.send(call).ok()?;
-        A::decode(answer.await.ok()?.get(PREFIX_BYTES..)?).ok()
+            Call { path, request, sent_bytes, granted_bytes, response, received_bytes, caller };
+        // If the connection has ended, the caller notices that the call is dropped.
+        let _ = self.0.send(call);
+    }
+}
+
+/// Decodes a response without copying its keys and values.
+fn decode<A: Message + Default>(response: Option<Vec<u8>>) -> Option<A> {
+    let response = Bytes::from(response.filter(|it| it.len() >= PREFIX_BYTES)?);
+    A::decode(response.slice(PREFIX_BYTES..)).ok()
+}
+
+impl Call {
+    fn receive(&mut self, mut content: &[u8]) {
+        while !content.is_empty() {
+            let length = self.response.get(1..PREFIX_BYTES).or_else(|| {
+                // Usually the whole prefix is here, and one allocation is enough.
+                content.get(1..PREFIX_BYTES).filter(|_| self.response.is_empty())
+            });
+            let missing = PREFIX_BYTES + length.map_or(0, number) - self.response.len();
+            let is_known = length.is_some();
+            let (part, rest) = content.split_at(missing.min(content.len()));
+            self.response.reserve_exact(missing);
+            self.response.extend_from_slice(part);
+            content = rest;
+            if is_known && part.len() == missing {
+                let Caller::Stream(caller) = &self.caller else { return };
+                // The caller may have left.
+                let _ = caller.send(std::mem::take(&mut self.response));
+            }
+        }
     }
 }
 
@@ -111,7 +181,7 @@ impl Connection {
         mut socket: TcpStream,
         mut calls: mpsc::UnboundedReceiver<Call>,
     ) -> io::Result<()> {
-        let (mut input, mut new) = (Vec::with_capacity(4 * MAX_PAYLOAD_BYTES), Vec::new());
+        let (mut input, mut new) = (Vec::with_capacity(16 * MAX_PAYLOAD_BYTES), Vec::new());
         loop {
             self.send_requests();
             socket.write_all(&self.output).await?;
@@ -175,7 +245,8 @@ impl Connection {
                 if count == 0 {
                     return !rest.is_empty();
                 }
-                let flags = if count == rest.len() { END_STREAM } else { 0 };
+                let is_last = count == rest.len() && matches!(call.caller, Caller::Unary(_));
+                let flags = if is_last { END_STREAM } else { 0 };
                 put(&mut self.output, DATA, flags, *stream, &rest[..count]);
                 call.sent_bytes += count;
                 self.window_bytes -= count;
@@ -186,17 +257,23 @@ impl Connection {
     fn on_frame(&mut self, kind: u8, flags: u8, stream: usize, payload: &[u8]) {
         match (kind, self.calls.get_mut(&stream)) {
             (DATA, Some(call)) => {
-                call.answer.extend_from_slice(payload);
-                self.received_bytes += payload.len();
-                if self.received_bytes > WINDOW_BYTES / 2 {
-                    let more = four_bytes(std::mem::take(&mut self.received_bytes));
-                    put(&mut self.output, WINDOW_UPDATE, 0, 0, &more);
+                call.receive(payload);
+                for (stream, bytes) in
+                    [(0, &mut self.received_bytes), (stream, &mut call.received_bytes)]
+                {
+                    *bytes += payload.len();
+                    if *bytes > WINDOW_BYTES / 2 {
+                        let more = four_bytes(std::mem::take(bytes));
+                        put(&mut self.output, WINDOW_UPDATE, 0, stream, &more);
+                    }
                 }
             }
             (HEADERS, _) if flags & END_STREAM != 0 => {
-                if let Some(call) = self.calls.remove(&stream) {
-                    // No caller leaves early.
-                    let _ = call.caller.send(call.answer);
+                if let Some(Call { caller: Caller::Unary(caller), response, .. }) =
+                    self.calls.remove(&stream)
+                {
+                    // The caller may have left.
+                    let _ = caller.send(response);
                 }
             }
             (RST_STREAM, _) => drop(self.calls.remove(&stream)),

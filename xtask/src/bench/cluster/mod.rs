@@ -5,8 +5,7 @@
 //!    With a peer, the systems alternate, so that both see the same state of the machine: compare
 //!    the ratios, not the figures.
 //! 2. Before each run, the disk itself is measured in the same folder: 4 KiB with `fdatasync`.
-//! 3. Processor time is that of the servers from the first to the last request, including the
-//!    warm-up and the writing of keys for reads.
+//! 3. Processor time counts only during the measurement, for each process and each thread.
 //! 4. Our figures count only if every request succeeded and every acknowledged write was read back.
 //!    Otherwise `kv-cli bench` fails, and so does this command.
 //!
@@ -55,9 +54,9 @@ pub struct Options {
     /// Client protocol to benchmark
     #[arg(long, value_enum, default_value = "native")]
     pub api: Api,
-    /// Call etcd's API with tonic instead of the lightweight client, which uses less CPU
-    #[arg(long)]
-    pub tonic: bool,
+    /// Client of etcd's API
+    #[arg(long, value_enum, default_value = "lean")]
+    pub client: EtcdClient,
     /// Compare with another system
     #[arg(long, value_enum)]
     pub peer: Option<Peer>,
@@ -73,6 +72,23 @@ pub struct Options {
     /// Run this kv-server instead of building one
     #[arg(long, value_name = "BINARY")]
     pub server: Option<PathBuf>,
+    /// Run this kv-cli instead of building one
+    #[arg(long, value_name = "BINARY")]
+    pub cli: Option<PathBuf>,
+    /// Run this load generator for --client instead of building one
+    #[arg(long, value_name = "BINARY")]
+    pub etcd_load: Option<PathBuf>,
+}
+
+/// A client of etcd's API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum EtcdClient {
+    /// gRPC with hand-written frames, which leaves the processors to the servers
+    Lean,
+    /// etcd's own client, which Kubernetes uses (needs Go)
+    Go,
+    /// JSON over HTTP/1.1, for puts and gets
+    Json,
 }
 
 /// A protocol of clients.
@@ -80,7 +96,7 @@ pub struct Options {
 pub enum Api {
     /// The native protocol, using `kv-cli bench`
     Native,
-    /// gRPC, using the same client as for etcd
+    /// etcd's API, using the same client as for etcd
     Etcd,
 }
 
@@ -112,6 +128,13 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         return Ok(());
     }
     let shapes = chosen(&options.shapes)?;
+    let lacks_api = options.api == Api::Native || options.client == EtcdClient::Json;
+    if let Some(Shape { name, .. }) = shapes.iter().find(|it| it.workload.is_of_kubernetes())
+        && lacks_api
+        && !options.shapes.is_empty()
+    {
+        return Err(Failure::new(format!("{name} needs --api etcd, with --client lean or go")));
+    }
     let systems = systems(options)?;
     let directory = match &options.directory {
         Some(directory) => directory.clone(),
@@ -132,8 +155,14 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 
 /// Builds our system, and the one to compare it with.
 fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
-    let Programs { server, cli } = workspace::build_programs(Profile::Release)?;
-    let server = options.server.clone().unwrap_or(server);
+    let (server, cli) = match (options.server.clone(), options.cli.clone()) {
+        (Some(server), Some(cli)) => (server, cli),
+        (server, cli) => {
+            let built = workspace::build_programs(Profile::Release)?;
+            (server.unwrap_or(built.server), cli.unwrap_or(built.cli))
+        }
+    };
+    let load = || EtcdLoad::new(options.client, options.etcd_load.as_deref());
     let native = |name, server, has_identities| {
         let programs = Programs { server, cli: cli.clone() };
         Box::new(Ours { name, programs, has_identities, protection: None })
@@ -148,15 +177,13 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
             let has_none = matches!(options.peer, Some(Peer::Released | Peer::Identities));
             native("ours", server.clone(), !has_none)
         }
-        Api::Etcd => {
-            Box::new(Gateway { server: server.clone(), load: EtcdLoad::build(options.tonic)? })
-        }
+        Api::Etcd => Box::new(Gateway { server: server.clone(), load: load()? }),
     }];
     let program = options.peer_program.as_deref();
     match options.peer {
         None => {}
         Some(Peer::Etcd) => {
-            systems.push(Box::new(Etcd::find(program, EtcdLoad::build(options.tonic)?)?));
+            systems.push(Box::new(Etcd::find(program, load()?)?));
         }
         Some(Peer::Released) => {
             let server = match program {

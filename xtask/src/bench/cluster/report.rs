@@ -79,7 +79,7 @@ impl Report {
             .collect();
         for (system, _, it) in &rows {
             println!(
-                "{:<16} {system:<6} {:>9.0} {:>9.0} {:>9.0} {:>9.0} {:>9.0} {:>7.1} {:>8.1}  {}",
+                "{:<16} {system:<6} {:>9.1} {:>9.0} {:>9.0} {:>9.0} {:>9.0} {:>9.1} {:>8.1}  {}",
                 shape.name,
                 it.ops_per_s,
                 it.slowest_second,
@@ -91,10 +91,10 @@ impl Report {
                 it.by_process()
             );
         }
-        let Some(((_, _, ours), others)) = rows.split_first() else { return };
+        let Some(((first, _, ours), others)) = rows.split_first() else { return };
         for (system, _, other) in others {
             println!(
-                "{:<16} {:<6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}",
+                "{:<16} {:<6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>8}",
                 "",
                 format!("/{system}"),
                 ratio(ours.ops_per_s, other.ops_per_s),
@@ -105,6 +105,9 @@ impl Report {
                 ratio(ours.cpu_us_per_op, other.cpu_us_per_op),
                 ratio(ours.largest_mb, other.largest_mb)
             );
+        }
+        for line in ours.by_thread() {
+            println!("{:<16} {first:<6} threads of a node: {line}", "");
         }
         for (system, rounds, median) in &rows {
             print_notes(shape, system, rounds, median);
@@ -119,11 +122,12 @@ impl Report {
             println!("beside {version}");
         }
         println!(
-            "medians of {} rounds; processor time in us of all nodes, then of each process",
+            "medians of {} rounds; processor time in us per operation: of all nodes, then of each \
+             process",
             self.rounds
         );
         println!(
-            "{:<16} {:<6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}  each",
+            "{:<16} {:<6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>8}  each",
             "shape", "", "ops/s", "slowest", "p50 us", "p99 us", "max us", "cpu/op", "MB"
         );
     }
@@ -181,7 +185,7 @@ fn print_notes(shape: &Shape, system: &str, rounds: &[Run], median: &Figures) {
             let slowest = slowest(rounds.iter().map(|it| &it.figures));
             format!("{:.0} MB/s of values; {slowest}", values / 1e6)
         }
-        Workload::Get | Workload::GetStale => return,
+        _ => return,
     };
     println!("{:<16} {system:<6} {what}", "");
     for line in sequel(rounds, median) {

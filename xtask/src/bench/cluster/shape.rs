@@ -17,6 +17,8 @@ pub(super) struct Shape {
     pub(super) total: Option<u64>,
     /// Number of additional connections without requests.
     pub(super) idle: u32,
+    /// Number of watchers of all keys, which also get the previous values.
+    pub(super) watchers: u32,
     /// A second measurement on the same nodes. The first one then writes all keys before, and
     /// measures the load alone.
     pub(super) sequel: Option<Sequel>,
@@ -37,6 +39,10 @@ pub(super) enum Workload {
     Put,
     Get,
     GetStale,
+    Update,
+    Create,
+    List,
+    ListPaged,
 }
 
 impl Workload {
@@ -46,7 +52,16 @@ impl Workload {
             Self::Put => "put",
             Self::Get => "get",
             Self::GetStale => "get-stale",
+            Self::Update => "update",
+            Self::Create => "create",
+            Self::List => "list",
+            Self::ListPaged => "list-paged",
         }
+    }
+
+    /// Returns true for the requests of an API server, which exist only for etcd's API.
+    pub(super) fn is_of_kubernetes(self) -> bool {
+        !matches!(self, Self::Put | Self::Get | Self::GetStale)
     }
 }
 
@@ -63,11 +78,35 @@ const USUAL: Shape = Shape {
     keys: 10_000,
     total: None,
     idle: 0,
+    watchers: 0,
     sequel: None,
 };
 
+/// Three API servers, each with a member of its own. The load generator chooses the size of each
+/// object.
+const UPDATE: Shape = Shape {
+    name: "k8s-update",
+    meaning: "Kubernetes' updates of objects of 4 to 20 KB: 3 x 32 in flight, 3 watchers",
+    workload: Workload::Update,
+    connections: 3,
+    in_flight: 32,
+    keys: 2000,
+    watchers: 3,
+    ..USUAL
+};
+
+const LIST: Shape = Shape {
+    name: "k8s-list",
+    meaning: "lists of 10 000 such objects, 120 MB, in one response",
+    workload: Workload::List,
+    connections: 1,
+    in_flight: 1,
+    total: Some(10),
+    ..USUAL
+};
+
 /// All workloads, in the order in which they run.
-pub(super) const SHAPES: [Shape; 19] = [
+pub(super) const SHAPES: [Shape; 24] = [
     Shape {
         name: "put-1x1",
         meaning: "one client, one put at a time",
@@ -155,6 +194,27 @@ pub(super) const SHAPES: [Shape; 19] = [
         keys: 1_000_000,
         sequel: Some(Sequel::Half),
         ..USUAL
+    },
+    UPDATE,
+    Shape {
+        name: "k8s-create",
+        meaning: "the same with new objects",
+        workload: Workload::Create,
+        ..UPDATE
+    },
+    Shape {
+        name: "k8s-fan-out",
+        meaning: "updates with 100 watchers: 3 x 4 in flight",
+        in_flight: 4,
+        watchers: 100,
+        ..UPDATE
+    },
+    LIST,
+    Shape {
+        name: "k8s-list-paged",
+        meaning: "the same in pages of 500",
+        workload: Workload::ListPaged,
+        ..LIST
     },
 ];
 

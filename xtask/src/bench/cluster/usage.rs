@@ -33,28 +33,12 @@ pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
     usage.ok_or_else(|| Failure::new(format!("/proc/{pid} does not look as Linux has it")))
 }
 
-/// Returns the processor time of all ended children of this process, in microseconds.
-pub(super) fn ended_children_micros() -> Result<u64, Failure> {
-    let stat = fs::read_to_string("/proc/self/stat");
-    let stat = stat.context(|| "cannot read /proc/self/stat".into())?;
-    let micros = times(&stat).map(|times| micros(times.children, clock_ticks_per_second()));
-    micros.ok_or_else(|| Failure::new("/proc/self/stat does not look as Linux has it"))
-}
-
-/// Processor times in clock ticks.
-struct Times {
-    own: u64,
-    /// Of ended children.
-    children: u64,
-}
-
-fn times(stat: &str) -> Option<Times> {
+/// Returns the user and system time of a process together, in clock ticks.
+fn ticks(stat: &str) -> Option<u64> {
     // The second field is the name of the program in brackets, which can contain spaces.
     let (_, behind_the_name) = stat.rsplit_once(')')?;
-    // User and system time of the process, then of its children.
     let mut fields = behind_the_name.split_whitespace().skip(11).map(str::parse::<u64>);
-    let mut both = || Some(fields.next()?.ok()? + fields.next()?.ok()?);
-    Some(Times { own: both()?, children: both()? })
+    Some(fields.next()?.ok()? + fields.next()?.ok()?)
 }
 
 fn micros(ticks: u64, ticks_per_second: u64) -> u64 {
@@ -64,7 +48,7 @@ fn micros(ticks: u64, ticks_per_second: u64) -> u64 {
 fn parse(stat: &str, status: &str, ticks_per_second: u64) -> Option<Usage> {
     let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(Usage {
-        cpu_micros: micros(times(stat)?.own, ticks_per_second),
+        cpu_micros: micros(ticks(stat)?, ticks_per_second),
         memory_kib: memory.trim().strip_suffix("kB")?.trim().parse().ok()?,
     })
 }
@@ -79,7 +63,6 @@ mod tests {
         let status = "Name:\ta) b\nVmRSS:\t    2048 kB\nThreads:\t5\n";
         let usage = parse(stat, status, 100).expect("it is right");
         assert_eq!((usage.cpu_micros, usage.memory_kib), (3_000_000, 2048));
-        assert_eq!(times(stat).map(|times| times.children), Some(12));
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl System for Etcd {
     }
 
     fn understands(&self, shape: &Shape) -> bool {
-        EtcdLoad::understands(shape)
+        self.load.understands(shape)
     }
 
     fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure> {

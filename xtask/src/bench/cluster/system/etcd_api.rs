@@ -1,46 +1,56 @@
-//! Load through etcd's API, from `xtask/peers/etcd`: the same client for etcd and for our nodes.
+//! Load through etcd's API: the same client for etcd and for our nodes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use super::{Figures, System, figures};
+use crate::bench::cluster::EtcdClient;
 use crate::bench::cluster::nodes::Nodes;
-use crate::bench::cluster::shape::{Shape, Workload};
+use crate::bench::cluster::shape::Shape;
 use crate::failure::{Context, Failure};
 use crate::workspace::{self, succeed};
 
-/// Manifest of the load generator, relative to the root.
-const MANIFEST: &str = "xtask/peers/etcd/Cargo.toml";
-
-/// Its target folder.
-const TARGET_FOLDER: &str = "peers-etcd";
-
-/// Time limit for the election of the first leader.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The load generator. It has the output format of `kv-cli bench`.
+/// A load generator. It has the output format of `kv-cli bench`.
 pub(crate) struct EtcdLoad {
     program: PathBuf,
-    with_tonic: bool,
+    client: EtcdClient,
 }
 
 impl EtcdLoad {
-    /// Builds the program.
-    pub(crate) fn build(with_tonic: bool) -> Result<Self, Failure> {
-        let target = workspace::metadata()?.target_directory.into_std_path_buf();
-        let target = target.join(TARGET_FOLDER);
-        let mut build = workspace::cargo(&["build", "--release", "--manifest-path"]);
-        succeed(build.arg(MANIFEST).arg("--target-dir").arg(&target))?;
-        Ok(Self { program: target.join("release/peers-etcd"), with_tonic })
+    /// Builds the generator for this client, unless its `program` is given.
+    pub(crate) fn new(client: EtcdClient, program: Option<&Path>) -> Result<Self, Failure> {
+        if let Some(program) = program {
+            return Ok(Self { program: program.to_owned(), client });
+        }
+        let metadata = workspace::metadata()?;
+        let target = metadata.target_directory.into_std_path_buf();
+        let program = match client {
+            EtcdClient::Lean | EtcdClient::Json => {
+                let mut build = workspace::cargo(&["build", "--release", "--manifest-path"]);
+                build.arg("xtask/peers/etcd/Cargo.toml").arg("--target-dir");
+                succeed(build.arg(target.join("peers-etcd")))?;
+                target.join("peers-etcd/release/peers-etcd")
+            }
+            EtcdClient::Go => {
+                let (mut build, program) = (Command::new("go"), target.join("etcd/load"));
+                build.current_dir(metadata.workspace_root.join("xtask/etcd"));
+                build.env("CGO_ENABLED", "0").args(["build", "-o"]).arg(&program).arg("./load");
+                succeed(&mut build).context(|| "cannot build the load, which needs Go".into())?;
+                program
+            }
+        };
+        Ok(Self { program, client })
     }
 
-    pub(super) fn understands(shape: &Shape) -> bool {
-        shape.idle == 0 && shape.sequel.is_none()
+    pub(super) fn understands(&self, shape: &Shape) -> bool {
+        let needs_grpc = shape.workload.is_of_kubernetes();
+        shape.idle == 0
+            && shape.sequel.is_none()
+            && !(needs_grpc && self.client == EtcdClient::Json)
     }
 
-    /// Runs a workload on the nodes with these client addresses and process ids.
+    /// Runs a workload on the nodes with these client addresses and process ids. The generator
+    /// waits until they have a leader.
     pub(super) fn run(
         &self,
         shape: &Shape,
@@ -48,45 +58,21 @@ impl EtcdLoad {
         endpoints: &str,
         pids: &[u32],
     ) -> Result<Figures, Failure> {
-        self.wait_for_a_leader(endpoints)?;
-        let mut load = self.load(endpoints, shape.workload);
+        let mut load = Command::new(&self.program);
+        load.args((self.client == EtcdClient::Json).then_some("--json"));
+        load.args(["--endpoints", endpoints, "--workload", shape.workload.name()]);
         let numbers = [
             ("--connections", u64::from(shape.connections)),
             ("--in-flight", u64::from(shape.in_flight)),
             ("--value-size", shape.value_size as u64),
             ("--keys", shape.keys),
+            ("--watchers", u64::from(shape.watchers)),
+            shape.total.map_or(("--seconds", seconds), |total| ("--total", total)),
         ];
         for (flag, number) in numbers {
             load.arg(flag).arg(number.to_string());
         }
-        match shape.total {
-            Some(total) => load.arg("--total").arg(total.to_string()).arg("--warm-up-seconds=0"),
-            None => load.arg("--seconds").arg(seconds.to_string()),
-        };
         figures(&mut load, pids)
-    }
-
-    fn load(&self, endpoints: &str, workload: Workload) -> Command {
-        let mut load = Command::new(&self.program);
-        load.args(self.with_tonic.then_some("--tonic"));
-        load.args(["--endpoints", endpoints, "--workload", workload.name()]);
-        load
-    }
-
-    fn wait_for_a_leader(&self, endpoints: &str) -> Result<(), Failure> {
-        let began = Instant::now();
-        while began.elapsed() < START_TIMEOUT {
-            let mut probe = self.load(endpoints, Workload::Put);
-            probe.args(["--connections=1", "--in-flight=1", "--total=1", "--warm-up-seconds=0"]);
-            let output = probe.output();
-            let output = output.context(|| format!("cannot run {}", self.program.display()))?;
-            let is_done = String::from_utf8_lossy(&output.stdout).contains("\"done\":1");
-            if output.status.success() && is_done {
-                return Ok(());
-            }
-            thread::sleep(Duration::from_millis(100));
-        }
-        Err(Failure::new(format!("no member led within {START_TIMEOUT:?}")))
     }
 }
 
@@ -102,7 +88,7 @@ impl System for Gateway {
     }
 
     fn understands(&self, shape: &Shape) -> bool {
-        EtcdLoad::understands(shape)
+        self.load.understands(shape)
     }
 
     fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure> {

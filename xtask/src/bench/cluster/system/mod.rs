@@ -1,5 +1,6 @@
 //! The measured systems. Each one can start a cluster, measure it, and stop it.
 
+mod cpu;
 mod etcd;
 mod etcd_api;
 mod monitor;
@@ -9,11 +10,15 @@ mod saves;
 mod stalls;
 mod timeline;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
 
 use serde_json::{Value, json};
 
+use cpu::{Cost, Sample};
 pub(super) use etcd::Etcd;
 pub(super) use etcd_api::{EtcdLoad, Gateway};
 pub(super) use ours::{Ours, Protection};
@@ -21,7 +26,7 @@ use stalls::Stalls;
 use timeline::Timeline;
 
 use crate::bench::cluster::shape::Shape;
-use crate::bench::cluster::usage::{self, Usage};
+use crate::bench::cluster::usage;
 use crate::failure::{Context, Failure};
 
 /// A key-value store to measure.
@@ -61,7 +66,7 @@ pub(super) struct Figures {
     /// Processor time of all nodes together, per request.
     pub(super) cpu_us_per_op: f64,
     /// Processor time of each node per request, the busiest node first.
-    pub(super) cpu_us_per_op_by_node: Vec<f64>,
+    pub(super) nodes: Vec<Cost>,
     /// Processor time of the load generator, per request.
     pub(super) load_cpu_us_per_op: f64,
     /// Memory of the largest node at the end, in millions of bytes.
@@ -79,26 +84,31 @@ pub(super) struct Figures {
 
 impl Figures {
     /// Combines the output of a load generator with the resource usage of the nodes.
-    fn new(printed: &Value, taken: &Taken) -> Result<Self, Failure> {
+    /// The last process in the samples is the load generator.
+    fn new(printed: &Value, samples: &[Sample], largest_mb: f64) -> Result<Self, Failure> {
         let figure = |name: &str| {
             let figure = printed[name].as_f64();
             figure.ok_or_else(|| Failure::new(format!("the load printed no {name}: {printed}")))
         };
-        if figure("errors")? > 0.0 {
+        if printed["errors"].as_u64() > Some(0) {
             return Err(Failure::new(format!("not every request was done: {printed}")));
         }
-        let per_op = |micros: f64, done: f64| micros / done.max(1.0);
-        let done = figure("done")?;
+        let from_us = printed["measured_from_unix_us"].as_u64().unwrap_or_default();
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "some hours")]
+        let measured_us = from_us..from_us + (figure("seconds")? * 1e6) as u64;
+        let mut nodes = cpu::costs(samples, &measured_us, figure("ops_per_s")?);
+        let load = nodes.pop().unwrap_or_default();
+        nodes.sort_unstable_by(|a, b| b.micros.total_cmp(&a.micros));
         Ok(Self {
             ops_per_s: figure("ops_per_s")?,
             slowest_second: figure("slowest_second")?,
             p50_us: figure("p50_us")?,
             p99_us: figure("p99_us")?,
             max_us: figure("max_us")?,
-            cpu_us_per_op: per_op(taken.cpu_micros.iter().fold(0.0, |sum, it| sum + it), done),
-            cpu_us_per_op_by_node: taken.cpu_micros.iter().map(|it| per_op(*it, done)).collect(),
-            load_cpu_us_per_op: per_op(taken.load_micros, done),
-            largest_mb: taken.largest_mb,
+            cpu_us_per_op: nodes.iter().fold(0.0, |sum, node| sum + node.micros),
+            nodes,
+            load_cpu_us_per_op: load.micros,
+            largest_mb,
             before: None,
             slowest_us: Vec::new(),
             stalls: None,
@@ -124,10 +134,16 @@ impl Figures {
         let rounds: Vec<&Self> = rounds.collect();
         let median =
             |figure: fn(&Self) -> f64| median(rounds.iter().copied().map(figure).collect());
-        let nodes = rounds.iter().map(|it| it.cpu_us_per_op_by_node.len()).max().unwrap_or(0);
+        let nodes = rounds.iter().map(|it| it.nodes.len()).max().unwrap_or(0);
         let of_node = |nth: usize| {
-            let all = rounds.iter().filter_map(|it| it.cpu_us_per_op_by_node.get(nth).copied());
-            self::median(all.collect())
+            let all = || rounds.iter().filter_map(|it| it.nodes.get(nth));
+            let names: BTreeSet<&String> = all().flat_map(|it| it.by_thread.keys()).collect();
+            let of_thread = |name: &String| {
+                let micros = all().filter_map(|it| it.by_thread.get(name).copied());
+                (name.clone(), self::median(micros.collect()))
+            };
+            let micros = self::median(all().map(|it| it.micros).collect());
+            Cost { micros, by_thread: names.into_iter().map(of_thread).collect() }
         };
         let stalls: Vec<&Stalls> = rounds.iter().filter_map(|it| it.stalls.as_ref()).collect();
         let before: Vec<&Self> = rounds.iter().filter_map(|it| it.before.as_deref()).collect();
@@ -138,7 +154,7 @@ impl Figures {
             p99_us: median(|it| it.p99_us),
             max_us: median(|it| it.max_us),
             cpu_us_per_op: median(|it| it.cpu_us_per_op),
-            cpu_us_per_op_by_node: (0..nodes).map(of_node).collect(),
+            nodes: (0..nodes).map(of_node).collect(),
             load_cpu_us_per_op: median(|it| it.load_cpu_us_per_op),
             largest_mb: median(|it| it.largest_mb),
             before: (!before.is_empty()).then(|| Box::new(Self::median(before.into_iter()))),
@@ -149,11 +165,13 @@ impl Figures {
     }
 
     pub(super) fn to_json(&self) -> Value {
+        let (by_node, by_thread): (Vec<_>, Vec<_>) =
+            self.nodes.iter().map(|node| (node.micros, &node.by_thread)).unzip();
         json!({
             "ops_per_s": self.ops_per_s, "slowest_second": self.slowest_second,
             "p50_us": self.p50_us, "p99_us": self.p99_us, "max_us": self.max_us,
             "cpu_us_per_op": self.cpu_us_per_op, "largest_mb": self.largest_mb,
-            "cpu_us_per_op_by_node": self.cpu_us_per_op_by_node,
+            "cpu_us_per_op_by_node": by_node, "cpu_us_per_op_by_thread": by_thread,
             "load_cpu_us_per_op": self.load_cpu_us_per_op, "slowest_us_each": self.slowest_us,
             "stalls": self.stalls.as_ref().map(Stalls::to_json),
             "before": self.before.as_deref().map(Self::to_json),
@@ -162,9 +180,21 @@ impl Figures {
 
     /// Formats the processor time per request of every process: `9.1+4.2+4.0, load 2.3`.
     pub(super) fn by_process(&self) -> String {
-        let nodes = self.cpu_us_per_op_by_node.iter().map(|micros| format!("{micros:.1}"));
+        let nodes = self.nodes.iter().map(|node| format!("{:.1}", node.micros));
         let nodes = nodes.collect::<Vec<_>>().join("+");
         format!("{nodes}, load {:.1}", self.load_cpu_us_per_op)
+    }
+
+    /// Formats the same for the threads of each node, without those below 1 % of its time:
+    /// `gateway 5.1, apply 2.0`.
+    pub(super) fn by_thread(&self) -> impl Iterator<Item = String> {
+        self.nodes.iter().map(|node| {
+            let mut threads: Vec<_> = node.by_thread.iter().collect();
+            threads.retain(|(_, micros)| **micros >= node.micros / 100.0);
+            threads.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+            let threads = threads.iter().map(|(name, micros)| format!("{name} {micros:.1}"));
+            threads.collect::<Vec<_>>().join(", ")
+        })
     }
 }
 
@@ -174,34 +204,30 @@ fn median(mut figures: Vec<f64>) -> f64 {
     figures.get(figures.len() / 2).copied().unwrap_or_default()
 }
 
-/// Resource usage during a run.
-struct Taken {
-    /// Of each node, the busiest first.
-    cpu_micros: Vec<f64>,
-    load_micros: f64,
-    largest_mb: f64,
-}
-
 /// Runs a load generator that prints JSON, and returns its figures.
 fn figures(load: &mut Command, pids: &[u32]) -> Result<Figures, Failure> {
-    let look = || pids.iter().map(|pid| usage::of(*pid)).collect::<Result<Vec<Usage>, _>>();
-    let (before, children) = (look()?, usage::ended_children_micros()?);
     let program = load.get_program().to_string_lossy().into_owned();
-    let output = load.stderr(Stdio::inherit()).output();
-    let output = output.context(|| format!("cannot run {program}"))?;
+    let cannot_run = || format!("cannot run {program}");
+    let child = load.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context(cannot_run)?;
+    let (all_pids, mut samples) = ([pids, &[child.id()]].concat(), Vec::new());
+    let (sender, ended) = mpsc::channel();
+    thread::spawn(move || sender.send(child.wait_with_output()));
+    let output = loop {
+        match ended.recv_timeout(cpu::INTERVAL) {
+            Err(mpsc::RecvTimeoutError::Timeout) => samples.push(Sample::take(&all_pids)),
+            output => break output.context(cannot_run)?.context(cannot_run)?,
+        }
+    };
     if !output.status.success() {
         return Err(Failure::new(format!("{program} ended with {}", output.status)));
     }
-    let after = look()?;
-    let load_micros = figure(usage::ended_children_micros()? - children);
-    let nodes = before.iter().zip(&after);
-    let mut cpu_micros: Vec<f64> =
-        nodes.map(|(before, after)| figure(after.cpu_micros - before.cpu_micros)).collect();
-    cpu_micros.sort_unstable_by(|a, b| b.total_cmp(a));
-    let largest_kib = after.iter().map(|usage| usage.memory_kib).max().unwrap_or(0);
-    let taken = Taken { cpu_micros, load_micros, largest_mb: figure(largest_kib * 1024) / 1e6 };
+    let mut largest_kib = 0;
+    for pid in pids {
+        largest_kib = largest_kib.max(usage::of(*pid)?.memory_kib);
+    }
     let printed = serde_json::from_slice(&output.stdout);
-    Figures::new(&printed.context(|| "the load generator printed no JSON".into())?, &taken)
+    let printed = printed.context(|| "the load generator printed no JSON".into())?;
+    Figures::new(&printed, &samples, figure(largest_kib * 1024) / 1e6)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
@@ -241,19 +267,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processor_time_is_told_for_each_process() {
-        let printed = json!({
-            "errors": 0, "done": 1000, "ops_per_s": 1.0, "slowest_second": 1, "p50_us": 1,
-            "p99_us": 1, "max_us": 1,
-        });
+    fn processor_time_is_told_for_each_process_and_thread() {
         let run = |leader: f64| {
-            let cpu_micros = vec![leader, 4200.0, 4000.0];
-            let taken = Taken { cpu_micros, load_micros: 2300.0, largest_mb: 1.0 };
-            Figures::new(&printed, &taken).expect("it is complete")
+            let node = |micros: f64| {
+                let threads = [("apply", 1.0), ("gateway", micros - 1.0), ("signals", 0.01)];
+                Cost { micros, by_thread: threads.map(|(name, it)| (name.to_owned(), it)).into() }
+            };
+            let nodes = [leader, 4.2, 4.0].map(node).into();
+            Figures { nodes, load_cpu_us_per_op: 2.3, ..Figures::default() }
         };
-        let median = Figures::median([run(9100.0), run(80_000.0), run(6000.0)].iter());
+        let median = Figures::median([run(9.1), run(80.0), run(6.0)].iter());
         assert_eq!(median.by_process(), "9.1+4.2+4.0, load 2.3");
+        assert_eq!(median.by_thread().next().as_deref(), Some("gateway 8.1, apply 1.0"));
         assert_eq!(median.to_json()["cpu_us_per_op_by_node"], json!([9.1, 4.2, 4.0]));
-        assert!((median.cpu_us_per_op - 17.3).abs() < 1e-9, "the sum of the three");
     }
 }

@@ -53,8 +53,8 @@ impl System for Ours {
         self.name
     }
 
-    fn understands(&self, _: &Shape) -> bool {
-        true
+    fn understands(&self, shape: &Shape) -> bool {
+        !shape.workload.is_of_kubernetes()
     }
 
     fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure> {

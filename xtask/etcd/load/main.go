@@ -1,0 +1,193 @@
+// Command load puts load on etcd's API with etcd's own client, for `cargo xtask bench --client go`.
+//
+// Its flags, workloads and output are those of the lean generator in xtask/peers/etcd, which
+// explains them.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log"
+	"math"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+)
+
+var (
+	endpoints   = flag.String("endpoints", "", "the members, HOST:PORT, separated by commas")
+	workload    = flag.String("workload", "", "put, get, get-stale, update, create, list or list-paged")
+	connections = flag.Int("connections", 100, "number of connections")
+	inFlight    = flag.Int("in-flight", 10, "number of pending requests on each connection")
+	total       = flag.Int64("total", 0, "number of requests to measure, instead of --seconds")
+	seconds     = flag.Int("seconds", 10, "duration after a second of warm-up")
+	valueSize   = flag.Int("value-size", 256, "size of the values of puts and gets")
+	keys        = flag.Int("keys", 10_000, "number of keys")
+	watchers    = flag.Int("watchers", 0, "number of watchers, beside updates and creates")
+)
+
+// Like those of an API server, all requests have a deadline, and so a grpc-timeout header.
+const timeout = 30 * time.Second
+
+// A worker executes its next request, and checks the response.
+type worker func(context.Context)
+
+func main() {
+	flag.Parse()
+	log.SetFlags(0)
+	log.SetPrefix("load: ")
+	members := leaderFirst(strings.Split(*endpoints, ","))
+	switch *workload {
+	case "put", "get", "get-stale":
+		measure(keyWorkers(members[0]))
+	case "update", "create":
+		measure(writers(members))
+	case "list", "list-paged":
+		measure(listers(members[0]))
+	default:
+		log.Fatalf("there is no workload %q: see --help", *workload)
+	}
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}
+
+func connect(member string) *clientv3.Client {
+	return must(clientv3.New(clientv3.Config{Endpoints: []string{member}, Logger: zap.NewNop()}))
+}
+
+// Waits until every member knows the leader, and returns all of them, beginning with that one.
+func leaderFirst(members []string) []string {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	for place, member := range members {
+		client := connect(member)
+		status := must(client.Status(ctx, member))
+		for status.Leader == 0 {
+			time.Sleep(50 * time.Millisecond)
+			status = must(client.Status(ctx, member))
+		}
+		client.Close()
+		if status.Leader == status.Header.MemberId {
+			members[0], members[place] = member, members[0]
+		}
+	}
+	return members
+}
+
+func letters(count int) string {
+	text := make([]byte, count)
+	for place := range text {
+		text[place] = '0' + byte(rand.IntN(64))
+	}
+	return string(text)
+}
+
+// Calls write for each number below count, several at a time.
+func prepare(count int, write func(context.Context, int)) {
+	const preparers = 64
+	var running sync.WaitGroup
+	for first := range preparers {
+		running.Go(func() {
+			for number := first; number < count; number += preparers {
+				ctx, cancel := context.WithTimeout(context.Background(), timeout)
+				write(ctx, number)
+				cancel()
+			}
+		})
+	}
+	running.Wait()
+}
+
+func keyWorkers(leader string) (workers []worker) {
+	template := letters(*valueSize)
+	name := func(key int) string { return fmt.Sprintf("bench/%010d", key) }
+	put := func(ctx context.Context, client *clientv3.Client, key int) {
+		number := fmt.Sprintf("%016d", key)[:min(16, len(template))]
+		must(client.Put(ctx, name(key), number+template[len(number):]))
+	}
+	var options []clientv3.OpOption
+	if *workload == "get-stale" {
+		options = append(options, clientv3.WithSerializable())
+	}
+	if *workload != "put" {
+		client := connect(leader)
+		prepare(*keys, func(ctx context.Context, key int) { put(ctx, client, key) })
+	}
+	for range *connections {
+		client := connect(leader)
+		step := func(ctx context.Context) {
+			key := rand.IntN(*keys)
+			if *workload == "put" {
+				put(ctx, client, key)
+			} else if len(must(client.Get(ctx, name(key), options...)).Kvs) != 1 {
+				log.Fatalf("key %d is missing", key)
+			}
+		}
+		workers = append(workers, slices.Repeat([]worker{step}, *inFlight)...)
+	}
+	return workers
+}
+
+// Runs the workers in a closed loop, and prints the figures.
+func measure(workers []worker) {
+	var left atomic.Int64
+	left.Store(math.MaxInt64)
+	starts, length := time.Now().Add(time.Second), time.Duration(*seconds)*time.Second
+	if *total > 0 {
+		left.Store(*total)
+		starts, length = time.Now(), math.MaxInt64
+	}
+	var (
+		running    sync.WaitGroup
+		lock       sync.Mutex
+		latencies  []int64
+		eachSecond = map[time.Duration]int{}
+	)
+	for _, step := range workers {
+		running.Go(func() {
+			for began := time.Now(); began.Sub(starts) < length && left.Add(-1) >= 0; {
+				ctx, cancel := context.WithTimeout(context.Background(), timeout)
+				step(ctx)
+				cancel()
+				ended := time.Now()
+				if at := ended.Sub(starts); at >= 0 && at < length {
+					lock.Lock()
+					latencies = append(latencies, ended.Sub(began).Microseconds())
+					eachSecond[at/time.Second]++
+					lock.Unlock()
+				}
+				began = ended
+			}
+		})
+	}
+	running.Wait()
+	length = min(length, time.Since(starts))
+	done := len(latencies)
+	if done == 0 {
+		log.Fatalf("no request has ended within %v: raise --seconds", length)
+	}
+	slowest := done
+	for second := range length / time.Second {
+		slowest = min(slowest, eachSecond[second])
+	}
+	slices.Sort(latencies)
+	must(os.Stdout.Write(must(json.Marshal(map[string]any{
+		"done": done, "seconds": length.Seconds(), "ops_per_s": float64(done) / length.Seconds(),
+		"measured_from_unix_us": starts.UnixMicro(), "slowest_second": slowest,
+		"p50_us": latencies[done/2], "p99_us": latencies[done*99/100], "max_us": latencies[done-1],
+	}))))
+}
