@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use hyper::HeaderMap;
 use hyper::body::{Bytes, Frame, SizeHint};
 use tokio::sync::mpsc::Receiver;
 
@@ -13,10 +12,9 @@ use tokio::sync::mpsc::Receiver;
 pub(crate) enum Body {
     /// All of it.
     Whole(Bytes),
-    /// One message of gRPC, then its status.
-    Message(Bytes, HeaderMap),
-    /// Only the rest of a [`Message`](Self::Message).
-    Trailers(HeaderMap),
+    /// The only message of a gRPC call that has succeeded. HTTP/2 adds the content type and the
+    /// status, so nearly all answers need no map of fields.
+    Message(Bytes),
     /// Whatever arrives, until its sender is dropped. Boxes keep an idle channel small.
     Stream(Receiver<Box<Streamed>>),
     /// The remaining parts of a message, then the rest of a [`Stream`](Self::Stream).
@@ -46,12 +44,7 @@ impl hyper::body::Body for Body {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let frame = match std::mem::replace(&mut *self, Self::EMPTY) {
             Self::Whole(bytes) if bytes.is_empty() => None,
-            Self::Whole(bytes) => Some(Frame::data(bytes)),
-            Self::Message(message, trailers) => {
-                *self = Self::Trailers(trailers);
-                Some(Frame::data(message))
-            }
-            Self::Trailers(trailers) => Some(Frame::trailers(trailers)),
+            Self::Whole(bytes) | Self::Message(bytes) => Some(Frame::data(bytes)),
             Self::Stream(mut frames) => {
                 let next = frames.poll_recv(context).map(|next| next.map(|next| *next));
                 if let Poll::Ready(Some(Streamed::Parts(parts))) = next {
@@ -81,9 +74,7 @@ impl hyper::body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Message(..) | Self::Trailers(_) | Self::Stream(_) | Self::Parts(..) => {
-                SizeHint::default()
-            }
+            Self::Message(_) | Self::Stream(_) | Self::Parts(..) => SizeHint::default(),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! [`Connections`]: takes over connections from the thread that accepts them, and takes the answers
-//! of the node.
+//! of the node. It passes both to the right thread of the gateway.
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use kv_proto::auth::CertifiedUser;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use wire::transport::Transport;
 
-use crate::dispatch::Responses;
+use crate::dispatch::{MAX_THREADS, Responses, thread_of};
 use crate::drain::AfterDrain;
 use crate::relay::{Relay, Relayed};
 use crate::response_memory::ResponseMemory;
@@ -27,21 +27,35 @@ pub enum HttpVersion {
 /// Hands connections over to the gateway, from any thread.
 #[derive(Clone, Debug)]
 pub struct Connections {
-    // The queue needs no bound: the sender limits the number of connections.
-    queue: UnboundedSender<Event>,
-    // The same is true for answers: the number of requests is limited.
-    answers: UnboundedSender<Responses>,
-    open: Arc<AtomicUsize>,
+    threads: Arc<[Mailbox]>,
     relay: Relay,
     memory: ResponseMemory,
 }
 
-/// Work for the thread of the gateway.
+/// The way to one thread of the gateway.
+#[derive(Debug)]
+struct Mailbox {
+    // The queue needs no bound: the sender limits the number of connections.
+    events: UnboundedSender<Event>,
+    // The same is true for answers: the number of requests is limited.
+    answers: UnboundedSender<Responses>,
+    open: Arc<AtomicUsize>,
+}
+
+/// The other end of a [`Mailbox`].
+#[derive(Debug)]
+pub(crate) struct Inbox {
+    pub(crate) events: UnboundedReceiver<Event>,
+    pub(crate) answers: UnboundedReceiver<Responses>,
+}
+
+/// Work for a thread of the gateway.
 #[derive(Debug)]
 pub(crate) enum Event {
     Arrived(Arrival),
     MetricsPort(TcpListener),
-    Drain(AfterDrain),
+    /// The last thread to finish its drain drops the last clone.
+    Drain(Arc<AfterDrain>),
     Stop,
 }
 
@@ -69,25 +83,34 @@ impl Drop for Counted {
 /// The connections that wait for a [`Gateway`](crate::Gateway).
 #[derive(Debug)]
 pub struct Arrivals {
-    pub(crate) events: UnboundedReceiver<Event>,
-    pub(crate) answers: UnboundedReceiver<Responses>,
+    pub(crate) inboxes: Vec<Inbox>,
     pub(crate) relayed: UnboundedReceiver<Relayed>,
     pub(crate) connections: Connections,
 }
 
-/// Creates the way for connections to a gateway, which can be started later.
-pub fn connections() -> (Connections, Arrivals) {
-    let (queue, events) = unbounded_channel();
-    let (answers, answered) = unbounded_channel();
-    let (relay, relayed) = Relay::new();
-    let connections = Connections {
-        queue,
-        answers,
-        open: Arc::default(),
-        relay,
-        memory: ResponseMemory::default(),
+/// Creates the way for connections to a gateway, which can be started later. It has this number of
+/// threads, but at least one and at most [`MAX_THREADS`].
+pub fn connections(threads: usize) -> (Connections, Arrivals) {
+    let queues = |_| {
+        let ((sender, events), (responder, answers)) = (unbounded_channel(), unbounded_channel());
+        let mailbox = Mailbox { events: sender, answers: responder, open: Arc::default() };
+        (mailbox, Inbox { events, answers })
     };
-    (connections.clone(), Arrivals { events, answers: answered, relayed, connections })
+    let (mailboxes, inboxes): (Vec<_>, _) = (0..threads.clamp(1, MAX_THREADS)).map(queues).unzip();
+    let ((relay, relayed), memory) = (Relay::new(), ResponseMemory::default());
+    let connections = Connections { threads: mailboxes.into(), relay, memory };
+    (connections.clone(), Arrivals { inboxes, relayed, connections })
+}
+
+impl Mailbox {
+    fn send(&self, event: Event) {
+        // An error means that the gateway has stopped, and drops the event.
+        let _ = self.events.send(event);
+    }
+
+    fn open(&self) -> usize {
+        self.open.load(Ordering::Relaxed)
+    }
 }
 
 impl Connections {
@@ -105,36 +128,58 @@ impl Connections {
         version: HttpVersion,
         first_bytes: Vec<u8>,
     ) {
-        self.open.fetch_add(1, Ordering::Relaxed);
-        let counted = Counted(Arc::clone(&self.open));
-        // The queue is closed when the gateway stops; then this drops the connection.
-        let arrival = Arrival { stream, certified, version, first_bytes, counted };
-        let _ = self.queue.send(Event::Arrived(arrival));
+        // A connection stays with its thread, so its requests and responses keep their order.
+        let Some(thread) = self.threads.iter().min_by_key(|thread| thread.open()) else { return };
+        thread.open.fetch_add(1, Ordering::Relaxed);
+        let counted = Counted(Arc::clone(&thread.open));
+        thread.send(Event::Arrived(Arrival { stream, certified, version, first_bytes, counted }));
     }
 
     /// Serves only the metrics and the health checks on `listener`.
     pub fn serve_metrics(&self, listener: TcpListener) {
-        // An error means that the gateway has stopped.
-        let _ = self.queue.send(Event::MetricsPort(listener));
+        self.threads[0].send(Event::MetricsPort(listener));
     }
 
     /// Answers requests of the gateway ([`Node::submit`](crate::Node::submit)). `held` is dropped
-    /// when the answers have arrived.
-    pub fn answer(&self, responses: Vec<RpcResponse>, held: impl Send + 'static) {
-        // An error means that the gateway has stopped, and all connections are closed.
-        let _ = self.answers.send(Responses { responses, held: Box::new(held) });
+    /// when all answers have arrived.
+    pub fn answer(
+        &self,
+        responses: impl IntoIterator<Item = RpcResponse>,
+        held: impl Send + Sync + 'static,
+    ) {
+        let responses = responses.into_iter();
+        let share = responses.size_hint().1.unwrap_or(0).div_ceil(self.threads.len());
+        let mut batches = [const { Vec::new() }; MAX_THREADS];
+        for response in responses {
+            let batch = &mut batches[response.id().map_or(0, thread_of)];
+            if batch.is_empty() {
+                batch.reserve(share);
+            }
+            batch.push(response);
+        }
+        let held = Arc::new(held);
+        for (thread, responses) in self.threads.iter().zip(batches) {
+            if !responses.is_empty() {
+                // An error means that the gateway has stopped, and all connections are closed.
+                let _ = thread.answers.send(Responses { responses, held: held.clone() });
+            }
+        }
     }
 
     /// Moves the clients to other nodes, and completes their requests. The node must serve until
     /// `after` runs, which is within [`DRAIN_TIMEOUT`](crate::DRAIN_TIMEOUT).
     pub fn drain(&self, after: AfterDrain) {
-        // An error means that the gateway has stopped; then `after` runs here.
-        let _ = self.queue.send(Event::Drain(after));
+        let after = Arc::new(after);
+        self.threads.iter().for_each(|thread| thread.send(Event::Drain(Arc::clone(&after))));
     }
 
     pub(crate) fn stop(&self) {
-        // An error means that the gateway has stopped.
-        let _ = self.queue.send(Event::Stop);
+        self.threads.iter().for_each(|thread| thread.send(Event::Stop));
+    }
+
+    /// Returns the number of the gateway's threads.
+    pub fn threads(&self) -> usize {
+        self.threads.len()
     }
 
     /// Returns the memory of unread responses, which all protocols share.
@@ -149,6 +194,6 @@ impl Connections {
 
     /// Returns the number of connections that were handed over and are still open.
     pub fn open(&self) -> usize {
-        self.open.load(Ordering::Relaxed)
+        self.threads.iter().map(Mailbox::open).sum()
     }
 }

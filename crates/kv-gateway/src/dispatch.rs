@@ -1,26 +1,35 @@
 //! [`Dispatcher`]: passes requests to the node's event loop, and responses to waiting callers.
 //!
 //! Requests that arrive together are submitted as one batch, and responses return in batches too.
+//! Each thread has a dispatcher, and the ID of a request names that thread.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_proto::{Caller, Rpc, RpcError, RpcRequest, RpcResponse, RpcResult};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
 use crate::node::Node;
 
-/// The maximum number of requests in flight at the node. Further ones wait.
+/// The maximum number of threads. Long before it, the thread that applies entries is the limit.
+pub const MAX_THREADS: usize = 32;
+
+/// The maximum number of requests in flight at the node, of all threads. Further ones wait.
 const MAX_REQUESTS: usize = 16 << 10;
+
+/// Returns the thread that has submitted a request.
+#[expect(clippy::cast_possible_truncation, reason = "only the lowest bits count")]
+pub(crate) fn thread_of(id: u64) -> usize {
+    id as usize % MAX_THREADS
+}
 
 /// A batch of responses from the node.
 pub(crate) struct Responses {
     pub(crate) responses: Vec<RpcResponse>,
-    /// The node's memory reservation, which is released when the batch has been delivered.
-    pub(crate) held: Box<dyn Send>,
+    /// The node's memory reservation, which is released when every thread has delivered its part.
+    pub(crate) held: Arc<dyn Send + Sync>,
 }
 
 impl fmt::Debug for Responses {
@@ -31,44 +40,104 @@ impl fmt::Debug for Responses {
 
 pub(crate) struct Dispatcher<N: Node> {
     pub(crate) node: Arc<N>,
+    thread: usize,
     state: Mutex<State<N::Request>>,
     has_queued: Notify,
-    permits: Semaphore,
+    permits: Arc<Semaphore>,
 }
 
 struct State<R> {
-    next_id: u64,
-    waiting: HashMap<u64, oneshot::Sender<RpcResult>>,
+    /// The requests in flight with their IDs, each of which names its slot.
+    slots: Vec<Option<(u64, Waiter)>>,
+    free_slots: Vec<usize>,
+    /// The number of all requests so far. It makes IDs unique.
+    count: u64,
     /// The next batch.
     queued: Vec<R>,
 }
 
+/// Takes a result on the dispatcher's thread, and must not block.
+pub(crate) type Callback = Box<dyn FnOnce(RpcResult) + Send>;
+
+enum Waiter {
+    Task(oneshot::Sender<RpcResult>),
+    Callback(Callback),
+}
+
+/// Drops the waiters when the thread ends. A callback may own the dispatcher, and with it the node.
+struct Closer<'a, N: Node>(&'a Dispatcher<N>);
+
+impl<N: Node> Drop for Closer<'_, N> {
+    fn drop(&mut self) {
+        let slots: Vec<_> = self.0.state().slots.iter_mut().map(Option::take).collect();
+        drop(slots);
+    }
+}
+
 impl<N: Node> Dispatcher<N> {
+    /// Creates the dispatcher of the first thread.
     pub(crate) fn new(node: Arc<N>) -> Self {
-        let state = Mutex::new(State { next_id: 0, waiting: HashMap::new(), queued: Vec::new() });
-        Self { node, state, has_queued: Notify::new(), permits: Semaphore::new(MAX_REQUESTS) }
+        Self::with_permits(node, 0, Arc::new(Semaphore::new(MAX_REQUESTS)))
+    }
+
+    pub(crate) fn for_thread(&self, thread: usize) -> Self {
+        Self::with_permits(Arc::clone(&self.node), thread, Arc::clone(&self.permits))
+    }
+
+    fn with_permits(node: Arc<N>, thread: usize, permits: Arc<Semaphore>) -> Self {
+        let state =
+            State { slots: Vec::new(), free_slots: Vec::new(), count: 0, queued: Vec::new() };
+        Self { node, thread, state: Mutex::new(state), has_queued: Notify::new(), permits }
     }
 
     /// Sends one request to this node.
     pub(crate) async fn send(&self, caller: Caller, call: Rpc<'_>, timeout: Duration) -> RpcResult {
         let permit = self.permits.acquire().await.map_err(|_| RpcError::ShuttingDown)?;
-        let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let (sender, result) = oneshot::channel();
-        {
-            let mut state = self.state();
-            let id = state.next_id;
-            let request = self.node.admit(caller, RpcRequest::new(id, timeout_millis, call))?;
-            // The response returns the permit: the node executes the request even if its client
-            // disconnects.
-            permit.forget();
-            state.next_id += 1;
-            state.waiting.insert(id, sender);
-            state.queued.push(request);
-            if state.queued.len() == 1 {
-                self.has_queued.notify_one();
-            }
-        }
+        self.queue(permit, (caller, call), timeout, || Waiter::Task(sender))?;
         result.await.unwrap_or(Err(RpcError::ShuttingDown))
+    }
+
+    /// Sends a request unless it would have to wait, or is not admitted. Only then does it create
+    /// the callback.
+    pub(crate) fn try_send(
+        &self,
+        caller: Caller,
+        call: Rpc<'_>,
+        timeout: Duration,
+        callback: impl FnOnce() -> Callback,
+    ) -> Option<()> {
+        let permit = self.permits.try_acquire().ok()?;
+        self.queue(permit, (caller, call), timeout, || Waiter::Callback(callback())).ok()
+    }
+
+    fn queue(
+        &self,
+        permit: SemaphorePermit<'_>,
+        (caller, call): (Caller, Rpc<'_>),
+        timeout: Duration,
+        waiter: impl FnOnce() -> Waiter,
+    ) -> Result<(), RpcError> {
+        let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        let mut state = self.state();
+        // The permits keep it below `MAX_REQUESTS`.
+        let slot = state.free_slots.last().copied().unwrap_or(state.slots.len());
+        let place = slot * MAX_THREADS + self.thread;
+        let id = state.count.wrapping_mul((MAX_REQUESTS * MAX_THREADS) as u64) + place as u64;
+        let request = self.node.admit(caller, RpcRequest::new(id, timeout_millis, call))?;
+        // The response returns the permit: the node executes the request even if its client
+        // disconnects.
+        permit.forget();
+        if state.free_slots.pop().is_none() {
+            state.slots.push(None);
+        }
+        state.slots[slot] = Some((id, waiter()));
+        state.count += 1;
+        state.queued.push(request);
+        if state.queued.len() == 1 {
+            self.has_queued.notify_one();
+        }
+        Ok(())
     }
 
     /// Submits batches forever. The runtime polls this task after those that were ready before it,
@@ -76,25 +145,41 @@ impl<N: Node> Dispatcher<N> {
     pub(crate) async fn submit(&self) {
         loop {
             self.has_queued.notified().await;
-            let queued = std::mem::take(&mut self.state().queued);
+            let queued = {
+                let queued = &mut self.state().queued;
+                // The next batch will be of a similar size, and need not grow step by step.
+                std::mem::replace(queued, Vec::with_capacity(queued.len()))
+            };
             self.node.submit(queued);
         }
     }
 
     /// Dispatches responses to waiting callers.
     pub(crate) async fn deliver(&self, mut batches: UnboundedReceiver<Responses>) {
+        let _closer = Closer(self);
         while let Some(Responses { responses, held }) = batches.recv().await {
-            let mut state = self.state();
+            let mut ended = 0;
             for response in responses {
-                if let Some(waiting) = response.id().and_then(|id| state.waiting.remove(&id)) {
-                    self.permits.add_permits(1);
+                match response.id().and_then(|id| self.take_waiter(id)) {
                     // The client may have disconnected.
-                    let _ = waiting.send(response.into_result());
+                    Some(Waiter::Task(task)) => _ = task.send(response.into_result()),
+                    Some(Waiter::Callback(callback)) => callback(response.into_result()),
+                    None => continue,
                 }
+                ended += 1;
             }
+            self.permits.add_permits(ended);
             // This task runs after those that were just woken, which count large responses again.
             tokio::spawn(async move { drop(held) });
         }
+    }
+
+    fn take_waiter(&self, id: u64) -> Option<Waiter> {
+        let slot = usize::try_from(id / MAX_THREADS as u64 % MAX_REQUESTS as u64).ok()?;
+        let mut state = self.state();
+        let (_, waiter) = state.slots.get_mut(slot)?.take_if(|(own, _)| *own == id)?;
+        state.free_slots.push(slot);
+        Some(waiter)
     }
 
     fn state(&self) -> MutexGuard<'_, State<N::Request>> {

@@ -19,7 +19,7 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection still accepts requests that its client sent before it knew of the drain.
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_millis(250);
 
-/// Tells tasks that the drain has begun, and waits for them. Clones share it.
+/// Tells tasks that the drain has begun, and waits for them. Each thread has its own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Drain(watch::Sender<bool>);
 
@@ -53,11 +53,11 @@ impl Drain {
 }
 
 /// What happens after a drain. It runs when this is dropped, so also if a thread has failed.
-pub struct AfterDrain(Option<Box<dyn FnOnce() + Send>>);
+pub struct AfterDrain(Option<Box<dyn FnOnce() + Send + Sync>>);
 
 impl AfterDrain {
     /// Wraps a function that must not block.
-    pub fn new(action: impl FnOnce() + Send + 'static) -> Self {
+    pub fn new(action: impl FnOnce() + Send + Sync + 'static) -> Self {
         Self(Some(Box::new(action)))
     }
 }

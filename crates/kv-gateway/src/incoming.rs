@@ -4,7 +4,6 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame};
 
 use crate::http2;
@@ -17,28 +16,12 @@ pub(crate) enum Incoming {
 }
 
 impl Incoming {
-    /// See [`http2::StreamHandle::release`]. HTTP/1 has only one request at a time.
-    pub(crate) fn release(&self, bytes: usize) {
-        if let Self::Http2(stream) = self {
-            stream.release(bytes);
-        }
-    }
-
-    /// See [`http2::StreamHandle::hold`].
-    pub(crate) fn hold(&self, bytes: usize) -> bool {
-        match self {
-            Self::Http1(_) => true,
-            Self::Http2(stream) => stream.hold(bytes),
-        }
-    }
-
     /// Waits for the end of an HTTP/2 request whose content is not needed. An earlier response
     /// would reset the stream, and hide that the rest of the request is malformed.
-    pub(crate) async fn discard(mut self) {
-        while matches!(self, Self::Http2(_))
-            && let Some(Ok(frame)) = self.frame().await
-        {
-            self.release(frame.data_ref().map_or(0, Bytes::len));
+    pub(crate) async fn discard(self) {
+        let Self::Http2(stream) = self else { return };
+        while let Some(Ok(data)) = stream.data().await {
+            stream.release(data.len());
         }
     }
 }

@@ -9,8 +9,8 @@
 //! | `/etcdserverpb.KV/Put` and others | etcd's gRPC API: see [`etcd`] |
 //!
 //! `kv-server` accepts the connections, because the native protocol shares the port, and passes
-//! those that look like HTTP to [`Connections::accept`] with the bytes already read. One thread
-//! with an async runtime serves them all. No other crate may have a runtime.
+//! those that look like HTTP to [`Connections::accept`] with the bytes already read. Each goes to
+//! one of the threads, which have an async runtime each. No other crate may have a runtime.
 //!
 //! The gateway reaches the node through [`Node`], which responds asynchronously from any thread.
 //! `calls` submits etcd requests to it in batches, and `leader` forwards those that only the leader
@@ -48,6 +48,7 @@ mod socket;
 mod watches;
 
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
+pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gateway::{Gateway, NO_ADDRESS};
 pub use node::{

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use hyper::body::Bytes;
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
@@ -14,7 +14,7 @@ use crate::body::Body;
 use crate::connections::Arrival;
 use crate::etcd::{self, Etcd, GrpcCall};
 use crate::health::{Parameters, Probe, health, probe};
-use crate::http2::{Limits, Service, StreamHandle};
+use crate::http2::{Head, Limits, Service, StreamHandle};
 use crate::incoming::Incoming;
 use crate::metrics;
 use crate::node::Node;
@@ -35,21 +35,24 @@ pub(crate) struct Routes<N: Node> {
 }
 
 impl<N: Node> Service for Routes<N> {
-    fn answer(
-        self: Arc<Self>,
-        request: Request<StreamHandle>,
-    ) -> impl Future<Output = Response<Body>> + Send + 'static {
-        let request = request.map(Incoming::Http2);
-        // Thousands of calls wait at a time, and the less each keeps, the more stay in the caches.
-        let is_call = etcd::is_grpc(&request) && !request.headers().contains_key(ORIGIN);
-        let token = is_call.then(|| etcd::token(request.headers())).flatten();
-        let call = if is_call { Ok(GrpcCall::new(request)) } else { Err(Box::new(request)) };
-        async move {
-            match call {
-                Ok(call) => self.sender(token).await.answer(call).await,
-                Err(request) => Box::pin(self.answer_any(*request)).await,
-            }
+    fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
+        if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() {
+            let (routes, body) = (Arc::clone(self), stream.clone());
+            return stream.answer_later(async move { routes.answer_rare(head, body).await });
         }
+        let (token, call) = (etcd::grpc_token(&head.fields), GrpcCall::new(head, stream.clone()));
+        let sender = self.etcd.for_known_sender(token.as_ref(), self.certified.as_deref());
+        if sender.as_ref().and_then(|etcd| etcd.begin_directly(&call)).is_some() {
+            return;
+        }
+        let routes = Arc::clone(self);
+        stream.answer_later(async move {
+            let sender = match sender {
+                Some(known) => known,
+                None => Box::pin(routes.sender(token)).await,
+            };
+            sender.answer(call).await
+        });
     }
 
     fn limits(&self) -> Limits {
@@ -75,6 +78,11 @@ impl<N: Node> Routes<N> {
         }
     }
 
+    /// Returns the routes of one of the gateway's threads.
+    pub(crate) fn for_thread(&self, thread: usize) -> Self {
+        Self { etcd: Arc::new(self.etcd.for_thread(thread)), ..self.for_caller(Caller::Local) }
+    }
+
     /// Returns the routes of one connection.
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
         let etcd = Arc::new(self.etcd.for_caller(caller));
@@ -93,8 +101,27 @@ impl<N: Node> Routes<N> {
         &self.etcd
     }
 
-    /// Answers a request of any kind, and of any version of HTTP.
+    /// Answers a request of HTTP/2 that is no call of gRPC, or that comes from a web page.
+    async fn answer_rare(&self, head: Head, body: StreamHandle) -> Response<Body> {
+        if !etcd::is_grpc(&head) {
+            return self.answer_any(head.into_request(Incoming::Http2(body))).await;
+        }
+        let (token, call) = (etcd::grpc_token(&head.fields), GrpcCall::new(head.clone(), body));
+        let serve = |_| async move { self.sender(token).await.answer(call).await };
+        self.for_origin(head.into_request(()), serve).await
+    }
+
+    /// Answers any request but a call of gRPC, in any version of HTTP.
     pub(crate) async fn answer_any(&self, request: Request<Incoming>) -> Response<Body> {
+        self.for_origin(request, |request| self.serve(request)).await
+    }
+
+    /// Lets `serve` answer a request, unless its origin is not allowed.
+    async fn for_origin<B, F: Future<Output = Response<Body>>>(
+        &self,
+        request: Request<B>,
+        serve: impl FnOnce(Request<B>) -> F,
+    ) -> Response<Body> {
         let stranger = match origin::check(&request, &self.origins) {
             Ok(allowed) => allowed,
             Err(Refusal::NoHost) => {
@@ -109,13 +136,14 @@ impl<N: Node> Routes<N> {
                 return response(StatusCode::FORBIDDEN, TEXT, why);
             }
         };
-        let Some(stranger) = stranger else { return self.serve(request).await };
-        let mut answer = if request.method() == Method::OPTIONS {
+        let mut answer = if stranger.is_some() && request.method() == Method::OPTIONS {
             response(StatusCode::OK, TEXT, "")
         } else {
-            self.serve(request).await
+            serve(request).await
         };
-        origin::allow(stranger, answer.headers_mut());
+        if let Some(stranger) = stranger {
+            origin::allow(stranger, answer.headers_mut());
+        }
         answer
     }
 
@@ -138,10 +166,6 @@ impl<N: Node> Routes<N> {
     }
 
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
-        if etcd::is_grpc(&request) {
-            let etcd = self.sender(etcd::token(request.headers())).await;
-            return etcd.answer(GrpcCall::new(request)).await;
-        }
         let (head, body) = request.into_parts();
         let (path, parameters) = (head.uri.path(), head.uri.query().unwrap_or(""));
         if head.method == Method::POST

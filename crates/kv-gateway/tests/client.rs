@@ -14,6 +14,9 @@ use kv_proto::{Caller, RpcError, RpcRequest};
 /// The timeout of operations that should take a moment.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The number of the gateway's threads, whatever the machine has.
+pub(crate) const THREADS: usize = 3;
+
 /// A node that answers with the results of a function.
 struct Fake<F>(F);
 
@@ -53,7 +56,7 @@ impl<F: Fn() -> Said + Send + Sync + 'static> Node for Fake<F> {
 /// A gateway with its port.
 pub(crate) struct Served {
     gateway: Gateway,
-    connections: Connections,
+    pub(crate) connections: Connections,
     listener: TcpListener,
 }
 
@@ -78,7 +81,7 @@ pub(crate) fn serve_with(
         answer_timeout: TIMEOUT,
         head_timeout,
     };
-    let (connections, arrivals) = kv_gateway::connections();
+    let (connections, arrivals) = kv_gateway::connections(THREADS);
     let gateway = Gateway::start(arrivals, Fake(say), settings).unwrap();
     Served { gateway, connections, listener: TcpListener::bind("127.0.0.1:0").unwrap() }
 }

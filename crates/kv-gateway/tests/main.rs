@@ -5,3 +5,4 @@ mod health;
 mod hostile;
 mod metrics;
 mod text_format;
+mod threads;

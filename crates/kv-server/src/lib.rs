@@ -5,7 +5,7 @@
 //!               | committed                                              replies |
 //! peers  --> raft-net-tcp --> THE LOOP: replica (raft-core) --> log thread (raft-storage)
 //! peers  <-- raft-net-tcp <------+    ^
-//! clients --> clients thread (mio) ---+----> replies back through its waker
+//! clients --> clients threads (mio) --+----> replies back through their wakers
 //! ```
 //!
 //! `raft-node` provides the event loop and everything that any replicated service needs. This crate

@@ -3,7 +3,11 @@
 //! Clients of etcd expect every node to accept every request, and they do not retry a write that
 //! may have been applied. So the gateway acts as a native client for them: it forwards to the
 //! leader, gives each write an ID, and drives the same [retry policy](kv_proto::retry).
+//!
+//! Each thread is a client of its own, with its own write IDs and connection to the leader. But a
+//! program may write on one connection and read on another, so all threads share the [`Revisions`].
 
+mod first_attempt;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +25,7 @@ use kv_proto::{
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::first_attempt::FirstAttempt;
 use crate::dispatch::Dispatcher;
 use crate::leader::{Leader, Target};
 use crate::node::{Audited, Node};
@@ -54,9 +59,10 @@ const MAX_READ_WAIT: Duration = Duration::from_mins(10);
 pub(crate) struct Calls<N: Node> {
     pub(crate) caller: Caller,
     shared: Arc<Shared<N>>,
+    first: first_attempt::Made,
 }
 
-/// What the calls of all callers share.
+/// What the calls of all callers on one thread share.
 struct Shared<N: Node> {
     dispatcher: Dispatcher<N>,
     leader: Leader,
@@ -67,6 +73,12 @@ struct Shared<N: Node> {
     /// The leader according to the status of this node. The lock lets all calls that wait for a
     /// slow leader share one request for it.
     known_leader: AsyncMutex<Recent<Option<u64>>>,
+    revisions: Arc<Revisions>,
+}
+
+/// Tells whether this node has every write that it has acknowledged.
+#[derive(Default)]
+struct Revisions {
     /// The highest revision in a response to a forwarded request. This node may not have it yet.
     written: AtomicU64,
     /// The highest revision that this node is known to have.
@@ -113,16 +125,26 @@ struct Allocated<'a, N: Node>(WriteId, &'a Calls<N>);
 
 impl<N: Node> Drop for Allocated<'_, N> {
     fn drop(&mut self) {
-        self.1.state().write_ids(self.1.caller).release(self.0);
+        self.1.release(Some(self.0));
     }
 }
 
 impl<N: Node> Calls<N> {
-    /// Creates the calls of the node itself.
+    /// Creates the calls of the node itself, on the first thread.
     pub(crate) fn new(node: Arc<N>, timeout: Duration) -> Self {
+        Self::with_parts(Dispatcher::new(node), timeout, Arc::default())
+    }
+
+    /// Returns the calls of the node itself on another thread.
+    pub(crate) fn for_thread(&self, thread: usize) -> Self {
+        let Shared { dispatcher, timeout, revisions, .. } = &*self.shared;
+        Self::with_parts(dispatcher.for_thread(thread), *timeout, Arc::clone(revisions))
+    }
+
+    fn with_parts(dispatcher: Dispatcher<N>, timeout: Duration, revisions: Arc<Revisions>) -> Self {
         let (named_leader, had_leader) = (Recent(None), Recent(None));
         let shared = Shared {
-            dispatcher: Dispatcher::new(node),
+            dispatcher,
             leader: Leader::default(),
             timeout,
             started_at: Instant::now(),
@@ -133,14 +155,13 @@ impl<N: Node> Calls<N> {
                 had_leader,
             }),
             known_leader: AsyncMutex::new(Recent(None)),
-            written: AtomicU64::new(0),
-            applied: AtomicU64::new(0),
+            revisions,
         };
-        Self { caller: Caller::Local, shared: Arc::new(shared) }
+        Self { caller: Caller::Local, shared: Arc::new(shared), first: None }
     }
 
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
-        Self { caller, shared: Arc::clone(&self.shared) }
+        Self { caller, shared: Arc::clone(&self.shared), first: None }
     }
 
     /// Returns the calls for steps that the caller has not asked for, and needs no right to.
@@ -163,14 +184,15 @@ impl<N: Node> Calls<N> {
         if matches!(write, Write::Transaction(transaction) if transaction.is_read_only()) {
             return Box::pin(self.execute_read(&Rpc::Write(&bytes))).await;
         }
-        let now = Instant::now();
+        let now = self.first_attempt().map_or_else(Instant::now, |(began, _)| began);
         let deadline = now + self.shared.timeout;
         let mut needs_time = self.state().write_ids.needs_time(now - self.shared.started_at);
         while write.can_have_id() {
             if needs_time {
                 Box::pin(self.learn_time(self.as_node().call(&Rpc::Time))).await;
             }
-            let id = self.state().write_ids(self.caller).allocate();
+            let id = self.first_attempt().and_then(|(_, id)| id);
+            let id = id.or_else(|| self.state().write_ids(self.caller).allocate());
             let Some(id) = id.map(|id| Allocated(id, self)) else { break };
             if let Some(result) = self.execute(&Rpc::WriteOnce(id.0, &bytes), deadline).await {
                 return result;
@@ -206,7 +228,7 @@ impl<N: Node> Calls<N> {
 
     /// Executes a read, which queues again if it did not get its turn within the timeout.
     async fn execute_read(&self, call: &Rpc<'_>) -> RpcResult {
-        let mut now = Instant::now();
+        let mut now = self.first_attempt().map_or_else(Instant::now, |(began, _)| began);
         let give_up_at = now + MAX_READ_WAIT;
         loop {
             match self.execute(call, now + self.shared.timeout).await {
@@ -301,35 +323,38 @@ impl<N: Node> Calls<N> {
     async fn attempt(&self, call: &Rpc<'_>, retry: Retry, left: Duration) -> RpcResult {
         // A leader transfer ends with the very leader change that makes other calls start over.
         let may_abandon = retry.may_resend() && !matches!(call, Rpc::Admin(_));
-        // Another node may be the leader by the time of the next attempt.
-        let part = (self.shared.timeout / ATTEMPT_PARTS).max(MIN_ATTEMPT_TIMEOUT);
-        let timeout = if may_abandon { left.min(part) } else { left };
-        let has_id = matches!(call, Rpc::WriteOnce(..));
+        let timeout = if may_abandon { left.min(self.attempt_timeout()) } else { left };
+        let (has_id, first) = (matches!(call, Rpc::WriteOnce(..)), self.take_first_attempt());
         // Under load, this saves most writes at a follower the trip through its own event loop.
-        let known = if has_id { self.state().named_leader.fresh() } else { None };
+        let known =
+            if has_id && first.is_none() { self.state().named_leader.fresh() } else { None };
         // A long read on this node needs all of the time.
         let own_timeout = if has_id { timeout } else { left };
-        let leader = match known {
-            Some(leader) => {
-                self.node().admit(self.caller, RpcRequest::new(0, 0, call.clone()))?;
-                leader
-            }
-            None => match self.dispatcher().send(self.caller, call.clone(), own_timeout).await {
-                Err(RpcError::NotLeader { leader: id, client_address }) => {
-                    let leader = Target { id, client_address: client_address.map(Arc::from) };
-                    self.state().named_leader = Recent::new(leader.clone());
-                    leader
+        let leader = if let Some(leader) = known {
+            self.node().admit(self.caller, RpcRequest::new(0, 0, call.clone()))?;
+            leader
+        } else {
+            let result = match first {
+                Some(first) => first.result,
+                None => self.dispatcher().send(self.caller, call.clone(), own_timeout).await,
+            };
+            let Err(RpcError::NotLeader { leader: id, client_address }) = result else {
+                if let Ok((header, _)) = &result {
+                    raise(&self.shared.revisions.applied, header.revision.get());
                 }
-                result => {
-                    if let Ok((header, _)) = &result {
-                        self.shared.applied.fetch_max(header.revision.get(), Ordering::Relaxed);
-                    }
-                    return result;
-                }
-            },
+                return result;
+            };
+            let leader = Target { id, client_address: client_address.map(Arc::from) };
+            self.state().named_leader = Recent::new(leader.clone());
+            leader
         };
         // Boxed, so that requests at the leader do not carry its memory.
         Box::pin(self.forward(leader, call, may_abandon, timeout)).await
+    }
+
+    /// Returns the time for an attempt that can be retried. Another node may lead by then.
+    fn attempt_timeout(&self) -> Duration {
+        (self.shared.timeout / ATTEMPT_PARTS).max(MIN_ATTEMPT_TIMEOUT)
     }
 
     async fn forward(
@@ -352,7 +377,7 @@ impl<N: Node> Calls<N> {
             self.shared.leader.ask(self.node(), &leader, request, timeout, superseded())
         };
         let (header, reply) = ask(call.clone()).await?;
-        self.shared.written.fetch_max(header.revision.get(), Ordering::Relaxed);
+        raise(&self.shared.revisions.written, header.revision.get());
         if let RpcReply::Outcome(WriteOutcome::NotApplied | WriteOutcome::Forgotten) = reply {
             // This node may take long to reach the leader's time, and the next ID needs it.
             Box::pin(self.learn_time(ask(Rpc::Time))).await;
@@ -382,9 +407,14 @@ impl<N: Node> Calls<N> {
         leader
     }
 
+    /// Returns whether this node knew a leader a moment ago.
+    pub(crate) fn had_leader(&self) -> bool {
+        self.state().had_leader.fresh().is_some()
+    }
+
     /// Returns whether this node knows a leader. Some clients ask that with every request.
     pub(crate) async fn has_leader(&self) -> bool {
-        if self.state().had_leader.fresh().is_some() {
+        if self.had_leader() {
             return true;
         }
         let status = Box::pin(self.status()).await;
@@ -395,11 +425,17 @@ impl<N: Node> Calls<N> {
         has_leader
     }
 
+    /// Returns whether this node has every write that it has acknowledged.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        let Revisions { written, applied } = &*self.shared.revisions;
+        written.load(Ordering::Acquire) <= applied.load(Ordering::Acquire)
+    }
+
     /// Waits until this node has every write that it has acknowledged. Clients expect that of
     /// serializable reads and of watches.
     pub(crate) async fn catch_up(&self) {
-        let written = self.shared.written.load(Ordering::Relaxed);
-        if self.shared.applied.load(Ordering::Relaxed) < written {
+        // A first attempt is made only by a node that has caught up.
+        if !self.is_caught_up() && self.first_attempt().is_none() {
             // If it fails, the node has lost the others, and the client gets what there is.
             Box::pin(self.confirm_while_led()).await;
         }
@@ -421,6 +457,15 @@ impl<N: Node> Calls<N> {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Raises a maximum that all threads share, and returns it. Most calls change nothing, and must not
+/// take its cache line from the other cores.
+pub(crate) fn raise(maximum: &AtomicU64, value: u64) -> u64 {
+    match maximum.load(Ordering::Acquire) {
+        known if known >= value => known,
+        _ => maximum.fetch_max(value, Ordering::AcqRel).max(value),
     }
 }
 

@@ -120,12 +120,12 @@ impl Node for Follower {
 
 /// Carries out a write at a [`Follower`]. No attempt times out before the test does.
 async fn write_at_follower(led: Led, write: &Write<'_>) -> Result<RpcReply, RpcError> {
-    let (connections, arrivals) = crate::connections();
+    let (connections, mut arrivals) = crate::connections(1);
     let calls = Calls::new(Arc::new(Follower(connections, led)), Duration::from_hours(1));
     tokio::select! {
         done = calls.write(write) => done.map(|(_, reply)| reply),
         () = calls.dispatcher().submit() => unreachable!(),
-        () = calls.dispatcher().deliver(arrivals.answers) => unreachable!(),
+        () = calls.dispatcher().deliver(arrivals.inboxes.remove(0).answers) => unreachable!(),
         () = sleep(Duration::from_secs(30)) => panic!("the write has no answer"),
     }
 }
@@ -220,4 +220,62 @@ async fn a_write_with_the_time_of_a_node_far_behind_is_sent_again_unless_it_may_
         assert_eq!(write_at_follower(Arc::new(Mutex::new((2, leader))), &put).await, right);
         assert_eq!(applied.load(Ordering::SeqCst), u64::from(right.is_ok()));
     }
+}
+
+/// A leader that loses the outcome of every other write, and records their numbers.
+struct Shaky(Connections, Mutex<Vec<u64>>);
+
+impl Node for Shaky {
+    type Request = RpcResponse;
+
+    fn admit(&self, _: Caller, request: RpcRequest<'_>) -> Result<RpcResponse, RpcError> {
+        let Rpc::WriteOnce(id, _) = request.call else { panic!("{request:?}") };
+        let mut numbers = self.1.lock().unwrap();
+        numbers.push(id.number);
+        let stored = (HEADER, RpcReply::Put(PutReply::default()));
+        let result = numbers.len().is_multiple_of(2).then_some(stored);
+        Ok(RpcResponse::new(request.id, result.ok_or(RpcError::LeadershipLost)))
+    }
+
+    fn submit(&self, responses: Vec<RpcResponse>) {
+        self.0.answer(responses, ());
+    }
+
+    fn report(&self, _: Caller, _: Answer<Report>) {}
+    fn confirm_read(&self, _: Caller, _: Answer<()>) {}
+
+    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
+        Ok(())
+    }
+
+    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_write_keeps_the_id_of_its_first_attempt_until_it_ends_or_is_cancelled() {
+    let (connections, mut arrivals) = crate::connections(3);
+    let node = Arc::new(Shaky(connections, Mutex::default()));
+    let calls = Calls::new(Arc::clone(&node), Duration::from_hours(1)).for_thread(2);
+    calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
+    let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
+    let attempt = async || {
+        let (sender, first) = tokio::sync::oneshot::channel();
+        calls.begin_write((&put, 2), None, || move |first| drop(sender.send(first))).unwrap();
+        calls.after(first.await.unwrap())
+    };
+    let test = async {
+        attempt().await.write(&put).await.unwrap();
+        let cancelled = attempt().await;
+        assert!(calls.state().write_ids.has_pending());
+        drop(cancelled);
+    };
+    tokio::select! {
+        () = test => {}
+        () = calls.dispatcher().submit() => unreachable!(),
+        () = calls.dispatcher().deliver(arrivals.inboxes.remove(2).answers) => unreachable!(),
+    }
+    assert_eq!(*node.1.lock().unwrap(), [1, 1, 2]);
+    assert!(!calls.state().write_ids.has_pending());
 }

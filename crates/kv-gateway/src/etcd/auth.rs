@@ -19,6 +19,7 @@ use super::Etcd;
 use super::messages::{self as m, Permission, PermissionType, ResponseHeader};
 use super::status::{Result, Status};
 use crate::calls::unexpected;
+use crate::http2::Fields;
 use crate::node::{Action, Credential, Node};
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -28,6 +29,12 @@ const NO_PERMISSION: Status = Status::invalid("etcdserver: permission not given"
 /// Returns the token of a request, as etcd's clients send it.
 pub(crate) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION)).cloned()
+}
+
+/// Does the same for a call of gRPC.
+pub(crate) fn grpc_token(fields: &Fields) -> Option<HeaderValue> {
+    let token = fields.get("token").or_else(|| fields.get("authorization"))?;
+    HeaderValue::from_maybe_shared(token.clone()).ok()
 }
 
 /// Returns what a method needs before it begins. Most of them look at the node as the node itself,
@@ -68,20 +75,31 @@ impl<N: Node> Etcd<N> {
         token: Option<&HeaderValue>,
         certified: Option<&CertifiedUser>,
     ) -> Arc<Self> {
-        let token = token.map(HeaderValue::as_bytes);
-        let token = token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token));
-        let (credential, unknown) = match (token, certified) {
-            (Some(token), _) => (Credential::Token(token), Principal::Invalid),
-            (None, Some(user)) => (Credential::Certificate(user), Principal::Anonymous),
-            (None, None) => return Arc::clone(self),
-        };
-        let mut principal = self.calls.node().identify(credential);
-        if principal.is_none() {
-            // Without a leader this fails, and the request gets what this node knows.
-            Box::pin(self.calls.confirm_while_led()).await;
-            principal = self.calls.node().identify(credential);
+        if let Some(known) = self.for_known_sender(token, certified) {
+            return known;
         }
-        let caller = self.calls.caller.identified_as(principal.unwrap_or(unknown));
+        // Without a leader this fails, and the request gets what this node knows.
+        Box::pin(self.calls.confirm_while_led()).await;
+        let unknown = if token.is_some() { Principal::Invalid } else { Principal::Anonymous };
+        self.for_known_sender(token, certified).unwrap_or_else(|| self.for_principal(unknown))
+    }
+
+    /// Does the same, but returns `None` if the node may have to catch up to know the sender.
+    pub(crate) fn for_known_sender(
+        self: &Arc<Self>,
+        token: Option<&HeaderValue>,
+        certified: Option<&CertifiedUser>,
+    ) -> Option<Arc<Self>> {
+        let credential = match (token.map(HeaderValue::as_bytes), certified) {
+            (Some(token), _) => Credential::Token(token.strip_prefix(b"Bearer ").unwrap_or(token)),
+            (None, Some(user)) => Credential::Certificate(user),
+            (None, None) => return Some(Arc::clone(self)),
+        };
+        self.calls.node().identify(credential).map(|principal| self.for_principal(principal))
+    }
+
+    fn for_principal(&self, principal: Principal) -> Arc<Self> {
+        let caller = self.calls.caller.identified_as(principal);
         let mut last = self.last_sender.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|last| last.calls.caller != caller);
         Arc::clone(last.get_or_insert_with(|| Arc::new(self.for_caller(caller))))

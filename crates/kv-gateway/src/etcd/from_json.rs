@@ -3,6 +3,7 @@
 //! It follows protobuf's JSON mapping, and writes each field as it is parsed. A tree of JSON values
 //! would lose duplicate fields, and the digits of numbers above 2^53.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use base64::Engine;
@@ -81,7 +82,8 @@ impl<'de> Visitor<'de> for Object<'_> {
         // The fields so far, each with its oneof unless it was null.
         let mut seen: Vec<(&str, Option<&str>)> = Vec::new();
         let mut out = Vec::new();
-        while let Some(key) = map.next_key::<String>()? {
+        while let Some(key) = map.next_key::<&RawValue>()? {
+            let key = string(key.get()).ok_or_else(|| de::Error::custom("invalid field name"))?;
             let Some(field) = fields.iter().find(|field| is_called(field, &key)) else {
                 // Unknown fields may come from a later version.
                 map.next_value::<IgnoredAny>()?;
@@ -170,25 +172,25 @@ impl<'de> Visitor<'de> for Value<'_> {
 
 /// `range_end` may also be called `rangeEnd`.
 fn is_called(field: &Field, name: &str) -> bool {
-    field.name == name || field.name.contains('_') && camel(field.name) == name
+    let mut follows_gap = false;
+    let camel = field.name.bytes().filter_map(|letter| {
+        let is_first = std::mem::replace(&mut follows_gap, letter == b'_');
+        (!follows_gap).then(|| if is_first { letter.to_ascii_uppercase() } else { letter })
+    });
+    field.name == name || camel.eq(name.bytes())
 }
 
-fn camel(name: &str) -> String {
-    let mut out = String::with_capacity(name.len());
-    let mut is_first = false;
-    for letter in name.chars() {
-        match letter {
-            '_' => is_first = true,
-            letter if std::mem::take(&mut is_first) => out.push(letter.to_ascii_uppercase()),
-            letter => out.push(letter),
-        }
+/// Returns the content of valid JSON, if that is a string. It is copied only if it has escapes.
+fn string(json: &str) -> Option<Cow<'_, str>> {
+    match json.strip_prefix('"')?.strip_suffix('"')? {
+        text if text.contains('\\') => serde_json::from_str(json).ok().map(Cow::Owned),
+        text => Some(text.into()),
     }
-    out
 }
 
 /// Appends a value that is not a message, or returns `None` if this JSON is invalid for its field.
 fn write_scalar(field: &Field, json: &str, out: &mut Vec<u8>) -> Option<()> {
-    let string = || serde_json::from_str::<String>(json).ok();
+    let string = || string(json);
     let number = || if json.starts_with('"') { integer(&string()?) } else { integer(json) };
     let signed = |number: i32| i64::from(number).cast_unsigned();
     let varint = match &field.kind {
@@ -198,7 +200,7 @@ fn write_scalar(field: &Field, json: &str, out: &mut Vec<u8>) -> Option<()> {
         Kind::Uint32 => u32::try_from(number()?).ok()?.into(),
         Kind::Uint64 => number()?.try_into().ok()?,
         Kind::Enum(name) => signed(match string() {
-            Some(text) => SCHEMA.enums.get(name)?.iter().find(|(known, _)| *known == text)?.1,
+            Some(text) => SCHEMA.enums.get(name)?.iter().find(|(known, _)| *known == &*text)?.1,
             None => number()?.try_into().ok()?,
         }),
         Kind::String => return string().map(|it| write_bytes(field.number, it.as_bytes(), out)),
@@ -243,6 +245,8 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 fn write_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
+    // With room for the two numbers, and for a short field after it.
+    out.reserve(bytes.len() + 32);
     write_varint(u64::from(number) << 3 | LENGTH, out);
     write_varint(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
@@ -289,6 +293,8 @@ mod tests {
                 "keys_only":true}"#,
             r#"{"key":"Zm9v","rangeEnd":"Zm9w","limit":"5","revision":7,"sortOrder":2,
                 "keysOnly":true,"serializable":null,"unknown":[1]} trailing"#,
+            r#"{"k\u0065y":"Zm\u0039v","rangeEnd":"Zm9w","limit":5,"revision":7,"sortOrder":2,
+                "keysOnly":true,"rangeend":"","range":""}"#,
         ] {
             assert_eq!(parsed("/v3/kv/range", body), Ok(range.clone()));
         }

@@ -8,25 +8,22 @@ use std::io::Read;
 use std::time::Duration;
 
 use flate2::bufread::GzDecoder;
-use http_body_util::BodyExt;
 use hyper::body::Bytes;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::uri::PathAndQuery;
-use hyper::{Method, Request, Response, StatusCode, Version};
+use hyper::{Method, Response, StatusCode};
 use kv_proto::LimitKind;
 use prost::Message;
-use prost::bytes::{Buf, BufMut, BytesMut};
+use prost::bytes::{Buf, BytesMut};
 
 use super::CallLimits;
 use super::status::{Code, Result, Status};
 use crate::body::Body;
-use crate::http2::Exceeded;
-use crate::incoming::Incoming;
+use crate::http2::{Exceeded, Fields, Head, StreamHandle};
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 
 /// The largest message of a client: etcd allows requests of 1.5 MiB and half a MiB around them.
@@ -47,37 +44,40 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(request: Request<Incoming>) -> Self {
-        let (head, body) = request.into_parts();
-        let path = head.uri.into_parts().path_and_query;
-        let needs_leader = head.headers.get("hasleader").is_some_and(|value| value == "true");
-        let timeout = timeout(&head.headers, Code::Internal);
+    pub(crate) fn new(Head { path, fields, .. }: Head, body: StreamHandle) -> Self {
+        let needs_leader = fields.get("hasleader").is_some_and(|value| value == "true");
+        let timeout = timeout(fields.get("grpc-timeout").map(|it| &**it), Code::Internal);
         Self {
-            path: path.unwrap_or_else(|| PathAndQuery::from_static("/")),
+            path,
             limits: timeout.map(|timeout| CallLimits { timeout, needs_leader }),
-            messages: Messages::new(body, &head.headers),
+            messages: Messages::new(body, &fields),
         }
+    }
+
+    /// Restores a call whose message was only [peeked at](Messages::peek_only).
+    pub(super) fn again(path: &'static str, limits: CallLimits, body: StreamHandle) -> Self {
+        let messages = Messages::new(body, &Fields::default());
+        Self { path: PathAndQuery::from_static(path), limits: Ok(limits), messages }
     }
 }
 
 /// Returns whether a request is a gRPC call. Proxies and caches may repeat other methods than POST.
-pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
-    request.method() == Method::POST
-        && request.version() == Version::HTTP_2
-        && has_grpc_type(request.headers())
+pub(crate) fn is_grpc(head: &Head) -> bool {
+    head.method == Method::POST && has_grpc_type(&head.fields)
 }
 
 /// `application/grpc-web` is another protocol.
-fn has_grpc_type(headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    let suffix = kind.and_then(|kind| kind.strip_prefix(GRPC.as_bytes()));
+fn has_grpc_type(fields: &Fields) -> bool {
+    let suffix = fields.get("content-type").and_then(|kind| kind.strip_prefix(GRPC.as_bytes()));
     matches!(suffix, Some([] | [b'+' | b';', ..]))
 }
 
-/// Returns how long the client waits, if it says so. Fails with `code` if that is malformed.
-pub(super) fn timeout(headers: &HeaderMap, code: Code) -> Result<Option<Duration>> {
-    let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
-    value.to_str().ok().and_then(parse_timeout).map(Some).ok_or_else(|| {
+/// Returns how long the client waits, if it has sent a `grpc-timeout`. Fails with `code` if that is
+/// malformed.
+pub(super) fn timeout(value: Option<&[u8]>, code: Code) -> Result<Option<Duration>> {
+    let Some(value) = value else { return Ok(None) };
+    str::from_utf8(value).ok().and_then(parse_timeout).map(Some).ok_or_else(|| {
+        let value = String::from_utf8_lossy(value);
         let text = format!(
             "malformed grpc-timeout {value:?}: expected up to 8 digits and a unit (H, M, S, m, u \
              or n)"
@@ -104,12 +104,12 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 /// Encodes a message with its prefix.
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
-    let mut out = BytesMut::with_capacity(PREFIX_BYTES + length);
+    let mut out = Vec::with_capacity(PREFIX_BYTES + length);
     // Answers are limited to much less than 4 GiB.
-    out.put_slice(&prefix(u32::try_from(length).unwrap_or(u32::MAX)));
+    out.extend_from_slice(&prefix(u32::try_from(length).unwrap_or(u32::MAX)));
     // The buffer grows, so that it is never too small.
     let _ = message.encode(&mut out);
-    out.freeze()
+    out.into()
 }
 
 /// Returns the prefix of an uncompressed message with this length.
@@ -129,7 +129,7 @@ pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M> {
 /// Builds the answer to a request with one answer.
 pub(crate) fn answer(result: Result<Bytes>) -> Response<Body> {
     match result {
-        Ok(message) => respond(Body::Message(message, trailers(Ok(())))),
+        Ok(message) => Response::new(Body::Message(message)),
         Err(status) => {
             // Without a message, the status is a part of the head.
             let mut response = respond(Body::EMPTY);
@@ -145,7 +145,7 @@ pub(crate) fn answer(result: Result<Bytes>) -> Response<Body> {
 }
 
 /// Returns the whole answer to a request that HTTP/2 has no room for, if it is one of gRPC.
-pub(crate) fn explain_refusal(exceeded: Exceeded, request: &HeaderMap) -> Option<HeaderMap> {
+pub(crate) fn explain_refusal(exceeded: Exceeded, request: &Fields) -> Option<HeaderMap> {
     if !has_grpc_type(request) {
         return None;
     }
@@ -201,7 +201,7 @@ fn escaped(message: &str) -> String {
 /// The messages of a request, as they arrive.
 #[derive(Debug)]
 pub(crate) struct Messages {
-    body: Incoming,
+    body: StreamHandle,
     /// What has arrived of the next message, and perhaps more.
     arrived: Arrived,
     /// The size of the latest message. Its caller is done with it when it asks for the next one.
@@ -219,14 +219,28 @@ enum Encoding {
 }
 
 impl Messages {
-    fn new(body: Incoming, headers: &HeaderMap) -> Self {
-        let encoding = match headers.get(GRPC_ENCODING).map(HeaderValue::as_bytes) {
+    fn new(body: StreamHandle, fields: &Fields) -> Self {
+        let encoding = match fields.get("grpc-encoding").map(|it| &**it) {
             None | Some(b"identity") => Encoding::Identity,
             Some(b"gzip") => Encoding::Gzip,
             Some(_) => Encoding::Unknown,
         };
-        let has_content_length = headers.contains_key(CONTENT_LENGTH);
+        let has_content_length = fields.get("content-length").is_some();
         Self { body, arrived: Arrived::default(), held_bytes: 0, encoding, has_content_length }
+    }
+
+    pub(super) fn stream(&self) -> &StreamHandle {
+        &self.body
+    }
+
+    /// Shows `look` the message, if the request is complete and consists of a plain one. That can
+    /// still be read afterwards.
+    pub(super) fn peek_only<T>(&self, look: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
+        self.body.peek_whole(|mut content| {
+            let length = u32::try_from(content.len().checked_sub(PREFIX_BYTES)?).ok()?;
+            content.starts_with(&prefix(length)).then(|| content.advance(PREFIX_BYTES))?;
+            look(content)
+        })
     }
 
     /// Returns the next message, or `None` after the last one. Loses nothing if it is cancelled.
@@ -243,12 +257,8 @@ impl Messages {
                 self.held_bytes = PREFIX_BYTES + message.len();
                 return if flag == 0 { Ok(message) } else { self.expand(flag, &message) }.map(Some);
             }
-            match self.body.frame().await {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        self.arrived.push(data);
-                    }
-                }
+            match self.body.data().await {
+                Some(Ok(data)) => self.arrived.push(data),
                 // The client has closed the connection, so this answer is never read.
                 Some(Err(_)) => return Err(CANCELLED),
                 None if self.arrived.is_empty() => return Ok(None),
@@ -273,9 +283,9 @@ impl Messages {
         let message = self.next().await?;
         // But only the end shows whether a content length is right.
         while self.has_content_length
-            && let Some(frame) = self.body.frame().await
+            && let Some(data) = self.body.data().await
         {
-            frame.map_err(|_| CANCELLED)?;
+            data.map_err(|_| CANCELLED)?;
         }
         message.ok_or(Status::new(Code::Internal, "the request has no message"))
     }

@@ -7,6 +7,7 @@
 //! [schema]: super::schema
 
 use std::fmt::Write;
+use std::pin::pin;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -90,7 +91,7 @@ const PATHS: &[(&str, &str)] = &[
 pub(crate) fn method(path: &str) -> Option<&'static Method> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
     let (_, method) = PATHS.iter().find(|(known, _)| *known == path)?;
-    SCHEMA.method(&format!("/{method}"))
+    SCHEMA.methods.iter().find(|known| known.path[1..] == **method)
 }
 
 impl<N: Node> Etcd<N> {
@@ -102,8 +103,8 @@ impl<N: Node> Etcd<N> {
         body: Incoming,
     ) -> Response<Body> {
         let answer = async {
-            let path = method.path();
-            let metered = self.meters().start(&path);
+            let path = method.path.as_str();
+            let metered = self.meters().start(path);
             let admitted = async {
                 let body = read_body(body).await?;
                 let limits = limits(headers)?;
@@ -118,13 +119,13 @@ impl<N: Node> Etcd<N> {
                 Err(status) => return metered.finish(Err(status)),
             };
             let format = Format::Json(method);
-            if is_stream(&path) {
+            if is_stream(path) {
                 let (answers, body) = Answers::new(format, self.meters());
                 let requests = Requests::json(messages, self.meters());
-                self.spawn_stream(path, requests, answers, limits, metered);
+                self.spawn_stream(path.to_owned(), requests, answers, limits, metered);
                 return Ok(body);
             }
-            let call = self.call(&path, messages.next().unwrap_or_default());
+            let call = pin!(self.call(path, messages.next().unwrap_or_default()));
             let answer = match limits.timeout {
                 Some(timeout) => {
                     tokio::time::timeout(timeout, call).await.unwrap_or(Err(DEADLINE_EXCEEDED))
@@ -173,7 +174,8 @@ async fn read_body(body: Incoming) -> Result<Bytes> {
 /// Reads the headers that etcd's gateway turns into gRPC metadata.
 fn limits(headers: &HeaderMap) -> Result<CallLimits> {
     // There, a timeout of 0 stands for none.
-    let timeout = grpc::timeout(headers, Code::InvalidArgument)?.filter(|it| !it.is_zero());
+    let timeout = headers.get("grpc-timeout").map(HeaderValue::as_bytes);
+    let timeout = grpc::timeout(timeout, Code::InvalidArgument)?.filter(|it| !it.is_zero());
     let needs_leader = headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
     Ok(CallLimits { timeout, needs_leader })
 }
@@ -220,33 +222,32 @@ enum Sent<'m> {
 
 /// Converts a message of this node into an object.
 pub(super) fn object(message: &str, bytes: &[u8]) -> String {
-    let mut out = String::new();
+    // Enough for bytes in base64, and for the names of a few fields.
+    let mut out = String::with_capacity(bytes.len() / 3 * 4 + 256);
     write_object(message, bytes, &mut out);
     out
 }
 
-fn write_object(message: &str, mut bytes: &[u8], out: &mut String) {
-    let mut sent = Vec::new();
-    while let Some(next) = read_field(&mut bytes) {
-        sent.push(next);
-    }
+fn write_object(message: &str, bytes: &[u8], out: &mut String) {
     out.push('{');
     let mut separator = "";
     for field in SCHEMA.fields(message) {
-        let mut values = sent.iter().filter(|(number, _)| *number == field.number);
+        // Messages have few fields, and reading past one costs less than keeping a list of them.
+        let mut rest = bytes;
+        let sent = std::iter::from_fn(|| read_field(&mut rest));
+        let mut values = sent.filter(|(number, _)| *number == field.number);
         let Some((_, first)) = values.next() else { continue };
-        // Writing to a string cannot fail.
-        let _ = write!(out, "{separator}\"{}\":", field.name);
+        out.extend([separator, "\"", field.name, "\":"]);
         separator = ",";
         if !field.is_repeated {
-            write_value(&field.kind, *first, out);
+            write_value(&field.kind, first, out);
             continue;
         }
         out.push('[');
-        write_value(&field.kind, *first, out);
+        write_value(&field.kind, first, out);
         for (_, value) in values {
             out.push(',');
-            write_value(&field.kind, *value, out);
+            write_value(&field.kind, value, out);
         }
         out.push(']');
     }
@@ -322,7 +323,7 @@ mod tests {
     fn every_path_has_a_method() {
         for (path, name) in PATHS {
             let found = method(&format!("/v3/{path}")).unwrap_or_else(|| panic!("{name}"));
-            assert_eq!(found.path().trim_start_matches('/'), *name);
+            assert_eq!(found.path.trim_start_matches('/'), *name);
         }
         assert!(method("/v3beta/kv/put").is_some() && method("/v3alpha/kv/put").is_none());
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use kv_proto::{
     Command, Compact, CompactReply, Consistency, Delete, Direction, Filters, Header, LeaseChange,
-    Put, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
+    Put, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
 };
 use prost::Message;
 
@@ -132,12 +132,13 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse> {
         let write = Write::Command(Command::Put(put(&request)?));
         match self.write(&write).await? {
-            (header, RpcReply::Put(put)) => Ok(PutResponse {
-                header: Some(self.header(&header)),
-                prev_kv: put.prev.map(key_value),
-            }),
+            (header, RpcReply::Put(reply)) => Ok(self.put_response(&header, reply)),
             _ => Err(unexpected().into()),
         }
+    }
+
+    pub(super) fn put_response(&self, header: &Header, reply: PutReply) -> PutResponse {
+        PutResponse { header: Some(self.header(header)), prev_kv: reply.prev.map(key_value) }
     }
 
     pub(super) async fn delete_range(

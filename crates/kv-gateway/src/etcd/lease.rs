@@ -141,17 +141,17 @@ impl<N: Node> Etcd<N> {
     fn renew(&self, id: i64) -> oneshot::Receiver<Renewed> {
         let (answer, renewed) = oneshot::channel();
         let renewal = Renewal { caller: self.calls.caller, id: lease(id), answer };
-        self.shared.renewals.queued.lock().unwrap_or_else(PoisonError::into_inner).push(renewal);
-        self.shared.renewals.has_queued.notify_one();
+        self.renewals.queued.lock().unwrap_or_else(PoisonError::into_inner).push(renewal);
+        self.renewals.has_queued.notify_one();
         renewed
     }
 
     /// Carries out renewals for ever.
     pub(crate) async fn serve_renewals(&self) {
         loop {
-            let renewals = self.shared.renewals.take();
+            let renewals = self.renewals.take();
             if renewals.is_empty() {
-                self.shared.renewals.has_queued.notified().await;
+                self.renewals.has_queued.notified().await;
                 continue;
             }
             // A command runs with the rights of one principal.

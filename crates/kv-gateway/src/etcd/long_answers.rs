@@ -43,7 +43,7 @@ impl<N: Node> Etcd<N> {
 }
 
 /// Returns whether the response to a write may have more pairs than it has operations.
-fn returns_ranges(write: &Write<'_>) -> bool {
+pub(super) fn returns_ranges(write: &Write<'_>) -> bool {
     fn of_delete(delete: &Delete<'_>) -> bool {
         delete.prev && !delete.range_end.is_empty()
     }

@@ -87,7 +87,7 @@ impl MethodMeters {
         };
         let is_timed = kind == "unary" && !WAITING_METHODS.contains(&method.name);
         Self {
-            path: method.path(),
+            path: method.path.clone(),
             labels: [
                 ("grpc_method", method.name.to_owned()),
                 ("grpc_service", method.full_service()),

@@ -9,6 +9,7 @@
 //! `grpc` and `json` are the two forms of a request. Both end in `Etcd::call`, or, for a method
 //! with many messages, in `Etcd::stream`. `from_json` converts requests, and `nested` decodes deep
 //! transactions. `delivery` and `lists` send large responses in pieces. `meters` counts calls.
+//! `direct` is a short cut for the most frequent calls.
 //!
 //! `status` has the errors. Clients compare their texts, and the headers and revisions of answers
 //! decide what a client does next, so that both are exactly those of etcd.
@@ -20,6 +21,7 @@ mod backlog;
 mod cluster;
 mod convert;
 mod delivery;
+mod direct;
 mod founding;
 mod from_json;
 mod grpc;
@@ -44,7 +46,7 @@ mod watch_events;
 mod watch_stream;
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -62,14 +64,14 @@ use self::schema::SCHEMA;
 use self::status::{Code, NO_LEADER, Result, STOPPED, Status};
 use self::stream::{Answers, Format, Requests};
 use crate::body::Body;
-use crate::calls::Calls;
+use crate::calls::{Calls, raise};
 use crate::drain::Drain;
 use crate::http2::Memory;
 use crate::node::{Node, Questions};
 use crate::response_memory::ResponseMemory;
 use crate::settings::Settings;
 
-pub(crate) use self::auth::token;
+pub(crate) use self::auth::{grpc_token, token};
 pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
 pub(crate) use self::json::method as json_method;
 pub(crate) use self::meters::{CODE_NAMES, Meters};
@@ -96,13 +98,15 @@ pub(crate) struct Etcd<N: Node> {
     pub(crate) is_encrypted: bool,
     /// The memory of the backlogs of all watch streams.
     backlogs: Memory,
+    /// The thread's own, like `renewals`.
     drain: Drain,
+    renewals: Arc<Renewals>,
     /// This service for the last request of the connection that had credentials.
     last_sender: Mutex<Option<Arc<Self>>>,
     shared: Arc<Shared>,
 }
 
-/// The rest of the state that all callers share.
+/// The rest of the state that all callers share, on all threads.
 struct Shared {
     settings: Settings,
     /// The cluster id in headers is final.
@@ -110,7 +114,6 @@ struct Shared {
     /// The highest term in any response. Some clients leave a node whose term goes down, which may
     /// happen because some responses come from other nodes.
     term: AtomicU64,
-    renewals: Renewals,
     /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
     first_compaction: AtomicI64,
     memory: ResponseMemory,
@@ -131,13 +134,13 @@ impl<N: Node> Etcd<N> {
             member_id: settings.node_id,
             backlogs: Memory::default(),
             drain: Drain::default(),
+            renewals: Arc::default(),
             is_encrypted: false,
             last_sender: Mutex::default(),
             shared: Arc::new(Shared {
                 settings,
                 is_founded: AtomicBool::new(false),
                 term: AtomicU64::new(0),
-                renewals: Renewals::default(),
                 first_compaction: AtomicI64::new(-1),
                 memory,
                 assembly: Semaphore::new(1),
@@ -145,6 +148,12 @@ impl<N: Node> Etcd<N> {
                 meters: Arc::new(Meters::new()),
             }),
         }
+    }
+
+    /// Returns the service for the node itself on another thread.
+    pub(crate) fn for_thread(&self, thread: usize) -> Self {
+        let (calls, drain) = (self.calls.for_thread(thread), Drain::default());
+        Self { calls, drain, renewals: Arc::default(), ..self.for_caller(Caller::Local) }
     }
 
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
@@ -155,6 +164,7 @@ impl<N: Node> Etcd<N> {
             is_encrypted: self.is_encrypted,
             backlogs: self.backlogs.for_connection(),
             drain: self.drain.clone(),
+            renewals: Arc::clone(&self.renewals),
             last_sender: Mutex::default(),
             shared: Arc::clone(&self.shared),
         }
@@ -173,9 +183,17 @@ impl<N: Node> Etcd<N> {
     }
 
     /// Answers a request of gRPC.
-    pub(crate) async fn answer(self: &Arc<Self>, mut call: GrpcCall) -> Response<Body> {
+    pub(crate) fn answer(self: &Arc<Self>, call: GrpcCall) -> impl Future<Output = Response<Body>> {
+        let metered = self.meters().start(call.path.path());
+        self.answer_metered(call, metered)
+    }
+
+    async fn answer_metered(
+        self: &Arc<Self>,
+        mut call: GrpcCall,
+        metered: Metered,
+    ) -> Response<Body> {
         let path = call.path.path();
-        let metered = self.meters().start(path);
         let limits = match call.limits {
             Ok(limits) => limits,
             Err(status) => return grpc::answer(metered.finish(Err(status))),
@@ -196,6 +214,16 @@ impl<N: Node> Etcd<N> {
             }
             None => answer.await,
         };
+        self.respond(path, answer, metered)
+    }
+
+    /// Returns the response to a call of gRPC that has one answer.
+    fn respond(
+        self: &Arc<Self>,
+        path: &str,
+        answer: Result<Unary>,
+        metered: Metered,
+    ) -> Response<Body> {
         match answer {
             Ok(Unary::Small(message)) => {
                 self.meters().sent_bytes.inc_by(message.len() as u64);
@@ -219,10 +247,10 @@ impl<N: Node> Etcd<N> {
             Box::pin(self.await_founding()).await?;
         }
         let message = match path {
-            "/etcdserverpb.KV/Range" => return self.serve_range(grpc::decode(request)?).await,
-            "/etcdserverpb.KV/Put" => with(request, |it| self.put(it)).await,
+            GET => return self.serve_range(grpc::decode(request)?).await,
+            PUT => with(request, |it| self.put(it)).await,
             // Kept apart, so that reads and puts do not carry the memory of the others.
-            "/etcdserverpb.KV/Txn" => {
+            TXN => {
                 let response = Box::pin(async {
                     Ok(grpc::encode(&self.txn(nested::decode(request)?).await?))
                 });
@@ -350,7 +378,7 @@ impl<N: Node> Etcd<N> {
 
     /// Returns the header of an answer.
     fn header(&self, header: &Header) -> ResponseHeader {
-        let term = self.shared.term.fetch_max(header.term, Ordering::Relaxed).max(header.term);
+        let term = raise(&self.shared.term, header.term);
         ResponseHeader {
             cluster_id: self.visible_cluster_id(),
             // The leader may have answered. The client talks to this node.
@@ -378,6 +406,9 @@ struct CallLimits {
 
 const DEADLINE_EXCEEDED: Status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
 
+const GET: &str = "/etcdserverpb.KV/Range";
+const PUT: &str = "/etcdserverpb.KV/Put";
+const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const RANGE: &str = "/etcdserverpb.KV/RangeStream";
@@ -435,7 +466,7 @@ mod tests {
     fn methods_with_many_messages_are_streams() {
         for method in &SCHEMA.methods {
             let has_many = method.request.1 || method.response.1;
-            assert_eq!(is_stream(&method.path()), has_many, "{}", method.path());
+            assert_eq!(is_stream(&method.path), has_many, "{}", method.path);
         }
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct Method {
     pub(crate) package: &'static str,
     pub(crate) service: &'static str,
     pub(crate) name: &'static str,
+    /// The path of its requests.
+    pub(crate) path: String,
     /// The full names of the messages, and whether many of them are sent.
     pub(crate) request: (String, bool),
     pub(crate) response: (String, bool),
@@ -82,6 +84,7 @@ impl Schema {
                         package,
                         service: owner,
                         name,
+                        path: format!("/{package}.{owner}/{name}"),
                         request,
                         response,
                     });
@@ -131,8 +134,7 @@ impl Schema {
 
     /// Returns the method that is called with this path.
     pub(crate) fn method(&self, path: &str) -> Option<&Method> {
-        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        self.methods.iter().find(|method| method.name == name && method.full_service() == service)
+        self.methods.iter().find(|method| method.path == path)
     }
 
     /// Returns the fields of a message in the order of their numbers.
@@ -142,11 +144,6 @@ impl Schema {
 }
 
 impl Method {
-    /// Returns the path of its requests.
-    pub(crate) fn path(&self) -> String {
-        format!("/{}.{}/{}", self.package, self.service, self.name)
-    }
-
     /// Returns the name of its service with the package.
     pub(crate) fn full_service(&self) -> String {
         format!("{}.{}", self.package, self.service)

@@ -1,8 +1,8 @@
 //! `Txn`: transactions.
 
 use kv_proto::{
-    Compare, Operation, OperationReply, Operator, Revision, RpcReply, Setting, Target, Transaction,
-    TransactionReply, Write,
+    Compare, Header, Operation, OperationReply, Operator, Revision, RpcReply, Setting, Target,
+    Transaction, TransactionReply, Write,
 };
 
 use super::Etcd;
@@ -20,19 +20,25 @@ use crate::node::Node;
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
-        let most =
-            usize::try_from(self.calls.node().limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
-        let write = Write::Transaction(transaction(&request, most)?);
+        let write = self.txn_write(&request)?;
         match self.write(&write).await? {
-            (header, RpcReply::Transaction(reply)) => {
-                let before = revision_before(&header, has_changed(&reply));
-                let mut revisions =
-                    Revisions { current: revision(before), changed: revision(header.revision) };
-                let answer = response(reply, &mut revisions);
-                Ok(TxnResponse { header: Some(self.header(&header)), ..answer })
-            }
+            (header, RpcReply::Transaction(reply)) => Ok(self.txn_response(&header, reply)),
             _ => Err(unexpected().into()),
         }
+    }
+
+    pub(super) fn txn_write<'a>(&self, request: &'a TxnRequest) -> Result<Write<'a>> {
+        // A transaction that may have been applied must not fail at a limit that is lower by now.
+        let is_new = self.calls.first_attempt().is_none();
+        let most = usize::try_from(self.calls.node().limit(Setting::MaxTxnOps)).ok();
+        transaction(request, most.filter(|_| is_new).unwrap_or(usize::MAX)).map(Write::Transaction)
+    }
+
+    pub(super) fn txn_response(&self, header: &Header, reply: TransactionReply) -> TxnResponse {
+        let before = revision_before(header, has_changed(&reply));
+        let mut revisions =
+            Revisions { current: revision(before), changed: revision(header.revision) };
+        TxnResponse { header: Some(self.header(header)), ..response(reply, &mut revisions) }
     }
 }
 

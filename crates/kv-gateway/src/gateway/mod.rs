@@ -1,4 +1,11 @@
-//! [`Gateway`]: the thread that serves HTTP.
+//! [`Gateway`]: the threads that serve HTTP.
+//!
+//! Each has a runtime of its own, and a connection stays on one of them with all of its tasks. So
+//! the tasks of a request never wait for a lock or wake another core, and a thread's requests and
+//! responses travel in batches. The threads share the limits and the counters.
+
+#[cfg(test)]
+mod allocations;
 
 use std::convert::Infallible;
 use std::io::{self, Cursor};
@@ -16,10 +23,12 @@ use hyper_util::rt::TokioIo;
 use kv_proto::{Caller, Principal};
 use log::{debug, error};
 use tokio::io::{AsyncReadExt, join, split};
+use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
 
-use crate::connections::{Arrival, Arrivals, Connections, Event, HttpVersion};
+use crate::connections::{Arrival, Arrivals, Connections, Event, HttpVersion, Inbox};
+use crate::dispatch::Responses;
 use crate::drain::{DRAIN_TIMEOUT, GRACE_PERIOD};
 use crate::head_timer::HeadTimer;
 use crate::http2::{self, Memory};
@@ -40,34 +49,35 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 /// How long a stopping gateway waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The thread that serves HTTP.
+/// The threads that serve HTTP.
 #[derive(Debug)]
 pub struct Gateway {
-    thread: JoinHandle<()>,
+    threads: Vec<JoinHandle<()>>,
     connections: Connections,
 }
 
 impl Gateway {
-    /// Starts the thread, which serves `arrivals` with the answers of `node`.
+    /// Starts the threads, which serve `arrivals` with the answers of `node`.
     ///
     /// # Errors
     ///
     /// If the operating system refuses a resource.
     pub fn start(arrivals: Arrivals, node: impl Node, settings: Settings) -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let Arrivals { events, answers, relayed, connections } = arrivals;
-        let thread = std::thread::Builder::new().name("gateway".into()).spawn(move || {
-            let head_timeout = settings.head_timeout;
-            let routes = Routes::new(Arc::new(node), settings);
-            let [submits, delivers, renews] = [(); 3].map(|()| Arc::clone(routes.etcd()));
-            runtime.spawn(async move { submits.calls().dispatcher().submit().await });
-            runtime.spawn(async move { delivers.calls().dispatcher().deliver(answers).await });
-            runtime.spawn(async move { renews.serve_renewals().await });
-            runtime.spawn(relay::serve(relayed, routes.etcd().calls().for_caller(Caller::Local)));
-            runtime.block_on(serve(events, head_timeout, &routes));
+        let Arrivals { inboxes, relayed, connections } = arrivals;
+        let (head_timeout, mut relayed) = (settings.head_timeout, Some(relayed));
+        let (routes, memory) = (Routes::new(Arc::new(node), settings), Memory::default());
+        let start = |(thread, Inbox { events, answers })| {
+            let (routes, memory) = (routes.for_thread(thread), memory.for_connection());
+            let runtime = runtime(&routes, answers)?;
+            if let Some(relayed) = relayed.take() {
+                runtime.spawn(relay::serve(relayed, routes.etcd().calls().as_node()));
+            }
             // Dropping the runtime closes the connections that are still open.
-        })?;
-        Ok(Self { thread, connections })
+            let run = move || runtime.block_on(serve(events, head_timeout, &routes, &memory));
+            std::thread::Builder::new().name(format!("gateway-{thread}")).spawn(run)
+        };
+        let threads: io::Result<_> = inboxes.into_iter().enumerate().map(start).collect();
+        Ok(Self { threads: threads.inspect_err(|_| connections.stop())?, connections })
     }
 
     /// Begins to stop: connections that a drain has not closed get half a second more.
@@ -78,18 +88,34 @@ impl Gateway {
     /// Stops, and waits until every connection is closed.
     pub fn stop(self) {
         self.close();
-        if self.thread.join().is_err() {
-            error!("the HTTP thread panicked");
+        for thread in self.threads {
+            if thread.join().is_err() {
+                error!("an HTTP thread panicked");
+            }
         }
     }
+}
+
+/// Returns the runtime of one thread, with the tasks that all of its connections need.
+fn runtime<N: Node>(
+    routes: &Routes<N>,
+    answers: UnboundedReceiver<Responses>,
+) -> io::Result<Runtime> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let [submits, delivers, renews] = [(); 3].map(|()| Arc::clone(routes.etcd()));
+    runtime.spawn(async move { submits.calls().dispatcher().submit().await });
+    runtime.spawn(async move { delivers.calls().dispatcher().deliver(answers).await });
+    runtime.spawn(async move { renews.serve_renewals().await });
+    Ok(runtime)
 }
 
 async fn serve<N: Node>(
     mut events: UnboundedReceiver<Event>,
     head_timeout: Duration,
     routes: &Routes<N>,
+    memory: &Memory,
 ) {
-    let (drain, memory) = (routes.etcd().drain(), Memory::default());
+    let drain = routes.etcd().drain();
     loop {
         match events.recv().await {
             Some(Event::Arrived(arrival)) => {

@@ -130,7 +130,8 @@ impl<'a> Frame<'a> {
 /// Appends a frame of at most [`MAX_PAYLOAD_BYTES`].
 pub(super) fn put(out: &mut Vec<u8>, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
     let [.., high, middle, low] = payload.len().to_be_bytes();
-    out.extend_from_slice(&[high, middle, low, kind, flags]);
-    out.extend_from_slice(&stream.to_be_bytes());
+    let [first, second, third, fourth] = stream.to_be_bytes();
+    out.reserve(HEADER_BYTES + payload.len());
+    out.extend_from_slice(&[high, middle, low, kind, flags, first, second, third, fourth]);
     out.extend_from_slice(payload);
 }

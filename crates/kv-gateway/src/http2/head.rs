@@ -1,11 +1,12 @@
 //! Makes a request of its header fields (RFC 9113, section 8.3).
+//!
+//! A call of gRPC needs its path and a few fields. So a [`Head`] is only a list, and the map and
+//! the address of a full [`Request`] are built for other requests alone.
 
 use hyper::body::Bytes;
-use hyper::header::{
-    CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
-};
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::uri::{Authority, Parts, PathAndQuery, Scheme};
-use hyper::{HeaderMap, Method, Request, Uri, Version};
+use hyper::{Method, Request, Uri, Version};
 
 use super::hpack::{Field, MAX_STRING_BYTES};
 
@@ -15,14 +16,30 @@ pub(super) const MAX_HEAD_BYTES: u32 = 64 << 10;
 // A string that HPACK skips must not pass for a value.
 const _: () = assert!(MAX_HEAD_BYTES as usize <= MAX_STRING_BYTES);
 
+/// Room for the fields of a call from Go's gRPC.
+const USUAL_FIELDS: usize = 8;
+
+/// The head of a well-formed request.
+#[derive(Clone, Debug)]
+pub(crate) struct Head {
+    pub(crate) method: Method,
+    pub(crate) path: PathAndQuery,
+    authority: Option<Bytes>,
+    pub(crate) fields: Fields,
+}
+
+/// The fields that are not pseudo-headers. All are valid.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Fields(Vec<Field>);
+
 /// The fields so far.
 #[derive(Debug, Default)]
-pub(super) struct Head {
+pub(super) struct PartialHead {
     method: Option<Bytes>,
     scheme: Option<Bytes>,
     authority: Option<Bytes>,
     path: Option<Bytes>,
-    pub(super) others: HeaderMap,
+    pub(super) others: Fields,
     is_malformed: bool,
     /// Some fields were left out.
     pub(super) is_too_large: bool,
@@ -30,7 +47,7 @@ pub(super) struct Head {
     pub(super) size_bytes: usize,
 }
 
-impl Head {
+impl PartialHead {
     pub(super) fn add(&mut self, field: Field) {
         // Later fields that still fit are kept: the content type decides the form of the rejection.
         if self.size_bytes + field.size_bytes() > MAX_HEAD_BYTES as usize {
@@ -49,22 +66,36 @@ impl Head {
             }
         };
         // These four come first, and once each.
-        self.is_malformed |= place.replace(field.value).is_some() || !self.others.is_empty();
+        self.is_malformed |= place.replace(field.value).is_some() || !self.others.0.is_empty();
     }
 
-    fn add_other(&mut self, Field { name, value }: Field) -> Option<()> {
-        let name = HeaderName::from_lowercase(&name).ok()?;
-        let is_of_http_1 = [CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(&name)
-            || (name == TE && value != "trailers");
-        let value = HeaderValue::from_maybe_shared(value).ok().filter(|_| !is_of_http_1)?;
-        if name == CONTENT_LENGTH {
-            let digits = value.to_str().ok().filter(|digits| !digits.starts_with('+'))?;
-            let length = digits.parse().ok()?;
-            if *self.content_length.get_or_insert(length) != length {
-                return None;
-            }
+    fn add_other(&mut self, field: Field) -> Option<()> {
+        let Field { name, value } = &field;
+        let is_plain = |byte: &u8| matches!(byte, b'a'..=b'z' | b'-');
+        if name.is_empty() || !name.iter().all(is_plain) {
+            HeaderName::from_lowercase(name).ok()?;
         }
-        self.others.try_append(name, value).ok().map(drop)
+        if value.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+            return None;
+        }
+        match &**name {
+            // These belong to HTTP/1 (section 8.2.2).
+            b"connection" | b"transfer-encoding" | b"upgrade" => return None,
+            b"te" if value != "trailers" => return None,
+            b"content-length" => {
+                let digits = str::from_utf8(value).ok().filter(|it| !it.starts_with('+'))?;
+                let length = digits.parse().ok()?;
+                if *self.content_length.get_or_insert(length) != length {
+                    return None;
+                }
+            }
+            _ => {}
+        }
+        if self.others.0.is_empty() {
+            self.others.0.reserve(USUAL_FIELDS);
+        }
+        self.others.0.push(field);
+        Some(())
     }
 
     /// Returns whether the fields are valid as trailers, which have no pseudo-headers.
@@ -74,22 +105,64 @@ impl Head {
     }
 
     /// Returns `None` if the request is malformed.
-    pub(super) fn into_request(self) -> Option<Request<()>> {
+    pub(super) fn finish(self) -> Option<Head> {
         let path = self.path.filter(|path| !path.is_empty())?;
         if self.is_malformed || self.scheme.is_none() {
             return None;
         }
+        Some(Head {
+            method: Method::from_bytes(&self.method?).ok()?,
+            path: PathAndQuery::from_maybe_shared(path).ok()?,
+            authority: self.authority,
+            fields: self.others,
+        })
+    }
+}
+
+impl Fields {
+    /// Returns the value of the first field with this name.
+    pub(crate) fn get(&self, name: &str) -> Option<&Bytes> {
+        self.0.iter().find(|field| field.name == name).map(|field| &field.value)
+    }
+}
+
+impl Head {
+    pub(crate) fn into_request<B>(self, body: B) -> Request<B> {
         let mut uri = Parts::default();
-        uri.path_and_query = Some(PathAndQuery::from_maybe_shared(path).ok()?);
+        uri.path_and_query = Some(self.path);
         // Some of etcd's clients send their whole list of endpoints here, instead of a host. Only
         // requests of web pages need one.
         uri.authority = self.authority.and_then(|host| Authority::from_maybe_shared(host).ok());
         uri.scheme = uri.authority.is_some().then_some(Scheme::HTTP);
-        let mut request = Request::new(());
-        *request.method_mut() = Method::from_bytes(&self.method?).ok()?;
-        *request.uri_mut() = Uri::from_parts(uri).ok()?;
+        let mut request = Request::new(body);
+        *request.method_mut() = self.method;
+        // It has a scheme exactly if it has a host, and that is the only rule.
+        *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
         *request.version_mut() = Version::HTTP_2;
-        *request.headers_mut() = self.others;
-        Some(request)
+        let convert = |Field { name, value }| {
+            let name = HeaderName::from_lowercase(&name).ok()?;
+            Some((name, HeaderValue::from_maybe_shared(value).ok()?))
+        };
+        *request.headers_mut() = self.fields.0.into_iter().filter_map(convert).collect();
+        request
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise a request could lose a field, such as its `Origin`, and be served.
+    #[test]
+    fn a_field_is_accepted_exactly_if_a_request_can_have_it() {
+        let is_accepted = |name: &[u8], value: &[u8]| {
+            let [name, value] = [name, value].map(Bytes::copy_from_slice);
+            PartialHead::default().add_other(Field { name, value }).is_some()
+        };
+        for text in (0..=u8::MAX).map(|byte| [b'x', byte]) {
+            assert_eq!(is_accepted(&text, b""), HeaderName::from_lowercase(&text).is_ok());
+            assert_eq!(is_accepted(b"x", &text), HeaderValue::from_bytes(&text).is_ok());
+        }
+        assert!(!is_accepted(b"", b"") && !is_accepted(b"te", b"gzip"));
     }
 }

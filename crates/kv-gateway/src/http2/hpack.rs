@@ -64,7 +64,17 @@ const STATIC_TABLE: [(&str, &str); 61] = [
 const STATUS_OK: u8 = 8;
 
 /// The fields in every answer of gRPC. The encoder adds only these, so that its table never fills.
-const FREQUENT: [(&str, &[u8]); 2] = [("content-type", b"application/grpc"), ("grpc-status", b"0")];
+const FREQUENT: [Plain<'_>; 2] = [GRPC_TYPE, GRPC_OK];
+pub(super) const GRPC_TYPE: Plain<'_> = ("content-type", b"application/grpc");
+pub(super) const GRPC_OK: Plain<'_> = ("grpc-status", b"0");
+
+/// The name and the value of a field in an answer.
+pub(super) type Plain<'a> = (&'a str, &'a [u8]);
+
+/// Returns the fields of a map as the [`Encoder`] takes them.
+pub(super) fn plain(fields: &HeaderMap) -> impl Iterator<Item = Plain<'_>> {
+    fields.iter().map(|(name, value)| (name.as_str(), value.as_bytes()))
+}
 
 /// A name with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -251,10 +261,10 @@ impl Encoder {
     }
 
     /// Appends the head of an answer, or its trailers, which have no status.
-    pub(super) fn encode(
+    pub(super) fn encode<'a>(
         &mut self,
         status: Option<StatusCode>,
-        fields: &HeaderMap,
+        fields: impl IntoIterator<Item = Plain<'a>>,
         out: &mut Vec<u8>,
     ) {
         if self.table == Table::Closing {
@@ -267,7 +277,7 @@ impl Encoder {
             None => {}
         }
         for (name, value) in fields {
-            self.put_field(name.as_str(), value.as_bytes(), out);
+            self.put_field(name, value, out);
         }
     }
 
@@ -365,7 +375,7 @@ mod tests {
         for (table_bytes, length) in [(4096, 47), (8192, 3), (100, 48), (4096, 47)] {
             encoder.limit_table(table_bytes);
             let mut block = Vec::new();
-            encoder.encode(Some(StatusCode::OK), &fields, &mut block);
+            encoder.encode(Some(StatusCode::OK), plain(&fields), &mut block);
             assert_eq!(block.len(), length);
             let right = [":status=200", "content-type=application/grpc", "grpc-status=0"];
             assert_eq!(decode(&mut decoder, &block).unwrap(), right);

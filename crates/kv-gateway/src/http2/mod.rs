@@ -5,8 +5,8 @@
 //!
 //! * [`Session`] is the state of one connection, without its socket: bytes in, bytes out. `frame`,
 //!   `hpack` and `head` are the formats that it reads and writes.
-//! * [`serve`] moves the bytes, and starts one task for each request. The answers of all tasks that
-//!   are ready at the same moment leave in one write.
+//! * [`serve`] moves the bytes, and passes each request to the [`Service`], which may start a task
+//!   for it. All answers that are ready at the same moment leave in one write.
 //! * [`Memory`] limits the bytes that requests and unsent answers hold.
 //!
 //! Not here: server push, priorities, `CONNECT`, and the upgrade from HTTP/1.1. Trailers of
@@ -22,41 +22,48 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes};
-use hyper::{Method, Request, Response};
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use hyper::{Method, Response};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, timeout};
 
 use self::frame::{Code, StreamId, Violation};
+use self::hpack::{GRPC_OK, GRPC_TYPE, plain};
 use self::session::{STOPPING, Session};
 use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
 use crate::socket::Socket;
 
+pub(crate) use self::head::{Fields, Head};
 pub(crate) use self::memory::Memory;
 pub(crate) use self::session::{Exceeded, Limits};
 
 /// The most bytes that are read from a connection before the others have their turn.
 const READ_BYTES: usize = 64 << 10;
 
+thread_local! {
+    /// All connections of a thread read into this, so thousands of idle ones keep no buffer, and a
+    /// busy one allocates none. It also has room for the incomplete frame before the new bytes.
+    static INPUT: RefCell<Vec<u8>> =
+        RefCell::new(vec![0; frame::HEADER_BYTES + frame::MAX_PAYLOAD_BYTES + READ_BYTES]);
+}
+
 /// How long a client may take to fetch the last frames of its connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Answers requests.
 pub(crate) trait Service: Send + Sync + 'static {
-    /// Returns the answer. The future is dropped if the client cancels the request.
-    fn answer(
-        self: Arc<Self>,
-        request: Request<StreamHandle>,
-    ) -> impl Future<Output = Response<Body>> + Send + 'static;
+    /// Begins to serve a request, and sees to it that its stream gets an answer.
+    fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle);
 
     /// Returns the limits that are in force now.
     fn limits(&self) -> Limits;
@@ -75,14 +82,15 @@ pub(crate) async fn serve(
     let session = Shared(Arc::new(Mutex::new(Session::new(memory, service.limits()))));
     let mut connection = Connection {
         socket: socket.into(),
-        input,
+        input: Vec::new(),
         session,
         service,
         head_timeout,
         head_timer: None,
     };
     let served = async {
-        connection.receive()?;
+        connection.receive(&input)?;
+        drop(input);
         tokio::select! {
             biased;
             ended = poll_fn(|context| connection.poll(context)) => return ended,
@@ -146,26 +154,23 @@ impl<S: Service> Connection<S> {
             if ready!(self.poll_read(context))? == 0 {
                 return Poll::Ready(Ok(()));
             }
-            self.receive()?;
             // Continues after the new requests and the other connections.
             context.waker().wake_by_ref();
         }
         Poll::Pending
     }
 
+    /// Reads once, and starts the requests that have arrived. Returns the number of new bytes.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let read = self.socket.poll_read_ready(context)?;
-        let read = if read.is_ready() {
-            self.input.reserve(READ_BYTES);
-            pin!(self.socket.read_buf(&mut self.input)).poll(context)
-        } else {
-            Poll::Pending
-        };
-        if read.is_pending() {
-            // Thousands of idle connections must not keep a buffer each.
-            self.input.shrink_to_fit();
-        }
-        read
+        ready!(self.socket.poll_read_ready(context))?;
+        INPUT.with_borrow_mut(|input| {
+            let kept = self.input.len();
+            let mut space = ReadBuf::new(&mut input[kept..kept + READ_BYTES]);
+            ready!(Pin::new(&mut self.socket).poll_read(context, &mut space))?;
+            let count = space.filled().len();
+            input[..kept].copy_from_slice(&self.input);
+            Poll::Ready(self.receive(&input[..kept + count]).map(|()| count))
+        })
     }
 
     fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -184,24 +189,17 @@ impl<S: Service> Connection<S> {
     }
 
     /// Takes the whole frames of the input, and starts the requests in them.
-    fn receive(&mut self) -> io::Result<()> {
+    fn receive(&mut self, input: &[u8]) -> io::Result<()> {
         let mut requests = Vec::new();
         self.session.lock().set_limits(self.service.limits());
-        let received = self.session.lock().receive(&self.input, &mut requests);
+        let received = self.session.lock().receive(input, &mut requests);
         let taken = received.map_err(|violation| self.fail(violation))?;
-        self.input = self.input[taken..].to_vec();
-        let mut session = self.session.lock();
-        for (id, request) in requests {
-            session.start(id, || {
-                let stream = StreamHandle { session: self.session.clone(), id };
-                let wants_body = request.method() != Method::HEAD;
-                let request = request.map(|()| stream.clone());
-                // In a box, so that a long stream does not keep the memory of its beginning.
-                let answer = Box::pin(Arc::clone(&self.service).answer(request));
-                tokio::spawn(stream.send(answer, wants_body)).abort_handle()
-            });
+        self.input = input[taken..].to_vec();
+        for (id, head) in requests {
+            let (session, wants_body) = (self.session.clone(), head.method != Method::HEAD);
+            self.service.begin(head, StreamHandle { session, id, wants_body });
         }
-        let awaited = session.awaited_head();
+        let awaited = self.session.lock().awaited_head();
         if awaited != self.head_timer.as_ref().map(|(id, _)| *id) {
             self.head_timer = awaited.map(|id| (id, Box::pin(sleep(self.head_timeout))));
         }
@@ -227,35 +225,84 @@ impl<S: Service> Connection<S> {
 pub(crate) struct StreamHandle {
     session: Shared,
     id: StreamId,
+    wants_body: bool,
 }
 
 impl StreamHandle {
-    async fn send(self, answer: impl Future<Output = Response<Body>>, wants_body: bool) {
+    /// Sends the answer, without a task if it can.
+    pub(crate) fn answer(&self, answer: Response<Body>) {
+        if let Body::Message(message) = answer.body()
+            && answer.headers().is_empty()
+            && self.session.lock().send_message(self.id, message)
+        {
+            return;
+        }
+        self.answer_later(std::future::ready(answer));
+    }
+
+    /// Starts a task that sends the answer. The future is dropped if the client cancels.
+    pub(crate) fn answer_later(
+        &self,
+        answer: impl Future<Output = Response<Body>> + Send + 'static,
+    ) {
+        // In a box, so that a long stream does not keep the memory of its beginning.
+        let send = self.clone().send(Box::pin(answer));
+        self.session.lock().start(self.id, || tokio::spawn(send).abort_handle());
+    }
+
+    /// Shows `look` the content of the request, if all of it has arrived. It stays unread.
+    pub(crate) fn peek_whole<T>(&self, look: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
+        let content = Bytes::from(std::mem::take(self.session.lock().whole_content(self.id)?));
+        let seen = look(content.clone());
+        if let Some(unread) = self.session.lock().whole_content(self.id) {
+            // This copies nothing, because the clone is gone.
+            *unread = content.into();
+        }
+        seen
+    }
+
+    async fn send(self, answer: impl Future<Output = Response<Body>>) {
         let mut body = {
             let (head, body) = answer.await.into_parts();
-            let is_last = body.is_end_stream() || !wants_body;
-            self.session.lock().send_fields(self.id, Some(head.status), &head.headers, is_last);
+            let is_message = matches!(body, Body::Message(_));
+            let fields = is_message.then_some(GRPC_TYPE).into_iter().chain(plain(&head.headers));
+            let is_last = body.is_end_stream() || !self.wants_body;
+            self.session.lock().send_fields(self.id, Some(head.status), fields, is_last);
             if is_last {
                 return;
             }
             body
         };
+        if let Body::Message(message) = &mut body {
+            self.send_data(std::mem::take(message)).await;
+            return self.session.lock().send_fields(self.id, None, [GRPC_OK], true);
+        }
         while let Some(Ok(frame)) = body.frame().await {
-            if let Some(trailers) = frame.trailers_ref() {
-                return self.session.lock().send_fields(self.id, None, trailers, true);
-            }
-            let is_sent =
-                self.session.lock().send_data(self.id, frame.into_data().unwrap_or_default());
-            if !is_sent {
-                poll_fn(|context| self.session.lock().poll_sent(self.id, context)).await;
-            }
+            let content = match frame.into_trailers() {
+                Ok(it) => return self.session.lock().send_fields(self.id, None, plain(&it), true),
+                Err(frame) => frame.into_data().unwrap_or_default(),
+            };
+            self.send_data(content).await;
         }
         self.session.lock().send_end(self.id);
+    }
+
+    /// Returns a future that is ready when all of the content is in the output.
+    fn send_data(&self, content: Bytes) -> impl Future<Output = ()> {
+        let is_sent = self.session.lock().send_data(self.id, content);
+        poll_fn(move |context| {
+            if is_sent { Poll::Ready(()) } else { self.session.lock().poll_sent(self.id, context) }
+        })
     }
 
     /// Returns the next bytes of the request, or `None` after the last ones.
     pub(crate) fn poll_data(&self, context: &Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         self.session.lock().poll_data(self.id, context)
+    }
+
+    /// Waits for the same. Loses nothing if it is cancelled.
+    pub(crate) fn data(&self) -> impl Future<Output = Option<io::Result<Bytes>>> {
+        poll_fn(|context| self.poll_data(context))
     }
 
     /// Counts more memory for the request. Without any, it resets the stream and returns false.

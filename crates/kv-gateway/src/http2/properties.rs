@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 
+use hyper::StatusCode;
 use hyper::body::Bytes;
-use hyper::{HeaderMap, StatusCode};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -35,6 +35,7 @@ enum Step {
     Read(u32),
     Respond(u32, usize),
     Finish(u32, bool),
+    Message(u32, usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -53,6 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => id().prop_map(Step::Read),
         6 => (id(), 1..CONTENT.len()).prop_map(|(id, bytes)| Step::Respond(id, bytes)),
         2 => (id(), any::<bool>()).prop_map(|(id, has_trailers)| Step::Finish(id, has_trailers)),
+        2 => (id(), 1..20_000_usize).prop_map(|(id, bytes)| Step::Message(id, bytes)),
     ]
 }
 
@@ -147,14 +149,19 @@ impl Model {
             }
             Step::Respond(id, bytes) if is_sent(id) => {
                 self.streams.get_mut(&id)?.1 = bytes;
-                self.session.send_fields(id, Some(StatusCode::OK), &HeaderMap::new(), false);
+                self.session.send_fields(id, Some(StatusCode::OK), [], false);
                 self.session.send_data(id, Bytes::from_static(&CONTENT[..bytes]));
             }
             Step::Finish(id, true) if is_sent(id) => {
-                self.session.send_fields(id, None, &HeaderMap::new(), true);
+                self.session.send_fields(id, None, [], true);
             }
             Step::Finish(id, false) if is_sent(id) => self.session.send_end(id),
-            Step::SocketFull | Step::Respond(..) | Step::Finish(..) => {}
+            Step::Message(id, bytes) if is_sent(id) => {
+                if self.session.send_message(id, &CONTENT[..bytes]) {
+                    self.streams.get_mut(&id)?.1 = bytes;
+                }
+            }
+            Step::SocketFull | Step::Respond(..) | Step::Finish(..) | Step::Message(..) => {}
         }
         self.check_output();
         Some(())

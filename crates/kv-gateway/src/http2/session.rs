@@ -16,12 +16,12 @@ use std::mem::take;
 use std::task::{Context, Poll, Waker};
 
 use hyper::body::{Buf, Bytes};
-use hyper::{HeaderMap, Request, StatusCode};
+use hyper::{HeaderMap, StatusCode};
 use tokio::task::AbortHandle;
 
 use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
-use super::head::{Head, MAX_HEAD_BYTES};
-use super::hpack::{Decoder, Encoder};
+use super::head::{Fields, Head, MAX_HEAD_BYTES, PartialHead};
+use super::hpack::{Decoder, Encoder, GRPC_OK, GRPC_TYPE, Plain, plain};
 use super::memory::Memory;
 
 /// Every window has this size until its receiver says otherwise.
@@ -69,7 +69,7 @@ pub(crate) struct Limits {
     pub(crate) memory_bytes: usize,
     /// Returns the fields of an answer that explains the refusal of a request with these fields.
     /// Without one, the request is reset.
-    pub(crate) explain: fn(Exceeded, &HeaderMap) -> Option<HeaderMap>,
+    pub(crate) explain: fn(Exceeded, &Fields) -> Option<HeaderMap>,
 }
 
 /// A limit that a request exceeds, with its value.
@@ -132,7 +132,7 @@ enum Expected {
 struct Block {
     stream: StreamId,
     is_last: bool,
-    head: Head,
+    head: PartialHead,
     frames: usize,
 }
 
@@ -160,7 +160,7 @@ struct Stream {
 }
 
 /// New requests.
-type Requests = Vec<(StreamId, Request<()>)>;
+type Requests = Vec<(StreamId, Head)>;
 
 // The connection as a whole.
 impl Session {
@@ -311,7 +311,7 @@ impl Session {
 // Frames of the client.
 impl Session {
     /// Handles the whole frames in `input`, and returns their size. Each of the new `requests`
-    /// needs a [`start`](Self::start).
+    /// needs an answer.
     pub(super) fn receive(
         &mut self,
         input: &[u8],
@@ -369,7 +369,7 @@ impl Session {
             }
             frame::HEADERS => {
                 let is_last = frame.has(frame::END_STREAM);
-                let block = Block { stream, is_last, head: Head::default(), frames: 0 };
+                let block = Block { stream, is_last, head: PartialHead::default(), frames: 0 };
                 self.on_block(frame, frame.content()?, block, requests)?;
             }
             frame::DATA => self.on_data(frame)?,
@@ -436,11 +436,11 @@ impl Session {
             self.memory.is_exhausted(memory_bytes).then_some(Exceeded::MemoryBytes(memory_bytes))
         };
         let lacks_content = is_last && missing_bytes.is_some_and(|bytes| bytes > 0);
-        match (head.into_request().filter(|_| !lacks_content), exceeded) {
+        match (head.finish().filter(|_| !lacks_content), exceeded) {
             // A malformed request costs only its stream (section 8.1.1).
             (None, _) => self.reset(id, Code::ProtocolError),
             (Some(request), Some(exceeded)) => {
-                self.refuse(id, request.headers(), exceeded, is_last);
+                self.refuse(id, &request.fields, exceeded, is_last);
             }
             (Some(request), None) => {
                 let window_bytes = self.initial_window_bytes;
@@ -460,7 +460,7 @@ impl Session {
     }
 
     /// Refuses a request without keeping anything of it.
-    fn refuse(&mut self, id: StreamId, request: &HeaderMap, exceeded: Exceeded, is_whole: bool) {
+    fn refuse(&mut self, id: StreamId, request: &Fields, exceeded: Exceeded, is_whole: bool) {
         // An explanation is longer than its request, so a client that fetches nothing gets none.
         let has_room = self.takes_input();
         let (status, fields) = match has_room.then(|| (self.limits.explain)(exceeded, request)) {
@@ -470,14 +470,19 @@ impl Session {
             }
             _ => return self.reset(id, Code::EnhanceYourCalm),
         };
-        self.put_fields(id, Some(status), &fields, true);
+        self.put_fields(id, Some(status), plain(&fields), true);
         if !is_whole {
             // The response is complete, so the client need not send the rest (section 8.1).
             self.reset(id, Code::NoError);
         }
     }
 
-    fn on_trailers(&mut self, id: StreamId, head: &Head, is_last: bool) -> Result<(), Violation> {
+    fn on_trailers(
+        &mut self,
+        id: StreamId,
+        head: &PartialHead,
+        is_last: bool,
+    ) -> Result<(), Violation> {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.is_request_whole => self.reset(id, Code::StreamClosed),
             Some(stream) => {
@@ -596,6 +601,28 @@ impl Session {
         next
     }
 
+    /// Returns the content of a complete request, as far as it was not read.
+    pub(super) fn whole_content(&mut self, id: StreamId) -> Option<&mut Vec<u8>> {
+        self.streams.get_mut(&id).filter(|it| it.is_request_whole).map(|it| &mut it.unread)
+    }
+
+    /// Sends all of a successful answer of gRPC. Returns false, and sends nothing, if its message
+    /// would have to wait.
+    pub(super) fn send_message(&mut self, id: StreamId, message: &[u8]) -> bool {
+        let room_bytes = self.room_bytes();
+        let Some(stream) = self.streams.get_mut(&id) else { return true };
+        if message.len() > room_bytes.min(usable(stream.window_bytes)) {
+            return false;
+        }
+        spend([&mut self.window_bytes, &mut stream.window_bytes], message.len());
+        self.early_resets = self.early_resets.saturating_sub(1);
+        self.put_fields(id, Some(StatusCode::OK), [GRPC_TYPE], false);
+        self.put(frame::DATA, 0, id, message);
+        self.put_fields(id, None, [GRPC_OK], true);
+        self.finish(id);
+        true
+    }
+
     pub(super) fn hold(&mut self, id: StreamId, bytes: usize) -> bool {
         let Some(stream) = self.streams.get_mut(&id) else { return false };
         if self.memory.is_exhausted(self.limits.memory_bytes) {
@@ -615,11 +642,11 @@ impl Session {
     }
 
     /// Sends the head of an answer, or its trailers, which have no status.
-    pub(super) fn send_fields(
+    pub(super) fn send_fields<'a>(
         &mut self,
         id: StreamId,
         status: Option<StatusCode>,
-        fields: &HeaderMap,
+        fields: impl IntoIterator<Item = Plain<'a>>,
         is_last: bool,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
@@ -632,11 +659,11 @@ impl Session {
         }
     }
 
-    fn put_fields(
+    fn put_fields<'a>(
         &mut self,
         id: StreamId,
         status: Option<StatusCode>,
-        fields: &HeaderMap,
+        fields: impl IntoIterator<Item = Plain<'a>>,
         is_last: bool,
     ) {
         let mut block = take(&mut self.block);

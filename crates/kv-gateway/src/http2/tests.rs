@@ -3,7 +3,9 @@
 use std::future::pending;
 
 use h2::client::SendRequest;
+use hyper::Request;
 use hyper::header::HeaderValue;
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::frame::{
@@ -23,13 +25,15 @@ impl Service for Echo {
         LIMITS
     }
 
-    async fn answer(self: Arc<Self>, request: Request<StreamHandle>) -> Response<Body> {
-        let (head, body) = request.into_parts();
-        let content =
-            crate::incoming::Incoming::Http2(body).collect().await.unwrap_or_default().to_bytes();
-        let mut response = Response::new(Body::Whole(content));
-        *response.headers_mut() = head.headers;
-        response
+    fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
+        let body = crate::incoming::Incoming::Http2(stream.clone());
+        let (head, body) = head.into_request(body).into_parts();
+        stream.answer_later(async move {
+            let content = body.collect().await.unwrap_or_default().to_bytes();
+            let mut response = Response::new(Body::Whole(content));
+            *response.headers_mut() = head.headers;
+            response
+        });
     }
 }
 

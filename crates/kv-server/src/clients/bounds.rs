@@ -1,5 +1,7 @@
 //! [`Bounds`]: the limits for the memory and number of clients.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kv_proto::{ClusterSettings, LimitKind, RpcError, Setting};
@@ -37,10 +39,10 @@ impl Default for Bounds {
 /// always use. So clients with small requests are served while others use up the rest.
 pub const FREE_HELD_BYTES: usize = 64 << 10;
 
-/// The memory that all connections use together, and its limit.
-#[derive(Debug)]
+/// The memory that all connections use together, and its limit. Clones share it.
+#[derive(Clone, Debug)]
 pub(super) struct Held {
-    total_bytes: usize,
+    total_bytes: Arc<AtomicUsize>,
     limit: Setting,
     settings: SettingsInForce,
 }
@@ -48,15 +50,20 @@ pub(super) struct Held {
 impl Held {
     /// Starts at zero.
     pub(super) fn up_to(limit: Setting, settings: &SettingsInForce) -> Self {
-        Self { total_bytes: 0, limit, settings: settings.clone() }
+        Self { total_bytes: Arc::default(), limit, settings: settings.clone() }
     }
 
     /// Notes that the memory of a connection has changed. Returns false if it has grown beyond the
     /// common limit: then the connection must be closed.
-    pub(super) fn change(&mut self, before: usize, after: usize) -> bool {
-        self.total_bytes = self.total_bytes.saturating_sub(before).saturating_add(after);
-        let is_modest = after <= before || after <= FREE_HELD_BYTES;
-        is_modest || self.fits(self.total_bytes)
+    pub(super) fn change(&self, before: usize, after: usize) -> bool {
+        if before == after {
+            return true;
+        }
+        // The addition wraps, so it also subtracts.
+        let change = after.wrapping_sub(before);
+        let total_bytes =
+            self.total_bytes.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
+        after < before || after <= FREE_HELD_BYTES || self.fits(total_bytes)
     }
 
     /// Returns whether this many bytes alone are within the limit.
@@ -67,7 +74,10 @@ impl Held {
     /// Describes the excess after [`change`](Self::change) has returned false.
     #[cold]
     pub(super) fn exceeded(&self, kind: LimitKind) -> RpcError {
-        kind.exceeded(self.total_bytes as u64, self.settings.get(self.limit))
+        kind.exceeded(
+            self.total_bytes.load(Ordering::Relaxed) as u64,
+            self.settings.get(self.limit),
+        )
     }
 }
 
@@ -88,9 +98,9 @@ mod tests {
     fn only_large_connections_are_closed_at_the_common_limit() {
         let limit = Setting::MaxRequestMemory;
         let settings = SettingsInForce::new(&[(limit, 3 << 20)].into_iter().collect());
-        let mut held = Held::up_to(limit, &settings);
+        let held = Held::up_to(limit, &settings);
         assert!(held.change(0, 1 << 20));
-        assert!(held.change(0, 2 << 20));
+        assert!(held.clone().change(0, 2 << 20), "on another thread");
         assert!(!held.change(0, FREE_HELD_BYTES + 1), "there is no room");
         assert!(held.change(FREE_HELD_BYTES + 1, 0));
         assert!(held.change(0, FREE_HELD_BYTES), "it asks for little");

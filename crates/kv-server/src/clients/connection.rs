@@ -26,6 +26,7 @@ use super::Reply;
 use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
 use super::handshakes::Opened;
+use super::seats::Seat;
 use super::unread::Share;
 use super::watch_answers::{self, WatchAnswers};
 use crate::admission::{Admitted, Forwarded, Operation, admit, reply_bytes};
@@ -54,6 +55,8 @@ pub(super) struct Connection {
     pub(super) caller: Caller,
     /// With `--client-cert-auth` or `--secure`, the user in the client's verified certificate.
     pub(super) certified: Option<Arc<CertifiedUser>>,
+    /// `None` for another node.
+    pub(super) seat: Option<Seat>,
     stream: Arc<dyn Transport>,
     peer: SocketAddr,
     reader: FrameReader,
@@ -123,7 +126,7 @@ impl Connection {
     pub(super) fn new(
         id: usize,
         caller: Caller,
-        Opened { stream, peer, certified }: Opened,
+        Opened { stream, peer, certified, seat }: Opened,
         max_owed_bytes: usize,
         counters: Arc<ClientCounters>,
         timeline: KnownTimeline,
@@ -132,6 +135,7 @@ impl Connection {
             id,
             caller,
             certified,
+            seat,
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
@@ -354,6 +358,7 @@ impl Connection {
 
     fn open(&mut self, version: u16, welcome: &Welcome) {
         self.stage = Stage::Open;
+        self.seat.iter_mut().for_each(Seat::settle);
         self.version = version;
         let max_request_bytes = welcome.limits.max_request_bytes as usize;
         self.reader.set_max_body_bytes(match self.caller {
@@ -365,7 +370,7 @@ impl Connection {
         self.say_hello(&ServerHello::Welcome(Welcome { version, ..welcome.clone() }));
     }
 
-    pub(super) fn say_hello(&mut self, hello: &ServerHello) {
+    fn say_hello(&mut self, hello: &ServerHello) {
         if let Err(error) = hello.write_with_timeline(self.timeline.id(), &mut self.unsent) {
             debug!("cannot send the hello to client {}: {error}", self.peer);
         }

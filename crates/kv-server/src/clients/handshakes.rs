@@ -1,5 +1,5 @@
 //! [`Handshakes`]: a thread for the TLS handshakes of clients, so that their cryptography never
-//! delays a request.
+//! delays a request. Each thread that serves clients has one, and they divide the limits.
 //!
 //! Anyone who reaches the port can begin a handshake, so each cost has a limit:
 //!
@@ -17,8 +17,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, ErrorKind, Read};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
@@ -32,7 +32,8 @@ use wire::transport::Transport;
 use wire_tls::Handshake;
 
 use super::first_bytes::{Protocol, protocol};
-use super::{ClientCounters, HELLO_TIMEOUT, Replies, WARNING_PAUSE};
+use super::seats::Seat;
+use super::{Accepted, ClientCounters, HELLO_TIMEOUT, Replies};
 use crate::config::ClientPortTls;
 
 /// The maximum number of handshakes in progress.
@@ -59,69 +60,67 @@ pub(super) struct Opened {
     pub(super) peer: SocketAddr,
     /// With `--client-cert-auth` or `--secure`, the user in its verified certificate.
     pub(super) certified: Option<Arc<CertifiedUser>>,
+    /// `None` for another node.
+    pub(super) seat: Option<Seat>,
 }
 
-/// Counts a connection from its arrival here until it is taken back or closed.
-type Counted = Arc<()>;
-
-/// The handle of the thread that serves clients. Dropping it ends the handshakes.
+/// The handle of a thread that serves clients. Dropping it ends the handshakes.
 pub(super) struct Handshakes {
     // The queues need no bound: the number of connections is limited.
     arrivals: Option<Sender<Pending>>,
-    opened: Receiver<(Opened, Counted)>,
+    opened: Receiver<Opened>,
     waker: Waker,
-    counted: Counted,
 }
+
+/// Limits the warnings of all threads.
+pub(super) type Warnings = Arc<Mutex<LogThrottle<u64>>>;
 
 impl Handshakes {
     pub(super) fn start(
         tls: ClientPortTls,
         max_connections: usize,
         counters: Arc<ClientCounters>,
-        replies: Replies,
+        (replies, owner): (Replies, usize),
+        warnings: Warnings,
     ) -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), WAKER)?;
         let ((arrivals, arrived), (done, opened)) = (unbounded(), unbounded());
+        // Stalled handshakes must leave room for clients, also with few file descriptors.
+        let limit = MAX_HANDSHAKES.min(max_connections / 4) / replies.threads();
         let thread = HandshakeThread {
             tls,
             poll,
             queue: VecDeque::new(),
             pending: BTreeMap::new(),
-            // Stalled handshakes must leave room for clients, also with few file descriptors.
-            limit: MAX_HANDSHAKES.min(max_connections / 4).max(TAKEN_TOGETHER),
+            limit: limit.max(TAKEN_TOGETHER),
             last_id: WAKER.0,
             done,
             replies,
+            owner,
             counters,
-            warnings: LogThrottle::new(WARNING_PAUSE),
+            warnings,
         };
         std::thread::Builder::new().name("handshakes".into()).spawn(move || {
             if let Err(why) = thread.run(&arrived) {
                 error!("cannot accept new clients: {why}; restart this node");
             }
         })?;
-        Ok(Self { arrivals: Some(arrivals), opened, waker, counted: Counted::default() })
+        Ok(Self { arrivals: Some(arrivals), opened, waker })
     }
 
     /// Begins the handshake on a non-blocking socket.
-    pub(super) fn begin(&self, socket: TcpStream, peer: SocketAddr, accepts_plaintext: bool) {
+    pub(super) fn begin(&self, Accepted { socket, peer, accepts_plaintext, seat }: Accepted) {
         let (socket, deadline) = (Arc::new(socket), Instant::now() + HELLO_TIMEOUT);
-        let counted = Arc::clone(&self.counted);
         let pending =
-            Pending { socket, peer, accepts_plaintext, deadline, stage: Stage::Silent, counted };
+            Pending { socket, peer, accepts_plaintext, deadline, stage: Stage::Silent, seat };
         // An error means that the thread has failed, and has said why.
         let _ = self.arrivals.as_ref().map(|it| it.send(pending));
         let _ = self.waker.wake();
     }
 
     pub(super) fn next_opened(&self) -> Option<Opened> {
-        self.opened.try_recv().ok().map(|(opened, _)| opened)
-    }
-
-    /// Returns the number of connections that are here.
-    pub(super) fn count(&self) -> usize {
-        Arc::strong_count(&self.counted) - 1
+        self.opened.try_recv().ok()
     }
 }
 
@@ -141,11 +140,12 @@ struct HandshakeThread {
     pending: BTreeMap<usize, Pending>,
     limit: usize,
     last_id: usize,
-    done: Sender<(Opened, Counted)>,
-    /// Wakes the thread that serves clients.
+    done: Sender<Opened>,
     replies: Replies,
+    /// The thread that serves the clients afterwards.
+    owner: usize,
     counters: Arc<ClientCounters>,
-    warnings: LogThrottle<u64>,
+    warnings: Warnings,
 }
 
 struct Pending {
@@ -155,7 +155,7 @@ struct Pending {
     accepts_plaintext: bool,
     deadline: Instant,
     stage: Stage,
-    counted: Counted,
+    seat: Seat,
 }
 
 enum Stage {
@@ -245,7 +245,7 @@ impl HandshakeThread {
     }
 
     fn hand_back(&self, pending: Pending) -> io::Result<()> {
-        let Pending { socket, peer, accepts_plaintext, stage, counted, .. } = pending;
+        let Pending { socket, peer, accepts_plaintext, stage, seat, .. } = pending;
         self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()))?;
         // Until this node has applied the founding, its state would give everyone full access.
         if self.tls.is_automatic
@@ -263,10 +263,10 @@ impl HandshakeThread {
             Stage::Silent if accepts_plaintext || self.tls.accepts_plaintext => (socket, None),
             Stage::Silent | Stage::Rejected(_) => return Ok(()),
         };
-        let opened = Opened { stream, peer, certified: user.map(Arc::new) };
+        let opened = Opened { stream, peer, certified: user.map(Arc::new), seat: Some(seat) };
         // An error means that the node is shutting down.
-        let _ = self.done.send((opened, counted));
-        self.replies.wake();
+        let _ = self.done.send(opened);
+        self.replies.wake(self.owner);
         Ok(())
     }
 
@@ -280,7 +280,8 @@ impl HandshakeThread {
     fn report(&mut self, peer: SocketAddr, why: &str) {
         self.counters.rejected_handshakes.fetch_add(1, Ordering::Relaxed);
         let kind = BuildHasherDefault::<DefaultHasher>::default().hash_one(why) % WARNING_KINDS;
-        let is_due = self.warnings.is_due(kind, Instant::now());
+        let warnings = self.warnings.lock();
+        let is_due = warnings.unwrap_or_else(PoisonError::into_inner).is_due(kind, Instant::now());
         let level = if is_due { log::Level::Warn } else { log::Level::Debug };
         log::log!(level, "no TLS connection with client {peer}: {why}");
     }

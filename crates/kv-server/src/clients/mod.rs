@@ -1,4 +1,7 @@
-//! The sockets of the clients: one thread serves all connections, without blocking.
+//! The sockets of the clients: a few threads serve all connections, without blocking.
+//!
+//! The first thread accepts the connections, and deals them out in turn. A connection stays with
+//! its thread, which its number names. The limits below apply to all threads together.
 //!
 //! A connection that begins like HTTP goes to `kv-gateway`, and counts as a client until it ends.
 //! With TLS, a connection first goes to the thread of `handshakes`, and its decrypted bytes count.
@@ -6,7 +9,7 @@
 //! Other nodes send requests too. Their connections come from the Raft port (`nodes`), and each
 //! connection knows its caller.
 //!
-//! The thread reads requests, passes each through `crate::admission`, and sends them to the event
+//! A thread reads requests, passes each through `crate::admission`, and sends them to the event
 //! loop in batches. Answers return through a queue and a waker. Each limit has its consequence:
 //!
 //! - Connections ([`Bounds::max_connections`]): one more gets the answer "busy" and is closed.
@@ -17,7 +20,7 @@
 //!   exceeds the limit gets the answer "busy" and is closed.
 //! - Responses that clients do not read, on all connections ([`Setting::MaxAnswerMemory`]): large
 //!   reads wait (`crate::state`), and connections that have stopped reading are closed (`unread`).
-//! - The queue to the event loop: this thread blocks, and with it all clients.
+//! - The queue to the event loop: a thread blocks, and with it all of its clients.
 //! - Events of watches that a client does not fetch: `crate::watches` reads them again later.
 //! - Time until a connection sends its hello (`HELLO_TIMEOUT`): the connection is closed.
 //! - A client that disappears without closing its connection is detected after a minute
@@ -34,6 +37,7 @@ mod listener;
 mod nodes;
 mod renewals;
 mod replies;
+mod seats;
 mod unread;
 mod watch_answers;
 
@@ -47,6 +51,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{Receiver, unbounded};
 use handoff::{SendError, Sender};
 use kv_gateway::{AfterDrain, Connections, HttpVersion, NO_ADDRESS};
 use kv_proto::{Caller, LimitKind, Principal, RpcError, ServerHello, Setting, Welcome};
@@ -75,6 +80,7 @@ use handshakes::{Handshakes, Opened};
 use nodes::{Entrance, NodeConnections};
 use renewals::Renewals;
 use replies::ReplyQueue;
+use seats::{Seat, Seats};
 use unread::Unread;
 
 /// How long a stopping server takes to send the remaining replies.
@@ -87,6 +93,9 @@ const LINGER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a drain waits for the first bytes of connections that were just accepted.
 pub(crate) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// How often it looks whether other threads have received them.
+const FIRST_BYTES_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
 /// The pause after a failure to accept a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -98,10 +107,10 @@ const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
 const FIRST_CONNECTION: usize = 2;
 
-/// A handle to the thread.
+/// A handle to the threads.
 #[derive(Debug)]
 pub struct Clients {
-    thread: JoinHandle<io::Result<()>>,
+    threads: Vec<JoinHandle<io::Result<()>>>,
     replies: Replies,
     closing: Arc<Closing>,
     address: SocketAddr,
@@ -109,7 +118,7 @@ pub struct Clients {
     entrance: Entrance,
 }
 
-/// Where connections and requests go that this thread does not serve itself.
+/// Where connections and requests go that these threads do not serve themselves.
 #[derive(Clone, Debug)]
 pub struct Elsewhere {
     /// Takes the connections that speak HTTP.
@@ -118,6 +127,15 @@ pub struct Elsewhere {
     pub watches: Watches,
     /// With this, new clients go to a thread for their handshakes.
     pub tls: Option<ClientPortTls>,
+}
+
+/// A new connection of a client.
+struct Accepted {
+    socket: TcpStream,
+    peer: SocketAddr,
+    /// Its listener needs no TLS.
+    accepts_plaintext: bool,
+    seat: Seat,
 }
 
 /// The progress of a stop.
@@ -144,11 +162,11 @@ impl Drainer {
     /// Stops listening, so that new clients go to other nodes, and lets the gateway drain its
     /// connections. Native connections need no drain: their clients retry what a stopping node
     /// rejects. Only the first call has an effect.
-    pub(crate) fn drain(&self, after: impl FnOnce() + Send + 'static) {
+    pub(crate) fn drain(&self, after: impl FnOnce() + Send + Sync + 'static) {
         let mut slot = self.closing.after_drain.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.closing.drains.swap(true, Ordering::AcqRel) {
             *slot = Some(AfterDrain::new(after));
-            self.replies.wake();
+            self.replies.wake(0);
         }
     }
 }
@@ -160,62 +178,81 @@ impl Clients {
     /// # Errors
     ///
     /// If the operating system refuses a resource.
+    #[expect(clippy::needless_pass_by_value, reason = "each thread takes a clone")]
     pub fn start(
-        listeners: Vec<Listener>,
+        mut listeners: Vec<Listener>,
         elsewhere: Elsewhere,
         welcome: Welcome,
         reply_delay: Duration,
         bounds: Bounds,
         event_loop: Sender<Event>,
-        on_failure: impl FnOnce() + Send + 'static,
+        on_failure: impl FnOnce() + Clone + Send + 'static,
     ) -> io::Result<Self> {
         let address = listeners.iter().find_map(Listener::address).unwrap_or(NO_ADDRESS);
-        let poll = Poll::new()?;
-        listeners.iter().try_for_each(|it| it.register(poll.registry(), LISTENER))?;
-        let waker = Waker::new(poll.registry(), WAKER)?;
+        // A native request takes less than half the time of one in gRPC.
+        let count = elsewhere.http.threads().div_ceil(2);
+        let polls = (0..count).map(|_| Poll::new()).collect::<io::Result<Vec<_>>>()?;
+        listeners.iter().try_for_each(|it| it.register(polls[0].registry(), LISTENER))?;
+        let wakers = polls.iter().map(|poll| Waker::new(poll.registry(), WAKER));
+        let wakers = wakers.collect::<io::Result<_>>()?;
         let counters = Arc::new(ClientCounters::new(bounds.slow_after));
-        let (replies, queue) = replies::queue(waker, elsewhere.http.clone(), Arc::clone(&counters));
-        let closing = Arc::new(Closing::default());
-        let (nodes, entrance) = NodeConnections::new();
-        let start = |tls| {
-            Handshakes::start(tls, bounds.max_connections, Arc::clone(&counters), replies.clone())
-        };
-        let server = Server {
-            poll,
-            listeners,
-            handshakes: elsewhere.tls.clone().map(start).transpose()?,
-            elsewhere,
-            replies: replies.clone(),
-            welcome,
-            counters: Arc::clone(&counters),
-            connections: HashMap::new(),
-            nodes,
-            next_id: FIRST_CONNECTION,
-            readable: Vec::new(),
-            unsent: Vec::new(),
-            delayed: VecDeque::new(),
-            reply_delay,
-            held: Held::up_to(Setting::MaxRequestMemory, &bounds.settings),
-            unread: Unread::new(replies.memory(), &bounds.settings),
-            bounds,
-            warnings: LogThrottle::new(WARNING_PAUSE),
-            incoming: Incoming::default(),
-            renewals: Renewals::default(),
-            queue,
-            closing: Arc::clone(&closing),
-            accept_at: None,
-            drain_by: None,
-            hellos: VecDeque::new(),
-        };
-        let thread = std::thread::Builder::new().name("clients".into()).spawn(move || {
-            let outcome = server.run(event_loop);
-            if let Err(error) = &outcome {
-                error!("shutting down: cannot serve clients: {error}");
-                on_failure();
-            }
-            outcome
-        })?;
-        Ok(Self { thread, replies, closing, address, counters, entrance })
+        let (replies, queues) =
+            replies::queues(wakers, elsewhere.http.clone(), Arc::clone(&counters));
+        let (closing, mut entrance) = (Arc::new(Closing::default()), Entrance::default());
+        let (mut dealt, accepted): (Vec<_>, Vec<_>) = (0..count).map(|_| unbounded()).unzip();
+        let held = Held::up_to(Setting::MaxRequestMemory, &bounds.settings);
+        let unread = Unread::new(replies.memory(), &bounds.settings);
+        let warnings = Arc::new(Mutex::new(LogThrottle::new(WARNING_PAUSE)));
+        let mut threads = Vec::new();
+        for (thread, ((poll, queue), accepted)) in
+            polls.into_iter().zip(queues).zip(accepted).enumerate()
+        {
+            let start = |tls| {
+                let (counters, warnings) = (Arc::clone(&counters), Arc::clone(&warnings));
+                let owner = (replies.clone(), thread);
+                Handshakes::start(tls, bounds.max_connections, counters, owner, warnings)
+            };
+            let server = Server {
+                poll,
+                listeners: std::mem::take(&mut listeners),
+                dealt: std::mem::take(&mut dealt),
+                next_thread: 0,
+                seats: Seats::default(),
+                accepted,
+                handshakes: elsewhere.tls.clone().map(start).transpose()?,
+                elsewhere: elsewhere.clone(),
+                replies: replies.clone(),
+                welcome: welcome.clone(),
+                counters: Arc::clone(&counters),
+                connections: HashMap::new(),
+                nodes: NodeConnections::new(&mut entrance),
+                next_id: FIRST_CONNECTION * count + thread,
+                readable: Vec::new(),
+                unsent: Vec::new(),
+                delayed: VecDeque::new(),
+                reply_delay,
+                held: held.clone(),
+                unread: unread.for_thread(),
+                bounds: bounds.clone(),
+                warnings: LogThrottle::new(WARNING_PAUSE),
+                incoming: Incoming::default(),
+                renewals: Renewals::new(thread, count),
+                queue,
+                closing: Arc::clone(&closing),
+                accept_at: None,
+                drain_by: None,
+                hellos: VecDeque::new(),
+            };
+            let (event_loop, on_failure) = (event_loop.clone(), on_failure.clone());
+            let run = move || {
+                server.run(event_loop).inspect_err(|error| {
+                    error!("shutting down: cannot serve clients: {error}");
+                    on_failure();
+                })
+            };
+            threads.push(std::thread::Builder::new().name(format!("clients-{thread}")).spawn(run)?);
+        }
+        Ok(Self { threads, replies, closing, address, counters, entrance })
     }
 
     /// Returns the first TCP address at which it listens.
@@ -232,7 +269,7 @@ impl Clients {
         self.entrance.clone().open(is_member, self.replies())
     }
 
-    /// Returns what the thread counts.
+    /// Returns what the threads count.
     pub(crate) fn counters(&self) -> &Arc<ClientCounters> {
         &self.counters
     }
@@ -250,26 +287,37 @@ impl Clients {
     /// requests are still sent.
     pub fn refuse_requests(&self) {
         self.closing.refuses.store(true, Ordering::Release);
-        self.replies.wake();
+        self.replies.wake_all();
     }
 
-    /// Sends the replies that are in the queue, closes every connection, and waits for the thread.
+    /// Sends the replies that are in the queue, closes every connection, and waits for the threads.
     ///
     /// # Errors
     ///
-    /// The reason why clients could no longer be served, if that had ended the thread.
+    /// The reason why clients could no longer be served, if that had ended a thread.
     pub fn stop(self) -> io::Result<()> {
         self.closing.refuses.store(true, Ordering::Release);
         self.closing.is_final.store(true, Ordering::Release);
-        self.replies.wake();
-        let panicked = || io::Error::other("the client thread panicked");
-        self.thread.join().unwrap_or_else(|_| Err(panicked()))
+        self.replies.wake_all();
+        let panicked = || io::Error::other("a client thread panicked");
+        let mut outcome = Ok(());
+        for thread in self.threads {
+            outcome = outcome.and(thread.join().unwrap_or_else(|_| Err(panicked())));
+        }
+        outcome
     }
 }
 
+/// One of the threads.
 struct Server {
     poll: Poll,
+    /// Only the first thread has any, and uses the next three fields.
     listeners: Vec<Listener>,
+    /// The queues to all threads. They need no bound: each connection has a seat.
+    dealt: Vec<crossbeam_channel::Sender<Accepted>>,
+    next_thread: usize,
+    seats: Seats,
+    accepted: Receiver<Accepted>,
     handshakes: Option<Handshakes>,
     elsewhere: Elsewhere,
     /// For the answers to watches.
@@ -325,6 +373,10 @@ impl Server {
             }
             self.handle_events(&events);
             self.take_replies();
+            // After the replies, which let the next sender wake this thread again.
+            while let Ok(accepted) = self.accepted.try_recv() {
+                self.accept_client(accepted);
+            }
             self.accept_nodes();
             while let Some(opened) = self.handshakes.as_ref().and_then(Handshakes::next_opened) {
                 self.accept(Caller::Client(opened.peer, Principal::Anonymous), opened);
@@ -359,10 +411,7 @@ impl Server {
             self.listeners.clear();
             self.drain_by = Some(now + FIRST_BYTES_TIMEOUT);
         }
-        let is_greeting = self.pending_handshakes() > 0;
-        let is_due = |by: &mut Instant| {
-            *by <= now || !is_greeting && !self.connections.values().any(Connection::is_new)
-        };
+        let is_due = |by: &mut Instant| *by <= now || !self.seats.are_any_new();
         if self.drain_by.take_if(is_due).is_some() {
             let mut after = self.closing.after_drain.lock().unwrap_or_else(PoisonError::into_inner);
             after.take().into_iter().for_each(|after| self.elsewhere.http.drain(after));
@@ -453,7 +502,7 @@ impl Server {
             self.hellos.front().map(|(by, _)| until(*by)),
             self.delayed.front().map(|(at, _)| until(*at)),
             self.accept_at.map(until),
-            self.drain_by.map(until),
+            self.drain_by.map(|_| FIRST_BYTES_POLL_INTERVAL),
             self.unread.check_at.map(until),
         ];
         timeouts.into_iter().flatten().min()
@@ -496,7 +545,7 @@ impl Server {
         let mut drained = 0;
         while let Some(listener) = self.listeners.get(drained) {
             match listener.accept() {
-                Ok((stream, peer)) => self.accept_client(stream, peer, listener.accepts_plaintext),
+                Ok((stream, peer)) => self.deal(stream, peer, listener.accepts_plaintext),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained += 1,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -508,35 +557,52 @@ impl Server {
         }
     }
 
-    fn accept_client(&mut self, socket: TcpStream, peer: SocketAddr, accepts_plaintext: bool) {
-        let Some(handshakes) = &self.handshakes else {
-            let opened = Opened { stream: Arc::new(socket), peer, certified: None };
-            return self.accept(Caller::Client(peer, Principal::Anonymous), opened);
-        };
-        let count = self.native_clients() + self.elsewhere.http.open() + handshakes.count();
+    /// Gives a new connection to the next thread, unless there are too many.
+    fn deal(&mut self, socket: TcpStream, peer: SocketAddr, accepts_plaintext: bool) {
+        // In this order, none is missed that is on its way to the gateway.
+        let count = self.seats.taken() + self.elsewhere.http.open();
         if count >= self.bounds.max_connections {
-            // It could be told why only after a handshake.
-            return self.count_refusal(peer, count);
+            return self.refuse(&socket, peer, count);
         }
-        if peer == NO_ADDRESS || socket.set_nodelay(true).is_ok() {
-            handshakes.begin(socket, peer, accepts_plaintext);
-        }
+        let (thread, seat) = (self.next_thread, self.seats.take());
+        self.next_thread = (thread + 1) % self.dealt.len();
+        // An error means that the thread has ended with the server.
+        let _ = self.dealt[thread].send(Accepted { socket, peer, accepts_plaintext, seat });
+        self.replies.wake(thread);
     }
 
-    fn pending_handshakes(&self) -> usize {
-        self.handshakes.as_ref().map_or(0, Handshakes::count)
-    }
-
-    fn count_refusal(&mut self, peer: SocketAddr, count: usize) {
+    fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, count: usize) {
         self.counters.refused_connections.fetch_add(1, Ordering::Relaxed);
         self.warn(&format_args!("client {peer} was refused: {count} are already connected"));
+        // With TLS, it could be told why only after a handshake.
+        let mut hello = Vec::new();
+        if self.handshakes.is_none()
+            && ServerHello::Refused(RpcError::Busy.into()).write(&mut hello).is_ok()
+        {
+            // The client may have left.
+            let _ = socket.send_now(&hello).and_then(|_| socket.end_sending());
+        }
+    }
+
+    fn accept_client(&mut self, accepted: Accepted) {
+        let Some(handshakes) = &self.handshakes else {
+            let Accepted { socket, peer, seat, .. } = accepted;
+            let opened =
+                Opened { stream: Arc::new(socket), peer, certified: None, seat: Some(seat) };
+            return self.accept(Caller::Client(peer, Principal::Anonymous), opened);
+        };
+        if accepted.peer == NO_ADDRESS || accepted.socket.set_nodelay(true).is_ok() {
+            handshakes.begin(accepted);
+        }
     }
 
     fn accept_nodes(&mut self) {
         while let Some((caller, stream)) = self.nodes.next_arrival() {
             let socket = stream.socket();
             match socket.set_nonblocking(true).and_then(|()| socket.peer_addr()) {
-                Ok(peer) => self.accept(caller, Opened { stream, peer, certified: None }),
+                Ok(peer) => {
+                    self.accept(caller, Opened { stream, peer, certified: None, seat: None });
+                }
                 Err(error) => debug!("{caller:?} disconnected before it was accepted: {error}"),
             }
         }
@@ -544,7 +610,7 @@ impl Server {
 
     fn accept(&mut self, caller: Caller, opened: Opened) {
         let id = self.next_id;
-        self.next_id += 1;
+        self.next_id += self.replies.threads();
         let (socket, peer) = (opened.stream.socket(), opened.peer);
         let (source, interest) =
             (&mut SourceFd(&socket.as_raw_fd()), Interest::READABLE | Interest::WRITABLE);
@@ -562,22 +628,14 @@ impl Server {
         }
         let (counters, timeline) = (Arc::clone(&self.counters), self.replies.timeline.clone());
         let max_owed_bytes = self.bounds.max_owed_bytes;
-        let mut connection =
-            Connection::new(id, caller, opened, max_owed_bytes, counters, timeline);
-        let count = self.native_clients() + self.elsewhere.http.open();
-        if matches!(caller, Caller::Client(..)) && count >= self.bounds.max_connections {
-            self.count_refusal(peer, count);
-            connection.say_hello(&ServerHello::Refused(RpcError::Busy.into()));
-            connection.send();
-            return;
-        }
+        let connection = Connection::new(id, caller, opened, max_owed_bytes, counters, timeline);
+        self.held.change(0, connection.held_bytes());
         self.connections.insert(id, connection);
-        if !matches!(caller, Caller::Client(..))
-            && let Some(oldest) = self.nodes.add(id, caller)
-        {
+        if matches!(caller, Caller::Client(..)) {
+            self.counters.connections.fetch_add(1, Ordering::Relaxed);
+        } else if let Some(oldest) = self.nodes.add(id, caller) {
             self.close(oldest);
         }
-        self.count_connections();
         self.hellos.push_back((Instant::now() + HELLO_TIMEOUT, id));
         self.readable.push(id);
     }
@@ -598,7 +656,9 @@ impl Server {
 
     fn remove(&mut self, id: usize) -> Option<Connection> {
         let mut connection = self.connections.remove(&id)?;
-        if !connection.is_client() {
+        if connection.is_client() {
+            self.counters.connections.fetch_sub(1, Ordering::Relaxed);
+        } else {
             self.nodes.remove(id);
         }
         self.held.change(connection.held_bytes(), 0);
@@ -606,22 +666,14 @@ impl Server {
         if connection.has_watches() {
             self.elsewhere.watches.close(ClientId::Connection(id as u64));
         }
-        self.count_connections();
         Some(connection)
     }
 
-    fn native_clients(&self) -> usize {
-        self.connections.len() - self.nodes.count()
-    }
-
-    fn count_connections(&self) {
-        self.counters.connections.store(self.native_clients() as u64, Ordering::Relaxed);
-    }
-
-    /// Gives a connection to the thread that serves HTTP.
+    /// Gives a connection to the gateway.
     fn hand_over(&mut self, id: usize, version: HttpVersion) {
-        let Some(connection) = self.remove(id) else { return };
-        let user = connection.certified.clone();
+        let Some(mut connection) = self.remove(id) else { return };
+        // It keeps its seat until the gateway counts it.
+        let (user, _seat) = (connection.certified.clone(), connection.seat.take());
         match connection.hand_over(self.poll.registry()) {
             Ok((stream, first_bytes)) => {
                 self.elsewhere.http.accept_transport(stream, user, version, first_bytes);

@@ -2,6 +2,7 @@
 //!
 //! They do not count as clients, so clients cannot lock them out. Each caller has a limit of its
 //! own, at which its oldest connection is closed: the newest one is the one that it uses.
+//! So all connections of a caller go to the same thread.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -14,16 +15,19 @@ use wire::transport::Transport;
 
 use super::Replies;
 
-/// The maximum number of connections of one member, and of all joining nodes together.
+/// The maximum number of connections of all joining nodes together.
 const MAX_CONNECTIONS: usize = 16;
 
-/// The maximum number of connections that wait for the thread.
-const MAX_ARRIVALS: usize = 64;
+/// The same for one member, whose gateway has a connection for each of its threads.
+const MAX_MEMBER_CONNECTIONS: usize = MAX_CONNECTIONS + kv_gateway::MAX_THREADS;
+
+/// The maximum number of connections that wait for a thread.
+const MAX_ARRIVALS: usize = 4 * MAX_MEMBER_CONNECTIONS;
 
 /// Tells whether a node is still a member.
 type IsMember = Arc<OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>>;
 
-/// The part of the thread that serves clients.
+/// The part of a thread that serves clients.
 pub(super) struct NodeConnections {
     arrivals: Receiver<(Caller, Arc<dyn Transport>)>,
     is_member: IsMember,
@@ -31,18 +35,19 @@ pub(super) struct NodeConnections {
     open: Vec<(usize, Caller)>,
 }
 
-/// Passes connections to the thread.
-#[derive(Clone)]
+/// Passes connections to the threads.
+#[derive(Clone, Default)]
 pub(super) struct Entrance {
-    arrivals: Sender<(Caller, Arc<dyn Transport>)>,
+    arrivals: Vec<Sender<(Caller, Arc<dyn Transport>)>>,
     is_member: IsMember,
 }
 
 impl NodeConnections {
-    pub(super) fn new() -> (Self, Entrance) {
-        let ((sender, arrivals), is_member) = (bounded(MAX_ARRIVALS), IsMember::default());
-        let entrance = Entrance { arrivals: sender, is_member: Arc::clone(&is_member) };
-        (Self { arrivals, is_member, open: Vec::new() }, entrance)
+    /// Creates the part of the next thread, and adds that to `entrance`.
+    pub(super) fn new(entrance: &mut Entrance) -> Self {
+        let (sender, arrivals) = bounded(MAX_ARRIVALS);
+        entrance.arrivals.push(sender);
+        Self { arrivals, is_member: Arc::clone(&entrance.is_member), open: Vec::new() }
     }
 
     /// Returns the next connection that waits for the thread.
@@ -55,15 +60,12 @@ impl NodeConnections {
         self.open.push((id, caller));
         let mut of_caller = self.open.iter().filter(|(_, other)| *other == caller);
         let (oldest, _) = of_caller.next()?;
-        (of_caller.count() >= MAX_CONNECTIONS).then_some(*oldest)
+        let max = if caller == Caller::Joining { MAX_CONNECTIONS } else { MAX_MEMBER_CONNECTIONS };
+        (of_caller.count() >= max).then_some(*oldest)
     }
 
     pub(super) fn remove(&mut self, id: usize) {
         self.open.retain(|(other, _)| *other != id);
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.open.len()
     }
 
     /// Returns true for a member that was removed after its handshake.
@@ -85,8 +87,9 @@ impl Entrance {
         let _ = slot.set(Box::new(is_member));
         move |member, stream| {
             let caller = member.map_or(Caller::Joining, |id| Caller::Member(id.get()));
-            match arrivals.try_send((caller, stream)) {
-                Ok(()) => replies.wake(),
+            let thread = replies.thread_of(member.map_or(0, NodeId::get));
+            match arrivals[thread].try_send((caller, stream)) {
+                Ok(()) => replies.wake(thread),
                 Err(_) => {
                     debug!("disconnecting {caller:?}: this node is busy or shutting down");
                 }

@@ -18,13 +18,15 @@ use crate::replica::{Call, Request, RequestId};
 const MAX_WAITING: usize = 1 << 17;
 
 /// The requests that wait for shared entries.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Renewals {
     /// By the number of the request that stands for them.
     under_way: HashMap<u64, Vec<Part>>,
     /// The number of all parts.
     waiting: usize,
+    /// Divided by `threads`, each number leaves the thread that its answer goes to.
     last_number: u64,
+    threads: u64,
 }
 
 /// The request of one client.
@@ -44,6 +46,12 @@ struct Group {
 }
 
 impl Renewals {
+    /// Creates the renewals of one of `threads`.
+    pub(super) fn new(thread: usize, threads: usize) -> Self {
+        let (last_number, threads) = (thread as u64, threads as u64);
+        Self { under_way: HashMap::new(), waiting: 0, last_number, threads }
+    }
+
     /// Replaces renewals among these requests by fewer ones. Their answers go to
     /// [`divide`](Self::divide).
     pub(super) fn combine(&mut self, requests: &mut Vec<Request>) {
@@ -92,7 +100,7 @@ impl Renewals {
         let (mut bytes, mut command) = (Vec::new(), Vec::new());
         // A group has no more ids than one request may have, so they fit.
         let _ = write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command));
-        self.last_number += 1;
+        self.last_number += self.threads;
         self.waiting += parts.len();
         self.under_way.insert(self.last_number, parts);
         let (connection, request) = (RequestId::RENEWALS, self.last_number);
@@ -163,7 +171,7 @@ mod tests {
     /// Returns the timeout and the command of each request that goes to the event loop.
     fn combined(all: impl IntoIterator<Item = (u64, LeaseCommand)>) -> Vec<(u128, LeaseCommand)> {
         let mut requests = all.into_iter().map(|(millis, it)| request(0, millis, it)).collect();
-        Renewals::default().combine(&mut requests);
+        Renewals::new(0, 1).combine(&mut requests);
         requests.iter().map(|it| (it.timeout.as_millis(), lease_command(it).unwrap().0)).collect()
     }
 
@@ -199,7 +207,7 @@ mod tests {
             let reply = LeaseReply::Renewed { ttl_millis: ttl_millis.to_vec() };
             Ok((Header::default(), RpcReply::Lease(reply)))
         };
-        let mut renewals = Renewals::default();
+        let mut renewals = Renewals::new(0, 1);
         for (result, expected) in [
             (renewed(&[10, 0, 30]), [renewed(&[10, 0]), renewed(&[]), renewed(&[30])]),
             (Err(RpcError::NoLeader), [const { Err(RpcError::NoLeader) }; 3]),

@@ -1,4 +1,4 @@
-//! [`Replies`]: sends answers from any thread to the one that serves clients.
+//! [`Replies`]: sends answers from any thread to those that serve clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -44,19 +44,13 @@ impl Reply {
 /// thread that executes reads limits the memory: it checks [`Replies::transit_bytes`].
 #[derive(Clone, Debug)]
 pub struct Replies {
-    sender: Sender<Vec<Reply>>,
+    threads: Arc<[Mailbox]>,
     /// Takes the answers to its requests.
     http: Connections,
-    /// Counts those answers, because they do not pass the thread that serves clients.
+    /// Counts those answers, because they do not pass a thread that serves clients.
     counters: Arc<ClientCounters>,
-    /// Answers to watches, each with its connection. The watches limit their size.
-    of_watches: Sender<(u64, Answer)>,
-    /// The size of the answers in the queue, as if they shared no values.
+    /// The size of the answers in the queues, as if they shared no values.
     under_way_bytes: Arc<AtomicUsize>,
-    waker: Arc<Waker>,
-    /// The thread was woken and has not read the queue yet, so another system call to wake it is
-    /// not needed.
-    is_woken: Arc<AtomicBool>,
     /// Clients learn it ahead of the responses.
     pub(crate) timeline: KnownTimeline,
     /// The users and roles, for admission. They are at least as new as every response.
@@ -64,6 +58,18 @@ pub struct Replies {
     pub(crate) audit: AuditLog,
     /// For a thread that cannot respond, because the store has failed.
     pub(crate) halt: Halt,
+}
+
+/// The way to one thread.
+#[derive(Debug)]
+struct Mailbox {
+    replies: Sender<Vec<Reply>>,
+    /// Answers to watches, each with its connection. The watches limit their size.
+    of_watches: Sender<(u64, Answer)>,
+    waker: Waker,
+    /// The thread was woken and has not read the queue yet, so another system call to wake it is
+    /// not needed.
+    is_woken: Arc<AtomicBool>,
 }
 
 /// Memory that is reserved for answers that are not complete. It counts as under way until this is
@@ -80,7 +86,7 @@ impl Drop for ReservedBytes {
     }
 }
 
-/// The receiver of the answers.
+/// The receiver of the answers for one thread.
 #[derive(Debug)]
 pub(super) struct ReplyQueue {
     receiver: Receiver<Vec<Reply>>,
@@ -89,68 +95,83 @@ pub(super) struct ReplyQueue {
     is_woken: Arc<AtomicBool>,
 }
 
-/// `http` takes the answers for its clients.
-pub(super) fn queue(
-    waker: Waker,
+/// Creates a queue for the thread of each waker. `http` takes the answers for its clients.
+pub(super) fn queues(
+    wakers: Vec<Waker>,
     http: Connections,
     counters: Arc<ClientCounters>,
-) -> (Replies, ReplyQueue) {
-    let (sender, receiver) = unbounded();
-    let (watch_sender, watch_receiver) = unbounded();
-    let is_woken = Arc::new(AtomicBool::new(false));
+) -> (Replies, Vec<ReplyQueue>) {
     let under_way_bytes = Arc::new(AtomicUsize::new(0));
-    let queue = ReplyQueue {
-        receiver,
-        of_watches: watch_receiver,
-        under_way_bytes: Arc::clone(&under_way_bytes),
-        is_woken: Arc::clone(&is_woken),
+    let both_ends = |waker| {
+        let ((replies, receiver), (watch_sender, of_watches)) = (unbounded(), unbounded());
+        let (under_way_bytes, is_woken) = (Arc::clone(&under_way_bytes), Arc::default());
+        let mailbox =
+            Mailbox { replies, of_watches: watch_sender, waker, is_woken: Arc::clone(&is_woken) };
+        (mailbox, ReplyQueue { receiver, of_watches, under_way_bytes, is_woken })
     };
-    let waker = Arc::new(waker);
-    let of_watches = watch_sender;
-    let timeline = KnownTimeline::default();
-    (
-        Replies {
-            sender,
-            http,
-            counters,
-            of_watches,
-            under_way_bytes,
-            waker,
-            is_woken,
-            timeline,
-            auth: SharedAuth::default(),
-            audit: AuditLog::default(),
-            halt: Halt::default(),
-        },
-        queue,
-    )
+    let (threads, queues): (Vec<_>, _) = wakers.into_iter().map(both_ends).unzip();
+    let replies = Replies {
+        threads: threads.into(),
+        http,
+        counters,
+        under_way_bytes,
+        timeline: KnownTimeline::default(),
+        auth: SharedAuth::default(),
+        audit: AuditLog::default(),
+        halt: Halt::default(),
+    };
+    (replies, queues)
 }
 
 impl Replies {
     /// Sends answers.
     pub fn send(&self, mut replies: Vec<Reply>) {
-        let is_http = |reply: &mut Reply| reply.request_id.connection == RequestId::GATEWAY;
-        let http: Vec<_> = replies.extract_if(.., is_http).collect();
-        if !http.is_empty() {
-            let now = Instant::now();
-            for reply in &http {
+        let is_http = |reply: &Reply| reply.request_id.connection == RequestId::GATEWAY;
+        if replies.iter().any(is_http) {
+            let (now, mut bytes) = (Instant::now(), 0);
+            for reply in replies.iter().filter(|reply| is_http(reply)) {
                 self.counters.answered(reply, now);
+                bytes += reply_bytes(&reply.result);
             }
-            let reserved = self.reserve(all_bytes(&http));
-            self.http.answer(http.into_iter().map(Reply::into_response).collect(), reserved);
+            let http = replies.extract_if(.., |reply| is_http(reply)).map(Reply::into_response);
+            self.http.answer(http, self.reserve(bytes));
         }
+        if self.threads.len() == 1 || replies.is_empty() {
+            return self.send_to(0, replies);
+        }
+        let mut batches = vec![Vec::new(); self.threads.len()];
+        for reply in replies {
+            let RequestId { connection, request, .. } = reply.request_id;
+            let number = if connection == RequestId::RENEWALS { request } else { connection };
+            batches[self.thread_of(number)].push(reply);
+        }
+        batches.into_iter().enumerate().for_each(|(thread, batch)| self.send_to(thread, batch));
+    }
+
+    fn send_to(&self, thread: usize, replies: Vec<Reply>) {
         self.under_way_bytes.fetch_add(all_bytes(&replies), Ordering::Relaxed);
         // An error means that the thread has ended with the server, and all connections are closed.
-        if !replies.is_empty() && self.sender.send(replies).is_ok() {
-            self.wake();
+        if !replies.is_empty() && self.threads[thread].replies.send(replies).is_ok() {
+            self.wake(thread);
         }
     }
 
     /// Sends an answer to a watch of this connection.
     pub(super) fn send_to_watch(&self, connection: u64, answer: Answer) {
-        if self.of_watches.send((connection, answer)).is_ok() {
-            self.wake();
+        let thread = self.thread_of(connection);
+        if self.threads[thread].of_watches.send((connection, answer)).is_ok() {
+            self.wake(thread);
         }
+    }
+
+    /// Returns the thread of a connection with this number.
+    #[expect(clippy::cast_possible_truncation, reason = "below the number of threads")]
+    pub(super) fn thread_of(&self, number: u64) -> usize {
+        (number % self.threads.len() as u64) as usize
+    }
+
+    pub(super) fn threads(&self) -> usize {
+        self.threads.len()
     }
 
     /// Returns the size of the responses that the thread of their protocol does not have yet.
@@ -169,12 +190,17 @@ impl Replies {
         ReservedBytes { bytes, under_way_bytes: Arc::clone(&self.under_way_bytes) }
     }
 
-    pub(super) fn wake(&self) {
-        if !self.is_woken.swap(true, Ordering::AcqRel)
-            && let Err(error) = self.waker.wake()
+    pub(super) fn wake(&self, thread: usize) {
+        let Mailbox { waker, is_woken, .. } = &self.threads[thread];
+        if !is_woken.swap(true, Ordering::AcqRel)
+            && let Err(error) = waker.wake()
         {
-            warn!("cannot wake the client thread: {error}");
+            warn!("cannot wake a client thread: {error}");
         }
+    }
+
+    pub(super) fn wake_all(&self) {
+        (0..self.threads()).for_each(|thread| self.wake(thread));
     }
 }
 
@@ -211,9 +237,9 @@ mod tests {
     #[test]
     fn answers_count_as_under_way_until_they_are_received() {
         let poll = Poll::new().expect("a poll");
-        let (replies, queue) = queue(
-            Waker::new(poll.registry(), Token(0)).expect("a waker"),
-            kv_gateway::connections().0,
+        let (replies, queues) = queues(
+            vec![Waker::new(poll.registry(), Token(0)).expect("a waker")],
+            kv_gateway::connections(1).0,
             Arc::new(ClientCounters::new(std::time::Duration::MAX)),
         );
         let bytes = vec![0; 1 << 20].into();
@@ -225,7 +251,7 @@ mod tests {
         let reserved = replies.reserve(reply_bytes);
         assert_eq!(replies.transit_bytes(), 3 * reply_bytes);
         drop(reserved);
-        let received = queue.next_batch();
+        let received = queues[0].next_batch();
         assert_eq!(replies.transit_bytes(), 2 * reply_bytes);
         drop(received);
         assert_eq!(replies.transit_bytes(), 0);

@@ -3,6 +3,8 @@
 //! Only connections with more than [`FREE_HELD_BYTES`] count. Large reads wait while the memory is
 //! used up, so these connections must keep reading, or be closed.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_gateway::{Charge, ResponseMemory};
@@ -17,11 +19,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// More than the largest response, by which reads may exceed the limit.
 const OVERSHOOT_BYTES: u64 = 8 << 20;
 
-/// The sum over all connections.
+/// The sum over the connections of one thread.
 #[derive(Debug)]
 pub(super) struct Unread {
     memory: ResponseMemory,
     charge: Charge,
+    /// The sum over all threads.
+    all_bytes: Arc<AtomicUsize>,
     settings: SettingsInForce,
     /// When the connections that count are checked next. `None` while there are none.
     pub(super) check_at: Option<Instant>,
@@ -38,7 +42,11 @@ pub(super) struct Share {
 impl Unread {
     pub(super) fn new(memory: &ResponseMemory, settings: &SettingsInForce) -> Self {
         let (charge, settings) = (memory.charge(0), settings.clone());
-        Self { memory: memory.clone(), charge, settings, check_at: None }
+        Self { memory: memory.clone(), charge, all_bytes: Arc::default(), settings, check_at: None }
+    }
+
+    pub(super) fn for_thread(&self) -> Self {
+        Self { all_bytes: Arc::clone(&self.all_bytes), ..Self::new(&self.memory, &self.settings) }
     }
 
     /// Notes how much a connection has not read. Returns false if it must be closed immediately.
@@ -49,6 +57,9 @@ impl Unread {
             return true;
         }
         self.charge.set(self.charge.bytes() - before + after);
+        // The addition wraps, so it also subtracts.
+        let change = after.wrapping_sub(before);
+        let all_bytes = self.all_bytes.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
         if after == 0 {
             share.sent_at_check = None;
             return true;
@@ -57,7 +68,7 @@ impl Unread {
         // Large reads alone stay far below this. But writes that return pairs, and piles of small
         // responses, have not waited for memory.
         let max_bytes = self.limit_bytes().saturating_mul(2).saturating_add(OVERSHOOT_BYTES);
-        after < before || self.charge.bytes() as u64 <= max_bytes
+        after < before || all_bytes as u64 <= max_bytes
     }
 
     /// Returns whether all connections must be passed to [`is_stalled`](Self::is_stalled) now.

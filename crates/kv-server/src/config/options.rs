@@ -55,6 +55,11 @@ pub struct NodeOptions {
     #[arg(long, value_name = "URL,...")]
     pub allow_origin: Option<Origins>,
 
+    /// Number of threads that serve etcd's API. Half as many serve the native protocol
+    /// [default: the number of cores, within a container's CPU limit, and at most 32]
+    #[arg(long, value_name = "N", value_parser = whole(1..=kv_gateway::MAX_THREADS))]
+    pub client_threads: Option<usize>,
+
     /// Offset from the Raft port to the client port
     #[arg(long, value_name = "N", default_value_t = 1000)]
     #[arg(value_parser = whole(1..=u16::MAX))]

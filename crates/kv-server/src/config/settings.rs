@@ -49,6 +49,8 @@ pub struct Settings {
     pub(crate) tls: TlsSettings,
     /// Other origins whose web pages may use this node.
     pub allowed_origins: Vec<String>,
+    /// The number of threads that serve HTTP.
+    pub(crate) client_threads: usize,
     /// The data directory.
     pub data_dir: PathBuf,
     /// The number of revisions before the current one that can be read, if it is limited.
@@ -204,6 +206,7 @@ impl TryFrom<NodeOptions> for Settings {
             etcd: options.etcd,
             tls: options.tls.load().map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
+            client_threads: options.client_threads.unwrap_or_else(usable_cores),
             members,
             contacts: options.join,
             arrived: options.arrived,
@@ -405,6 +408,11 @@ fn resolve(flag: &str, address: &Address) -> Result<SocketAddr, SettingsError> {
         SettingsError(format!("{flag} {address} cannot be resolved ({error}): check the host name"))
     })?;
     Ok(found[0])
+}
+
+/// Returns the number of cores within the affinity mask and the CPU quota of the control group.
+fn usable_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(kv_gateway::MAX_THREADS)
 }
 
 #[cfg(test)]

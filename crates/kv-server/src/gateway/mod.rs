@@ -104,7 +104,7 @@ impl Node for GatewayEntrance {
         let sent = self.events.send(Event::Requests(requests));
         if let Err(SendError(Event::Requests(rejected))) = sent {
             let responses = rejected.iter().map(|it| Reply::shutting_down(it).into_response());
-            self.parts.http.answer(responses.collect(), ());
+            self.parts.http.answer(responses, ());
         }
     }
 
@@ -157,7 +157,7 @@ impl Node for GatewayEntrance {
                 welcome: connection.welcome().clone(),
             })
         };
-        // Connecting blocks, and the gateway opens one connection at a time.
+        // Connecting blocks, and each thread of the gateway opens one connection at a time.
         let thread = std::thread::Builder::new().name("connect".into());
         let spawned = thread.spawn(move || match connect() {
             Ok(connection) => answer.send(connection),

@@ -79,7 +79,7 @@ impl Stopper {
     }
 
     /// Like [`stop`](Self::stop), but also calls `on_drained` when the drain is over.
-    pub(crate) fn stop_and_report(&self, on_drained: impl FnOnce() + Send + 'static) {
+    pub(crate) fn stop_and_report(&self, on_drained: impl FnOnce() + Send + Sync + 'static) {
         let events = self.events.clone();
         self.clients.drain(move || {
             // If the loop is gone, it has stopped.
@@ -117,7 +117,7 @@ impl Server {
         let network = network_config(settings, cluster_id, Some(directory(settings, &log)));
         let events = senders.inside.clone();
         let to_loop = events.clone();
-        let (http, http_arrivals) = kv_gateway::connections();
+        let (http, http_arrivals) = kv_gateway::connections(settings.client_threads);
         for listener in probes {
             http.serve_metrics(listener);
         }
@@ -356,7 +356,8 @@ fn bounds(in_force: &SettingsInForce, settings: &Settings) -> Bounds {
     // The limits of a process that belongs to another program are not ours to change.
     let limit =
         if settings.halt.has_host() { descriptors::limit() } else { descriptors::raise_limit() };
-    let max_connections = descriptors::max_clients(limit, usual.max_connections);
+    let max_connections =
+        descriptors::max_clients(limit, usual.max_connections, settings.client_threads);
     let slow_after = settings.timing.election_timeout_max;
     Bounds { max_connections, slow_after, settings: in_force.clone(), ..usual }
 }

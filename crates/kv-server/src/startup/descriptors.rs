@@ -9,6 +9,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Reserved for the log, the other nodes, and connections that are being opened or closed.
 const RESERVED: u64 = 256;
 
+/// The number of threads for clients that `RESERVED` includes.
+const INCLUDED_THREADS: usize = 4;
+
+/// Reserved for each further one: its event queues, and connections that forward requests.
+const RESERVED_PER_THREAD: usize = 12;
+
 /// The number of clients that are accepted however low the limit is.
 const MIN_CLIENTS: usize = 16;
 
@@ -32,9 +38,10 @@ pub(crate) fn raise_limit() -> Option<u64> {
 }
 
 /// Returns the number of clients to accept with a limit of open files: `wanted`, if possible.
-pub(crate) fn max_clients(limit: Option<u64>, wanted: usize) -> usize {
+pub(crate) fn max_clients(limit: Option<u64>, wanted: usize, threads: usize) -> usize {
     let Some(limit) = limit else { return wanted };
     let left = usize::try_from(limit.saturating_sub(RESERVED)).unwrap_or(usize::MAX);
+    let left = left.saturating_sub(RESERVED_PER_THREAD * threads.saturating_sub(INCLUDED_THREADS));
     wanted.min(left.max(MIN_CLIENTS))
 }
 
@@ -44,9 +51,10 @@ mod tests {
 
     #[test]
     fn clients_get_the_rest_and_always_a_few() {
-        assert_eq!(max_clients(None, 1000), 1000);
-        assert_eq!(max_clients(Some(1 << 20), 1000), 1000);
-        assert_eq!(max_clients(Some(1024), 1000), 768);
-        assert_eq!(max_clients(Some(200), 1000), MIN_CLIENTS);
+        assert_eq!(max_clients(None, 1000, 2), 1000);
+        assert_eq!(max_clients(Some(1 << 20), 1000, 2), 1000);
+        assert_eq!(max_clients(Some(1024), 1000, 2), 768);
+        assert_eq!(max_clients(Some(1024), 1000, 32), 432);
+        assert_eq!(max_clients(Some(200), 1000, 2), MIN_CLIENTS);
     }
 }

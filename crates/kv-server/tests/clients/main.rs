@@ -1,4 +1,4 @@
-//! The thread that serves clients, alone: a client that uses too much memory is closed, and the
+//! Two threads that serve clients, alone: a client that uses too much memory is closed, and the
 //! others are served.
 
 mod nodes;
@@ -47,7 +47,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
         server: "test".into(),
     };
     let (event_loop, events) = Parker::new().unbounded();
-    let (http, _) = kv_gateway::connections();
+    let (http, _) = kv_gateway::connections(4);
     let elsewhere = Elsewhere { http, watches: Watches::none(), tls: None };
     let clients = Clients::start(
         vec![listener.into()],

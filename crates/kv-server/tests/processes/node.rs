@@ -142,6 +142,8 @@ impl Cluster {
         command
             .args(["--node-id", &id.to_string(), "--cluster", &self.flag()])
             .args(["--client-bind", &self.client_address(id)])
+            // Connections are on several threads, whatever the machine has.
+            .arg("--client-threads=4")
             .arg("--data-dir")
             .arg(self.data(id))
             .args(&self.flags);

@@ -265,7 +265,7 @@ fn rejected_clients_learn_why_and_a_revoked_one_is_disconnected() {
 fn stalled_handshakes_displace_each_other_and_no_client() {
     let files = Files::new();
     let mut cluster = Cluster::unstarted(1).with_flags(&["--verbose"]);
-    // This leaves 64 connections for clients, of which 16 may be in their handshake.
+    // This leaves 64 connections for clients, of which each thread may have 8 in their handshake.
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -n 320 && exec \"$@\"", "sh"]);
     let mut command = cluster.command_under(1, limited);
@@ -280,7 +280,7 @@ fn stalled_handshakes_displace_each_other_and_no_client() {
         socket
     };
     let _stalled: Vec<_> = (0..200).map(stall).collect();
-    wait_for_log(&cluster, 1, "it has the oldest of 16 unfinished handshakes");
+    wait_for_log(&cluster, 1, "it has the oldest of 8 unfinished handshakes");
     connected.call(Rpc::Status, &deadline).unwrap();
     Kv::with_config([&address], config).unwrap().put("key", "value").unwrap();
 }

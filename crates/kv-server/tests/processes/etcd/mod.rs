@@ -14,6 +14,7 @@ mod queues;
 mod requests;
 mod stopping;
 mod streams;
+mod threads;
 mod transactions;
 mod watches;
 

@@ -1,0 +1,129 @@
+//! Serves the most frequent calls of gRPC without a task: puts, transactions and reads of one key.
+//!
+//! A task with its futures takes kilobytes. With a thousand requests in flight, these fall out of
+//! the caches while they wait for the node, which costs more than all real work on the request. So
+//! a call that needs to wait for nothing else makes its first attempt immediately, and leaves only
+//! a callback behind.
+//!
+//! This file knows only success. After any other result, the ordinary handler starts from the
+//! beginning, with the request that its stream still has, and finds its [`FirstAttempt`] made. So
+//! retries, forwarding and errors have one implementation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use kv_proto::{Command, Filters, RangeReply, RpcReply, Write};
+use prost::Message;
+
+use super::delivery::Unary;
+use super::grpc::{self, Call};
+use super::kv::{put, query, range_response};
+use super::long_answers::returns_ranges;
+use super::messages::{PutRequest, RangeRequest, RangeResponse, TxnRequest};
+use super::meters::Metered;
+use super::{CallLimits, Etcd, GET, PUT, TXN};
+use crate::calls::FirstAttempt;
+use crate::http2::StreamHandle;
+use crate::node::Node;
+use crate::response_memory::SMALL_RESPONSE_BYTES;
+
+/// A shorter deadline needs a timer. A longer one is left to the node and to the client.
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A call whose first attempt is in flight.
+struct Pending<N: Node> {
+    etcd: Arc<Etcd<N>>,
+    stream: StreamHandle,
+    path: &'static str,
+    timeout: Option<Duration>,
+    request_bytes: usize,
+    metered: Metered,
+}
+
+impl<N: Node> Etcd<N> {
+    /// Begins a call, which then answers by itself. Returns `None` if it needs a task instead:
+    /// nothing has happened then.
+    pub(crate) fn begin_directly(self: &Arc<Self>, call: &Call) -> Option<()> {
+        let path = [GET, PUT, TXN].into_iter().find(|path| *path == call.path.path())?;
+        let CallLimits { timeout, needs_leader } = *call.limits.as_ref().ok()?;
+        if timeout.is_some_and(|timeout| timeout < MIN_TIMEOUT)
+            || needs_leader && !self.calls.had_leader()
+            || self.needs_founding(path)
+        {
+            return None;
+        }
+        call.messages.peek_only(|message| {
+            let request_bytes = message.len();
+            let callback = || {
+                let (etcd, stream) = (Arc::clone(self), call.messages.stream().clone());
+                let metered = self.meters().start(path);
+                let pending = Pending { etcd, stream, path, timeout, request_bytes, metered };
+                move |first| pending.finish(first)
+            };
+            match path {
+                GET => {
+                    let request = RangeRequest::decode(message).ok()?;
+                    let query = query(&request).ok()?;
+                    let is_plain = request.range_end.is_empty()
+                        && query.filters == Filters::default()
+                        && (!request.serializable || self.calls.is_caught_up());
+                    is_plain.then(|| self.calls.begin_read(query.range, timeout, callback))?
+                }
+                PUT => {
+                    let request = PutRequest::decode(message).ok()?;
+                    let write = Write::Command(Command::Put(put(&request).ok()?));
+                    self.calls.begin_write((&write, request_bytes), timeout, callback)
+                }
+                _ => {
+                    let request = TxnRequest::decode(message).ok()?;
+                    // Its revision would have to be pinned.
+                    let write = self.txn_write(&request).ok().filter(|it| !returns_ranges(it))?;
+                    self.calls.begin_write((&write, request_bytes), timeout, callback)
+                }
+            }
+        })
+    }
+}
+
+impl<N: Node> Pending<N> {
+    fn finish(self, mut first: FirstAttempt) {
+        let etcd = &self.etcd;
+        let (header, message): (_, Bytes) = match first.result {
+            Ok((header, RpcReply::Put(reply))) => {
+                (header, grpc::encode(&etcd.put_response(&header, reply)))
+            }
+            Ok((header, RpcReply::Transaction(reply))) => {
+                (header, grpc::encode(&etcd.txn_response(&header, reply)))
+            }
+            Ok((header, RpcReply::Range(reply))) if is_small(&reply) => {
+                let response =
+                    RangeResponse { header: Some(etcd.header(&header)), ..range_response(reply) };
+                (header, grpc::encode(&response))
+            }
+            result => {
+                first.result = result;
+                return self.start_over(first);
+            }
+        };
+        etcd.calls.conclude(first.write_id, &header);
+        etcd.meters().received_bytes.inc_by(self.request_bytes as u64);
+        let answer = Ok(Unary::new(message, &etcd.shared.memory));
+        self.stream.answer(etcd.respond(self.path, answer, self.metered));
+    }
+
+    #[cold]
+    fn start_over(self, first: FirstAttempt) {
+        let Self { etcd, stream, path, timeout, metered, .. } = self;
+        let timeout = timeout.map(|timeout| timeout.saturating_sub(first.began.elapsed()));
+        // Nothing may reject the call now, because the first attempt may have been applied.
+        let call = Call::again(path, CallLimits { timeout, needs_leader: false }, stream.clone());
+        let calls = etcd.calls.after(first);
+        let etcd = Arc::new(Etcd { calls, ..etcd.for_caller(etcd.calls.caller) });
+        stream.answer_later(async move { etcd.answer_metered(call, metered).await });
+    }
+}
+
+fn is_small(reply: &RangeReply) -> bool {
+    !reply.more && reply.kvs.iter().all(|pair| pair.value.len() < SMALL_RESPONSE_BYTES)
+}
