@@ -376,6 +376,10 @@ impl Hub {
 
     /// Reports the progress of watches that have had no event since the last call.
     pub(super) fn report_quiet(&mut self) {
+        // Not as soon as the last watch ends: a client that pauses a watch creates it again soon.
+        if self.watches.is_empty() {
+            self.cache.clear();
+        }
         let current = self.feed.end().revision;
         for (id, watch) in &mut self.watches {
             let is_live = watch.scan.is_some_and(|scan| self.live.contains(&scan));
@@ -427,7 +431,6 @@ impl Hub {
         let Some(watch) = self.watches.remove(&id) else { return Revision::ZERO };
         if self.watches.is_empty() {
             self.signal.set_watched(false);
-            self.cache.clear();
         }
         let Some(scan) = watch.scan.and_then(|scan| self.scans.get_mut(&scan)) else {
             return watch.at.revision;
