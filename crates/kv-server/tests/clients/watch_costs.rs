@@ -179,7 +179,8 @@ fn watches_of_different_speeds_share_each_previous_pair_and_each_encoding() {
     }
     // So does a client that comes back after all have left.
     (1..=5).for_each(|client| node.hub.watches().close(ClientId::Connection(client)));
-    let again = node.watch(Watch::prefix(b"").with_previous().from_revision(Revision::new(2 + KEYS)));
+    let again =
+        node.watch(Watch::prefix(b"").with_previous().from_revision(Revision::new(2 + KEYS)));
     assert_eq!(node.revisions(&again).len() as u64, KEYS);
     let report = node.hub.watches().report();
     assert_eq!((report.events, report.previous_pairs, report.encodings), (6 * KEYS, KEYS, KEYS));
