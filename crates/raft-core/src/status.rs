@@ -143,6 +143,12 @@ impl Raft {
         self.log.last()
     }
 
+    /// Returns the term of the log entry at `index`, unless the log ends before it or has been
+    /// compacted beyond it.
+    pub fn term_at(&self, index: Index) -> Option<Term> {
+        self.log.term_at(index)
+    }
+
     /// Returns the last index that is durable on this node.
     pub fn durable(&self) -> Index {
         self.log.durable()

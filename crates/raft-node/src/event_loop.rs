@@ -19,6 +19,7 @@ use raft_core::{Event as TraceEvent, NodeId, Write};
 
 use crate::clock::Clock;
 use crate::log_messages;
+use crate::observer::Observer;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ApplyWork, Effect, Event, Pace, Replica};
 use crate::runtime::Runtime;
@@ -69,6 +70,7 @@ pub struct Inbox<A: Application> {
     /// In a paced loop: the time between two iterations that handle messages of peers.
     pace: Option<Duration>,
     next_peers: Instant,
+    observer: Option<Box<dyn Observer<A>>>,
 }
 
 /// Creates the queues of the loop.
@@ -98,11 +100,17 @@ fn queues_with<A: Application>(
         idle_wait: timing.idle_wait,
         pace: timing.is_paced.then_some(timing.idle_wait),
         next_peers: Instant::now(),
+        observer: None,
     };
     (EventSenders { inside: inside_in, clients: clients_in, peers: peers_in }, inbox)
 }
 
 impl<A: Application> Inbox<A> {
+    /// Shows `observer` every iteration of the loop that will take events from this inbox.
+    pub fn observe(&mut self, observer: impl Observer<A> + 'static) {
+        self.observer = Some(Box::new(observer));
+    }
+
     /// Moves waiting events to `events`.
     fn take(&mut self, events: &mut Vec<Event<A>>) {
         events.extend(self.inside.try_iter().take(EVENTS_PER_ITERATION));
@@ -113,6 +121,9 @@ impl<A: Application> Inbox<A> {
             if let (Some(pace), true) = (self.pace, events.len() > others) {
                 self.next_peers = Instant::now() + pace;
             }
+        }
+        if let Some(observer) = &mut self.observer {
+            events.retain(|event| !matches!(event, Event::Message(it) if !observer.receive(it)));
         }
     }
 
@@ -196,6 +207,9 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 let effects = std::mem::take(&mut self.effects);
                 self.runtime.fail(self.replica.abandon(now, effects));
                 return (self.inbox, self.runtime);
+            }
+            if let Some(observer) = &mut self.inbox.observer {
+                observer.end_iteration(now, self.replica.raft(), &self.effects);
             }
             if !self.carry_out() {
                 return (self.inbox, self.runtime);

@@ -23,6 +23,7 @@ mod histogram;
 mod log_messages;
 mod member;
 mod node;
+mod observer;
 mod peers;
 mod problem;
 mod rejoin;
@@ -51,6 +52,7 @@ pub use member::Member;
 pub use node::{
     BackupError, Changes, ClusterState, Metrics, Node, Pending, Recovery, Status, recover, restore,
 };
+pub use observer::Observer;
 pub use peers::PeerSettings;
 pub use problem::{Problem, ProblemHandler};
 pub use raft_core::{Command, Index, NodeId, RoleKind, Term};

@@ -1,0 +1,17 @@
+//! [`Observer`]: sees every step of a node, to teach or to debug Raft.
+
+use std::fmt::Debug;
+
+use raft_core::{Message, Raft, Time};
+
+use crate::replica::{Application, Effect};
+
+/// Sees each iteration of the event loop: see [`Inbox::observe`](crate::Inbox::observe). It runs on
+/// the loop's thread, and must not block.
+pub trait Observer<A: Application>: Debug + Send + Sync {
+    /// Sees a message before the node handles it. Returns false to drop it, as a network may.
+    fn receive(&mut self, message: &Message) -> bool;
+
+    /// Sees the node at the end of an iteration, and the effects that it is about to execute.
+    fn end_iteration(&mut self, now: Time, raft: &Raft, effects: &[Effect<A>]);
+}
