@@ -79,6 +79,7 @@ pub use error::StoreError;
 pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Previous, PreviousPairs};
 pub use mvcc::pins::{Pin, Pins};
 pub use mvcc::retention::Retention;
+pub use read::browse::{Browser, KeySummary, LeaseSummary};
 pub use read::pending::PendingRange;
 pub use store::{AHEAD, Applied, Options, Stats, Store};
 pub use tables::RESTORED_FEATURE_LEVEL;

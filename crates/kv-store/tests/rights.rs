@@ -293,3 +293,34 @@ fn users_and_granters_survive_a_snapshot_and_a_backup_has_no_token_key() {
         assert_eq!([ann, bob].map(may_revoke), [true, false]);
     }
 }
+
+#[test]
+fn a_browser_shows_exactly_the_keys_that_may_be_read_one_by_one() {
+    let mut dice = Dice(7);
+    for _ in 0..200 {
+        let (mut store, [root, ann, _]) = in_memory();
+        for key in KEYS {
+            write(&mut store, root, &Write::Command(Command::Put(Put::new(key, b"v")))).unwrap();
+        }
+        for _ in 0..dice.roll(4) {
+            let right = pick(&mut dice, &[Right::Read, Right::Write, Right::ReadWrite]);
+            let (key, range_end) = any_keys(&mut dice);
+            let permission = Permission::new(right, key, range_end);
+            // An empty range is rejected.
+            let _ =
+                change(&mut store, AuthCommand::GrantPermission { role: "ann".into(), permission });
+        }
+        assert!(store.browse(Principal::Anonymous).is_err());
+        let browser = store.browse(ann).unwrap();
+        let may_read = |key: &[u8]| store.authorize(ann, Need::Read(key, b"")).is_ok();
+        assert!(KEYS.iter().all(|key| browser.changes(key).is_ok() == may_read(key)));
+        for _ in 0..10 {
+            let (key, range_end) = any_keys(&mut dice);
+            let span = kv_proto::Span::parse(key, range_end).unwrap();
+            let expected: Vec<_> =
+                KEYS.into_iter().filter(|it| span.contains(it) && may_read(it)).collect();
+            assert_eq!(browser.keys(span).map(|it| it.key).collect::<Vec<_>>(), expected);
+            assert_eq!(browser.count(span), expected.len() as u64);
+        }
+    }
+}

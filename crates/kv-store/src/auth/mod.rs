@@ -15,7 +15,7 @@ use kv_proto::auth::{AuthError, CertifiedUser, Permission, ROOT, Right, Secret};
 use kv_proto::keyring::Keyring;
 
 pub use self::decide::Need;
-use self::ranges::Ranges;
+pub(crate) use self::ranges::Ranges;
 pub(crate) use self::table::Table;
 
 /// The users and roles at one moment. A change creates a new one, so threads share it freely.
@@ -104,6 +104,11 @@ impl Auth {
     /// Returns the name of a user whose login is still valid.
     pub fn name_of(&self, principal: Principal) -> Option<&str> {
         self.rights_of(principal).map(|rights| &*rights.name)
+    }
+
+    /// Returns the keys that the permissions of a user let it read.
+    pub(crate) fn readable(&self, principal: Principal) -> Option<&Ranges> {
+        self.rights_of(principal).map(|rights| &rights.read)
     }
 
     fn rights_of(&self, principal: Principal) -> Option<&Rights> {

@@ -5,7 +5,7 @@ use kv_proto::auth::Permission;
 
 /// Ranges in key order, which neither overlap nor touch. So a span that is covered lies in one.
 #[derive(Debug)]
-pub(super) struct Ranges(Vec<(Vec<u8>, End)>);
+pub(crate) struct Ranges(Vec<(Vec<u8>, End)>);
 
 /// The exclusive end of a range. The order of the variants is that of the ends.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +41,23 @@ impl<'a> FromIterator<&'a Permission> for Ranges {
 }
 
 impl Ranges {
+    /// Returns the parts of a span that are covered, in order.
+    pub(crate) fn within<'a>(&'a self, span: Span<'a>) -> impl Iterator<Item = Span<'a>> {
+        let (Span::One(first) | Span::Between(first, _) | Span::From(first)) = span;
+        let passed =
+            self.0.partition_point(|(_, end)| matches!(end, End::Before(it) if **it <= *first));
+        self.0[passed..].iter().map_while(move |(start, end)| {
+            let start = first.max(start);
+            span.contains(start).then(|| match (span, end) {
+                (Span::One(_), _) => span,
+                (Span::Between(_, to), End::Before(end)) => Span::Between(start, to.min(end)),
+                (Span::Between(_, to), End::Unbounded) => Span::Between(start, to),
+                (Span::From(_), End::Before(end)) => Span::Between(start, end),
+                (Span::From(_), End::Unbounded) => Span::From(start),
+            })
+        })
+    }
+
     /// Returns whether every key of the span is covered. An empty span counts as its first key.
     pub(super) fn cover(&self, span: Span<'_>) -> bool {
         let (Span::One(first) | Span::Between(first, _) | Span::From(first)) = span;

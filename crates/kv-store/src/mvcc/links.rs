@@ -343,6 +343,13 @@ impl Links {
         self.get(seq).map(|link| link.previous).filter(|previous| *previous < seq)
     }
 
+    /// Returns the revisions of the record `latest` and of the earlier records of its key, as far
+    /// as they lie after the compacted revision.
+    pub(crate) fn revisions_from(&self, latest: u64) -> impl Iterator<Item = Revision> {
+        let links = std::iter::successors(self.get(latest), |link| self.get(link.previous));
+        links.map(|link| link.revision).take_while(|revision| *revision > self.compacted)
+    }
+
     /// Returns the version of a key that was current at `revision`, if the key existed then. The
     /// record `latest` is the last one of the key, and was made after that revision.
     ///

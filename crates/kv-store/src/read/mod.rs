@@ -7,6 +7,7 @@
 //! on disk as well. `page` collects the pairs of a reply, and
 //! `left_over` knows how many keys are behind it.
 
+pub(crate) mod browse;
 pub(crate) mod left_over;
 mod old;
 mod page;

@@ -1,0 +1,120 @@
+//! [`Browser`]: the names and sizes of keys, for people who look around.
+//!
+//! A range read fails unless its caller may read all of it. A browser skips what the caller may not
+//! read instead, and never touches a value.
+
+use kv_proto::{LeaseId, LeaseQuery, Principal, Revision, RpcError, Span};
+
+use crate::auth::{Need, Ranges};
+use crate::store::Store;
+
+/// The current keys that one principal may read.
+#[derive(Clone, Copy, Debug)]
+pub struct Browser<'a> {
+    store: &'a Store,
+    principal: Principal,
+    /// `None` for all keys.
+    readable: Option<&'a Ranges>,
+}
+
+/// A key without its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeySummary<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The length of the value.
+    pub value_bytes: u32,
+    /// The revision that created it.
+    pub created: Revision,
+    /// The revision that last changed it.
+    pub modified: Revision,
+    /// Its lease.
+    pub lease: Option<LeaseId>,
+}
+
+/// A lease without its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseSummary {
+    /// The lease.
+    pub id: LeaseId,
+    /// The granted TTL.
+    pub ttl_millis: u64,
+    /// The time that was left at the last tick of the store's clock.
+    pub remaining_millis: u64,
+}
+
+impl Store {
+    /// Returns what `principal` may see of the store.
+    ///
+    /// # Errors
+    ///
+    /// If the principal is no valid user.
+    pub fn browse(&self, principal: Principal) -> Result<Browser<'_>, RpcError> {
+        self.authorize(principal, Need::AnyUser)?;
+        let readable = match self.authorize(principal, Need::Root) {
+            Ok(()) => None,
+            Err(denial) => Some(self.auth.readable(principal).ok_or(denial)?),
+        };
+        Ok(Browser { store: self, principal, readable })
+    }
+}
+
+impl<'a> Browser<'a> {
+    /// Returns the keys of `span`, in order.
+    pub fn keys(self, span: Span<'a>) -> impl Iterator<Item = KeySummary<'a>> {
+        let found = self.parts(span).flat_map(move |part| self.store.index.live(part));
+        found.map(|it| KeySummary {
+            key: it.key,
+            value_bytes: it.live.value_bytes,
+            created: it.live.created,
+            modified: it.modified,
+            lease: it.live.lease,
+        })
+    }
+
+    /// Counts the keys of `span`, much faster than [`keys`](Self::keys) returns them.
+    pub fn count(self, span: Span<'a>) -> u64 {
+        self.parts(span).map(|part| self.store.index.count(part) as u64).sum()
+    }
+
+    /// Returns the revisions after the compacted one that put or deleted `key`, newest first.
+    ///
+    /// # Errors
+    ///
+    /// If the key may not be read.
+    pub fn changes(self, key: &[u8]) -> Result<impl Iterator<Item = Revision> + use<'a>, RpcError> {
+        let Store { index, links, .. } = self.store;
+        self.store.authorize(self.principal, Need::Read(key, b""))?;
+        let latest = index.last_changes(Span::One(key)).next().map(|version| version.seq);
+        Ok(latest.into_iter().flat_map(|seq| links.revisions_from(seq)))
+    }
+
+    /// Returns the leases after `after`, in order.
+    ///
+    /// # Errors
+    ///
+    /// If leases may not be listed.
+    pub fn leases(
+        self,
+        after: Option<LeaseId>,
+    ) -> Result<impl Iterator<Item = LeaseSummary>, RpcError> {
+        self.store.authorize(self.principal, Need::Lease(&LeaseQuery::List { after }))?;
+        let timed = &self.store.timed;
+        Ok(timed.leases.ids_after(after).filter_map(|id| {
+            let lease = timed.leases.get(id)?;
+            let remaining_millis = lease.ends_at.saturating_sub(timed.now).min(lease.ttl);
+            Some(LeaseSummary { id, ttl_millis: lease.ttl, remaining_millis })
+        }))
+    }
+
+    /// Returns the keys of a lease, in order.
+    pub fn keys_of(self, lease: LeaseId) -> impl Iterator<Item = KeySummary<'a>> {
+        self.store.leased_keys.of(lease).flat_map(move |key| self.keys(Span::One(key.as_slice())))
+    }
+
+    /// Returns the readable parts of `span`, in order.
+    fn parts(self, span: Span<'a>) -> impl Iterator<Item = Span<'a>> {
+        let whole = self.readable.is_none().then_some(span);
+        whole.into_iter().chain(self.readable.into_iter().flat_map(move |it| it.within(span)))
+    }
+}
