@@ -43,7 +43,7 @@ type Step = (&'static str, fn() -> Result<(), Failure>);
 const BESIDE_TESTS: [&str; 7] =
     ["install", "features", "mutations", "simulation", "docs", "instructions", "programs"];
 
-const STEPS: [Step; 15] = [
+const STEPS: [Step; 16] = [
     ("format", || succeed(&mut workspace::cargo(&["fmt", "--all", "--", "--check"]))),
     ("clippy", || {
         let mut clippy = workspace::cargo(&["clippy", "--workspace", "--all-targets", "--locked"]);
@@ -89,6 +89,7 @@ const STEPS: [Step; 15] = [
             released::server(release.commit).map(drop)
         })
     }),
+    ("console", crate::console::check),
     ("torture", || {
         let programs = workspace::build_programs(Profile::Test)?;
         torture::run(&programs.server, TORTURE)

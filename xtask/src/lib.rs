@@ -28,6 +28,7 @@ pub mod bench;
 pub mod ci;
 mod cli;
 pub mod cluster;
+mod console;
 pub mod deploy;
 pub mod dist;
 pub mod etcd;

@@ -134,7 +134,7 @@ fn files(root: &Path) -> Result<BTreeMap<PathBuf, SystemTime>, Failure> {
         let metadata = fs::metadata(&place).context(cannot_read)?;
         if metadata.is_file() {
             found.insert(path, metadata.modified().context(cannot_read)?);
-        } else if !path.ends_with("target") {
+        } else if !path.ends_with("target") && !path.ends_with("node_modules") {
             for entry in fs::read_dir(&place).context(cannot_read)? {
                 places.push(path.join(entry.context(cannot_read)?.file_name()));
             }

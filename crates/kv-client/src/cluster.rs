@@ -87,6 +87,25 @@ impl Client {
         })
     }
 
+    /// Returns the revision of the time `ago`, or one that is up to a second older. Each node
+    /// records this while it runs, so the result is `None` if no reachable node has run that long.
+    pub fn revision_ago(&self, ago: Duration) -> Option<kv_proto::Revision> {
+        let call =
+            AdminCall::RevisionAgo { millis: ago.as_millis().try_into().unwrap_or(u64::MAX) };
+        let ask = |address: &String| {
+            self.at_node(address, Duration::MAX, |node, deadline| {
+                if node.welcome().version < HEALTH_SINCE_VERSION {
+                    return Ok(None);
+                }
+                match admin(node, call, deadline)? {
+                    (_, AdminReply::RevisionAgo(revision)) => Ok(revision),
+                    _ => Err(wrong_reply()),
+                }
+            })
+        };
+        self.endpoints().all().iter().find_map(|address| ask(address).ok().flatten())
+    }
+
     /// Searches the audit log of the node at `address` for the newest `limit` records. Reading may
     /// take long, so the client's timeout applies to each part of the log.
     ///

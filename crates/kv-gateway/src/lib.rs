@@ -2,6 +2,7 @@
 //!
 //! | path | response |
 //! | --- | --- |
+//! | `/`, `/console/...` | the web console |
 //! | `/metrics` | the node's metrics, in the Prometheus text format |
 //! | `/health` | whether the cluster serves requests through this node, in etcd's format |
 //! | `/livez`, `/readyz` | the same, for Kubernetes probes |
@@ -24,6 +25,7 @@
 mod body;
 mod calls;
 mod connections;
+mod console;
 mod dispatch;
 mod drain;
 pub mod etcd;
@@ -51,6 +53,7 @@ pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gateway::{Gateway, NO_ADDRESS};
+pub use metrics::own_metrics;
 pub use node::{
     Action, Answer, Audited, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node,
 };

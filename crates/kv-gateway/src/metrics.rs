@@ -6,7 +6,8 @@
 
 use std::fmt;
 use std::iter::once;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::SystemTime;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -33,6 +34,14 @@ pub(crate) fn encode(report: Report, process: Process, meters: Arc<Meters>) -> S
     // Writing to a string cannot fail.
     let _ = prometheus_text::encode(&mut text, &registry);
     text
+}
+
+/// Returns the samples that have the project's own names, without the gateway's traffic.
+pub fn own_metrics(report: Report, started_at: SystemTime) -> String {
+    static NO_TRAFFIC: LazyLock<Arc<Meters>> = LazyLock::new(|| Arc::new(Meters::new()));
+    let page = encode(report, Process::now(started_at), Arc::clone(&NO_TRAFFIC));
+    let is_own = |line: &&str| line.starts_with("kv_") || line.starts_with("process_");
+    page.split_inclusive('\n').filter(is_own).collect()
 }
 
 #[derive(Debug)]

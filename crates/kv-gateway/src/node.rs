@@ -76,6 +76,22 @@ pub trait Node: Send + Sync + 'static {
         drop((caller, answer));
     }
 
+    /// Returns the content type and the text of the web console's file at this path.
+    fn console_file(&self, _path: &str) -> Option<(&'static str, &'static str)> {
+        None
+    }
+
+    /// Executes a call of the web console. Responds with an HTTP status and JSON.
+    fn console_call(
+        &self,
+        caller: Caller,
+        name: String,
+        body: Vec<u8>,
+        answer: Answer<(u16, String)>,
+    ) {
+        drop((caller, name, body, answer));
+    }
+
     /// Keeps the revisions that are readable now, and all later ones, for
     /// [pinned](kv_proto::Query::is_pinned) reads on this node.
     fn pin(&self) -> Pin {

@@ -45,8 +45,7 @@ pub(crate) fn check<B>(
     request: &Request<B>,
     origins: &Origins,
 ) -> Result<Option<HeaderValue>, Refusal> {
-    // In HTTP/2, and for a proxy, the host is a part of the address.
-    let host = request.uri().authority().cloned().or_else(|| host_header(request.headers()));
+    let host = host(request);
     if host.is_none() && request.version() == Version::HTTP_11 {
         return Err(Refusal::NoHost);
     }
@@ -75,6 +74,21 @@ pub(crate) fn allow(origin: HeaderValue, headers: &mut HeaderMap) {
     headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("*"));
     // Another page may get another answer.
     headers.insert(VARY, HeaderValue::from_static("Origin"));
+}
+
+/// Returns whether a request names the node, or the host of an allowed origin, such as a proxy.
+/// Browsers send no `Origin` when they load a page, so the console needs this check too.
+pub(crate) fn has_known_host<B>(request: &Request<B>, origins: &Origins) -> bool {
+    host(request).is_some_and(|host| {
+        let mut allowed = origins.allowed.iter().filter_map(|origin| origin.split_once("://"));
+        is_own(&host, &origins.names)
+            || allowed.any(|(_, it)| it.eq_ignore_ascii_case(host.as_str()))
+    })
+}
+
+fn host<B>(request: &Request<B>) -> Option<Authority> {
+    // In HTTP/2, and for a proxy, the host is a part of the address.
+    request.uri().authority().cloned().or_else(|| host_header(request.headers()))
 }
 
 fn host_header(headers: &HeaderMap) -> Option<Authority> {

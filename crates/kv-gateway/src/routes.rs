@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::body::Body;
 use crate::connections::Arrival;
+use crate::console;
 use crate::etcd::{self, Etcd, GrpcCall};
 use crate::health::{Parameters, Probe, health, probe};
 use crate::http2::{Head, Limits, Service, StreamHandle};
@@ -166,6 +167,14 @@ impl<N: Node> Routes<N> {
     }
 
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
+        if console::serves(request.uri().path()) {
+            if !origin::has_known_host(&request, &self.origins) {
+                request.into_body().discard().await;
+                return console::unknown_host();
+            }
+            let etcd = self.sender(etcd::token(request.headers())).await;
+            return Box::pin(console::serve(etcd.calls(), request)).await;
+        }
         let (head, body) = request.into_parts();
         let (path, parameters) = (head.uri.path(), head.uri.query().unwrap_or(""));
         if head.method == Method::POST
@@ -248,8 +257,8 @@ fn method_not_allowed(allowed: &'static str) -> Response<Body> {
 }
 
 fn not_found() -> Response<Body> {
-    let why = "not found: this node serves /metrics, /health, /livez, /readyz, /version, and \
-               etcd's API under /v3/\n";
+    let why = "not found: this node serves its console at /, /metrics, /health, /livez, /readyz, \
+               /version, and etcd's API under /v3/\n";
     response(StatusCode::NOT_FOUND, TEXT, why)
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::auth::AuthReply;
+use crate::ids::Revision;
 use crate::members::MemberRecords;
 use crate::settings::ClusterSettings;
 
@@ -31,6 +32,33 @@ pub enum AdminCall {
     /// Requests the timeline from a node whose handshake had none. The response has no timeout: it
     /// precedes the first other response after the node has a timeline. Since protocol version 6.
     Timeline,
+    /// Requests the revision of an earlier time, from a node's own record. Since version 6.
+    RevisionAgo {
+        /// How long ago, in milliseconds.
+        millis: u64,
+    },
+    /// Requests how long ago a node reached a revision, from the same record. Since version 6.
+    RevisionAge {
+        /// The revision.
+        revision: Revision,
+    },
+    /// Requests a report of a node about itself. Since protocol version 6.
+    Report(ReportTopic),
+}
+
+/// What a node can report. The order of the variants and fields is the wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub enum ReportTopic {
+    /// Its `kv_` and `process_` metrics, in the text format of Prometheus.
+    Metrics,
+    /// Its latest slow requests, as JSON for the web console. Requires the role `root`.
+    SlowRequests,
+    /// Its latest steps in Raft, likewise. It records them only with a slow timing preset.
+    RaftSteps {
+        /// The time of the last step that the caller has, in microseconds since 1970.
+        after_micros: u64,
+    },
 }
 
 /// The reply to an [`AdminCall`]. The order of the variants and fields is the wire format.
@@ -61,6 +89,21 @@ pub enum AdminReply {
     Timeline(u64),
     /// The reply to an [`AuthCall`](crate::auth::AuthCall).
     Auth(AuthReply),
+    /// The revision of an earlier time, or a slightly earlier one. `None` if the node has not been
+    /// running for that long.
+    RevisionAgo(Option<Revision>),
+    /// The age of a revision.
+    RevisionAge {
+        /// Approximate. `None` if the revision is from before the node's start.
+        millis: Option<u64>,
+    },
+    /// A report.
+    Report {
+        /// The node's clock, in milliseconds since 1970.
+        unix_millis: u64,
+        /// The content, in the format of its [`ReportTopic`].
+        text: String,
+    },
 }
 
 /// What a node reports in addition to its [status](crate::NodeStatus): which cluster it belongs to,
@@ -84,6 +127,12 @@ pub struct Health {
     pub is_importing: bool,
     /// The kinds of alarms that are raised. They block the writes that add data.
     pub alarms: Vec<Alarm>,
+    /// The revision of the node's state.
+    pub revision: Revision,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of all versions that can be read, in bytes.
+    pub size_in_use: u64,
 }
 
 /// An alarm of etcd's API. The order of the variants is the wire format.

@@ -152,12 +152,13 @@ fn the_health_of_a_node_has_the_documented_bytes() {
     health.alarms = vec![kv_proto::admin::Alarm::Corrupt];
     let response = AnyResponse::done(7, HEADER, AnyReply::Admin(AdminReply::Health(health).into()));
     let body = body_of(&response);
-    let documented: [&[u8]; 5] = [
+    let documented: [&[u8]; 6] = [
         b"\x05\0\0\0\x01\x09\0\0\0\0\0\0\0\x03\0\0\0\x04\0\0\0",
         b"\x02\0\0\0\0\0\0\0",
         b"\x02\0\0\0\0\0\0\0\x01\x03\0\0\0\x03\0\0\0\0\0\0\0\0",
         b"\x01\0",
         b"\x01\0\0\0\0\0\0\0\x01\0\0\0",
+        &[0; 24],
     ];
     assert!(body.ends_with(&documented.concat()), "{body:?}");
     assert_eq!(AnyResponse::decode(&body), Ok(response));

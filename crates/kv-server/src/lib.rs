@@ -11,11 +11,12 @@
 //! `raft-node` provides the event loop and everything that any replicated service needs. This crate
 //! adds the key-value store. Each module imports only the modules listed after it.
 //!
-//! * [`demo`] runs a cluster in one process.
+//! * [`demo`] runs a temporary cluster.
 //! * [`embedded`] runs a node inside another program.
 //! * [`etcd_mode`] translates etcd's flags.
 //! * `server` starts and stops all parts of a node, and handles signals.
 //! * `gateway` connects `kv-gateway` (HTTP and etcd's API) to the node.
+//! * `console` executes the calls of the web console, `kv-console`.
 //! * `startup` opens the data directory and restores the node's state.
 //! * `state` owns the store: the apply thread, the readers and backups.
 //! * `secure` issues certificates, and admits nodes with a join token.
@@ -32,10 +33,10 @@
 //! * `replica` is the server's part of the event loop, without I/O: which requests a node rejects,
 //!   and what a leader proposes by itself.
 //! * `log_messages` has the log messages, and `config` turns flags into validated values.
-//! * `output` writes to standard output and standard error without blocking ([`console`]), and
+//! * `output` writes to standard output and standard error without blocking ([`stdio`]), and
 //!   formats the log ([`logging`]).
 //!
-//! A binary needs only [`Options`], [`Settings`], [`Server`], [`console`] and [`offline`].
+//! A binary needs only [`Options`], [`Settings`], [`Server`], [`stdio`] and [`offline`].
 //! Simulations and this crate's tests get node components from [`testing`].
 //!
 //! This crate does not implement the rules of Raft (`raft-core`), the meaning of commands
@@ -47,6 +48,7 @@ mod auth;
 mod clients;
 mod cluster;
 mod config;
+mod console;
 pub mod demo;
 pub mod embedded;
 pub mod etcd_mode;
@@ -71,6 +73,6 @@ pub use config::{
 };
 pub use embedded::{Embedded, EmbeddedError};
 pub use kv_client;
-pub use output::{console, logging};
+pub use output::{logging, stdio};
 pub use server::{Server, SignalThread, Stopper};
 pub use startup::arrive;

@@ -3,9 +3,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use flags::{Size, duration_text};
-use kv_proto::Setting;
-use kv_proto::settings::Unit;
 use raft_core::NodeId;
 use raft_node::Problem;
 
@@ -19,16 +16,6 @@ pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
 /// Returns a count of log entries.
 pub(crate) fn entries(count: u64) -> String {
     counted(count, "entry", "entries")
-}
-
-/// Returns the value of a setting as an operator would type it.
-pub(crate) fn setting_value(setting: Setting, value: u64) -> String {
-    match setting.unit() {
-        _ if value == u64::MAX => "unlimited".to_owned(),
-        Unit::Millis => duration_text(Duration::from_millis(value)),
-        Unit::Bytes => Size(value).to_string(),
-        _ => value.to_string(),
-    }
 }
 
 /// Explains a problem to the operator of node `own`, with the way out.

@@ -10,8 +10,8 @@ use std::thread;
 use addresses::Address;
 use env_logger::Target;
 use flags::{Configuration, ConfigurationError};
-use kv_server::console::{self, print_error};
 use kv_server::etcd_mode::{self, Start, Translation};
+use kv_server::stdio::{self, print_error};
 use kv_server::{
     Command, LogCommand, NodeOptions, Options, Server, Settings, SignalThread, SnapshotCommand,
     demo, logging, offline,
@@ -28,7 +28,7 @@ fn main() -> ExitCode {
         match etcd_mode::prepare(env::args_os().collect(), env::vars_os()) {
             Ok(Start::Node(translation)) => translation,
             Ok(Start::Print(text)) => {
-                console::print(&text);
+                stdio::print(&text);
                 return ExitCode::SUCCESS;
             }
             Err(why) => {
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     configuration.warnings.extend(notes);
     let (format, is_verbose) = (options.node.log_format, options.node.verbose);
     if options.configuration.print_config {
-        console::print(&configuration.to_string().trim_end());
+        stdio::print(&configuration.to_string().trim_end());
         return ExitCode::SUCCESS;
     }
     if let Some(kind) = options.configuration.generate {
@@ -65,12 +65,12 @@ fn main() -> ExitCode {
         warn_of(&configuration);
         return offline(command);
     }
-    if let Err(error) = console::start() {
+    if let Err(error) = stdio::start() {
         print_error(&error);
         return ExitCode::FAILURE;
     }
     std::panic::set_hook(Box::new(report_panic));
-    logging::start(format, is_verbose, Target::Pipe(console::log_target()));
+    logging::start(format, is_verbose, Target::Pipe(stdio::log_target()));
     if is_quiet {
         logging::set_quiet();
     }
@@ -80,7 +80,7 @@ fn main() -> ExitCode {
         Ok(signals) => signals,
         Err(error) => {
             print_error(&error);
-            console::finish();
+            stdio::finish();
             return ExitCode::FAILURE;
         }
     };
@@ -88,7 +88,7 @@ fn main() -> ExitCode {
         Ok(node) => node,
         Err(error) => {
             print_error(&error);
-            console::finish();
+            stdio::finish();
             return ExitCode::FAILURE;
         }
     };
@@ -105,7 +105,7 @@ fn main() -> ExitCode {
             ExitCode::from(USAGE)
         }
     };
-    console::finish();
+    stdio::finish();
     code
 }
 
@@ -116,7 +116,7 @@ fn check(node: NodeOptions, configuration: &Configuration) -> ExitCode {
     }
     match Settings::try_from(node) {
         Ok(_) => {
-            console::print(&"the configuration is valid");
+            stdio::print(&"the configuration is valid");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -179,7 +179,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
         BacktraceStatus::Captured => format!("\n{trace}"),
         _ => String::new(),
     };
-    console::alert(&format_args!("thread {name:?} {panic}{trace}"));
+    stdio::alert(&format_args!("thread {name:?} {panic}{trace}"));
 }
 
 /// Serves until a signal asks to stop.
@@ -203,13 +203,13 @@ fn print_addresses(server: &Server, settings: &Settings) {
     if settings.client_binds.iter().all(|bind| bind.tcp().is_none()) {
         let (raft, clients) = (server.raft_address(), &settings.client_binds[0]);
         let ready = format_args!("kv-server: node {node} ready: raft {raft}, clients {clients}");
-        return console::print(&format_args!("{ready}\ndata: {}", server.data()));
+        return stdio::print(&format_args!("{ready}\ndata: {}", server.data()));
     }
     let connection = match settings.credentials() {
         Some(dir) => format!("--credentials {}", dir.display()),
         None => format!("--endpoints {}", server.advertised_address()),
     };
-    console::print(&format_args!(
+    stdio::print(&format_args!(
         "kv-server: node {node} ready: raft {}, clients {}\n\
          connect with: kv-cli {connection}\n\
          data: {}",

@@ -6,7 +6,7 @@ use super::Finding;
 
 /// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
 /// not restricted.
-const ARROWS: [(&str, &[&str]); 24] = [
+const ARROWS: [(&str, &[&str]); 26] = [
     ("wire", &[]),
     ("wire-tls", &["wire"]),
     ("handoff", &[]),
@@ -26,6 +26,8 @@ const ARROWS: [(&str, &[&str]); 24] = [
     ("kv-proto", &["wire"]),
     ("kv-store", &["kv-proto", "durable-fs"]),
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
+    ("kv-doctor", &["kv-client", "flags"]),
+    ("kv-console", &["kv-proto", "kv-store", "kv-client", "kv-doctor", "raft-core", "raft-node"]),
     ("kv-gateway", &["kv-proto", "wire", "etcd-file"]),
     (
         "kv-server",
@@ -45,11 +47,25 @@ const ARROWS: [(&str, &[&str]); 24] = [
             "kv-store",
             "kv-client",
             "etcd-file",
+            "kv-doctor",
+            "kv-console",
             "kv-gateway",
         ],
     ),
     // `kv-store` verifies the snapshots that are saved.
-    ("kv-cli", &["kv-client", "kv-store", "wire", "etcd-file", "addresses", "durable-fs", "flags"]),
+    (
+        "kv-cli",
+        &[
+            "kv-client",
+            "kv-doctor",
+            "kv-store",
+            "wire",
+            "etcd-file",
+            "addresses",
+            "durable-fs",
+            "flags",
+        ],
+    ),
     // No part of the product may depend on it: see its documentation.
     ("mutations", &[]),
     (

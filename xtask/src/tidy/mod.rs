@@ -33,7 +33,7 @@ use crate::failure::{Context, Failure};
 use crate::workspace;
 
 /// Folders without source files.
-const SKIPPED_FOLDERS: [&str; 2] = ["target", "kv-data"];
+const SKIPPED_FOLDERS: [&str; 3] = ["target", "kv-data", "node_modules"];
 
 /// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -59,7 +59,7 @@ pub(crate) struct MethodMeters {
 }
 
 impl Meters {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             methods: SCHEMA.methods.iter().map(MethodMeters::new).map(Arc::new).collect(),
             received_bytes: Counter::default(),

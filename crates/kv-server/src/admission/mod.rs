@@ -219,9 +219,14 @@ fn access(operation: &Operation<'_>) -> Access {
         Rpc::Watch(_) | Rpc::WatchProgress | Rpc::EndWatch => Access::Watch,
         Rpc::Status | Rpc::Admin(AdminCall::Membership | AdminCall::Timeline) => Access::Discover,
         Rpc::Digests
-        | Rpc::Admin(AdminCall::Health | AdminCall::Settings | AdminCall::SyncTime { .. }) => {
-            Access::Monitor
-        }
+        | Rpc::Admin(
+            AdminCall::Health
+            | AdminCall::Settings
+            | AdminCall::SyncTime { .. }
+            | AdminCall::RevisionAgo { .. }
+            | AdminCall::RevisionAge { .. }
+            | AdminCall::Report(_),
+        ) => Access::Monitor,
         Rpc::Backup(_) | Rpc::Admin(AdminCall::TransferLeadership { .. }) => Access::Administer,
         Rpc::Forward(_) => Access::Forward,
     }
@@ -300,7 +305,12 @@ fn route(
         // The handshake tells it to everyone too.
         Rpc::Admin(AdminCall::Timeline) => return Ok(Admitted::InPlace),
         Rpc::Admin(
-            call @ (AdminCall::Settings | AdminCall::Membership | AdminCall::SyncTime { .. }),
+            call @ (AdminCall::Settings
+            | AdminCall::Membership
+            | AdminCall::SyncTime { .. }
+            | AdminCall::RevisionAgo { .. }
+            | AdminCall::RevisionAge { .. }
+            | AdminCall::Report(_)),
         ) => Query::Admin(call).into_call(),
         Rpc::Watch(watch) => {
             watch.validate(limits)?;

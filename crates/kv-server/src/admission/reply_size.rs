@@ -26,6 +26,10 @@ pub(crate) fn reply_bytes(result: &RpcResult) -> usize {
         Ok((_, RpcReply::Backup(piece))) => piece.bytes.len(),
         Ok((_, RpcReply::Transaction(transaction))) => transaction_bytes(transaction),
         Ok((_, RpcReply::Lease(lease))) => lease_bytes(lease),
+        Ok((_, RpcReply::Admin(reply))) => match &**reply {
+            kv_proto::AdminReply::Report { text, .. } => text.len(),
+            _ => 0,
+        },
         _ => 0,
     };
     REPLY_BYTES + content
@@ -88,7 +92,9 @@ pub(super) fn of_call(call: &Rpc<'_>, limits: &Limits) -> usize {
             Rpc::Auth(call) if !matches!(**call, AuthCall::Login(_)) => most.whole_page(),
             Rpc::Outcome(_) => KEPT_ANSWER_BYTES,
             // A piece is much smaller than the largest page: see `kv_store::snapshot`.
-            Rpc::Backup(_) | Rpc::Lease(_) => most.whole_page(),
+            Rpc::Backup(_) | Rpc::Lease(_) | Rpc::Admin(kv_proto::AdminCall::Report(_)) => {
+                most.whole_page()
+            }
             _ => 0,
         }
 }

@@ -12,7 +12,6 @@ use kv_proto::{
 use kv_store::{Auth, LeaseCounts, Store};
 
 use super::{AuditLog, Buffer, Client, line};
-use crate::log_messages::setting_value;
 
 /// A command that was applied, and its result.
 type Applied<'a> = (&'a [u8], &'a Result<RpcReply, RpcError>);
@@ -221,7 +220,7 @@ fn describe(command: &LogCommand<'_>) -> Option<(&'static str, String)> {
 
 fn describe_settings(change: &SettingsChange) -> String {
     let pairs = change.values().map(|(setting, value)| match value {
-        Some(value) => format!("{setting}={}", setting_value(setting, value)),
+        Some(value) => format!("{setting}={}", kv_doctor::setting_text(setting, value)),
         None => format!("{setting}=default"),
     });
     pairs.collect::<Vec<_>>().join(" ")

@@ -10,6 +10,7 @@ use pacing::LogThrottle;
 use raft_node::Histogram;
 
 use super::Reply;
+use super::slow_requests::SlowRequests;
 use crate::admission::reply_bytes;
 use crate::replica::Request;
 
@@ -25,6 +26,7 @@ pub(crate) struct ClientCounters {
     /// A request that takes this long is logged.
     slow_after: Duration,
     slow_warnings: Mutex<LogThrottle>,
+    pub(crate) slow: SlowRequests,
     pub(crate) connections: AtomicU64,
     pub(crate) refused_connections: AtomicU64,
     pub(crate) rejected_handshakes: AtomicU64,
@@ -70,6 +72,8 @@ impl ClientCounters {
             started_at: Instant::now(),
             slow_after,
             slow_warnings: Mutex::new(LogThrottle::new(SLOW_PAUSE)),
+            // A list can show more than a log should.
+            slow: SlowRequests::new(slow_after / 3),
             connections: AtomicU64::new(0),
             refused_connections: AtomicU64::new(0),
             rejected_handshakes: AtomicU64::new(0),
@@ -96,20 +100,28 @@ impl ClientCounters {
 
     /// Counts the answer to a request.
     pub(super) fn answered(&self, reply: &Reply, now: Instant) {
+        let arrived_at = self.started_at + Duration::from_nanos(reply.request_id.arrived_nanos);
+        let took = now.saturating_duration_since(arrived_at);
         let operation = match &reply.result {
             Ok((_, RpcReply::Put(_))) => 0,
             Ok((_, RpcReply::Delete(_))) => 1,
             Ok((_, RpcReply::Range(_))) => 2,
             Ok((_, RpcReply::Transaction(_))) => 3,
             Ok(_) => 4,
-            Err(error) => return self.failed(error),
+            Err(error) => {
+                if matches!(error, RpcError::Timeout { .. }) {
+                    self.slow.add("failed", reply, took);
+                }
+                return self.failed(error);
+            }
         };
-        let arrived_at = self.started_at + Duration::from_nanos(reply.request_id.arrived_nanos);
-        let took = now.saturating_duration_since(arrived_at);
         self.requests[operation].add(took);
         // Requests of tools, such as backups, are expected to take long.
-        if took >= self.slow_after && operation < OPERATIONS.len() - 1 {
-            self.warn_of_slow(OPERATIONS[operation], reply, took);
+        if took >= self.slow.threshold && operation < OPERATIONS.len() - 1 {
+            self.slow.add(OPERATIONS[operation], reply, took);
+            if took >= self.slow_after {
+                self.warn_of_slow(OPERATIONS[operation], reply, took);
+            }
         }
     }
 

@@ -38,6 +38,7 @@ mod nodes;
 mod renewals;
 mod replies;
 mod seats;
+mod slow_requests;
 mod unread;
 mod watch_answers;
 

@@ -33,6 +33,8 @@ pub struct Settings {
     pub(crate) arrived: Arrived,
     /// What ends the node after a fatal problem.
     pub(crate) halt: Halt,
+    /// The controls of the demo that the node is a part of.
+    pub(crate) demo: Option<(kv_console::DemoControl, kv_console::Partition)>,
     /// The address at which to listen for other nodes.
     pub raft_bind: SocketAddr,
     /// Where to listen for clients: at least one place.
@@ -211,6 +213,7 @@ impl TryFrom<NodeOptions> for Settings {
             contacts: options.join,
             arrived: options.arrived,
             halt: Halt::default(),
+            demo: None,
             data_dir,
             keep_revisions: options.history.keep_revisions,
             flags,

@@ -3,6 +3,7 @@
 //! The gateway has no other access to the node, and every operation here passes [`admit`].
 
 mod report;
+mod report_thread;
 mod snapshot;
 
 use std::sync::Arc;
@@ -18,12 +19,14 @@ use kv_store::{Need, Pins, SharedAuth};
 use log::debug;
 
 pub(crate) use self::report::Reporter;
+pub(crate) use self::report_thread::ReportThread;
 use crate::admission::{Admitted, Operation, admit, inspect};
 use crate::audit::{AuditLog, Client};
 use crate::auth::Tokens;
 use crate::clients::Reply;
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
+use crate::console::Console;
 use crate::replica::{Event, Request, RequestId};
 use crate::watches::{self, ClientId, Outlet};
 
@@ -44,7 +47,8 @@ pub(crate) struct GatewayEntrance {
     pub(crate) auth: SharedAuth,
     pub(crate) audit: AuditLog,
     pub(crate) tokens: Tokens,
-    pub(crate) parts: Reporter,
+    pub(crate) parts: Arc<Reporter>,
+    pub(crate) console: Arc<Console>,
     pub(crate) pins: Pins,
 }
 
@@ -175,6 +179,20 @@ impl Node for GatewayEntrance {
                 answer.send(snapshot::opener(snapshots, timeout));
             }
         });
+    }
+
+    fn console_file(&self, path: &str) -> Option<(&'static str, &'static str)> {
+        kv_console::file(path)
+    }
+
+    fn console_call(
+        &self,
+        caller: Caller,
+        name: String,
+        body: Vec<u8>,
+        answer: Answer<(u16, String)>,
+    ) {
+        self.console.call(caller, name, body, answer);
     }
 
     fn pin(&self) -> Pin {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use crossbeam_channel::Sender;
 
-use crate::output::console;
+use crate::output::stdio;
 
 /// By default, it ends the process. A node inside another program tells its host instead, which
 /// stops only that node.
@@ -27,7 +27,7 @@ impl Halt {
     /// Ends the node. If this returns, the caller must not use what has failed.
     pub(crate) fn because(&self, why: &dyn Display) {
         match &self.host {
-            None => console::exit(1, why),
+            None => stdio::exit(1, why),
             // Only the first reason is read.
             Some(host) => _ = host.try_send(Some(why.to_string())),
         }

@@ -1,5 +1,5 @@
 //! Standard output, standard error and the log.
 
-pub mod console;
 pub(crate) mod halt;
 pub mod logging;
+pub mod stdio;

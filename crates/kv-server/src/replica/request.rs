@@ -111,7 +111,14 @@ impl Query {
             | Self::Digests(_)
             | Self::Inspect(..)
             | Self::Health(_) => true,
-            Self::Admin(call) => matches!(call, AdminCall::Membership | AdminCall::SyncTime { .. }),
+            Self::Admin(call) => matches!(
+                call,
+                AdminCall::Membership
+                    | AdminCall::SyncTime { .. }
+                    | AdminCall::RevisionAgo { .. }
+                    | AdminCall::RevisionAge { .. }
+                    | AdminCall::Report(_)
+            ),
             Self::Auth(call) => matches!(
                 **call,
                 AuthCall::Audit(AuditQuery { filter: AuditFilter::Records { .. }, .. })

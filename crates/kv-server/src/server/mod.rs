@@ -7,13 +7,17 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use handoff::Sender;
+use kv_console::Steps;
 use kv_gateway::Gateway;
 use kv_proto::{Caller, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError, Welcome};
 use log::warn;
 use raft_core::NodeId;
-use raft_node::{Engine, LoopTiming, Parts, PeerSettings, Problem, ProblemHandler};
+use raft_node::{
+    Engine, EventSenders, Inbox, LoopTiming, Parts, PeerSettings, Problem, ProblemHandler,
+};
 
 pub use self::signals::SignalThread;
 use crate::admission::inspect;
@@ -27,21 +31,25 @@ use crate::cluster::peers::Peers;
 use crate::cluster::round_trips::RoundTrips;
 use crate::cluster::settings::{ChangedFlags, SettingsInForce};
 use crate::config::{ClientBind, ClientPortTls, Settings};
-use crate::gateway::{GatewayEntrance, Reporter, request_timeout};
+use crate::console::{Console, Members};
+use crate::gateway::{GatewayEntrance, ReportThread, Reporter, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
-use crate::replica::{Event, Notice, Replica, RequestId};
+use crate::replica::{Event, KvApplication, Notice, Replica, RequestId};
 use crate::secure::{Agent, AgentThread};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
     Ports, Recovery, StartError, by_address, descriptors, directory, discovery, listen_to_peers,
     network_config, recover, rejoin, restart_if_superseded, store_options,
 };
-use crate::state::apply::{KvBackend, ServerParts};
+use crate::state::apply::{KvBackend, ReportRequest, ServerParts};
 use crate::state::completeness::Completeness;
 use crate::state::state_machine::version;
 use crate::timeline::Recorder;
 use crate::watches::{WatchThread, Watches};
+
+/// Further requests for reports are rejected as busy.
+const MAX_PENDING_REPORTS: usize = 64;
 
 /// A running node.
 #[derive(Debug)]
@@ -107,17 +115,14 @@ impl Server {
             recover(settings)?;
         let (tls, protection, agent) = secure_ports(settings, &store)?;
         let data = describe(&settings.data_dir, &replica);
-        let timing = LoopTiming {
-            idle_wait: settings.timing.event_loop_delay,
-            is_paced: settings.timing.is_paced,
-        };
-        let (senders, inbox) = raft_node::queues(timing);
-        let (limits, tokens) = (Limits::default(), Tokens::default());
+        let (senders, inbox, steps) = loop_queues(settings);
+        let (reports, report_requests) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
+        let tokens = Tokens::default();
         let identity = Header { cluster_id, node_id: settings.node_id, ..Header::default() };
         let network = network_config(settings, cluster_id, Some(directory(settings, &log)));
         let events = senders.inside.clone();
         let to_loop = events.clone();
-        let (http, http_arrivals) = kv_gateway::connections(settings.client_threads);
+        let (http, arrivals) = kv_gateway::connections(settings.client_threads);
         for listener in probes {
             http.serve_metrics(listener);
         }
@@ -131,7 +136,7 @@ impl Server {
         let clients = Clients::start(
             listeners,
             Elsewhere { http: http.clone(), watches: watches.clone(), tls },
-            welcome(identity, limits),
+            welcome(identity, Limits::default()),
             settings.timing.client_delay,
             bounds.clone(),
             senders.clients.clone(),
@@ -176,12 +181,13 @@ impl Server {
                 completeness,
                 peers,
                 tokens: tokens.clone(),
+                reports,
             });
             Ok(backend)
         };
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
         let calls = connect_nodes(identity, &engine, &clients, &http);
-        let parts = Reporter {
+        let reporter = Reporter {
             data_dir: settings.data_dir.clone(),
             state_file: settings.state_file(),
             meters: engine.meters().clone(),
@@ -191,15 +197,11 @@ impl Server {
             watches: watches.clone(),
             ports: protection,
         };
-        let (timeout, events) = (request_timeout(&settings.timing), engine.events().clone());
-        let (Replies { auth, audit, .. }, own_calls) = (clients.replies(), calls.clone());
-        let entrance =
-            GatewayEntrance { timeout, limits, events, calls, auth, audit, tokens, parts, pins };
-        let gateway =
-            Gateway::start(http_arrivals, entrance, gateway_settings(settings, cluster_id))?;
+        let parts = GatewayParts { arrivals, reporter, tokens, pins, steps, report_requests };
+        let gateway = parts.start(settings, identity, &engine, &clients, &calls)?;
         let events = engine.events();
-        let maintenance = start_maintenance(settings, &own_calls, news, events, &watches)?;
-        let certificates = agent.map(|it| it.start(own_calls, events, clients.replies().auth));
+        let maintenance = start_maintenance(settings, &calls, news, events, &watches)?;
+        let certificates = agent.map(|it| it.start(calls, events, clients.replies().auth));
         Ok(Self {
             _revision_time: start_recorder(settings, events.clone())?,
             _certificates: certificates.transpose()?,
@@ -275,6 +277,68 @@ impl Server {
         });
         gateway.stop();
         clients.stop()
+    }
+}
+
+/// Creates the queues of the event loop. Also returns its steps, if it is slow enough to watch.
+fn loop_queues(settings: &Settings) -> (EventSenders<KvApplication>, Inbox<KvApplication>, Steps) {
+    let (idle_wait, is_paced) = (settings.timing.event_loop_delay, settings.timing.is_paced);
+    let (senders, mut inbox) = raft_node::queues(LoopTiming { idle_wait, is_paced });
+    let (steps, partition) = (Steps::default(), settings.demo.clone().map(|(_, it)| it));
+    if is_paced || partition.is_some() {
+        let recorded = is_paced.then(|| steps.clone());
+        inbox.observe(kv_console::Recorder::new(recorded, partition.unwrap_or_default()));
+    }
+    (senders, inbox, steps)
+}
+
+/// What only the gateway and the console need.
+struct GatewayParts {
+    arrivals: kv_gateway::Arrivals,
+    reporter: Reporter,
+    tokens: Tokens,
+    pins: kv_store::Pins,
+    steps: Steps,
+    report_requests: crossbeam_channel::Receiver<ReportRequest>,
+}
+
+impl GatewayParts {
+    fn start(
+        self,
+        settings: &Settings,
+        identity: Header,
+        engine: &Engine<KvBackend>,
+        clients: &Clients,
+        calls: &NodeCalls,
+    ) -> io::Result<Gateway> {
+        let Self { arrivals, reporter, tokens, pins, steps, report_requests } = self;
+        let (parts, events) = (Arc::new(reporter), engine.events().clone());
+        ReportThread::start(&parts, calls, steps, &events, clients.replies(), report_requests)?;
+        let (timeout, limits) = (request_timeout(&settings.timing), Limits::default());
+        // A read at a member takes a round of heartbeats.
+        let member_timeout = Duration::from_secs(1) + 2 * settings.timing.heartbeat_interval;
+        let console = Arc::new(Console {
+            members: Members::new(calls.clone(), welcome(identity, limits), member_timeout),
+            events: events.clone(),
+            timeout,
+            is_paced: settings.timing.is_paced,
+            demo: settings.demo.clone().map(|(control, _)| control),
+            calls_in_flight: 0.into(),
+        });
+        let (Replies { auth, audit, .. }, calls) = (clients.replies(), calls.clone());
+        let entrance = GatewayEntrance {
+            timeout,
+            limits,
+            events,
+            calls,
+            auth,
+            audit,
+            tokens,
+            parts,
+            console,
+            pins,
+        };
+        Gateway::start(arrivals, entrance, gateway_settings(settings, identity.cluster_id))
     }
 }
 

@@ -20,8 +20,8 @@ use signal_hook::iterator::{Handle, Signals};
 use crate::clients::FIRST_BYTES_TIMEOUT;
 use crate::config::Options;
 use crate::maintenance::ReloadedFlags;
-use crate::output::console::{self, print_error, print_note};
 use crate::output::logging;
+use crate::output::stdio::{self, print_error, print_note};
 use crate::server::{Server, Stopper};
 
 /// The longest time that a node takes to stop after its drain. Without it, a disk that hangs would
@@ -118,11 +118,11 @@ impl Watcher {
                     "{name} again: exiting immediately; in-flight requests get no response, but \
                      acknowledged writes are not lost"
                 );
-                console::exit(FAILURE, &why);
+                stdio::exit(FAILURE, &why);
             }
             None => {
                 let why = format_args!("{name}: exiting during startup, before serving any client");
-                console::exit(0, &why);
+                stdio::exit(0, &why);
             }
         }
         self.is_stopping = true;
@@ -191,7 +191,7 @@ fn limit_stop(drained: Receiver<()>) {
             "graceful shutdown timed out after {STOP_LIMIT:?}: in-flight requests get no response, \
              but acknowledged writes are not lost"
         ));
-        // Gives the console thread time to write the line.
+        // Gives the stdio thread time to write the line.
         thread::sleep(Duration::from_millis(50));
         std::process::exit(0);
     };

@@ -35,7 +35,7 @@ use super::contact::View;
 use super::{join, rejoin, takeover};
 use crate::cluster::own_address::{is_anywhere, local_ip};
 use crate::config::{JOINED_FILE, Members, NodeOptions, STATE_FILE, Settings};
-use crate::output::console;
+use crate::output::stdio;
 use crate::secure::{self, Prepared};
 
 /// The pause before a member is asked again.
@@ -243,7 +243,7 @@ pub(crate) fn restart_if_superseded(dir: &Path, own: NodeId) {
         "{own} was previously a member with a different data directory than {}: restarting",
         dir.display()
     );
-    console::finish();
+    stdio::finish();
     // Like a crash, this leaves no thread that could still respond to a client or a peer.
     let mut arguments = std::env::args_os();
     // The name decides how the flags are read.

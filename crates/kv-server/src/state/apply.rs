@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use handoff::Sender;
-use kv_proto::admin::{Health, Membership, Trace};
+use kv_proto::admin::{Health, Membership, ReportTopic, Trace};
 use kv_proto::auth::{AUTH_LEVEL, AuthCall, AuthReply};
 use kv_proto::keyring::{KeyringCall, KeyringReply};
 use kv_proto::{
@@ -36,6 +36,7 @@ use crate::state::change_log::ChangeLog;
 use crate::state::completeness::Completeness;
 use crate::state::history_reach::HistoryReach;
 use crate::state::reads::{self, Keys, ReadRequest, Reads};
+use crate::state::revision_times::RevisionTimes;
 use crate::state::state_machine::{StateMachine, version};
 use crate::state::watched_file::WatchedFile;
 use crate::watches::WatchThread;
@@ -86,6 +87,16 @@ pub struct KvBackend {
     due_alarm: Option<AlarmCommand>,
     completeness: Completeness,
     change_log: ChangeLog,
+    revision_times: RevisionTimes,
+    reports: Option<crossbeam_channel::Sender<ReportRequest>>,
+}
+
+/// An authorised request for a report, which another thread writes.
+#[derive(Debug)]
+pub(crate) struct ReportRequest {
+    pub(crate) request_id: RequestId,
+    pub(crate) header: Header,
+    pub(crate) topic: ReportTopic,
 }
 
 /// See [`KvBackend::attach`].
@@ -97,6 +108,7 @@ pub(crate) struct ServerParts {
     pub(crate) completeness: Completeness,
     pub(crate) peers: Peers,
     pub(crate) tokens: Tokens,
+    pub(crate) reports: crossbeam_channel::Sender<ReportRequest>,
 }
 
 impl KvBackend {
@@ -149,6 +161,8 @@ impl KvBackend {
             due_alarm: None,
             completeness: Completeness::Complete,
             change_log: ChangeLog::default(),
+            revision_times: RevisionTimes::default(),
+            reports: None,
         };
         backend.listen_to_store();
         backend.publish();
@@ -161,7 +175,7 @@ impl KvBackend {
         (self.watches, self.settings) = (Some(parts.watches), Some(parts.settings));
         (self.sync_times, self.keeps_alarms) = (parts.sync_times, parts.keeps_alarms);
         (self.completeness, self.peers) = (parts.completeness, parts.peers);
-        self.tokens = parts.tokens;
+        (self.tokens, self.reports) = (parts.tokens, Some(parts.reports));
         self.notify(Notice::CompleteState(self.completeness.is_complete()));
         self.known_changes = u64::MAX;
         self.report_members();
@@ -179,7 +193,16 @@ impl KvBackend {
         self.completeness.finish();
         self.notify(Notice::CompleteState(true));
         self.watches.iter().for_each(WatchThread::open);
+        self.note_revision();
         self.log_changes();
+    }
+
+    /// Records when the revision was reached, unless the node is replaying the past.
+    fn note_revision(&mut self) {
+        let revision = self.state_machine.store().revision();
+        if self.completeness.is_complete() && self.revision_times.is_new(revision) {
+            self.revision_times.note(Instant::now(), revision);
+        }
     }
 
     /// Logs changes of the members and settings, except those that a node replays from the past.
@@ -306,6 +329,16 @@ impl KvBackend {
                 let micros = took.and_then(|took| took.as_micros().try_into().ok());
                 Ok(AdminReply::SyncTime { micros })
             }
+            AdminCall::RevisionAgo { millis } => {
+                let ago = Duration::from_millis(millis);
+                Ok(AdminReply::RevisionAgo(self.revision_times.at(Instant::now(), ago)))
+            }
+            AdminCall::RevisionAge { revision } => {
+                let age = self.revision_times.age(Instant::now(), revision);
+                Ok(AdminReply::RevisionAge {
+                    millis: age.and_then(|it| it.as_millis().try_into().ok()),
+                })
+            }
             other => Err(RpcError::Internal { reason: format!("{other:?} has no reply") }),
         }
     }
@@ -320,6 +353,9 @@ impl KvBackend {
         health.is_importing = cluster.is_importing;
         health.alarms = self.state_machine.store().alarms().iter().map(|(kind, _)| kind).collect();
         health.alarms.dedup();
+        let store = self.state_machine.store();
+        (health.revision, health.keys) = (store.revision(), store.stats().live_keys);
+        health.size_in_use = store.size_in_use();
         health
     }
 
@@ -489,6 +525,13 @@ impl Backend for KvBackend {
                     inspector.0(Inspection { replica, store, is_complete, commits, history });
                 }
             }
+            Query::Admin(AdminCall::Report(topic)) => {
+                let header = self.state_machine.header(term);
+                let request = ReportRequest { request_id, header, topic };
+                if self.reports.as_ref().is_none_or(|it| it.try_send(request).is_err()) {
+                    self.batch.push(Reply { request_id, result: Err(RpcError::Busy) });
+                }
+            }
             Query::Admin(call) => {
                 if matches!(call, AdminCall::TransferLeadership { .. }) {
                     self.replies.audit.administered(self.client(request_id), "transfer-leader");
@@ -534,6 +577,7 @@ impl Backend for KvBackend {
         }
         self.report_term();
         self.report_clock();
+        self.note_revision();
         // Before the responses, so that the alarm precedes the next write of the same client.
         self.report_quota(false);
         self.reads.send(std::mem::take(&mut self.batch));

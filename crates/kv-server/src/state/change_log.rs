@@ -4,8 +4,6 @@ use kv_proto::admin::Membership;
 use kv_proto::{ClusterSettings, Setting};
 use log::info;
 
-use crate::log_messages::setting_value;
-
 /// The members and settings that the log has seen last.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeLog(Option<(String, ClusterSettings)>);
@@ -22,7 +20,10 @@ impl ChangeLog {
                 match settings.get(setting) {
                     value if value == known_settings.get(setting) => {}
                     Some(value) => {
-                        info!("the setting {setting} is now {}", setting_value(setting, value));
+                        info!(
+                            "the setting {setting} is now {}",
+                            kv_doctor::setting_text(setting, value)
+                        );
                     }
                     None => info!("the setting {setting} was reset to its default"),
                 }

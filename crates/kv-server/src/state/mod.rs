@@ -13,5 +13,6 @@ mod continuations;
 mod history_reach;
 mod readers;
 mod reads;
+mod revision_times;
 pub(crate) mod state_machine;
 mod watched_file;

@@ -3,6 +3,7 @@
 //! The apply thread has one, and so does a simulator. It handles calls in order, and this order
 //! makes reads linearizable.
 
+use kv_proto::admin::ReportTopic;
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AdminCall, Difference, DigestsReply, Header, LeaseQuery, LogCommand, Principal, Query,
@@ -169,12 +170,15 @@ impl StateMachine {
                 AdminCall::Membership
                 | AdminCall::Settings
                 | AdminCall::Health
+                | AdminCall::RevisionAgo { .. }
+                | AdminCall::RevisionAge { .. }
+                | AdminCall::Report(ReportTopic::Metrics)
                 | AdminCall::Timeline,
             ) => Need::AnyUser,
             Q::Backup(_)
             | Q::Digests(_)
             | Q::Denied(Denied::Root)
-            | Q::Admin(AdminCall::SyncTime { .. }) => Need::Root,
+            | Q::Admin(AdminCall::SyncTime { .. } | AdminCall::Report(_)) => Need::Root,
             // The first two report what has happened already. Metrics name no keys or users.
             Q::Trace(..)
             | Q::Admin(AdminCall::TransferLeadership { .. })

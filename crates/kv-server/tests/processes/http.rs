@@ -10,7 +10,7 @@ use crate::stranger::Stranger;
 use crate::text_format::Page;
 
 /// Sends `request` to the client port of a node, and returns everything that comes back.
-fn ask(address: &str, request: &str) -> String {
+pub(crate) fn ask(address: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();

@@ -7,6 +7,7 @@ mod changed_members;
 mod cli;
 mod compaction;
 mod configuration;
+mod console;
 mod contradiction;
 mod crashes;
 mod damage;

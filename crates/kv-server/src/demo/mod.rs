@@ -1,29 +1,39 @@
-//! `kv-server demo`: three nodes with some keys, and a prompt. Everything is gone at its end.
+//! `kv-server demo`: three nodes with some keys, a console and a prompt. Everything is gone at its
+//! end.
 //!
-//! Each node is a child process, because a node that is removed from the cluster exits. It also
-//! exits when its standard input closes, so none of them can outlive the demo.
+//! Each node is a child process (`nodes`), so that it can crash. `control` executes the commands
+//! for that, and `front` keeps the console at one address meanwhile.
 
-use std::env;
+mod control;
+mod front;
+mod nodes;
+
 use std::error::Error;
 use std::ffi::OsString;
-use std::fs;
-use std::io::{self, ErrorKind, Read};
-use std::net::TcpListener;
-use std::os::unix::process::CommandExt;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
-use std::thread;
+use std::process::{Child, Command, ExitCode};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use std::{env, fs, thread};
 
 use clap::ValueEnum;
 use kv_client::tls::{self, ClientTls, KeyFiles};
 use kv_client::{Client, Config};
+use kv_console::{DEMO_VARIABLE, DemoControl, Partition};
+use kv_proto::auth::{AuthCommand, ROOT};
+use kv_proto::{Put, Transaction};
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::config::{CREDENTIALS_DIR, DemoOptions, Options, Settings};
-use crate::output::console;
+use self::control::Control;
+use self::front::Front;
+use self::nodes::Nodes;
+use crate::auth::random_key;
+use crate::config::{CREDENTIALS_DIR, DemoOptions, Options, Settings, TimingMode};
+use crate::output::stdio;
 use crate::server::Server;
 use crate::startup::arrive;
 
@@ -50,23 +60,23 @@ struct Folder(PathBuf);
 impl Drop for Folder {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            console::print_error(&format_args!("cannot remove {}: {error}", self.0.display()));
+            stdio::print_error(&format_args!("cannot remove {}: {error}", self.0.display()));
         }
     }
 }
 
-/// The processes of the nodes, which are killed when this is dropped.
-struct Nodes(Vec<Child>);
+/// The nodes, which are killed when this is dropped.
+struct Cluster(Arc<Mutex<Nodes>>);
 
-impl Drop for Nodes {
+impl Cluster {
+    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Cluster {
     fn drop(&mut self) {
-        // All are suspended first, or the last ones would warn that they have lost the others.
-        for node in &self.0 {
-            let _ = kill_process(Pid::from_child(node), Signal::STOP);
-        }
-        for node in &mut self.0 {
-            let _ = node.kill().and_then(|()| node.wait());
-        }
+        self.nodes().clear();
     }
 }
 
@@ -83,22 +93,28 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     let folder = Folder(env::temp_dir().join(format!("kv-demo-{}", std::process::id())));
     let credentials = options.secure.then(|| folder.0.join("1").join(CREDENTIALS_DIR));
-    let (_nodes, endpoints) = start(options, &folder, credentials.as_deref())?;
-    let mut client = client(&endpoints, credentials.as_deref())?;
-    for (key, value) in SAMPLE {
-        client.put(key.as_bytes(), value.as_bytes())?;
-    }
-    console::print(&format_args!(
-        "Quorate demo: three nodes are listening at {endpoints}\n\
-         Try: list --values, status, trace put greeting hi, transfer-leader"
-    ));
+    let control = Control::bind()?;
+    let variable = control.variable()?;
+    let (cluster, endpoints, console) = start(options, &folder, credentials.as_deref(), &variable)?;
+    control.serve(Arc::clone(&cluster.0));
+    // Before the first write, so that the first election can be watched.
+    stdio::print(&greeting(options, &endpoints, console, credentials.as_deref()));
+    let mut client = Client::with_config(endpoints.split(','), config(credentials.as_deref())?)?;
+    let puts = SAMPLE.map(|(key, value)| Put::new(key.as_bytes(), value.as_bytes()).into());
+    client.transaction(&Transaction::new([], puts))?;
     if let Some(dir) = &credentials {
-        console::print(&format_args!(
-            "You are root, with --credentials {}\nTry: cert status, cert rotate, user list",
+        // A browser has no client certificate.
+        let password: String = random_key()?.expose().chars().take(16).collect();
+        client.add_user("demo", Some(password.as_str().into()))?;
+        client.change_auth(AuthCommand::GrantRole { user: "demo".into(), role: ROOT.into() })?;
+        stdio::print(&format_args!(
+            "Log in to the console as demo, with the password {password}\n\
+             At the prompt you are root, with --credentials {}\n\
+             Try: cert status, cert rotate, user list",
             dir.display()
         ));
     }
-    let code = match prompt(&endpoints, credentials.as_deref()) {
+    let code = match prompt(&endpoints, credentials.as_deref(), &variable) {
         Ok(mut child) => {
             let (handle, pid) = (signals.handle(), Pid::from_child(&child));
             let watcher = thread::spawn(move || {
@@ -117,7 +133,7 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
                 .map_or(ExitCode::FAILURE, ExitCode::from)
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            console::print(&format_args!(
+            stdio::print(&format_args!(
                 "no prompt is available because kv-cli was not found next to kv-server or in PATH; \
                  press Ctrl-C to stop the demo"
             ));
@@ -129,27 +145,59 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     Ok(code)
 }
 
+/// Says where the demo is, and what to try.
+fn greeting(
+    options: &DemoOptions,
+    endpoints: &str,
+    console: SocketAddr,
+    credentials: Option<&Path>,
+) -> String {
+    let scheme = if credentials.is_some() { "https" } else { "http" };
+    let tls = credentials.map(Path::display).map(|dir| {
+        format!(" --cacert {dir}/ca.crt --cert {dir}/client.pem --key {dir}/client.pem")
+    });
+    let (tls, hint) = (
+        tls.unwrap_or_default(),
+        match options.timing_mode {
+            TimingMode::Fast => "\nTo watch Raft step by step: kv-server demo --timing-mode demo",
+            TimingMode::Debug | TimingMode::Demo => "",
+        },
+    );
+    format!(
+        "Quorate demo: three nodes are listening at {endpoints}\n\n  \
+         Console: {scheme}://{console}/\n  \
+         etcdctl --endpoints {endpoints}{tls} get --prefix services/\n  \
+         curl{tls} {scheme}://{console}/v3/kv/range -d '{{\"key\": \"Z3JlZXRpbmc=\"}}'\n\n\
+         Try: tree, status, trace put greeting hi\n\
+         Break it: demo stop leader, demo restart 1, demo partition 2, demo heal{hint}"
+    )
+}
+
 /// Runs one node until standard input closes. An empty line tells the demo that it has started.
 fn run_node(flags: &[OsString]) -> Result<ExitCode, Box<dyn Error>> {
     let words = [OsString::from("kv-server")].into_iter().chain(flags.iter().cloned());
     let token = env::vars_os().filter(|(name, _)| name == TOKEN_VARIABLE);
     let mut node = Options::load(words, token).map_err(|_| "invalid flags")?.0.node;
     // It begins first, because a node that joins may wait for a member that has exited.
-    let watcher = thread::spawn(|| {
-        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+    let partition = Partition::default();
+    let demo = env::var(DEMO_VARIABLE).ok().map(|it| (DemoControl(it), partition.clone()));
+    let watcher = thread::spawn(move || {
+        for line in io::stdin().lines().map_while(Result::ok) {
+            partition.set(line.split(' ').flat_map(str::parse).collect());
+        }
         // The data is thrown away, so there is nothing to shut down gracefully.
         std::process::exit(0)
     });
     if node.tls.is_secure() {
         node = arrive(node)?;
     }
-    let _server = Server::start(&Settings::try_from(node)?)?;
-    console::print(&"");
+    let _server = Server::start(&Settings { demo, ..Settings::try_from(node)? })?;
+    stdio::print(&"");
     watcher.join().map_err(|_| "cannot read standard input".into())
 }
 
-/// Returns a client, which acts as root if there are credentials.
-fn client(endpoints: &str, credentials: Option<&Path>) -> Result<Client, Box<dyn Error>> {
+/// Returns the configuration of a client, which acts as root if there are credentials.
+fn config(credentials: Option<&Path>) -> Result<Config, Box<dyn Error>> {
     let mut config = Config::default().with_timeout(TIMEOUT);
     if let Some(dir) = credentials {
         let (mut files, identity) = (tls::Options::default(), dir.join("client.pem"));
@@ -157,25 +205,29 @@ fn client(endpoints: &str, credentials: Option<&Path>) -> Result<Client, Box<dyn
         files.trusted_ca_file = Some(dir.join("ca.crt"));
         config.tls = Some(ClientTls::load(files)?);
     }
-    Ok(Client::with_config(endpoints.split(','), config)?)
+    Ok(config)
 }
 
-/// Starts the nodes on free ports. Also returns their client addresses, separated by commas.
+/// Starts the nodes on free ports. Also returns their client addresses, separated by commas,
+/// and the address of the console.
 fn start(
     options: &DemoOptions,
     folder: &Folder,
     credentials: Option<&Path>,
-) -> Result<(Nodes, String), Box<dyn Error>> {
+    variable: &str,
+) -> Result<(Cluster, String, SocketAddr), Box<dyn Error>> {
     // All are open at the same time, so that they differ.
     let listeners = (0..2 * NODES).map(|_| TcpListener::bind("127.0.0.1:0"));
     let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
     let addresses = listeners.iter().map(|it| it.local_addr().map(|it| it.to_string()));
     let addresses = addresses.collect::<io::Result<Vec<_>>>()?;
-    drop(listeners);
     let (raft, clients) = addresses.split_at(NODES);
+    let front = Front::start(clients.to_vec())?;
+    drop(listeners);
     let timing = options.timing_mode.to_possible_value();
     let timing = timing.map(|it| it.get_name().to_owned()).unwrap_or_default();
-    let mut nodes = Nodes(Vec::new());
+    let console = front.address;
+    let cluster = Cluster(Arc::new(Mutex::new(Nodes::new(front))));
     for (at, address) in clients.iter().enumerate() {
         let id = (at + 1).to_string();
         let data = folder.0.join(&id).display().to_string();
@@ -191,30 +243,27 @@ fn start(
         ];
         let mut node = Command::new(env::current_exe()?);
         node.args(["demo", "--"]).args(flags.into_iter().flatten());
-        node.env_remove(TOKEN_VARIABLE);
+        node.env_remove(TOKEN_VARIABLE).env(DEMO_VARIABLE, variable);
         match (credentials, at) {
             (None, _) => node.args(["--cluster", &raft.join(",")]),
             (Some(_), 0) => node.arg("--secure"),
             (Some(_), _) => {
-                let token = client(&clients[0], credentials)?.join_token()?;
+                let token =
+                    Client::with_config([&clients[0]], config(credentials)?)?.join_token()?;
                 node.args(["--join", &raft[0]]).env(TOKEN_VARIABLE, token.expose())
             }
         };
-        // In a process group of its own, Ctrl-C at the prompt does not reach it.
-        node.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-        nodes.0.push(node.spawn()?);
-        // The next node may need a token from this one.
-        let out = nodes.0.last_mut().and_then(|node| node.stdout.as_mut());
-        let started = out.and_then(|out| out.read_exact(&mut [0]).ok());
-        started.ok_or_else(|| format!("node {id} failed to start"))?;
+        cluster.nodes().add(node, address.clone())?;
     }
-    Ok((nodes, clients.join(",")))
+    cluster.nodes().config = config(credentials)?;
+    Ok((cluster, clients.join(","), console))
 }
 
 /// Starts `kv-cli`, which is beside this program or in the path.
-fn prompt(endpoints: &str, credentials: Option<&Path>) -> io::Result<Child> {
+fn prompt(endpoints: &str, credentials: Option<&Path>, variable: &str) -> io::Result<Child> {
     let beside = env::current_exe()?.with_file_name("kv-cli");
     let program = if beside.is_file() { beside } else { "kv-cli".into() };
     let credentials = credentials.iter().flat_map(|dir| [Path::new("--credentials"), dir]);
-    Command::new(program).args(["--endpoints", endpoints]).args(credentials).spawn()
+    let mut prompt = Command::new(program);
+    prompt.args(["--endpoints", endpoints]).args(credentials).env(DEMO_VARIABLE, variable).spawn()
 }

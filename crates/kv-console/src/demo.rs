@@ -1,0 +1,50 @@
+//! The controls of `kv-server demo`. Only its nodes know where to send them.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::failure::{Failure, Result};
+use crate::node::{Node, Requests};
+
+/// The variable in which a demo gives its nodes and its prompt `ADDRESS SECRET`.
+pub const DEMO_VARIABLE: &str = "QUORATE_DEMO";
+
+/// The way to the process of a demo: the value of [`DEMO_VARIABLE`].
+#[derive(Clone)]
+pub struct DemoControl(pub String);
+
+#[derive(Deserialize)]
+pub(crate) struct Control {
+    command: String,
+}
+
+impl DemoControl {
+    /// Sends the secret and a command on one line. The response is a JSON object.
+    fn send(&self, command: &str) -> io::Result<Value> {
+        let (address, secret) = self.0.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
+        let (mut stream, mut response) = (TcpStream::connect(address)?, Vec::new());
+        stream.write_all(format!("{secret} {command}\n").as_bytes())?;
+        stream.read_to_end(&mut response)?;
+        Ok(serde_json::from_slice(&response)?)
+    }
+}
+
+impl std::fmt::Debug for DemoControl {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DemoControl")
+    }
+}
+
+pub(crate) fn control(node: &impl Node, Control { command }: &Control) -> Result {
+    let demo = node.demo().ok_or(Failure::Unknown)?;
+    node.require_root()?;
+    let response =
+        demo.send(command).map_err(|why| Failure::Invalid(format!("the demo has ended: {why}")))?;
+    match response["error"].as_str() {
+        Some(why) => Err(Failure::Invalid(why.to_owned())),
+        None => Ok(response),
+    }
+}

@@ -1,0 +1,24 @@
+//! The files of the pages, embedded in the binary.
+
+/// Returns the content type and the text of the file at the path of a URL.
+pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
+    macro_rules! files {
+        ($($content_type:literal: [$($name:literal),*])*) => {
+            match path {
+                "/" => Some(("text/html; charset=utf-8", include_str!("../web/index.html"))),
+                $($(concat!("/console/", $name) => {
+                    Some(($content_type, include_str!(concat!("../web/", $name))))
+                })*)*
+                _ => None,
+            }
+        };
+    }
+    files! {
+        "image/svg+xml": ["icon.svg"]
+        "text/css; charset=utf-8": ["style.css"]
+        "text/javascript; charset=utf-8": [
+            "api.js", "bytes.js", "cluster.js", "dom.js", "explain.js", "format.js", "key.js",
+            "main.js", "operations.js", "raft.js", "tree.js", "widgets.js"
+        ]
+    }
+}

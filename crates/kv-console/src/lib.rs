@@ -1,0 +1,76 @@
+//! Quorate's web console: its pages, and the calls behind them. An internal crate.
+//!
+//! The pages in `web/` are plain ES modules, which [`file`] embeds in the binary. They send JSON to
+//! `/console/api/NAME`, and [`call`] executes that with the rights of the person who has logged in.
+//! Only those pages use the calls, so they may change with any release.
+//!
+//! The pages poll. Unlike a watch, that costs the same on a busy cluster as on an idle one. Keys
+//! come from the node's own state, so they can be examined without a quorum. That state may be
+//! stale, which is why every write names the revision that it replaces.
+//!
+//! * `session` logs in. `tree`, `key` and `history` browse and edit keys.
+//! * `cluster` asks the members, and `steps` records Raft's steps for it.
+//! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
+//! * `node` is what all of them need of the server, and `json` how they write bytes and numbers.
+
+mod cluster;
+mod demo;
+mod failure;
+mod files;
+mod history;
+mod json;
+mod key;
+mod leases;
+mod node;
+mod session;
+mod steps;
+mod tree;
+mod users;
+
+pub use demo::{DEMO_VARIABLE, DemoControl};
+pub use files::file;
+pub use node::{Node, Peer};
+pub use steps::{Partition, Recorder, Steps};
+
+use crate::failure::{Failure, Result};
+
+/// Executes a call. Returns the HTTP status and the JSON of the response. It may wait for seconds.
+pub fn call(node: &impl Node, name: &str, request: &[u8]) -> (u16, String) {
+    match route(node, name, request) {
+        Ok(response) => (200, response.to_string()),
+        Err(failure) => failure.into_response(),
+    }
+}
+
+fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
+    macro_rules! request {
+        () => {
+            &serde_json::from_slice(request)
+                .map_err(|why| Failure::Invalid(format!("invalid request: {why}")))?
+        };
+    }
+    match name {
+        "session" => session::describe(node),
+        "login" => session::log_in(node, request!()),
+        "children" => tree::children(node, request!()),
+        "usage" => tree::usage(node, request!()),
+        "search" => tree::search(node, request!()),
+        "get" => key::get(node, request!()),
+        "save" => key::save(node, request!()),
+        "restore" => key::restore(node, request!()),
+        "history" => history::page(node, request!()),
+        "cluster" => cluster::overview(node),
+        "steps" => cluster::steps(node, request!()),
+        "slow" => cluster::slow_requests(node),
+        "doctor" => cluster::doctor(node),
+        "settings" => cluster::settings(node),
+        "lead" => cluster::transfer_leadership(node, request!()),
+        "leases" => leases::page(node, request!()),
+        "revoke" => leases::revoke(node, request!()),
+        "locks" => leases::locks(node),
+        "users" => users::users(node),
+        "audit" => users::audit(node, request!()),
+        "demo" => demo::control(node, request!()),
+        _ => Err(Failure::Unknown),
+    }
+}

@@ -1,0 +1,140 @@
+//! [`Node`]: what the console needs of the server.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kv_proto::auth::{AuthCall, AuthReply};
+use kv_proto::{
+    AdminCall, AdminReply, Header, Member, Outcome, Principal, Rpc, RpcError, RpcReply, RpcResult,
+    StatusReply, Welcome, Write,
+};
+use kv_store::{Browser, Need, Store};
+
+use crate::demo::DemoControl;
+use crate::failure::{Failure, Result};
+
+/// How long a request is retried, and how long the node may take to apply a write afterwards.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+
+/// The node that serves the console, for the caller of one call.
+pub trait Node: Sync {
+    /// Returns whose rights the call has.
+    fn principal(&self) -> Principal;
+
+    /// Makes one attempt at a request of the caller, through the node's admission.
+    ///
+    /// # Errors
+    ///
+    /// Those that any client gets.
+    fn send(&self, call: &Rpc<'_>) -> RpcResult;
+
+    /// Shows the store to `look`, on the apply thread: it must return within milliseconds.
+    ///
+    /// # Errors
+    ///
+    /// If the node does not respond, or its state cannot be trusted.
+    fn inspect<T: Send + 'static>(
+        &self,
+        look: impl Fn(&Store) -> T + Send + Sync + 'static,
+    ) -> std::result::Result<T, RpcError>;
+
+    /// Lets `ask` send requests to a member. They have the rights of the node, not of the caller.
+    ///
+    /// # Errors
+    ///
+    /// Why the member did not respond.
+    fn with_member<T>(
+        &self,
+        member: &Member,
+        ask: impl Fn(&mut dyn Peer) -> std::result::Result<T, String>,
+    ) -> std::result::Result<T, String>;
+
+    /// Returns whether the timing is slow enough to record Raft's steps.
+    fn is_paced(&self) -> bool;
+
+    /// Returns the controls of the demo that this node is a part of.
+    fn demo(&self) -> Option<&DemoControl>;
+}
+
+/// A member, which may be the node itself.
+pub trait Peer {
+    /// Returns the member's part of the handshake.
+    fn welcome(&self) -> &Welcome;
+
+    /// Sends a request.
+    ///
+    /// # Errors
+    ///
+    /// Why there is no result.
+    fn call(&mut self, call: Rpc<'_>) -> std::result::Result<(Header, RpcReply), String>;
+}
+
+/// The requests that several calls share.
+pub(crate) trait Requests: Node {
+    /// Sends a request again while it has had no effect and may yet succeed, as in an election.
+    fn retry(&self, call: &Rpc<'_>) -> RpcResult {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        loop {
+            match self.send(call) {
+                Err(error)
+                    if error.is_temporary()
+                        && error.outcome() == Outcome::NotApplied
+                        && Instant::now() < deadline => {}
+                result => return result,
+            }
+            thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Executes a write, and waits until this node has applied it: the page reads from here.
+    fn write(&self, write: &Write<'_>) -> Result<(Header, RpcReply)> {
+        let mut bytes = Vec::new();
+        write.encode(&mut bytes).map_err(RpcError::from)?;
+        let (header, reply) = self.retry(&Rpc::Write(&bytes)).map_err(Failure::Write)?;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        while self.inspect(Store::revision).is_ok_and(|applied| applied < header.revision)
+            && Instant::now() < deadline
+        {
+            thread::sleep(RETRY_PAUSE);
+        }
+        Ok((header, reply))
+    }
+
+    /// Shows `look` what the caller may see of the store.
+    fn browse<T: Send + 'static>(
+        &self,
+        look: impl Fn(Browser<'_>) -> Result<T> + Send + Sync + 'static,
+    ) -> Result<T> {
+        let principal = self.principal();
+        self.inspect(move |store| look(store.browse(principal)?))?
+    }
+
+    fn require_root(&self) -> Result<()> {
+        let principal = self.principal();
+        Ok(self.inspect(move |store| store.authorize(principal, Need::Root))??)
+    }
+
+    fn status(&self) -> Result<(Header, StatusReply)> {
+        match self.send(&Rpc::Status)? {
+            (header, RpcReply::Status(status)) => Ok((header, status)),
+            _ => Err(Failure::unexpected()),
+        }
+    }
+
+    fn admin(&self, call: AdminCall) -> Result<AdminReply> {
+        match self.retry(&Rpc::Admin(call))? {
+            (_, RpcReply::Admin(reply)) => Ok(*reply),
+            _ => Err(Failure::unexpected()),
+        }
+    }
+
+    fn auth(&self, call: AuthCall) -> Result<AuthReply> {
+        let (_, RpcReply::Admin(reply)) = self.retry(&Rpc::Auth(Box::new(call)))? else {
+            return Err(Failure::unexpected());
+        };
+        if let AdminReply::Auth(reply) = *reply { Ok(reply) } else { Err(Failure::unexpected()) }
+    }
+}
+
+impl<N: Node> Requests for N {}

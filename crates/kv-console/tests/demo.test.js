@@ -1,0 +1,101 @@
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+
+import { press, sees, startServer, stopAll, withPage } from "./support.js";
+
+let demo, url;
+before(async () => {
+  demo = startServer(["demo", "--timing-mode", "debug"]);
+  [, url] = await demo.next(/Console: (\S+)/);
+  await demo.next(/etcdctl --endpoints/);
+  await demo.next(/curl /);
+  await type("get greeting", /^hello$/);
+});
+after(stopAll);
+
+function type(line, response) {
+  demo.child.stdin.write(`${line}\n`);
+  return demo.next(response);
+}
+
+const card = (page, id) => page.getByRole("article", { name: `Node ${id}` });
+
+/** Waits for a leader other than `former`, and returns its id. */
+async function leader(page, former = "") {
+  const headline = page.getByText(new RegExp(`node (?!${former} )\\d leads`));
+  return /node (\d) leads/.exec(await headline.innerText())[1];
+}
+
+/** Collects what is drawn and said from now on: the page shows each only for a moment. */
+async function observe(page) {
+  await page.locator(".story").waitFor();
+  await page.evaluate(() => {
+    window.seen = new Set();
+    new MutationObserver(() => {
+      for (const it of document.querySelectorAll(".story li")) window.seen.add(it.textContent);
+      for (const it of document.querySelectorAll(".message")) window.seen.add(it.className.baseVal);
+    }).observe(document.body, { childList: true, subtree: true });
+  });
+  return (text) => page.waitForFunction((it) => [...window.seen].join().includes(it), text);
+}
+
+test("a leader that is stopped from the page is replaced, vote by vote", async () => {
+  await withPage(url, async (page) => {
+    const [saw, first] = [await observe(page), await leader(page)];
+    await press(card(page, first), "Stop");
+    await sees(card(page, first), "No response");
+    await leader(page, first);
+    for (const step of [
+      "vote message",
+      "votes for node",
+      "is the leader of term",
+      "append message",
+      "commits",
+    ]) {
+      await saw(step);
+    }
+    await type("demo", new RegExp(`node ${first}: stopped`));
+
+    await press(card(page, first), "Restart");
+    await sees(card(page, first), "follower");
+    await saw(`Node ${first} starts as a follower with the log`);
+
+    await press(page, "Pause");
+    const story = () => page.locator(".story").innerText();
+    const paused = await story();
+    // The first press may only wait for a message that is in flight.
+    while ((await story()) === paused) await press(page, "Back");
+    await press(page, "Go live");
+  });
+});
+
+test("the console outlives the node that serves it", async () => {
+  await withPage(url, async (page) => {
+    const own = (await page.locator(".session .link").innerText()).at(-1);
+    await press(card(page, own), "Stop");
+    await sees(card(page, own), "No response");
+    await type(`demo restart ${own}`, /is running/);
+    await sees(page, "3 of 3 nodes up");
+  });
+});
+
+test("an entry of a partitioned leader is never committed, and is replaced", async () => {
+  await withPage(url, async (page) => {
+    const saw = await observe(page);
+    let cutOff, key;
+    // On a busy machine, the node may step down before the write reaches it.
+    for (;;) {
+      [, cutOff] = await type("put settled yes\ndemo partition leader", /node (\d) is cut off/);
+      [, key] = await type(`demo write ${cutOff}`, /was sent: put (\S+)/);
+      await leader(page, cutOff);
+      await page.locator(".node.leader", { hasNotText: new RegExp(`^${cutOff}`) }).waitFor();
+      if (await page.locator(".entry.uncommitted", { hasText: key }).count()) break;
+      await type("demo heal", /reach each other/);
+    }
+    await press(card(page, cutOff), "Heal");
+    await saw(`Node ${cutOff} deletes its entries`);
+    await page.locator(".entry", { hasText: key }).waitFor({ state: "detached" });
+    const [found] = await type(`list ${key}\nget greeting`, /.+/);
+    assert.equal(found, "hello");
+  });
+});

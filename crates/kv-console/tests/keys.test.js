@@ -1,0 +1,169 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { after, before, test } from "node:test";
+
+import { base64, press, sees, startNode, stopAll, withPage } from "./support.js";
+
+let node;
+before(async () => (node = await startNode()));
+after(stopAll);
+
+const openKey = (key, use, options) => withPage(`${node.url}#keys/${key}`, use, options);
+const editor = (page) => page.getByRole("textbox", { name: "Value" });
+const text = async (key) => (await node.get(key))?.toString();
+
+test("an edit appears in the history as a line diff, and can be undone", async () => {
+  await node.put("app/config", "a\nb\nc\n");
+  await openKey("app/config", async (page) => {
+    await press(page, "Edit");
+    await editor(page).fill("a\nB\nc\n");
+    await press(page, "Save");
+    await sees(page, "Saved.");
+    assert.equal(await text("app/config"), "a\nB\nc\n");
+    const [latest, first] = await page.locator(".history li").all();
+    assert.deepEqual(await latest.locator("del, ins").allInnerTexts(), ["b", "B"]);
+    assert.match(await first.innerText(), /created[^]*ago/);
+
+    await press(page, "Undo");
+    await sees(page, "as it was");
+    assert.equal(await text("app/config"), "a\nb\nc\n");
+
+    await press(page, "Delete");
+    await press(page.getByRole("dialog"), "Delete");
+    await sees(page, "This key does not exist");
+    await sees(page.locator(".history"), "deleted");
+    await press(page, "Undo");
+    await page.locator("pre.content").waitFor();
+    assert.equal(await text("app/config"), "a\nb\nc\n");
+    assert.equal(await page.locator(".history li").count(), 5);
+  });
+});
+
+test("a conflict loses neither the other write nor the draft", async () => {
+  await node.put("contended", "first");
+  await openKey("contended", async (page) => {
+    await press(page, "Edit");
+    await editor(page).fill("mine");
+    // The other write comes at the last moment, so only the server can notice it.
+    const overtake = (route) => node.put("contended", "theirs").then(() => route.continue());
+    await page.route("**/api/save", overtake, { times: 1 });
+    await press(page, "Save");
+    await sees(page, "since you began to edit");
+    await sees(page.locator(".history"), "theirs");
+    assert.deepEqual(
+      [await text("contended"), await editor(page).inputValue()],
+      ["theirs", "mine"],
+    );
+
+    await press(page, "Overwrite their change");
+    await sees(page, "Saved.");
+    assert.equal(await text("contended"), "mine");
+  });
+});
+
+test("an edit keeps line endings, a byte order mark, binary bytes and the lease", async () => {
+  const { ID } = await node.etcd("lease/grant", { TTL: 3600 });
+  const cases = [
+    ["\ufeffa\r\nb\r\n", "c\n", "\ufeffa\r\nb\r\nc\r\n"],
+    ["a\r\nb\n", " 63", "a\r\nb\nc"],
+    [[0xff, 0], "\nFe", [0xff, 0, 0xfe]],
+  ];
+  for (const [at, [value, typed, expected]] of cases.entries()) {
+    await node.put(`bytes/${at}`, value, ID);
+    await openKey(`bytes/${at}`, async (page) => {
+      await press(page, "Edit");
+      await page.keyboard.press("Control+End");
+      await page.keyboard.type(typed);
+      await page.keyboard.press("Control+Enter");
+      await sees(page, "Saved.");
+      await sees(page, /^lease [0-9a-f]+$/);
+      assert.deepEqual(await node.get(`bytes/${at}`), Buffer.from(expected));
+    });
+  }
+});
+
+test("JSON is indented without rounding, and is not broken by accident", async () => {
+  await node.put("doc", '{"id":12345678901234567890,"s":"a\\",[","none":{}}');
+  await openKey("doc", async (page) => {
+    const shown = () => page.locator("pre.content").innerText();
+    assert.equal(
+      await shown(),
+      '{\n  "id": 12345678901234567890,\n  "s": "a\\",[",\n  "none": {}\n}',
+    );
+    await press(page, "Hex");
+    assert.match(await shown(), /^000000 {2}7b 22 69 64/);
+    await press(page, "Text");
+    await press(page, "Edit");
+    await editor(page).fill("{broken");
+    await press(page, "Save");
+    await press(page.getByRole("dialog"), "Cancel");
+    assert.match(await text("doc"), /^\{"id"/);
+  });
+});
+
+test("the tree pages, searches, follows changes, and works by keyboard", async () => {
+  const put = (at) => ({ request_put: { key: base64(`many/${1000 + at}`), value: base64("v") } });
+  await node.etcd("kv/txn", { success: Array.from({ length: 120 }, (_, at) => put(at)) });
+  await withPage(`${node.url}#keys`, async (page) => {
+    const many = page.getByRole("button", { name: /^many\// });
+    assert.match(await many.innerText(), /120 keys\s+1\.2 KiB/);
+    await many.focus();
+    await page.keyboard.press("ArrowRight");
+    await sees(page, /^1099$/);
+    await page.keyboard.press("ArrowDown");
+    await node.put("many/0", "new");
+    await sees(many, "121 keys");
+    await sees(page.locator(".tree"), /^0$/);
+    // The focus has stayed on its row, although that has moved down.
+    await page.keyboard.press("Enter");
+    await sees(page.locator(".value h1"), "many/1000");
+    await node.put("many/1000", "changed elsewhere");
+    await sees(page.locator("pre.content"), "changed elsewhere");
+    await press(page.locator(".tree"), "Next");
+    await sees(page, /^1119$/);
+
+    await page.keyboard.press("/");
+    await page.keyboard.type("NY/111");
+    await sees(page, "many/1119");
+    await page.waitForFunction(() => document.querySelectorAll(".tree .row").length === 10);
+
+    await page.getByLabel("Name of a new key").fill("näme with 100%25");
+    await page.keyboard.press("Enter");
+    await editor(page).fill("fresh");
+    await press(page, "Save");
+    await sees(page, "Saved.");
+    assert.equal(await text("näme with 100%25"), "fresh");
+  });
+});
+
+test("no page is wider than a phone", async () => {
+  await node.put(`wide/${"k".repeat(300)}`, "v".repeat(3000));
+  const pages = {
+    cluster: "Term",
+    "operations/members": "leader",
+    [`keys/wide/${"k".repeat(300)}`]: "created",
+  };
+  await withPage(
+    node.url,
+    async (page) => {
+      for (const [path, content] of Object.entries(pages)) {
+        await page.goto(`${node.url}#${path}`);
+        await sees(page, content);
+        assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, path);
+      }
+    },
+    { viewport: { width: 360, height: 740 } },
+  );
+});
+
+test("the page says when it has lost its node, which has no controls of a demo", async () => {
+  await withPage(node.url, async (page) => {
+    await sees(page, "Available");
+    assert.equal(await page.getByRole("button", { name: /Stop|Partition/ }).count(), 0);
+    node.child.kill("SIGKILL");
+    await once(node.child, "exit");
+    await sees(page, "The connection to node 1 was lost");
+    await node.start();
+    await page.getByRole("alert").waitFor({ state: "detached" });
+  });
+});

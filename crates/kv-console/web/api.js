@@ -1,0 +1,93 @@
+// Sends calls to the node that has served the page.
+
+/**
+ * @typedef {object} Session
+ * @property {string} node
+ * @property {string} revision
+ * @property {boolean} hasLeader
+ * @property {string | null} user
+ * @property {boolean} isRoot
+ * @property {boolean} isPaced
+ * @property {boolean} isDemo
+ */
+
+/** The statuses that the pages tell apart. `lost` means that there was no response. */
+export const Status = { lost: 0, login: 401, denied: 403, conflict: 409 };
+
+// The token stays in this tab. It is no cookie, so no other site can make the browser send it.
+const TOKEN = "quorate-token";
+
+export class CallError extends Error {
+  /** @param {number} status @param {string} message */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/** @param {unknown} error @param {number} status */
+export function hasStatus(error, status) {
+  return error instanceof CallError && error.status === status;
+}
+
+/** @param {string | null} token */
+export function setToken(token) {
+  if (token === null) sessionStorage.removeItem(TOKEN);
+  else sessionStorage.setItem(TOKEN, token);
+}
+
+/**
+ * @template T
+ * @param {string} name
+ * @param {object} request
+ * @returns {Promise<T>}
+ */
+export async function call(name, request = {}, timeoutMillis = 40_000) {
+  const token = sessionStorage.getItem(TOKEN);
+  let response, text;
+  try {
+    response = await fetch(`console/api/${name}`, {
+      method: "POST",
+      headers: { "Content-Type": "application/json", ...(token && { Authorization: token }) },
+      body: JSON.stringify(request),
+      signal: AbortSignal.timeout(timeoutMillis),
+    });
+    text = await response.text();
+  } catch {
+    throw new CallError(Status.lost, "the node does not respond");
+  }
+  if (response.ok) return JSON.parse(text);
+  const isJson = response.headers.get("Content-Type") === "application/json";
+  throw new CallError(response.status, isJson ? JSON.parse(text).error : text.slice(0, 300).trim());
+}
+
+/**
+ * The latest response to a call that is repeated.
+ * @template T
+ */
+export class Resource {
+  /** @type {T | null} */
+  value = null;
+  /** @type {unknown} */
+  error = null;
+  #requests = 0;
+
+  /** @param {string} name */
+  constructor(name) {
+    this.name = name;
+  }
+
+  /** Returns false if it has failed, or a later request has replaced it. */
+  async load(request = {}) {
+    const number = ++this.#requests;
+    try {
+      const value = /** @type {T} */ (await call(this.name, request));
+      if (number !== this.#requests) return false;
+      [this.value, this.error] = [value, null];
+      return true;
+    } catch (error) {
+      if (number === this.#requests) this.error = error;
+      return false;
+    }
+  }
+}

@@ -1,0 +1,310 @@
+// Draws the steps that the nodes have recorded: their messages, their logs, and what they mean.
+//
+// Steps that happen together form a frame. Playing a frame moves its messages to their receivers,
+// and then shows what those made of them. The picture is therefore about a second behind.
+
+import { call } from "./api.js";
+import { h, redraw } from "./dom.js";
+import { explain, routine } from "./explain.js";
+import { time } from "./format.js";
+import { button, visible } from "./widgets.js";
+
+/**
+ * @typedef {import("./explain.js").Step} Step
+ * @typedef {import("./explain.js").Message} Message
+ * @typedef {object} Frame
+ * @property {number} at In microseconds.
+ * @property {Map<string, Step & { isDown?: boolean }>} nodes The last step of each node.
+ * @property {{ message: Message, isLost: boolean }[]} flights
+ * @property {string[]} sentences
+ */
+
+const POLL_MILLIS = 300;
+const FLIGHT_MILLIS = 600;
+const FRAME_MICROS = 100_000;
+const MAX_FRAMES = 1000;
+const [SHOWN_ENTRIES, SHOWN_SENTENCES] = [8, 5];
+
+/** @type {Frame[]} */
+let frames = [];
+/** The number of frames that have been shown. */
+let shown = 0;
+let [isPaused, isFlying, isPolling] = [false, false, false];
+/** By node, the time of its last step. @type {Record<string, number>} */
+const cursors = {};
+
+/** @param {number} at */
+function addFrame(at) {
+  /** @type {Frame} */
+  const frame = { at, nodes: new Map(frames.at(-1)?.nodes), flights: [], sentences: [] };
+  frames.push(frame);
+  return frame;
+}
+
+/** @param {Record<string, Step[] | null>} reports */
+function record(reports) {
+  const steps = Object.entries(reports).flatMap(([id, own]) =>
+    (own ?? []).map((step) => ({ id, step })),
+  );
+  /** @type {Frame | null} */
+  let frame = null;
+  for (const { id, step } of steps.sort((a, b) => a.step.at - b.step.at)) {
+    // A reply must not fly together with its request.
+    const isCaused = frame?.flights.some(({ message }) =>
+      step.received.some((it) => it.from === message.to),
+    );
+    if (frame === null || isCaused || step.at - frame.at > FRAME_MICROS) frame = addFrame(step.at);
+    const lost = [...step.dropped, ...step.sent.filter((it) => reports[it.to] === null)];
+    frame.flights.push(...step.received.map((message) => ({ message, isLost: false })));
+    frame.flights.push(...lost.map((message) => ({ message, isLost: true })));
+    frame.sentences.push(...explain(id, step, frame.nodes.get(id)?.state));
+    frame.nodes.set(id, step);
+    cursors[id] = step.at;
+  }
+  for (const [id, step] of frames.at(-1)?.nodes ?? []) {
+    const isDown = reports[id] == null;
+    if (isDown === Boolean(step.isDown)) continue;
+    const change = addFrame(1000 * Date.now());
+    change.nodes.set(id, { ...step, isDown });
+    if (isDown)
+      change.sentences.push(`Node ${id} is down. The others can only tell from its silence.`);
+  }
+  const excess = Math.max(0, frames.length - MAX_FRAMES);
+  [frames, shown] = [frames.slice(excess), Math.max(0, shown - excess)];
+}
+
+/** Polls for steps for as long as the picture is visible. */
+export async function followSteps() {
+  if (isPolling) return;
+  isPolling = true;
+  try {
+    let isFirst = true;
+    do {
+      record(await call("steps", { after: cursors }));
+      // The past is there to step back into, not to wait for.
+      if (isFirst && !isPaused) shown = frames.length;
+      if (isFirst) redraw();
+      isFirst = false;
+      void play();
+      await new Promise((resolve) => setTimeout(resolve, POLL_MILLIS));
+    } while (!document.hidden && document.querySelector(".raft"));
+  } catch {
+    // The page reports a lost node, and calls this again.
+  } finally {
+    isPolling = false;
+  }
+}
+
+async function play() {
+  while (!isPaused && !isFlying && shown < frames.length) {
+    // Faster when it falls behind.
+    await advance(FLIGHT_MILLIS / Math.max(1, (frames.length - shown) / 2));
+  }
+}
+
+/** Shows the next frame. @param {number} millis */
+async function advance(millis) {
+  const frame = frames[shown];
+  if (!frame || isFlying) return;
+  isFlying = true;
+  await Promise.all(
+    frame.flights.map((flight) => fly(flight, [...frame.nodes.keys()].sort(), millis)),
+  );
+  [shown, isFlying] = [frames.indexOf(frame) + 1, false];
+  redraw();
+}
+
+/** Returns the centre of a node in the picture. @param {string} id @param {string[]} ids */
+function place(id, ids) {
+  const angle = (2 * Math.PI * ids.indexOf(id)) / ids.length;
+  return {
+    x: 170 + 112 * Math.sin(angle),
+    y: (ids.length === 3 ? 158 : 140) - 104 * Math.cos(angle),
+  };
+}
+
+/** @param {Frame["flights"][0]} flight @param {string[]} ids @param {number} millis */
+async function fly({ message, isLost }, ids, millis) {
+  const layer = document.querySelector(".flights");
+  if (!layer || !ids.includes(message.from) || !ids.includes(message.to)) return;
+  const [from, to] = [place(message.from, ids), place(message.to, ids)];
+  const at = (/** @type {number} */ part) =>
+    `translate(${from.x + part * (to.x - from.x)}px, ${from.y + part * (to.y - from.y)}px)`;
+  const family = message.kind.replace(/^pre-|-reply$/g, "");
+  const mark = message.ok === undefined ? message.count : message.ok ? "✓" : "✕";
+  const dot = h(
+    "g.message",
+    { class: family },
+    h("circle", { r: family === "heartbeat" ? 5 : 10 }),
+    h("text", {}, mark || null),
+  );
+  layer.append(dot);
+  const end = { transform: at(isLost ? 0.55 : 0.83), opacity: isLost ? 0 : 1 };
+  const isCalm = matchMedia("(prefers-reduced-motion: reduce)").matches;
+  const path = isCalm
+    ? [{ transform: at(0.5) }, { transform: at(0.5) }]
+    : [{ transform: at(0.17) }, end];
+  dot.animate(path, { duration: millis, easing: "ease-in-out", fill: "both" });
+  // An animation stands still in a hidden tab.
+  await new Promise((resolve) => setTimeout(resolve, millis));
+  dot.remove();
+}
+
+/** @param {Frame} frame @param {string[]} ids @param {string[]} partitioned */
+function picture(frame, ids, partitioned) {
+  const links = ids.flatMap((a, at) =>
+    ids.slice(at + 1).map((b) => {
+      const [from, to] = [place(a, ids), place(b, ids)];
+      const isCut = partitioned.includes(a) || partitioned.includes(b);
+      return h("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: isCut && "cut" });
+    }),
+  );
+  const circles = [...frame.nodes].map(([id, { state, isDown, at, timerMillis }]) => {
+    const [{ x, y }, role] = [place(id, ids), isDown ? "down" : state.role];
+    const timer =
+      role !== "leader" && !isDown && h("circle.timer", { r: 32, pathLength: 1, "data-id": at });
+    // The style is no attribute, which the content security policy would forbid.
+    if (timer instanceof SVGElement) timer.style.animationDuration = `${timerMillis}ms`;
+    return h(
+      "g.node",
+      { "data-id": id, class: role, transform: `translate(${x} ${y})` },
+      h("circle", { r: 27 }),
+      h("g", { "data-id": at, "data-own": true }, timer),
+      h("text.id", {}, id.length > 3 ? `…${id.slice(-2)}` : id),
+      h("text.role", { y: y < 100 ? -43 : 46 }, isDown ? role : `${role} · term ${state.term}`),
+    );
+  });
+  return h(
+    "svg.picture",
+    { viewBox: `0 0 340 ${ids.length === 3 ? 270 : 300}`, "aria-hidden": true },
+    links,
+    circles,
+    h("g.flights", { "data-own": true, "data-id": "flights" }),
+  );
+}
+
+/** Shows the ends of the logs, an index in each row. @param {Frame} frame @param {string[]} ids */
+function logs({ nodes }, ids) {
+  const steps = [...nodes.values()];
+  const last = Math.max(SHOWN_ENTRIES, ...steps.map((it) => it.state.last));
+  const known = steps.flatMap((it) => it.state.log);
+  const cell = (/** @type {string} */ id, /** @type {number} */ index) => {
+    const { state, isDown } = nodes.get(id) ?? {};
+    const entry = state?.log.find((it) => it.index === index);
+    if (!state || !entry) return h("td", {});
+    // Entries with the same index and term are the same on all nodes.
+    const label = known.find(
+      (it) => it.index === index && it.term === entry.term && it.label,
+    )?.label;
+    const status = index <= state.commit ? "committed" : "uncommitted";
+    return h(
+      "td",
+      { class: isDown && "down" },
+      h(
+        "div.entry",
+        { "data-id": entry.term, class: `${status} term${entry.term % 5}`, title: status },
+        h("b", {}, `T${entry.term}`),
+        visible(label ?? ""),
+      ),
+    );
+  };
+  const indexes = Array.from({ length: SHOWN_ENTRIES }, (_, at) => last - SHOWN_ENTRIES + 1 + at);
+  return h(
+    "table.logs",
+    { "aria-label": "Logs" },
+    h(
+      "thead",
+      {},
+      h(
+        "tr",
+        {},
+        h("th", {}, "Log"),
+        ids.map((id) => h("th", { scope: "col" }, `Node ${id}`)),
+      ),
+    ),
+    h(
+      "tbody",
+      {},
+      indexes.map((index) =>
+        h(
+          "tr",
+          { "data-id": index },
+          h("th", { scope: "row" }, index),
+          ids.map((id) => cell(id, index)),
+        ),
+      ),
+    ),
+  );
+}
+
+function story() {
+  const past = frames.slice(0, shown);
+  const said = past.flatMap(({ at, sentences }) => sentences.map((text) => ({ at, text })));
+  const heartbeats = past.slice(-4).flatMap((it) => it.flights.filter(({ isLost }) => !isLost));
+  const isQuiet = past.slice(-4).every((it) => it.sentences.length === 0);
+  const quiet = isQuiet && routine(heartbeats.map((it) => it.message));
+  const latest = said.slice(quiet ? 1 - SHOWN_SENTENCES : -SHOWN_SENTENCES).reverse();
+  return h(
+    "ol.story",
+    { "aria-label": "What has happened", "aria-live": "polite" },
+    quiet && h("li", { "data-id": "routine" }, h("time", {}, "now"), h("span", {}, quiet)),
+    latest.map(({ at, text }) =>
+      h("li", { "data-id": `${at} ${text}` }, h("time", {}, time(at / 1000)), visible(text)),
+    ),
+  );
+}
+
+/** Pauses at the previous or the next frame that has something to say. @param {-1 | 1} direction */
+async function step(direction) {
+  isPaused = true;
+  if (isFlying) return redraw();
+  let target = shown - 1 + direction;
+  while (frames[target]?.sentences.length === 0) target += direction;
+  if (frames[target] && direction > 0) {
+    shown = target;
+    await advance(FLIGHT_MILLIS);
+  } else if (frames[target]) shown = target + 1;
+  redraw();
+}
+
+function togglePause() {
+  isPaused = !isPaused;
+  if (!isPaused) shown = frames.length;
+  redraw();
+}
+
+/** @param {string[]} partitioned */
+export function renderRaft(partitioned) {
+  const frame = frames[Math.max(0, shown - 1)];
+  const ids = [...(frame?.nodes.keys() ?? [])].sort();
+  const key = (/** @type {string} */ kind, /** @type {string} */ text) =>
+    h("li", {}, h("i", { class: kind }), text);
+  return h(
+    "section.card.raft",
+    { "data-id": "raft", class: isPaused && "paused" },
+    h(
+      "div.bar",
+      {},
+      h("h2", {}, "Raft, step by step"),
+      h(
+        "div.actions",
+        {},
+        button("Back", () => step(-1)),
+        button(isPaused ? "Go live" : "Pause", togglePause, { "data-id": "pause" }),
+        button("Step", () => step(1), { disabled: !isPaused }),
+      ),
+    ),
+    frame && h("div.stage", {}, picture(frame, ids, isPaused ? [] : partitioned), logs(frame, ids)),
+    h(
+      "ul.legend",
+      {},
+      key("vote", "vote"),
+      key("append", "append"),
+      key("heartbeat", "heartbeat"),
+      key("committed", "known to be committed"),
+      key("uncommitted", "not yet"),
+      h("li", {}, "T: term"),
+    ),
+    story(),
+  );
+}

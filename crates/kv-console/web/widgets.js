@@ -1,0 +1,216 @@
+// The parts that several pages share.
+
+import { Status, hasStatus } from "./api.js";
+import { hex, toPath, toText } from "./bytes.js";
+import { h, redraw } from "./dom.js";
+import { sentence } from "./format.js";
+
+/**
+ * @typedef {import("./dom.js").Child} Child
+ * @typedef {import("./bytes.js").Bytes} Bytes
+ */
+
+// Controls, and characters that are invisible or reorder their neighbours.
+const HIDDEN = /([\p{Cc}\p{Cf}\p{Zl}\p{Zp}]+)/u;
+const HIDDEN_IN_LINES = /((?:(?![\n\t])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}])+)/u;
+
+/** @param {string} character */
+function escape(character) {
+  const code = character.codePointAt(0) ?? 0;
+  const named = { "\n": "\\n", "\r": "\\r", "\t": "\\t" }[character];
+  return named ?? (code < 0x100 ? `\\x${hex(character)}` : `\\u{${code.toString(16)}}`);
+}
+
+/** @param {string} text @param {RegExp} hidden */
+function marked(text, hidden) {
+  const parts = text.split(hidden);
+  const escaped = (/** @type {string} */ part) => Array.from(part, escape).join("");
+  // So many elements would freeze the page.
+  if (parts.length > 4000) return parts.map((it, at) => (at % 2 ? escaped(it) : it)).join("");
+  return parts.map((it, at) => (at % 2 ? h("span.escape", {}, escaped(it)) : it));
+}
+
+/** Shows a user's text on one line, with nothing hidden. @param {string} text */
+export function visible(text) {
+  return h("bdi", {}, marked(text, HIDDEN));
+}
+
+/** As `visible`, but keeps line feeds and tabs. @param {string} text */
+export function visibleLines(text) {
+  return marked(text, HIDDEN_IN_LINES);
+}
+
+/** As `visible`, for bytes that may not be text. @param {Bytes} bytes */
+export function visibleBytes(bytes) {
+  const text = toText(bytes);
+  return text === null ? h("bdi", {}, marked(bytes, /([^ -~]+)/)) : visible(text);
+}
+
+/** @param {Bytes} key */
+export function keyUrl(key) {
+  return `#keys/${toPath(key)}`;
+}
+
+/** @param {Bytes} key */
+export function keyLink(key) {
+  return h("a.mono", { href: keyUrl(key) }, visibleBytes(key));
+}
+
+/** @param {string} text @param {string} tone */
+export function badge(text, tone = "plain") {
+  return h("span.badge", { class: tone }, text);
+}
+
+/** @param {string} label @param {() => unknown} onclick @param {import("./dom.js").Attributes} more */
+export function button(label, onclick, more = {}) {
+  return h("button", { type: "button", "data-id": label, onclick, ...more }, label);
+}
+
+/** @param {Child[]} content */
+export function empty(...content) {
+  return h("p.empty", {}, content);
+}
+
+/** @param {unknown} error */
+export function explain(error) {
+  if (hasStatus(error, Status.denied)) return "Permission denied: your roles do not allow this.";
+  return sentence(error instanceof Error ? error.message : String(error));
+}
+
+/** @param {unknown} error */
+export function problem(error) {
+  // The whole page says so already.
+  if (error === null || hasStatus(error, Status.lost)) return null;
+  return h("p.notice.bad", { role: "alert" }, visible(explain(error)));
+}
+
+/**
+ * Shows the latest value of a resource, and why it is not newer.
+ * @template T
+ * @param {import("./api.js").Resource<T>} resource
+ * @param {(value: T) => Child} render
+ */
+export function loaded({ value, error }, render) {
+  if (value === null || hasStatus(error, Status.denied)) return problem(error) ?? empty("Loading…");
+  return [problem(error), render(value)];
+}
+
+/**
+ * On a phone, each row becomes a list of labelled values.
+ * @param {string[]} columns
+ * @param {{ id: string, cells: Child[] }[]} rows
+ */
+export function table(columns, rows) {
+  const cell = (/** @type {Child} */ it, /** @type {number} */ at) =>
+    h("td", { "data-label": columns[at] }, h("div", {}, it));
+  return h(
+    "table",
+    {},
+    h(
+      "thead",
+      {},
+      h(
+        "tr",
+        {},
+        columns.map((name) => h("th", { scope: "col" }, name)),
+      ),
+    ),
+    h(
+      "tbody",
+      {},
+      rows.map(({ id, cells }) => h("tr", { "data-id": id }, cells.map(cell))),
+    ),
+  );
+}
+
+/**
+ * Pages through a list that the server can only continue.
+ * @template C
+ */
+export class Pager {
+  /** @type {C[]} */
+  cursors = [];
+
+  get current() {
+    return this.cursors.at(-1);
+  }
+
+  /** @param {C | null | undefined} next @param {() => Promise<unknown>} load */
+  render(next, load) {
+    const turn = (/** @type {C[]} */ cursors) => {
+      this.cursors = cursors;
+      return load().then(redraw);
+    };
+    const { cursors } = this;
+    return (
+      (cursors.length > 0 || next != null) &&
+      h(
+        "div.pager",
+        {},
+        button("Previous", () => turn(cursors.slice(0, -1)), { disabled: cursors.length === 0 }),
+        h("span.muted", {}, `Page ${cursors.length + 1}`),
+        button("Next", () => next != null && turn([...cursors, next]), { disabled: next == null }),
+      )
+    );
+  }
+}
+
+/**
+ * Asks before something that is hard to take back.
+ * @param {Child} question
+ * @param {string} action
+ * @returns {Promise<boolean>}
+ */
+export function confirm(question, action) {
+  const dialog = /** @type {HTMLDialogElement} */ (
+    h(
+      "dialog",
+      { "aria-label": action },
+      h("p", {}, question),
+      h(
+        "div.actions",
+        {},
+        button("Cancel", () => dialog.close()),
+        button(action, () => dialog.close("yes"), { class: "danger" }),
+      ),
+    )
+  );
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.onclose = () => {
+      dialog.remove();
+      resolve(dialog.returnValue === "yes");
+    };
+  });
+}
+
+/** @type {{ text: string, isError: boolean } | null} */
+let toast = null;
+
+/** Reports the result of an action for a few seconds. @param {string} text */
+export function notify(text, isError = false) {
+  const own = (toast = { text, isError });
+  redraw();
+  setTimeout(
+    () => {
+      if (toast === own) toast = null;
+      redraw();
+    },
+    isError ? 10_000 : 4000,
+  );
+}
+
+export function renderToast() {
+  const content = toast && h("p", { class: toast.isError && "bad" }, visible(toast.text));
+  return h("div.toast", { role: "status", "data-id": "toast" }, content);
+}
+
+/** Runs an action, and reports its result. @param {() => Promise<string>} action */
+export async function act(action) {
+  try {
+    notify(await action());
+  } catch (error) {
+    notify(explain(error), true);
+  }
+}

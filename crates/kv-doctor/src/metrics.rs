@@ -1,0 +1,138 @@
+//! [`Metrics`]: reads the metrics that a node serves for Prometheus.
+
+use std::time::{Duration, SystemTime};
+
+/// The metrics of a node at one moment.
+#[derive(Debug, Default)]
+pub struct Metrics {
+    /// The clock of the node, in whole seconds.
+    clock: Option<SystemTime>,
+    /// Names with their labels, and values.
+    samples: Vec<(String, f64)>,
+}
+
+/// The difference between two clocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Offset {
+    /// How far they are apart.
+    pub difference: Duration,
+    /// Whether the clock of the node is ahead of the other one.
+    pub is_ahead: bool,
+}
+
+impl Metrics {
+    /// Reads a whole HTTP response.
+    pub fn parse(answer: &str) -> Self {
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+        let date = head.lines().find_map(|line| {
+            let (name, value) = line.split_once(": ")?;
+            name.eq_ignore_ascii_case("date").then_some(value)
+        });
+        Self::new(body, date.and_then(|date| httpdate::parse_http_date(date).ok()))
+    }
+
+    /// Reads the text format, which a node has written at this time by its own clock.
+    pub fn new(text: &str, clock: Option<SystemTime>) -> Self {
+        let samples = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
+            let (name, value) = line.rsplit_once(' ')?;
+            Some((name.to_owned(), value.parse().ok()?))
+        });
+        Self { clock, samples: samples.collect() }
+    }
+
+    /// Returns the names with their labels, and the values.
+    pub fn samples(&self) -> &[(String, f64)] {
+        &self.samples
+    }
+
+    /// Returns the value of a metric without labels.
+    pub fn number(&self, name: &str) -> Option<f64> {
+        self.samples.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
+    }
+
+    /// Returns the upper bound of a quantile of a histogram without other labels.
+    pub fn quantile(&self, name: &str, quantile: f64) -> Option<f64> {
+        let all = self.number(&format!("{name}_count")).filter(|count| *count > 0.0)?;
+        let begin = format!("{name}_bucket{{le=\"");
+        let mut buckets = self.samples.iter().filter_map(|(name, count)| {
+            Some((name.strip_prefix(&begin)?.strip_suffix("\"}")?.parse::<f64>().ok()?, *count))
+        });
+        buckets.find(|(_, count)| *count >= all * quantile).map(|(bound, _)| bound)
+    }
+
+    /// Returns the difference between the clock of the node and this time.
+    pub fn clock_offset(&self, now: SystemTime) -> Option<Offset> {
+        let clock = self.clock?;
+        Some(match clock.duration_since(now) {
+            Ok(difference) => Offset { difference, is_ahead: true },
+            Err(error) => Offset { difference: error.duration(), is_ahead: false },
+        })
+    }
+
+    /// Returns the days until this time in seconds since 1970, by the node's clock.
+    pub fn days_until(&self, seconds: f64) -> Option<f64> {
+        let now = self.clock?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        Some((seconds - now.as_secs_f64()) / 86_400.0)
+    }
+
+    /// Returns for how many days the node has been running, by its own clock.
+    pub fn days_since_start(&self) -> Option<f64> {
+        let began = self.number("process_start_time_seconds")?;
+        let now = self.clock?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        Some((now.as_secs_f64() - began) / 86_400.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    const ANSWER: &str = "HTTP/1.0 200 OK\r\ndate: Thu, 01 Jan 1970 00:01:40 GMT\r\n\r\n\
+        # TYPE sync histogram\n\
+        sync_bucket{le=\"0.001\"} 90\nsync_bucket{le=\"0.1\"} 99\nsync_bucket{le=\"+Inf\"} 100\n\
+        sync_sum 3.5\nsync_count 100\nprocess_start_time_seconds 10\n";
+
+    #[test]
+    fn numbers_and_quantiles_are_found() {
+        let metrics = Metrics::parse(ANSWER);
+        assert_eq!(metrics.number("sync_sum"), Some(3.5));
+        assert_eq!(metrics.number("sync"), None);
+        assert_eq!(metrics.quantile("sync", 0.5), Some(0.001));
+        assert_eq!(metrics.quantile("sync", 0.99), Some(0.1));
+        assert_eq!(metrics.quantile("sync", 0.999), Some(f64::INFINITY));
+        assert_eq!(metrics.quantile("other", 0.5), None);
+    }
+
+    #[test]
+    fn a_clock_is_compared_in_both_directions() {
+        let metrics = Metrics::parse(ANSWER);
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        let offset = |difference, is_ahead| {
+            Some(Offset { difference: Duration::from_secs(difference), is_ahead })
+        };
+        assert_eq!(metrics.clock_offset(at(90)), offset(10, true));
+        assert_eq!(metrics.clock_offset(at(107)), offset(7, false));
+        assert_eq!(Metrics::parse("").clock_offset(at(0)), None);
+    }
+
+    proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        #[test]
+        fn any_damaged_response_causes_no_panic(
+            at in any::<Index>(),
+            text in "[0-9é\n\" e-]{0,4}",
+        ) {
+            let (mut response, at) = (ANSWER.to_owned(), at.index(ANSWER.len()));
+            response.replace_range(at..=at, &text);
+            let metrics = Metrics::parse(&response);
+            metrics.quantile("sync", 0.99);
+            metrics.clock_offset(SystemTime::UNIX_EPOCH);
+            metrics.days_since_start();
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The HTTP side of the web console. The node has its files, and executes its calls.
+
+use http_body_util::{BodyExt, Limited};
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use hyper::{Method, Request, Response, StatusCode};
+
+use crate::body::Body;
+use crate::calls::Calls;
+use crate::incoming::Incoming;
+use crate::node::{Answer, Node};
+
+/// The beginning of the path of a call. Its name follows.
+const CALLS: &str = "/console/api/";
+
+/// The largest call: a value of 2 MiB in base64.
+const MAX_BODY_BYTES: usize = 3 << 20;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+const JSON: &str = "application/json";
+
+/// The headers of every response. Without Trusted Types policies, no script can turn a string into
+/// markup, not even by mistake.
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+         connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+         require-trusted-types-for 'script'; trusted-types 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    // Values must not reach a cache, and after an upgrade, old scripts must not meet new calls.
+    ("cache-control", "no-store"),
+];
+
+/// Returns whether a path belongs to the console.
+pub(crate) fn serves(path: &str) -> bool {
+    path == "/" || path.starts_with("/console/")
+}
+
+/// Responds to a request under a host name that the node does not know.
+pub(crate) fn unknown_host() -> Response<Body> {
+    let why = "the console is not served under this host name: use the node's IP address or the \
+               name in --client-advertise, or allow the origin with --allow-origin\n";
+    response(StatusCode::FORBIDDEN, TEXT, why)
+}
+
+/// Responds with a file, or with the result of a call.
+pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    let Some(name) = head.uri.path().strip_prefix(CALLS) else {
+        body.discard().await;
+        return match calls.node().console_file(head.uri.path()) {
+            Some((content_type, text)) if head.method == Method::GET => {
+                response(StatusCode::OK, content_type, text)
+            }
+            Some(_) => wrong_method("GET"),
+            None => response(StatusCode::NOT_FOUND, TEXT, "not found: the console is at /\n"),
+        };
+    };
+    // No link, image or form of another site can send such a request.
+    let is_json = |value: &HeaderValue| value.as_bytes().starts_with(JSON.as_bytes());
+    if head.method != Method::POST {
+        body.discard().await;
+        return wrong_method("POST");
+    } else if !head.headers.get(CONTENT_TYPE).is_some_and(is_json) {
+        body.discard().await;
+        return response(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, "a call must be JSON\n");
+    }
+    let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
+        let why = "the request is incomplete, or larger than 3 MiB\n";
+        return response(StatusCode::PAYLOAD_TOO_LARGE, TEXT, why);
+    };
+    let (name, body) = (name.to_owned(), body.to_bytes().into());
+    match Answer::to(|answer| calls.node().console_call(calls.caller, name, body, answer)).await {
+        Some((status, json)) => {
+            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            response(status, JSON, json)
+        }
+        None => response(StatusCode::TOO_MANY_REQUESTS, TEXT, "the console is busy: try again\n"),
+    }
+}
+
+fn wrong_method(allowed: &'static str) -> Response<Body> {
+    let mut response = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
+    response.headers_mut().insert("allow", HeaderValue::from_static(allowed));
+    response
+}
+
+fn response(
+    status: StatusCode,
+    content_type: &'static str,
+    text: impl Into<hyper::body::Bytes>,
+) -> Response<Body> {
+    let mut response = Response::new(Body::Whole(text.into()));
+    *response.status_mut() = status;
+    for (name, value) in HEADERS.into_iter().chain([("content-type", content_type)]) {
+        let (name, value) = (HeaderName::from_static(name), HeaderValue::from_static(value));
+        response.headers_mut().insert(name, value);
+    }
+    response
+}

@@ -1,0 +1,83 @@
+//! [`Members`]: the console's connections to the members.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kv_client::{Connection, Deadline};
+use kv_console::Peer;
+use kv_proto::{Header, Member, Rpc, RpcReply, Welcome};
+
+use crate::cluster::node_calls::NodeCalls;
+
+/// The ways to all members, this node included.
+#[derive(Debug)]
+pub(crate) struct Members {
+    pub(super) calls: NodeCalls,
+    own_welcome: Welcome,
+    /// A member that takes longer for a request is shown as unreachable.
+    timeout: Duration,
+    /// A page asks every second, and a TLS handshake would cost more than its requests.
+    idle: Mutex<HashMap<u64, Connection>>,
+}
+
+impl Members {
+    pub(crate) fn new(calls: NodeCalls, own_welcome: Welcome, timeout: Duration) -> Self {
+        Self { calls, own_welcome, timeout, idle: Mutex::default() }
+    }
+
+    pub(super) fn ask<T>(
+        &self,
+        member: &Member,
+        ask: impl Fn(&mut dyn Peer) -> Result<T, String>,
+    ) -> Result<T, String> {
+        if member.id == self.calls.node_id {
+            return ask(&mut Own(self));
+        }
+        let ask_over = |connection| {
+            let mut other = Other { connection, timeout: self.timeout };
+            ask(&mut other).inspect(|_| drop(self.idle().insert(member.id, other.connection)))
+        };
+        let idle = self.idle().remove(&member.id);
+        // The member may have restarted since.
+        if let Some(Ok(result)) = idle.map(ask_over) {
+            return Ok(result);
+        }
+        let connection =
+            self.calls.connect(member.id, member.client_address.as_deref(), self.timeout);
+        ask_over(connection.map_err(|why| why.to_string())?)
+    }
+
+    fn idle(&self) -> MutexGuard<'_, HashMap<u64, Connection>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Own<'a>(&'a Members);
+
+impl Peer for Own<'_> {
+    fn welcome(&self) -> &Welcome {
+        &self.0.own_welcome
+    }
+
+    fn call(&mut self, call: Rpc<'_>) -> Result<(Header, RpcReply), String> {
+        let answer = self.0.calls.call(&call, self.0.timeout);
+        answer.map(|it| (it.header, it.reply)).map_err(|why| why.to_string())
+    }
+}
+
+struct Other {
+    connection: Connection,
+    timeout: Duration,
+}
+
+impl Peer for Other {
+    fn welcome(&self) -> &Welcome {
+        self.connection.welcome()
+    }
+
+    fn call(&mut self, call: Rpc<'_>) -> Result<(Header, RpcReply), String> {
+        let answer = self.connection.call(call, &Deadline::after(self.timeout));
+        answer.map(|it| (it.header, it.reply)).map_err(|why| why.to_string())
+    }
+}

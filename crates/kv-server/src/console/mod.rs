@@ -1,0 +1,121 @@
+//! [`Console`]: executes the calls of the web console on this node.
+//!
+//! A call waits for the node and for other members, so it gets a thread of its own. Without an open
+//! page, there is none.
+
+mod members;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::bounded;
+use handoff::Sender;
+use kv_console::{DemoControl, Peer};
+use kv_gateway::Answer;
+use kv_proto::{Caller, Member, Principal, Rpc, RpcError, RpcResult};
+use kv_store::Store;
+use log::debug;
+
+pub(crate) use self::members::Members;
+use crate::admission::inspect;
+use crate::replica::Event;
+
+/// The most calls that are executed concurrently. A browser sends up to six.
+const MAX_CALLS: usize = 32;
+
+/// What the calls share.
+#[derive(Debug)]
+pub(crate) struct Console {
+    pub(crate) members: Members,
+    pub(crate) events: Sender<Event>,
+    /// How long the node may take to respond.
+    pub(crate) timeout: Duration,
+    pub(crate) is_paced: bool,
+    pub(crate) demo: Option<DemoControl>,
+    pub(crate) calls_in_flight: AtomicUsize,
+}
+
+/// One call. It counts as in flight until it is dropped.
+struct Call {
+    console: Arc<Console>,
+    caller: Caller,
+}
+
+impl Console {
+    /// Starts a call. Drops `answer` if there are too many.
+    pub(crate) fn call(
+        self: &Arc<Self>,
+        caller: Caller,
+        name: String,
+        request: Vec<u8>,
+        answer: Answer<(u16, String)>,
+    ) {
+        let others = self.calls_in_flight.fetch_add(1, Ordering::Relaxed);
+        let call = Call { console: Arc::clone(self), caller };
+        let execute = move || answer.send(kv_console::call(&call, &name, &request));
+        if others < MAX_CALLS
+            && let Err(why) = thread::Builder::new().name("console".into()).spawn(execute)
+        {
+            debug!("cannot start a thread for the console: {why}");
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.console.calls_in_flight.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl kv_console::Node for Call {
+    fn principal(&self) -> Principal {
+        self.caller.principal()
+    }
+
+    fn send(&self, call: &Rpc<'_>) -> RpcResult {
+        let (sender, result) = bounded(1);
+        let Console { members, timeout, .. } = &*self.console;
+        let respond = move |done| _ = sender.send(done);
+        members.calls.relay.send(self.caller, call.to_body()?, *timeout, respond);
+        // The gateway has stopped, and the outcome of a write is unknown.
+        result.recv().unwrap_or(Err(RpcError::LeadershipLost))
+    }
+
+    fn inspect<T: Send + 'static>(
+        &self,
+        look: impl Fn(&Store) -> T + Send + Sync + 'static,
+    ) -> Result<T, RpcError> {
+        let (sender, result) = bounded(1);
+        let Console { events, timeout, members, .. } = &*self.console;
+        let own = members.calls.node_id;
+        inspect(self.caller, events, false, *timeout, move |node| {
+            // As for stale reads. Such a state may even lack the users.
+            let _ = sender.try_send(if node.replica.is_corrupt {
+                Err(RpcError::Diverged { node: own, index: node.store.applied_index() })
+            } else if node.is_complete {
+                Ok(look(node.store))
+            } else {
+                Err(RpcError::NoLeader)
+            });
+        });
+        result.recv().unwrap_or(Err(RpcError::Busy))
+    }
+
+    fn with_member<T>(
+        &self,
+        member: &Member,
+        ask: impl Fn(&mut dyn Peer) -> Result<T, String>,
+    ) -> Result<T, String> {
+        self.console.members.ask(member, ask)
+    }
+
+    fn is_paced(&self) -> bool {
+        self.console.is_paced
+    }
+
+    fn demo(&self) -> Option<&DemoControl> {
+        self.console.demo.as_ref()
+    }
+}

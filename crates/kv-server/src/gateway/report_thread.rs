@@ -1,0 +1,77 @@
+//! [`ReportThread`]: responds to requests for the node's reports, which the apply thread has
+//! authorised but must not wait for.
+
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use crossbeam_channel::{Receiver, bounded};
+use handoff::Sender;
+use kv_console::Steps;
+use kv_proto::admin::ReportTopic;
+use kv_proto::{AdminReply, Caller, RpcError, RpcReply};
+
+use super::report::{self, Reporter};
+use crate::admission::inspect;
+use crate::clients::{Replies, Reply};
+use crate::cluster::node_calls::NodeCalls;
+use crate::cluster::round_trips::RoundTrips;
+use crate::replica::Event;
+use crate::state::apply::ReportRequest;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The sources of the reports.
+#[derive(Debug)]
+pub(crate) struct ReportThread {
+    reporter: Arc<Reporter>,
+    round_trips: RoundTrips,
+    steps: Steps,
+    events: Sender<Event>,
+    replies: Replies,
+}
+
+impl ReportThread {
+    /// Starts the thread. It exits with the apply thread, which sends the `requests`.
+    pub(crate) fn start(
+        reporter: &Arc<Reporter>,
+        calls: &NodeCalls,
+        steps: Steps,
+        events: &Sender<Event>,
+        replies: Replies,
+        requests: Receiver<ReportRequest>,
+    ) -> io::Result<()> {
+        let (reporter, round_trips) = (Arc::clone(reporter), calls.round_trips.clone());
+        let sources = Self { reporter, round_trips, steps, events: events.clone(), replies };
+        let started_at = SystemTime::now();
+        let serve = move || {
+            for ReportRequest { request_id, header, topic } in requests {
+                let result = sources.text(topic, started_at).map(|text| {
+                    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+                    let unix_millis = now.as_millis().try_into().unwrap_or(u64::MAX);
+                    (header, RpcReply::Admin(Box::new(AdminReply::Report { unix_millis, text })))
+                });
+                sources.replies.send(vec![Reply { request_id, result }]);
+            }
+        };
+        thread::Builder::new().name("reports".into()).spawn(serve).map(drop)
+    }
+
+    fn text(&self, topic: ReportTopic, started_at: SystemTime) -> Result<String, RpcError> {
+        Ok(match topic {
+            ReportTopic::Metrics => {
+                let (partial, (sender, whole)) =
+                    (self.reporter.collect(&self.round_trips), bounded(1));
+                inspect(Caller::Local, &self.events, false, TIMEOUT, move |node| {
+                    _ = sender.try_send(report::complete(partial.clone(), node));
+                });
+                kv_gateway::own_metrics(whole.recv().map_err(|_| RpcError::Busy)?, started_at)
+            }
+            ReportTopic::SlowRequests => {
+                self.reporter.clients.slow.to_json(&self.replies.auth.get())
+            }
+            ReportTopic::RaftSteps { after_micros } => self.steps.after(after_micros),
+        })
+    }
+}
