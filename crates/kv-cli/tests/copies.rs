@@ -105,9 +105,9 @@ fn a_file_is_checked_before_its_first_line_is_stored() {
 #[test]
 fn ignored_fields_cause_a_warning() {
     let server = Local::start();
-    let import =
-        fed(&server, &["import", "-"], r#"{"key":"YQ==","value":"MQ==","version":1,"lease":7}"#);
-    assert!(import.code == 0 && import.err.contains("ignored (version, lease)"), "{import:?}");
+    let import = fed(&server, &["import", "-"], r#"{"key":"a","value":"1","ttl":1,"lease":7}"#);
+    assert!(import.code == 0 && import.err.contains("ignored (lease, ttl)"), "{import:?}");
+    assert_eq!(run(&server, &["get", "a"]).out, "1\n");
 }
 
 #[test]

@@ -12,13 +12,16 @@ use crate::runs::{Run, kv_cli, parsed};
 const CONTROLS: &str = "k\x1b[2J\u{9b}2J\u{202e}\r\x7f";
 
 /// Commands in which `@` stands for [`CONTROLS`], and whether they print a list.
-const COMMANDS: [(&str, bool); 23] = [
+const COMMANDS: [(&str, bool); 26] = [
     ("lease grant 1h --id 7", false),
     ("put @ @ --lease 7", false),
     ("get k --prefix", true),
     ("list", true),
     ("history @", true),
     ("diff --from 1", true),
+    ("diff --since 1h", true),
+    ("tree", false),
+    ("du", true),
     ("lease list", true),
     ("lease ttl 7 --keys", false),
     ("lease keep-alive 7 --once", false),

@@ -8,6 +8,8 @@ mod copies;
 #[path = "../../kv-client/tests/fake/mod.rs"]
 mod fake;
 mod formats;
+mod habits;
+mod imports;
 mod keys;
 mod live;
 mod local;

@@ -13,8 +13,10 @@ use kv_client::kv_proto::{LeaseId, Setting};
 
 use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
-use crate::args::hints;
+use crate::args::context::ContextAction;
+use crate::args::import::ImportArgs;
 use crate::args::selection::{COMMON, Selection, View, duration, lease_id, node_id, time_to_live};
+use crate::args::{habits, hints};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -22,7 +24,13 @@ use crate::output::Format;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
     /// Print the value of KEY, or the keys and values in a range
-    Get(GetArgs),
+    Get {
+        #[command(flatten)]
+        args: GetArgs,
+        /// The end of the range, as with --to
+        #[arg(conflicts_with_all = ["prefix", "to", "from_key", "raw"])]
+        end: Option<OsString>,
+    },
     /// Set KEY to VALUE
     Put(PutArgs),
     /// Delete KEY or a range of keys, and print how many were deleted
@@ -31,6 +39,16 @@ pub(crate) enum Action {
     /// List all keys, or those that start with PREFIX
     #[command(aliases = ["ls", "keys"])]
     List(ListArgs),
+    /// Show the keys as a tree, with a level for each slash
+    Tree(TreeArgs),
+    /// Show the size of the keys and values under each prefix
+    Du(TreeArgs),
+    /// Edit the value of KEY in $EDITOR, unless somebody changes it meanwhile
+    Edit {
+        /// The key
+        #[arg(allow_negative_numbers = true)]
+        key: OsString,
+    },
     /// Write a value and show how it is replicated
     Trace {
         /// The write.
@@ -45,13 +63,13 @@ pub(crate) enum Action {
         #[arg(allow_negative_numbers = true)]
         key: OsString,
     },
-    /// Revert the latest change to KEY
+    /// Revert the latest change to KEY, or to the keys with a prefix
     Undo(UndoArgs),
     /// Show what changed between two revisions
     Diff(DiffArgs),
     /// Export keys and values to standard output as JSON Lines
     Export(ExportArgs),
-    /// Import a file written by 'export', or migrate from etcd
+    /// Import keys from a file, such as .env, JSON or YAML, or migrate from etcd
     Import(ImportArgs),
     /// Watch KEY or a range of keys for changes
     Watch(WatchArgs),
@@ -65,6 +83,12 @@ pub(crate) enum Action {
     Lock(LockArgs),
     /// Campaign in the election NAME, or print its leader if VALUE is omitted
     Elect(ElectArgs),
+    /// Control the nodes of 'kv-server demo': stop, restart, partition or write NODE, or heal
+    #[command(hide = std::env::var_os("QUORATE_DEMO").is_none())]
+    Demo {
+        /// The action, and the id of a node or 'leader'. Without any, list the nodes
+        words: Vec<String>,
+    },
     /// Run CMD until the deadline of a lock passes
     #[command(name = SUPERVISE, hide = true)]
     Supervise {
@@ -107,7 +131,14 @@ pub(crate) enum Action {
         #[command(subcommand)]
         action: ConfigAction,
     },
+    /// Save and select named connections to clusters
+    Context {
+        /// The action.
+        #[command(subcommand)]
+        action: ContextAction,
+    },
     /// Transfer leadership to another node
+    #[command(alias = "move-leader")]
     TransferLeader {
         /// ID of the new leader [default: the most up-to-date node]
         #[arg(value_parser = node_id)]
@@ -147,6 +178,7 @@ pub(crate) enum Action {
     /// Forget the login for this cluster
     Logout,
     /// Discard old revisions to free space
+    #[command(alias = "compaction")]
     Compact(CompactArgs),
     /// Back up a running cluster
     Snapshot {
@@ -231,7 +263,8 @@ pub(crate) struct GetArgs {
     #[command(flatten)]
     pub(crate) view: View,
     /// Print the exact bytes of the value, without a trailing newline
-    #[arg(long, conflicts_with_all = ["prefix", "to", "keys_only", "values", "count_only"])]
+    #[arg(long, conflicts_with_all = ["prefix", "to", "from_key"])]
+    #[arg(conflicts_with_all = ["keys_only", "values", "count_only"])]
     pub(crate) raw: bool,
 }
 
@@ -241,14 +274,14 @@ pub(crate) struct PutChange {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// The value, or - to read it verbatim from standard input
+    /// The value, or - to read it verbatim from standard input. From a pipe, the - is optional
     #[arg(allow_negative_numbers = true)]
-    pub(crate) value: OsString,
+    pub(crate) value: Option<OsString>,
     /// Attach KEY to this lease, so that it is deleted when the lease expires
     #[arg(long, value_name = "ID", value_parser = lease_id)]
     pub(crate) lease: Option<LeaseId>,
     /// Print the previous value, if there was one
-    #[arg(long)]
+    #[arg(long, alias = "prev-kv")]
     pub(crate) prev: bool,
 }
 
@@ -290,10 +323,10 @@ pub(crate) struct DeleteChange {
     #[command(flatten)]
     pub(crate) selection: Selection,
     /// Delete every key in the store (omit KEY)
-    #[arg(long, conflicts_with_all = ["key", "prefix", "to"])]
+    #[arg(long, conflicts_with_all = ["key", "prefix", "to", "from_key"])]
     pub(crate) all: bool,
     /// Print the deleted keys with their values
-    #[arg(long)]
+    #[arg(long, alias = "prev-kv")]
     pub(crate) prev: bool,
 }
 
@@ -338,7 +371,14 @@ pub(crate) struct DiffArgs {
     pub(crate) prefix: OsString,
     /// The earlier revision
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
-    pub(crate) from: u64,
+    #[arg(required_unless_present = "since")]
+    pub(crate) from: Option<u64>,
+    /// Compare with the state of DURATION ago, such as 10m
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "from")]
+    pub(crate) since: Option<Duration>,
+    /// Compare values of several lines line by line [default: with --since, or on a terminal]
+    #[arg(long)]
+    pub(crate) lines: bool,
     /// The later revision [default: the current one]
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) to: Option<u64>,
@@ -351,8 +391,25 @@ pub(crate) struct UndoArgs {
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
     /// Restore the value that KEY had before revision N
-    #[arg(long, value_name = "N", value_parser = whole(2..=u64::MAX))]
+    #[arg(long, alias = "rev", value_name = "N", value_parser = whole(2..=u64::MAX))]
     pub(crate) revision: Option<u64>,
+    /// Restore the value that KEY had DURATION ago, such as 10m
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "revision")]
+    pub(crate) since: Option<Duration>,
+    /// Treat KEY as a prefix: revert the latest revision that has changed any such key
+    #[arg(long)]
+    pub(crate) prefix: bool,
+}
+
+/// Arguments of `tree` and `du`.
+#[derive(Debug, Args)]
+pub(crate) struct TreeArgs {
+    /// Include only keys that start with this prefix
+    #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
+    pub(crate) prefix: OsString,
+    /// Show N levels [default: all for tree, one for du]
+    #[arg(short, long, value_name = "N", value_parser = whole(1..=usize::MAX))]
+    pub(crate) depth: Option<usize>,
 }
 
 /// Arguments of `watch`.
@@ -364,14 +421,14 @@ pub(crate) struct WatchArgs {
     #[command(flatten)]
     pub(crate) selection: Selection,
     /// Start at revision N (inclusive)
-    #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
+    #[arg(long, alias = "rev", value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) since: Option<u64>,
     /// Report the current values first, then the changes. If a compaction discards changes before
     /// they are reported, catch up from the current values instead of failing
     #[arg(long, conflicts_with = "since")]
     pub(crate) current: bool,
     /// Also print the previous value
-    #[arg(long)]
+    #[arg(long, alias = "prev-kv")]
     pub(crate) prev: bool,
     /// Run CMD for each change instead of printing it. CMD receives the value on standard input,
     /// and the environment variables KV_KEY, KV_REVISION and KV_EVENT (put or delete)
@@ -407,6 +464,7 @@ pub(crate) enum LeaseAction {
         once: bool,
     },
     /// Print the remaining TTL of a lease
+    #[command(alias = "timetolive")]
     Ttl {
         /// The lease ID
         #[arg(value_parser = lease_id)]
@@ -483,70 +541,13 @@ pub(crate) struct ExportArgs {
     pub(crate) after: Option<OsString>,
 }
 
-/// Arguments of `import`.
-#[derive(Debug, Args)]
-pub(crate) struct ImportArgs {
-    /// The file to import, or - for standard input
-    #[arg(value_hint = clap::ValueHint::FilePath)]
-    #[arg(required_unless_present_any = ["from_etcd", "from_snapshot", "abort"])]
-    pub(crate) file: Option<PathBuf>,
-    /// Skip the first N lines, to resume an interrupted import
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
-    #[arg(value_parser = whole(0..=u64::MAX))]
-    pub(crate) skip: u64,
-    #[command(flatten)]
-    pub(crate) takeover: TakeoverArgs,
-}
-
-/// Arguments of `import` that take over the content of an etcd.
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Migrating from etcd")]
-pub(crate) struct TakeoverArgs {
-    /// Copy a running etcd cluster, including revisions, leases and users, into a new cluster. The
-    /// cluster mirrors etcd and rejects other writes until you press Enter
-    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["file", "skip", "from_snapshot"])]
-    pub(crate) from_etcd: Option<String>,
-    /// Finish after the initial copy instead of waiting for Enter
-    #[arg(long, requires = "from_etcd")]
-    pub(crate) now: bool,
-    /// Copy a snapshot from 'etcdctl snapshot save', including revisions, leases and users, into a
-    /// new cluster
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "skip"])]
-    #[arg(value_hint = clap::ValueHint::FilePath)]
-    pub(crate) from_snapshot: Option<PathBuf>,
-    /// Abort an unfinished migration: delete the keys it has copied, and accept writes again
-    #[arg(long, conflicts_with_all = ["file", "skip", "from_etcd", "from_snapshot"])]
-    pub(crate) abort: bool,
-    #[command(flatten)]
-    pub(crate) etcd: Box<EtcdArgs>,
-}
-
-/// How `import --from-etcd` connects and logs in.
-#[derive(Clone, Debug, Default, Args)]
-#[expect(clippy::struct_field_names, reason = "they are the names of the flags")]
-pub(crate) struct EtcdArgs {
-    /// Connect to etcd with TLS, and trust these authorities
-    #[arg(long, value_name = "FILE", requires = "from_etcd")]
-    pub(crate) etcd_cacert: Option<PathBuf>,
-    /// Present this client certificate to etcd
-    #[arg(long, value_name = "FILE", requires = "from_etcd")]
-    pub(crate) etcd_cert: Option<PathBuf>,
-    /// The private key of --etcd-cert [default: in the same file]
-    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
-    pub(crate) etcd_key: Option<PathBuf>,
-    /// Log in to etcd as this user, who needs the role root. The password comes from
-    /// --etcd-password-file, ETCDCTL_PASSWORD or a prompt
-    #[arg(long, value_name = "NAME", requires = "from_etcd")]
-    pub(crate) etcd_user: Option<String>,
-    /// Read the password for --etcd-user from the first line of this file
-    #[arg(long, value_name = "FILE", requires = "etcd_user")]
-    pub(crate) etcd_password_file: Option<PathBuf>,
-}
-
 /// Arguments of `compact`.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct CompactArgs {
+    /// Same as --revision
+    #[arg(value_name = "N", value_parser = whole(0..=u64::MAX))]
+    pub(crate) before: Option<u64>,
     /// Discard all revisions before N
     #[arg(long, value_name = "N", value_parser = whole(0..=u64::MAX))]
     pub(crate) revision: Option<u64>,
@@ -683,7 +684,7 @@ pub(crate) enum Parsed {
 
 /// Parses the words of a line.
 pub(crate) fn parse(words: Vec<Vec<u8>>) -> Result<Parsed, Failure> {
-    let words = words.into_iter().map(OsString::from_vec);
+    let words = habits::translate(words.into_iter().map(OsString::from_vec));
     match Line::try_parse_from(words) {
         Ok(line) => Ok(Parsed::Action(line.action, line.overrides)),
         Err(error) if error.kind() == ErrorKind::DisplayHelp => Ok(Parsed::Help(error.to_string())),
@@ -691,11 +692,17 @@ pub(crate) fn parse(words: Vec<Vec<u8>>) -> Result<Parsed, Failure> {
     }
 }
 
-/// Returns the names of all commands, for completion.
-pub(crate) fn names() -> Vec<String> {
+/// Returns the definition of a line, for completion.
+pub(crate) fn definition() -> clap::Command {
     let mut line = Line::command();
-    // Adds the `help` command, which clap generates.
+    // Adds the `help` command, which clap generates, and the global flags to each command.
     line.build();
+    line
+}
+
+/// Returns the names of all commands.
+pub(crate) fn names() -> Vec<String> {
+    let line = definition();
     let shown = line.get_subcommands().filter(|command| !command.is_hide_set());
     shown.map(|command| command.get_name().to_owned()).collect()
 }
@@ -736,15 +743,14 @@ mod tests {
     #[test]
     fn a_missing_word_is_named() {
         assert_eq!(
-            failure(&["put", "k"]),
-            "the following required arguments were not provided: <VALUE>; \
-             usage: put <KEY> <VALUE>"
+            failure(&["edit"]),
+            "the following required arguments were not provided: <KEY>; usage: edit <KEY>"
         );
     }
 
     #[test]
     fn missing_and_surplus_words_are_one_sentence() {
-        for line in [vec!["put", "k"], vec!["get"], vec!["get", "a", "b"], vec!["status", "--x"]] {
+        for line in [vec!["put"], vec!["get"], vec!["del", "a", "b"], vec!["status", "--x"]] {
             let sentence = failure(&line);
             assert!(!sentence.contains('\n') && sentence.len() > 20, "{sentence}");
         }
@@ -757,7 +763,8 @@ mod tests {
             panic!("a put")
         };
         let PutChange { key, value, .. } = put;
-        assert_eq!((key.into_vec(), value.into_vec()), (b"k\xff".to_vec(), b"\xfe".to_vec()));
+        assert_eq!(key.into_vec(), b"k\xff");
+        assert_eq!(value.map(OsString::into_vec), Some(b"\xfe".to_vec()));
         Ok(())
     }
 }

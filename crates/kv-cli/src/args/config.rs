@@ -10,7 +10,7 @@ use flags::{Configuration, ConfigurationError, Origin};
 
 use crate::args::Args;
 use crate::args::commands::{self, Action, CertAction};
-use crate::args::hints;
+use crate::args::{habits, hints};
 use crate::failure::Failure;
 use crate::output;
 
@@ -19,7 +19,8 @@ const FILE_VARIABLE: &str = "KV_CLI_CONFIG";
 
 /// Finds the options. With `--print-config` or `--generate`, prints what they ask for and exits.
 pub(crate) fn load() -> Result<Args, Failure> {
-    let found = Configuration::load(Args::command(), FILE_VARIABLE, env::args_os(), env::vars_os());
+    let words = habits::translate(env::args_os());
+    let found = Configuration::load(Args::command(), FILE_VARIABLE, words, env::vars_os());
     let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
     let (mut args, found) = found.map_err(|error| match error {
         ConfigurationError::Flags(error) => hints::refuse(error, &commands::names()),
@@ -43,6 +44,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
         found.generate(kind, &mut io::stdout()).map_err(Failure::Output)?;
         process::exit(0);
     }
+    args.open_context()?;
     args.open_credentials();
     Ok(args)
 }

@@ -20,10 +20,32 @@ const OTHER_NAMES: [(&str, &[&str]); 8] = [
     ("quit", &["bye", "close", "logout", "q"]),
 ];
 
+/// Commands and flags of `etcdctl` that have no direct equivalent, with what to do instead.
+const OF_ETCDCTL: [(&str, &str); 10] = [
+    ("defrag", "there is nothing to defragment: compacted space is reused"),
+    ("alarm", "'status' shows alarms, and 'etcdctl alarm disarm' ends one"),
+    ("endpoint", "'status' and 'doctor' check all nodes, and compare their states"),
+    ("version", "use --version, or 'status' for the servers"),
+    ("check", "use 'bench' or 'doctor'"),
+    ("make-mirror", "use 'export' and 'import', or etcdctl itself"),
+    ("--sort-by", "use --sort"),
+    ("--order", "use --descending"),
+    ("--physical", "omit it: 'compact' always waits"),
+    ("-w", "use -w or -o with json, table or simple"),
+];
+
 /// Adds suggestions to an error of clap: the one of `commands` that the user may mean, and quotes
 /// for values of several words.
 pub(crate) fn add(mut error: clap::Error, commands: &[String]) -> clap::Error {
-    match (error.kind(), text(error.get(ContextKind::InvalidArg)).as_str()) {
+    let words =
+        [ContextKind::InvalidSubcommand, ContextKind::InvalidArg].map(|it| text(error.get(it)));
+    if let Some((_, tip)) = OF_ETCDCTL.iter().find(|(word, _)| words.iter().any(|it| it == word)) {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![(*tip).into()]));
+        return error;
+    }
+    match (error.kind(), words[1].as_str()) {
         (ErrorKind::InvalidSubcommand, _) => {
             let word = text(error.get(ContextKind::InvalidSubcommand));
             // Clap's suggestion is right for the subcommands of `snapshot`. For top-level commands
@@ -38,8 +60,12 @@ pub(crate) fn add(mut error: clap::Error, commands: &[String]) -> clap::Error {
             }
         }
         (ErrorKind::UnknownArgument, word) if !word.starts_with('-') => {
-            let tip = StyledStr::from(if text(error.get(ContextKind::Usage)).contains("<CMD>") {
+            let usage = text(error.get(ContextKind::Usage));
+            let tip = StyledStr::from(if usage.contains("<CMD>") {
                 "put -- before the command to run"
+            } else if usage.contains("delete ") || usage.contains("watch ") {
+                // A forgotten quote must not delete a range.
+                "for a range, write --to END; quote a key that contains spaces"
             } else {
                 "quote an argument that contains spaces, as in 'two words'"
             });
@@ -71,6 +97,9 @@ pub(crate) fn sentence(error: &clap::Error) -> String {
         // Text copied from a web page often contains no-break spaces.
         if let Some(blank) = word.chars().find(|char| char.is_whitespace() && !char.is_ascii()) {
             return format!("{blank:?} in {word:?} does not separate words: use regular spaces");
+        }
+        if let Some((_, tip)) = OF_ETCDCTL.iter().find(|(name, _)| *name == word) {
+            return format!("unknown command {word:?}: {tip}");
         }
         return match text(error.get(ContextKind::SuggestedSubcommand)).as_str() {
             "" => format!("unknown command {word:?}: type 'help' for a list"),

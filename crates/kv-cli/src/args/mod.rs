@@ -4,8 +4,11 @@ pub(crate) mod auth;
 pub(crate) mod bench;
 pub(crate) mod commands;
 pub(crate) mod config;
+pub(crate) mod context;
 mod endpoints;
+mod habits;
 pub(crate) mod hints;
+pub(crate) mod import;
 pub(crate) mod selection;
 pub(crate) mod tls;
 
@@ -20,7 +23,8 @@ use flags::{ConfigurationFlags, whole};
 use kv_client::Config;
 use kv_client::kv_proto::FEATURE_LEVEL;
 
-use crate::args::commands::Action;
+use crate::args::commands::{Action, CertAction};
+use crate::args::context::Context;
 use crate::args::selection::{COMMON, duration};
 use crate::args::tls::TlsArgs;
 use crate::failure::Failure;
@@ -63,6 +67,11 @@ pub(crate) struct Args {
     #[arg(long, value_name = "CLIENT_ADDRESSES", global = true, help_heading = COMMON)]
     endpoints: Option<String>,
 
+    /// Connect with the options that 'kv-cli context add NAME' has saved
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["cluster", "endpoints", "credentials"])]
+    #[arg(global = true, help_heading = COMMON)]
+    context: Option<String>,
+
     /// With --cluster: offset from a server's Raft port to its client port
     #[arg(long, value_name = "N", default_value_t = 1000, global = true, help_heading = COMMON)]
     #[arg(value_parser = whole(0..=u16::MAX))]
@@ -70,7 +79,7 @@ pub(crate) struct Args {
 
     /// Request timeout, including retries (5s, 500ms, 1m); a bare number means milliseconds
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
-    #[arg(global = true, help_heading = COMMON)]
+    #[arg(alias = "command-timeout", global = true, help_heading = COMMON)]
     pub(crate) timeout: Duration,
 
     /// Output format
@@ -92,6 +101,65 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// Completes the options from a context or etcdctl's variables, unless they name a cluster.
+    fn open_context(&mut self) -> Result<(), Failure> {
+        let is_named = self.cluster.is_some() || self.endpoints.is_some();
+        // `context` must be able to repair a context, and `cert check` has files of its own.
+        let is_offline = matches!(
+            self.action,
+            Some(Action::Context { .. } | Action::Cert { action: CertAction::Check(_) })
+        );
+        if is_named || self.tls.credentials.is_some() || is_offline && self.context.is_none() {
+            return Ok(());
+        }
+        let mut context = habits::etcdctl_context().filter(|_| self.context.is_none());
+        if context.is_none() {
+            (self.context, context) = context::find(self.context.as_deref())?.unzip();
+        }
+        let Some(context) = context else { return Ok(()) };
+        let (tls, login) = (&mut self.tls, &mut self.login);
+        self.endpoints = Some(context.endpoints);
+        tls.cacert = tls.cacert.take().or(context.cacert);
+        tls.insecure_skip_tls_verify |= context.insecure_skip_tls_verify;
+        // Another identity replaces both of its parts.
+        if tls.cert.is_none() {
+            (tls.cert, tls.cert_key) = (context.cert, context.key);
+        }
+        if login.user.is_none() {
+            let password_file = login.password_file.take().or(context.password_file);
+            (login.user, login.password_file) = (context.user, password_file);
+        }
+        Ok(())
+    }
+
+    /// Returns the options that a context would save.
+    pub(crate) fn to_context(&self) -> Result<Context, Failure> {
+        let Self { tls, login, .. } = self;
+        Ok(Context {
+            endpoints: self.urls()?,
+            cacert: tls.cacert.clone(),
+            cert: tls.cert.clone(),
+            key: tls.cert_key.clone(),
+            insecure_skip_tls_verify: tls.insecure_skip_tls_verify,
+            user: login.user.clone(),
+            password_file: login.password_file.clone(),
+        })
+    }
+
+    /// Returns a short name for the cluster: that of its context, or its first address.
+    pub(crate) fn place(&self) -> Result<String, Failure> {
+        let first = self.endpoints()?.into_iter().next();
+        Ok(self.context.clone().or(first).unwrap_or_default())
+    }
+
+    /// Returns the client addresses as a value for `--endpoints`.
+    fn urls(&self) -> Result<String, Failure> {
+        let uses_tls = self.tls.is_used(self.address_list()).map_err(Failure::Usage)?;
+        let scheme = if uses_tls { "https://" } else { "" };
+        let list: Vec<_> = self.endpoints()?.iter().map(|it| format!("{scheme}{it}")).collect();
+        Ok(list.join(","))
+    }
+
     /// Completes the options from the directory of `--credentials`.
     fn open_credentials(&mut self) {
         let listed = self.tls.open_credentials();
@@ -132,10 +200,7 @@ impl Args {
         let (cluster, removed) = if is_inherited {
             (("KV_CLIENT_PORT_OFFSET", self.client_port_offset.to_string().into()), ENDPOINTS)
         } else {
-            let uses_tls = self.tls.is_used(self.address_list()).map_err(Failure::Usage)?;
-            let scheme = if uses_tls { "https://" } else { "" };
-            let list: Vec<_> = self.endpoints()?.iter().map(|it| format!("{scheme}{it}")).collect();
-            ((ENDPOINTS, list.join(",").into()), CLUSTER)
+            ((ENDPOINTS, self.urls()?.into()), CLUSTER)
         };
         let set = [vec![cluster], self.tls.variables(), self.login.variables()].concat();
         Ok(Environment { set, removed })
@@ -154,7 +219,7 @@ pub(crate) struct Environment {
 
 impl Environment {
     pub(crate) fn apply(&self, child: &mut Command) {
-        child.envs(self.set.iter().cloned()).env_remove(self.removed);
+        child.envs(self.set.iter().cloned()).env_remove(self.removed).env_remove("KV_CONTEXT");
     }
 }
 

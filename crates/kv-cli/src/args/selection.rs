@@ -21,7 +21,10 @@ pub(crate) struct Selection {
     pub(crate) prefix: bool,
     /// Select the keys from the argument (inclusive) to END (exclusive)
     #[arg(long, value_name = "END")]
-    to: Option<OsString>,
+    pub(crate) to: Option<OsString>,
+    /// Select the keys from the argument to the last key
+    #[arg(long, conflicts_with_all = ["prefix", "to"])]
+    from_key: bool,
 }
 
 /// Flags that select what is read and printed.
@@ -29,7 +32,7 @@ pub(crate) struct Selection {
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct View {
     /// Read the keys as of revision N
-    #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
+    #[arg(long, alias = "rev", value_name = "N", value_parser = whole(1..=u64::MAX))]
     revision: Option<u64>,
     /// Print at most N keys
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
@@ -40,6 +43,9 @@ pub(crate) struct View {
     /// Print each key with its value, separated by a tab
     #[arg(long)]
     pub(crate) values: bool,
+    /// Print values without keys
+    #[arg(long, conflicts_with_all = ["keys_only", "values", "count_only"])]
+    pub(crate) print_value_only: bool,
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "values", "limit"])]
     pub(crate) count_only: bool,
@@ -69,21 +75,26 @@ enum SortField {
 /// A required freshness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Freshness {
+    #[value(alias = "l")]
     Linearizable,
     Lease,
+    #[value(aliases = ["s", "serializable"])]
     Stale,
 }
 
 impl Selection {
     /// Returns whether the flags can select more than one key.
     pub(crate) fn is_of_many(&self) -> bool {
-        self.prefix || self.to.is_some()
+        self.prefix || self.to.is_some() || self.from_key
     }
 
     /// Returns the range that `key` and the flags select.
     pub(crate) fn range(&self, key: &[u8]) -> Result<Range, Failure> {
+        // `\0` is the smallest key. An empty key is an error.
+        let start = if key.is_empty() { b"\0" } else { key };
         match &self.to {
             _ if self.prefix => Ok(Range::prefix(key)),
+            None if self.from_key => Ok(Range::new(start.to_vec(), b"\0".to_vec())),
             None => Ok(Range::key(key)),
             // Sent as it is, an empty end would select a single key, and a zero byte everything to
             // the end of the key space.
@@ -93,11 +104,7 @@ impl Selection {
                     "the range from {key:?} to {end:?} is empty: END must sort after KEY"
                 )))
             }
-            Some(end) => {
-                // `\0` is the smallest key. An empty key is an error.
-                let start = if key.is_empty() { b"\0" } else { key };
-                Ok(Range::new(start.to_vec(), end.as_bytes().to_vec()))
-            }
+            Some(end) => Ok(Range::new(start.to_vec(), end.as_bytes().to_vec())),
         }
     }
 }
@@ -166,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_range_ends_behind_its_beginning_whatever_an_end_means_to_the_protocol() {
-        let to = |end: &str| Selection { prefix: false, to: Some(end.into()) };
+        let to = |end: &str| Selection { to: Some(end.into()), ..Selection::default() };
         assert_eq!(to("c").range(b"a").ok(), Some(Range::new(b"a".to_vec(), b"c".to_vec())));
         for end in ["", "\0", "a", "b"] {
             let error = to(end).range(b"b").expect_err("it ends before").to_string();

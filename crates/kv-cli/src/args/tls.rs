@@ -18,7 +18,7 @@ pub(crate) struct TlsArgs {
     /// Connect to a secure cluster with this directory, from 'kv-server --secure' or 'kv-cli cert
     /// client'. It has the defaults for --endpoints, --cacert and --cert
     #[arg(long, value_name = "DIR", global = true, help_heading = COMMON)]
-    credentials: Option<PathBuf>,
+    pub(super) credentials: Option<PathBuf>,
 
     /// Use TLS, and trust these authorities [default for https:// endpoints: those of the system]
     #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]

@@ -1,63 +1,27 @@
-//! `doctor`: looks at the cluster, and names what to mend.
-//!
-//! Every node is asked for its status, for the limits that it announces, for its settings and its
-//! metrics. [`examine`] compares the answers. A check has one sentence with the value that is
-//! wrong, and one with the remedy.
+//! `doctor`: asks every node for its status, limits, settings and metrics, and prints the problems
+//! that `kv-doctor` finds in them.
 
-use std::collections::BTreeSet;
-use std::io::Write;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, Setting};
+use kv_client::kv_proto::ClusterSettings;
 use kv_client::{Client, ClusterStatus, Config, Connection, Deadline};
+use kv_doctor::{Details, Finding, Metrics, diagnose, unprotected_ports};
 use serde::Serialize;
+use wire::transport::Transport;
 
-use crate::cluster::health::{Finding, Survey};
-use crate::cluster::metrics::{self, Metrics, Offset};
-use crate::cluster::settings;
-use crate::cluster::status;
+use crate::cluster::{health, status};
 use crate::escape;
 use crate::failure::Failure;
-use crate::output::{self, Format, size, written};
+use crate::output::{self, Format, written};
 
 /// How long to wait for the limits and the metrics of one node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
-
-/// A disk on which one sync in a hundred takes longer is too slow.
-const SLOW_SYNC: Duration = Duration::from_millis(100);
-
-/// A node that is this many entries behind does not keep up.
-const MAX_LAG_ENTRIES: u64 = 10_000;
-
-/// A cluster with more changes of its leader each day is not stable.
-const LEADER_CHANGES_PER_DAY: f64 = 10.0;
-
-/// A limit is reported when this part of it is used.
-const NEARLY_REACHED: f64 = 0.9;
-
-/// A certificate that expires sooner must be renewed. Automatic renewal usually comes earlier.
-const RENEWAL_DAYS: f64 = 7.0;
-
-/// The ports of a node, each with the way to protect it.
-const PORTS: [(&str, &str); 2] = [
-    ("client", "require TLS (--secure or --cert-file), and a login or --trusted-ca-file"),
-    ("raft", "require TLS (--secure, or --peer-cert-file and --peer-trusted-ca-file)"),
-];
-
-/// What a node tells besides its status.
-#[derive(Debug, Default)]
-struct Details {
-    id: u64,
-    limits: Option<Limits>,
-    metrics: Option<Metrics>,
-    /// How its clock differed from that of this machine when the metrics arrived.
-    clock: Option<Offset>,
-    /// The settings in force. Only a node with a leader tells them.
-    settings: Option<ClusterSettings>,
-}
+/// Far more than the metrics of a node take.
+const MAX_BYTES: u64 = 4 << 20;
 
 /// Runs `doctor`. Fails if there is something to mend.
 pub(crate) fn run(
@@ -71,10 +35,7 @@ pub(crate) fn run(
     let config = client.config().with_timeout(NODE_TIMEOUT);
     let details: Vec<_> =
         addresses.map(|(id, address)| ask(id, address, &config, can_serve)).collect();
-    let mut findings = examine(&cluster, can_serve, &details);
-    // Only a missing quorum is worse.
-    let at = usize::from(!can_serve);
-    findings.splice(at..at, Survey::take(client, &cluster).findings(&cluster));
+    let findings = diagnose(&cluster, can_serve, &details, &health::survey(client, &cluster));
     print(&cluster, &findings, &unprotected_ports(&details), format, out)?;
     match findings.len() {
         0 => Ok(()),
@@ -89,10 +50,28 @@ fn ask(id: u64, address: &str, config: &Config, can_serve: bool) -> Details {
     let deadline = Deadline::after(NODE_TIMEOUT);
     let connection = Connection::open_with(address, config, &deadline).ok();
     let limits = connection.map(|connection| connection.welcome().limits);
-    let metrics = metrics::fetch(address, config, &deadline).ok();
+    let metrics = fetch_metrics(address, config, &deadline).ok();
     let clock = metrics.as_ref().and_then(|metrics| metrics.clock_offset(SystemTime::now()));
     let settings = can_serve.then(|| settings_of(id, address, config)).flatten();
     Details { id, limits, metrics, clock, settings }
+}
+
+/// Fetches the metrics of the node at this client address.
+fn fetch_metrics(address: &str, config: &Config, deadline: &Deadline) -> io::Result<Metrics> {
+    let left = || deadline.remaining().ok_or(io::ErrorKind::TimedOut);
+    let socket = Arc::new(TcpStream::connect(address)?);
+    let connection: Arc<dyn Transport> = match &config.tls {
+        Some(tls) => tls.connect(socket, address, left()?)?,
+        None => socket,
+    };
+    let mut stream = &*connection;
+    stream.socket().set_read_timeout(Some(left()?))?;
+    stream.socket().set_write_timeout(Some(left()?))?;
+    // With this version of HTTP, the answer is not chunked and ends with the connection.
+    write!(stream, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
+    let mut answer = String::new();
+    stream.take(MAX_BYTES).read_to_string(&mut answer)?;
+    Ok(Metrics::parse(&answer))
 }
 
 fn settings_of(id: u64, address: &str, config: &Config) -> Option<ClusterSettings> {
@@ -135,311 +114,4 @@ struct Report<'a> {
     findings: &'a [Finding],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     warnings: &'a [Finding],
-}
-
-/// Finds everything that is wrong, the worst first.
-fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if !can_serve {
-        findings.push(Finding::new(
-            None,
-            "reads and writes are unavailable because there is no leader with a quorum",
-            "start the nodes that are down, or check that the others can reach each other",
-        ));
-    }
-    examine_nodes(cluster, &mut findings);
-    examine_links(cluster, can_serve, details, &mut findings);
-    examine_members(cluster, &mut findings);
-    for details in details {
-        if let Some(metrics) = &details.metrics {
-            examine_metrics(details, metrics, &mut findings);
-            examine_limits(details, metrics, &mut findings);
-            examine_certificates(details.id, metrics, &mut findings);
-        }
-    }
-    examine_settings(details, &mut findings);
-    let limits: BTreeSet<_> =
-        details.iter().filter_map(|it| it.limits).map(|it| format!("{it:?}")).collect();
-    if limits.len() > 1 {
-        findings.push(Finding::new(
-            None,
-            "the nodes have different request limits",
-            "run the same binary with the same flags on every node",
-        ));
-    }
-    findings
-}
-
-/// Looks at the status of each node.
-fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
-    let up = || cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
-    let committed = up().map(|node| node.commit_index).max().unwrap_or_default();
-    for row in &cluster.nodes {
-        let id = Some(row.member.id);
-        let node = match &row.status {
-            Ok(node) => node,
-            Err(reason) => {
-                let remedy = format!(
-                    "check that kv-server is running at {} and is reachable from this machine",
-                    row.member.client_address.as_deref().unwrap_or(&row.member.raft_address)
-                );
-                findings.push(Finding::new(id, format!("unreachable: {reason}"), remedy));
-                continue;
-            }
-        };
-        match node.disk {
-            DiskState::Fine => {}
-            DiskState::Slow => findings.push(Finding::new(
-                id,
-                "a disk write took longer than the election timeout",
-                "use a dedicated disk, or one with a faster fdatasync",
-            )),
-            DiskState::Full => findings.push(Finding::new(
-                id,
-                "the disk is full, so writes are rejected",
-                "free some disk space; the node resumes automatically",
-            )),
-        }
-        if let Some(difference) = &row.difference {
-            let others: Vec<_> = difference.others.iter().map(u64::to_string).collect();
-            findings.push(Finding::new(
-                id,
-                format!("the state differs from that of node {}", others.join(", ")),
-                "run 'kv-cli status' for instructions",
-            ));
-        }
-        let lag = committed.saturating_sub(node.applied_index);
-        if lag > MAX_LAG_ENTRIES && node.sending.is_empty() {
-            findings.push(Finding::new(
-                id,
-                format!("replication is lagging by {lag} entries"),
-                "check whether its disk or CPU is slower than those of the other nodes",
-            ));
-        }
-    }
-    let versions: BTreeSet<_> = up().map(|node| node.version.as_str()).collect();
-    if versions.len() > 1 {
-        let versions: Vec<_> = versions.into_iter().collect();
-        findings.push(Finding::new(
-            None,
-            format!("the nodes run different versions: {}", versions.join(", ")),
-            "finish the upgrade: new features stay disabled until every node is upgraded",
-        ));
-    }
-}
-
-/// Looks for nodes that respond to this machine, but are cut off from others.
-fn examine_links(
-    cluster: &ClusterStatus,
-    can_serve: bool,
-    details: &[Details],
-    findings: &mut Vec<Finding>,
-) {
-    const REMEDY: &str = "check the Raft addresses, firewalls and peer certificates; the logs of \
-                          the nodes have the reason";
-    let up = || cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
-    for node in up() {
-        let id = node.member.id;
-        // Without a quorum that is true of every node, and has been said.
-        if can_serve && node.leader.is_none() {
-            findings.push(Finding::new(Some(id), "it has no leader, unlike the others", REMEDY));
-        }
-        let metrics = details.iter().find(|it| it.id == id).and_then(|it| it.metrics.as_ref());
-        let connected = |peer| metrics?.number(&format!("kv_peer_connected{{peer=\"{peer}\"}}"));
-        // A peer that is down has its own finding.
-        let lost = up().map(|peer| peer.member.id).filter(|peer| connected(*peer) == Some(0.0));
-        let lost: Vec<_> = lost.map(|peer| format!("node {peer}")).collect();
-        if !lost.is_empty() {
-            let problem = format!("it cannot connect to {}", lost.join(" and "));
-            findings.push(Finding::new(Some(id), problem, REMEDY));
-        }
-    }
-}
-
-/// Looks at the number of members.
-fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
-    let (problem, remedy) = match cluster.nodes.len() {
-        1 => (
-            "with only one node, a disk failure loses all data",
-            "add two more nodes: kv-cli member add",
-        ),
-        2 => (
-            "with only two nodes, losing either one causes an outage",
-            "add a third node: kv-cli member add",
-        ),
-        _ => return,
-    };
-    findings.push(Finding::new(None, problem, remedy));
-}
-
-/// Looks for settings that differ, because the cluster has set none and the flags are not alike.
-fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
-    for &setting in Setting::ALL {
-        let all = details.iter().filter_map(|it| it.settings.as_ref());
-        let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
-        // Their defaults follow each machine's memory, and earlier releases do not have them.
-        let may_differ = matches!(setting, Setting::KeepMemory | Setting::CacheSize);
-        if values.len() > 1 && !may_differ {
-            let values: Vec<_> = values.iter().map(|it| settings::show(setting, *it)).collect();
-            findings.push(Finding::new(
-                None,
-                format!("the nodes disagree on --{setting}: {}", values.join(", ")),
-                format!("set a cluster-wide value: kv-cli config set {setting} VALUE"),
-            ));
-        }
-    }
-}
-
-/// Looks for limits that a node has nearly reached.
-#[expect(clippy::cast_precision_loss, reason = "a rough comparison")]
-fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    let Some(settings) = &details.settings else { return };
-    for (setting, what) in [(Setting::MaxLeases, "leases"), (Setting::MaxWatches, "watches")] {
-        let limit = settings.limit(setting);
-        let used = metrics.number(&format!("kv_{what}")).unwrap_or_default();
-        if used > NEARLY_REACHED * limit as f64 {
-            findings.push(Finding::new(
-                Some(details.id),
-                format!("{used} of at most {limit} {what} are in use"),
-                format!(
-                    "look for a leaking client, or raise the limit: kv-cli config set {setting} \
-                     VALUE"
-                ),
-            ));
-        }
-    }
-}
-
-/// Finds ports that the network reaches unprotected. That may be intended, so it is no failure.
-fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
-    let ports = details.iter().flat_map(|node| PORTS.map(|port| (node, port)));
-    let warning = |(node, (port, remedy)): (&Details, _)| {
-        let is_unprotected = of_port(node.metrics.as_ref()?, "kv_port_unprotected", port)? > 0.0;
-        is_unprotected.then(|| {
-            Finding::new(
-                Some(node.id),
-                format!("warning: the {port} port is open to anyone on the network"),
-                format!("unless the network is trusted, {remedy}"),
-            )
-        })
-    };
-    ports.filter_map(warning).collect()
-}
-
-fn of_port(metrics: &Metrics, name: &str, port: &str) -> Option<f64> {
-    metrics.number(&format!("{name}{{port=\"{port}\"}}"))
-}
-
-/// Looks for certificates that will soon, or at the next start, cut a node off.
-fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    for (port, _) in PORTS {
-        let expiry = of_port(metrics, "kv_tls_expiry_timestamp_seconds", port);
-        if let Some(days) =
-            expiry.and_then(|it| metrics.days_until(it)).filter(|it| *it < RENEWAL_DAYS)
-        {
-            let when = if days < 0.0 {
-                "has expired".into()
-            } else {
-                format!("expires in {days:.1} days")
-            };
-            findings.push(Finding::new(
-                Some(id),
-                format!("the certificate of the {port} port {when}"),
-                "replace its files; the node reloads them without a restart",
-            ));
-        }
-        if of_port(metrics, "kv_tls_files_invalid", port) > Some(0.0) {
-            findings.push(Finding::new(
-                Some(id),
-                format!("a TLS file of the {port} port is invalid, so the node could not restart"),
-                "fix the file that the node's log names; its old contents are still in use",
-            ));
-        }
-    }
-}
-
-/// Looks at the numbers of a node.
-fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    let id = Some(details.id);
-    if let Some(offset) = details.clock
-        && offset.difference > CLOCK_TOLERANCE
-    {
-        let seconds = offset.difference.as_secs();
-        let direction = if offset.is_ahead { "ahead of" } else { "behind" };
-        findings.push(Finding::new(
-            id,
-            format!("the clock is {seconds}s {direction} this machine's"),
-            "synchronize the clocks of all machines with NTP",
-        ));
-    }
-    if let Some(sync) = metrics.quantile("kv_log_sync_seconds", 0.99)
-        && sync > SLOW_SYNC.as_secs_f64()
-    {
-        findings.push(Finding::new(
-            id,
-            format!("disk sync latency is high: p99 is up to {:.0} ms", sync * 1e3),
-            "move the data directory to a faster disk: every write waits for a sync",
-        ));
-    }
-    let free = metrics.number("kv_disk_free_bytes");
-    let used = metrics.number("kv_store_size_bytes");
-    if let (Some(free), Some(used)) = (free, used)
-        && free < used
-    {
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a size")]
-        let free = size(free as u64);
-        findings.push(Finding::new(
-            id,
-            format!("only {free} of disk space is free, less than the size of the store"),
-            "free some space, or move the data directory to a larger disk",
-        ));
-    }
-    let (changes, days) =
-        (metrics.number("kv_raft_leader_changes_total"), metrics.days_since_start());
-    if let (Some(changes), Some(days)) = (changes, days)
-        && changes > LEADER_CHANGES_PER_DAY * days.max(1.0)
-    {
-        findings.push(Finding::new(
-            id,
-            format!("{changes} leader changes in {days:.1} days"),
-            "the network or a disk is too slow for the election timeout: see 'Timing' in the \
-             manual",
-        ));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_open_port_is_a_warning_and_an_expiring_certificate_a_problem() {
-        let page = "HTTP/1.0 200 OK\r\ndate: Thu, 01 Jan 1970 00:00:00 GMT\r\n\r\n\
-                    kv_port_unprotected{port=\"client\"} 0\n\
-                    kv_port_unprotected{port=\"raft\"} 1\n\
-                    kv_tls_expiry_timestamp_seconds{port=\"client\"} 172800\n";
-        let nodes = [Details { metrics: Some(Metrics::parse(page)), ..Details::default() }];
-        let problems =
-            |found: Vec<Finding>| found.into_iter().map(|it| it.problem).collect::<Vec<_>>();
-        let open = "warning: the raft port is open to anyone on the network";
-        assert_eq!(problems(unprotected_ports(&nodes)), [open]);
-        let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, true, &nodes);
-        assert_eq!(problems(found), ["the certificate of the client port expires in 2.0 days"]);
-    }
-
-    #[test]
-    fn flags_that_differ_and_a_wrong_clock_are_found() {
-        let node = |id, keep_millis, seconds| Details {
-            id,
-            settings: Some([(Setting::KeepTime, keep_millis)].into_iter().collect()),
-            clock: Some(Offset { difference: Duration::from_secs(seconds), is_ahead: false }),
-            metrics: Some(Metrics::default()),
-            limits: None,
-        };
-        let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
-        let found = examine(&cluster, true, &[node(1, 90_000, 1), node(2, 300_000, 9)]);
-        let problems: Vec<_> = found.iter().map(|it| (it.node, it.problem.as_str())).collect();
-        let clock = (Some(2), "the clock is 9s behind this machine's");
-        assert_eq!(problems, [clock, (None, "the nodes disagree on --keep-time: 90s, 5m")]);
-    }
 }

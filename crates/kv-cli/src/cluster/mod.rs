@@ -1,12 +1,12 @@
 //! Commands that inspect and administer the cluster.
 
 pub(crate) mod certificate;
+pub(crate) mod demo;
 pub(crate) mod doctor;
 mod health;
 pub(crate) mod keyring;
 pub(crate) mod leader;
 pub(crate) mod members;
-mod metrics;
 pub(crate) mod refresh;
 pub(crate) mod settings;
 pub(crate) mod status;

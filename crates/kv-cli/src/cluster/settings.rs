@@ -1,12 +1,12 @@
 //! `config`: shows settings that all nodes follow, and changes them.
 
 use std::io::Write;
-use std::time::Duration;
 
-use flags::{Size, bare_duration_warning, bare_size_warning, duration, duration_text, whole};
+use flags::{Size, bare_duration_warning, bare_size_warning, duration, whole};
 use kv_client::Client;
 use kv_client::kv_proto::settings::Unit;
 use kv_client::kv_proto::{ClusterSettings, Setting, SettingsChange};
+use kv_doctor::{UNLIMITED, setting_text};
 use serde::Serialize;
 
 use crate::args::commands::ConfigAction;
@@ -15,9 +15,6 @@ use crate::output::{self, Format, written};
 
 /// Stands for the value that a node has without a setting.
 const DEFAULT: &str = "default";
-
-/// Stands for the highest number.
-const UNLIMITED: &str = "unlimited";
 
 #[derive(Serialize)]
 struct Row {
@@ -79,7 +76,8 @@ pub(crate) fn run(
             // An older server would store any value.
             change.check().map_err(Failure::Usage)?;
             client.change_settings(change).map_err(Failure::Write)?;
-            let value = number.map_or_else(|| DEFAULT.to_owned(), |value| show(*name, value));
+            let value =
+                number.map_or_else(|| DEFAULT.to_owned(), |value| setting_text(*name, value));
             written(match format {
                 Format::Json => output::json(out, &Row::new(*name, value, number.is_some())),
                 _ => writeln!(out, "{name} is {value}"),
@@ -89,7 +87,7 @@ pub(crate) fn run(
 }
 
 fn row(setting: Setting, set: &ClusterSettings, in_force: &ClusterSettings) -> Row {
-    Row::new(setting, show(setting, in_force.limit(setting)), set.get(setting).is_some())
+    Row::new(setting, setting_text(setting, in_force.limit(setting)), set.get(setting).is_some())
 }
 
 /// Reads a value as the flag of `kv-server` does.
@@ -111,16 +109,6 @@ fn read(setting: Setting, text: &str) -> Result<u64, Failure> {
     value.map_err(|why| Failure::Usage(format!("invalid value {text:?} for {setting}: {why}")))
 }
 
-/// Writes a value as [`read`] takes it.
-pub(crate) fn show(setting: Setting, value: u64) -> String {
-    match setting.unit() {
-        _ if value == u64::MAX => UNLIMITED.into(),
-        Unit::Millis => duration_text(Duration::from_millis(value)),
-        Unit::Bytes => Size(value).to_string(),
-        _ => value.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,7 +122,7 @@ mod tests {
             (Setting::MaxLeases, "unlimited"),
         ] {
             assert_eq!(
-                read(setting, text).map(|value| show(setting, value)).ok().as_deref(),
+                read(setting, text).map(|value| setting_text(setting, value)).ok().as_deref(),
                 Some(text)
             );
             let said = read(setting, "much").expect_err("it is no value").to_string();

@@ -1,13 +1,16 @@
 //! Prints the status of all nodes: a table for people, an object for programs.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use comfy_table::Table;
+use kv_client::kv_proto::admin::Health;
 use kv_client::kv_proto::{Difference, DiskState, NodeStatus, Range, Role, Sending};
 use kv_client::{Client, ClusterStatus, NodeRow};
+use kv_doctor::{Finding, Survey};
 use serde::Serialize;
 
-use crate::cluster::health::{Finding, Survey};
+use crate::cluster::health;
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
@@ -23,7 +26,7 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let (cluster, has_quorum) = observe(client)?;
-    let survey = Survey::take(client, &cluster);
+    let survey = health::survey(client, &cluster);
     let findings = survey.findings(&cluster);
     written(match format {
         Format::Text | Format::Table => {
@@ -32,6 +35,7 @@ pub(crate) fn run(
                 format!("WARNING: {}: {}; {}", finding.place(), finding.problem, finding.remedy)
             });
             let lines = [table.to_string(), summary(&cluster, has_quorum)].into_iter();
+            let lines = lines.chain(content(&cluster, &survey));
             let text = lines.chain(warnings).collect::<Vec<_>>().join("\n");
             output::line(out, escape::visible(text.as_bytes()).as_bytes())
         }
@@ -107,6 +111,17 @@ fn summary(cluster: &ClusterStatus, has_quorum: bool) -> String {
         }
     }
     lines.join("\n")
+}
+
+/// Returns a line about the data and the releases, unless all nodes run an earlier one.
+fn content(cluster: &ClusterStatus, survey: &Survey) -> Option<String> {
+    let Health { revision, keys, size_in_use, .. } = survey.reference()?;
+    let versions = cluster.nodes.iter().filter_map(|row| Some(&*row.status.as_ref().ok()?.version));
+    let versions = Vec::from_iter(versions.collect::<BTreeSet<_>>()).join(" and ");
+    let (size, plural) = (output::size(*size_in_use), if *keys == 1 { "" } else { "s" });
+    Some(format!(
+        "revision {revision}, {keys} key{plural}, {size} with history; version {versions}"
+    ))
 }
 
 /// Returns the number of nodes that answered.
@@ -216,6 +231,12 @@ struct JsonStatus<'a> {
     timeline: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     feature_level: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    size_in_use: Option<u64>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     findings: &'a [Finding],
 }
@@ -257,6 +278,9 @@ impl<'a> JsonStatus<'a> {
             nodes: cluster.nodes.iter().map(JsonNode::from).collect(),
             timeline: health.and_then(|it| it.timeline).map(|id| format!("{id:016x}")),
             feature_level: health.map(|it| it.feature_level),
+            revision: health.map(|it| it.revision.get()),
+            keys: health.map(|it| it.keys),
+            size_in_use: health.map(|it| it.size_in_use),
             findings,
         }
     }

@@ -1,11 +1,13 @@
 //! `diff`: the difference between the store at two revisions.
 
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
 
 use kv_client::kv_proto::{KeyValue, Range, Revision};
-use kv_client::{Kv, Pairs};
+use kv_client::{Client, Kv, Pairs};
 use serde::Serialize;
+use similar::{ChangeTag, TextDiff};
 
 use crate::args::commands::DiffArgs;
 use crate::escape;
@@ -14,53 +16,88 @@ use crate::interrupt;
 use crate::output::pairs::{JsonPair, Shown};
 use crate::output::{self, Format, written};
 
+/// The number of unchanged lines around a change.
+const CONTEXT_LINES: usize = 3;
+
+/// After this time, the lines of a value are compared coarsely.
+const LINES_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A key that differs between two revisions.
-struct Difference {
-    before: Option<KeyValue>,
-    after: Option<KeyValue>,
+pub(super) struct Difference {
+    pub(super) before: Option<KeyValue>,
+    pub(super) after: Option<KeyValue>,
+}
+
+impl Difference {
+    pub(super) fn key(&self) -> &[u8] {
+        self.before.as_ref().or(self.after.as_ref()).map_or(&[], |pair| &pair.key)
+    }
+}
+
+/// Returns the revision of `--since`.
+pub(crate) fn revision_ago(ago: Duration, client: &mut Client) -> Result<Revision, Failure> {
+    // This reports an unreachable cluster, and finds all its nodes.
+    client.cluster_status()?;
+    client.revision_ago(ago).ok_or_else(|| {
+        Failure::Usage(
+            "no node has been running for that long, so the revision of that time is unknown: \
+             name a revision instead, as 'kv-cli history' shows them"
+                .into(),
+        )
+    })
+}
+
+/// Returns the keys with a prefix whose values differ between two revisions.
+pub(super) fn differences(kv: &Kv, prefix: &[u8], from: Revision, to: Revision) -> Differences {
+    let at = |revision| {
+        let mut range = Range::prefix(prefix);
+        range.options.revision = Some(revision);
+        Side::new(kv.pairs(range))
+    };
+    Differences { before: at(from), after: at(to) }
 }
 
 /// Runs `diff`.
 pub(crate) fn diff(
     args: &DiffArgs,
-    kv: &Kv,
+    (kv, client): (&Kv, &mut Client),
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let from = Revision::new(args.from);
+    let from = match args.since {
+        Some(ago) => revision_ago(ago, client)?,
+        None => Revision::new(args.from.unwrap_or_default()),
+    };
+    // Programs that read the output of `--from` expect one line for each value.
+    let by_lines = args.lines || args.since.is_some() || io::stdout().is_terminal();
     let to = args.to.map_or_else(|| kv.revision(), |to| Ok(Revision::new(to)))?;
     if from > to {
         return Err(Failure::Usage(format!(
             "revision {from} is not before revision {to}: pass the earlier one to --from"
         )));
     }
-    let at = |revision| {
-        let mut range = Range::prefix(args.prefix.as_bytes());
-        range.options.revision = Some(revision);
-        kv.pairs(range)
-    };
-    let mut differences = Vec::new();
-    for difference in (Differences { before: Side::new(at(from)), after: Side::new(at(to)) }) {
+    let mut collected = Vec::new();
+    for difference in differences(kv, args.prefix.as_bytes(), from, to) {
         if interrupt::is_pending() {
             return Err(Failure::Interrupted);
         }
         let difference = difference?;
         if format == Format::Text {
-            written(print(out, &difference))?;
+            written(print(out, &difference, by_lines))?;
         } else {
-            differences.push(difference);
+            collected.push(difference);
         }
     }
     match format {
         Format::Text => return Ok(()),
         Format::Table => {
             let header = ["key", "change", "before", "after"];
-            return written(output::rows(out, format, header, differences.iter().filter_map(row)));
+            return written(output::rows(out, format, header, collected.iter().filter_map(row)));
         }
         Format::Json => {}
     }
     let pair = |pair: Option<KeyValue>| pair.map(|pair| JsonPair::new(&pair, true));
-    let changes = differences
+    let changes = collected
         .into_iter()
         .map(|Difference { before, after }| JsonDifference {
             before: pair(before),
@@ -70,11 +107,43 @@ pub(crate) fn diff(
     written(output::json(out, &JsonDiff { from: from.get(), to: to.get(), changes }))
 }
 
-fn print(out: &mut impl Write, difference: &Difference) -> std::io::Result<()> {
+fn print(out: &mut impl Write, difference: &Difference, by_lines: bool) -> io::Result<()> {
+    let texts = [&difference.before, &difference.after]
+        .map(|pair| str::from_utf8(pair.as_ref().map_or(&[], |it| &it.value)));
+    if let [Ok(before), Ok(after)] = texts
+        && by_lines
+        && texts.iter().flatten().any(|text| text.lines().nth(1).is_some())
+    {
+        let sign = match difference {
+            Difference { before: None, .. } => '+',
+            Difference { after: None, .. } => '-',
+            _ => '~',
+        };
+        writeln!(out, "{sign} {}", escape::cell(difference.key()))?;
+        return print_lines(out, before, after);
+    }
     for (sign, pair) in [(b"- ", &difference.before), (b"+ ", &difference.after)] {
         if let Some(pair) = pair {
             out.write_all(sign)?;
             Shown::Pair.print(out, pair, false)?;
+        }
+    }
+    Ok(())
+}
+
+fn print_lines(out: &mut impl Write, before: &str, after: &str) -> io::Result<()> {
+    let diff = TextDiff::configure().timeout(LINES_TIMEOUT).diff_lines(before, after);
+    for group in diff.grouped_ops(CONTEXT_LINES) {
+        let first = group.first().map_or(0, |it| it.new_range().start);
+        writeln!(out, "@@ line {}", first + 1)?;
+        for change in group.iter().flat_map(|it| diff.iter_changes(it)) {
+            let sign = match change.tag() {
+                ChangeTag::Equal => ' ',
+                ChangeTag::Delete => '-',
+                ChangeTag::Insert => '+',
+            };
+            let line = change.value().strip_suffix('\n').unwrap_or(change.value());
+            writeln!(out, "{sign} {}", escape::visible(line.as_bytes()))?;
         }
     }
     Ok(())
@@ -106,7 +175,7 @@ struct JsonDifference {
 }
 
 /// Goes through the keys at two revisions side by side. Both are in the order of the keys.
-struct Differences {
+pub(super) struct Differences {
     before: Side,
     after: Side,
 }

@@ -48,9 +48,10 @@ fn changes(key: &[u8], kv: &Kv) -> Result<Vec<Event>, Failure> {
     Ok(changes)
 }
 
-/// Runs `undo`.
+/// Runs `undo` for one key. `changed` is the first revision to revert, if the user has chosen one.
 pub(crate) fn undo(
     args: &UndoArgs,
+    changed: Option<Revision>,
     kv: &Kv,
     format: Format,
     out: &mut impl Write,
@@ -58,8 +59,8 @@ pub(crate) fn undo(
     let key = args.key.as_bytes();
     let now = kv.get(key)?;
     let unchanged = now.as_ref().map_or(Revision::ZERO, |pair| pair.mod_revision);
-    let changed = match (args.revision, &now) {
-        (Some(revision), _) => Revision::new(revision),
+    let changed = match (changed, &now) {
+        (Some(revision), _) => revision,
         (None, Some(pair)) => pair.mod_revision,
         // Only the history has the revision of a deletion.
         (None, None) => match changes(key, kv)?.last() {

@@ -1,8 +1,11 @@
 //! Commands that read, write and watch keys.
 
 pub(crate) mod diff;
+pub(crate) mod edit;
 pub(crate) mod history;
 pub(crate) mod read;
+pub(crate) mod rollback;
+pub(crate) mod tree;
 pub(crate) mod txn;
 pub(crate) mod watch;
 pub(crate) mod write;

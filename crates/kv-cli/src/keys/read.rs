@@ -38,6 +38,7 @@ pub(crate) fn shown(args: &GetArgs, format: Format) -> Result<Shown, Failure> {
         }
         _ if *raw => Shown::Raw,
         _ if view.keys_only => Shown::Key,
+        Format::Text if view.print_value_only => Shown::Value,
         Format::Text if !view.values && !selection.is_of_many() => Shown::Value,
         _ => Shown::Pair,
     })
@@ -58,7 +59,11 @@ pub(crate) fn list(
     };
     // For compatibility: JSON output has always contained the values.
     let has_values = view.values || (format != Format::Text && !view.keys_only);
-    let shown = if has_values { Shown::Pair } else { Shown::Key };
+    let shown = match (view.print_value_only, format) {
+        (true, Format::Text) => Shown::Value,
+        _ if has_values => Shown::Pair,
+        _ => Shown::Key,
+    };
     read(client, range, *view, format, shown, out).map(|_| ())
 }
 

@@ -271,9 +271,9 @@ impl Script {
         }
         let StepLine { mut args } = Parser::try_parse_from(words).map_err(wrong)?;
         if let StepArgs::Put(args) = &mut args
-            && args.value == "-"
+            && args.value.as_ref().is_some_and(|value| value == "-")
         {
-            args.value = OsString::from_vec(input.read_value()?);
+            args.value = Some(OsString::from_vec(input.read_value()?));
             // A second value from there would be empty.
             *input = Input::Taken;
         }
@@ -289,7 +289,7 @@ impl Script {
         };
         self.size_bytes += size_of_keys(&range);
         if let StepArgs::Put(args) = &args {
-            self.size_bytes += args.value.len();
+            self.size_bytes += args.given_value().len();
         }
         let branch = match keyword {
             Keyword::Else => &mut self.otherwise,
@@ -338,6 +338,7 @@ struct StepLine {
 #[derive(Debug, Subcommand)]
 enum StepArgs {
     Get(GetArgs),
+    #[command(mut_arg("value", |value| value.required(true)))]
     Put(PutChange),
     #[command(aliases = ["del", "rm"])]
     Delete(DeleteChange),
@@ -347,7 +348,7 @@ impl Step {
     fn operation(&self) -> Operation<'_> {
         match &self.args {
             StepArgs::Get(_) => self.range.clone().into(),
-            StepArgs::Put(args) => args.with_value(args.value.as_bytes()).into(),
+            StepArgs::Put(args) => args.with_value(args.given_value()).into(),
             StepArgs::Delete(args) => args.of(&self.range).into(),
         }
     }
@@ -504,7 +505,7 @@ mod tests {
     fn nothing_is_dropped_at_the_end_of_a_line() {
         assert!(parse("then put x 1\n# guard\rif exists never\n").is_err());
         let script = parse("then put k a\\ \n").expect("it is valid");
-        assert!(matches!(&script.then[0].args, StepArgs::Put(put) if put.value == "a "));
+        assert!(matches!(&script.then[0].args, StepArgs::Put(put) if put.given_value() == b"a "));
     }
 
     #[test]

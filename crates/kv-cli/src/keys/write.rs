@@ -13,6 +13,7 @@ use serde::Serialize;
 use crate::args::commands::{DeleteArgs, DeleteChange, PutArgs, PutChange};
 use crate::escape;
 use crate::failure::Failure;
+use crate::input::Input;
 use crate::output::pairs::{JsonPair, Shown};
 use crate::output::{self, Format, written};
 
@@ -117,6 +118,27 @@ pub(crate) fn found(key: &[u8], pair: Option<&KeyValue>) -> String {
 }
 
 impl PutChange {
+    /// Returns the value on the command line.
+    pub(crate) fn given_value(&self) -> &[u8] {
+        self.value.as_ref().map_or(&[], |value| value.as_bytes())
+    }
+
+    /// Returns the value on the command line, or that on standard input.
+    pub(crate) fn read_value(&self, input: Input) -> Result<Vec<u8>, Failure> {
+        match &self.value {
+            Some(value) if value == "-" => input.read_value(),
+            Some(_) => Ok(self.given_value().to_vec()),
+            None => {
+                let is_piped = input == Input::Free && !io::stdin().is_terminal();
+                let piped = is_piped.then(|| input.read_value()).transpose()?;
+                // The usual cause of an empty one is an unset shell variable.
+                piped.filter(|value| !value.is_empty()).ok_or_else(|| {
+                    Failure::Usage("VALUE is missing: write put KEY VALUE, or pipe it in".into())
+                })
+            }
+        }
+    }
+
     /// Returns the put with this value.
     pub(crate) fn with_value<'a>(&'a self, value: &'a [u8]) -> Put<'a> {
         let lease = self.lease.map_or(LeaseChange::Detach, LeaseChange::Attach);

@@ -10,6 +10,7 @@ use clap::ValueEnum;
 use comfy_table::Table;
 use comfy_table::presets::{self, UTF8_BORDERS_ONLY};
 use kv_client::kv_proto::Revision;
+pub(crate) use kv_doctor::size_text as size;
 use rustix::termios::tcgetwinsize;
 use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
@@ -133,18 +134,6 @@ pub(crate) fn fit(table: &mut Table, terminal_columns: Option<usize>) {
         if let Some(last) = table.column_iter_mut().last() {
             last.set_padding((0, 0));
         }
-    }
-}
-
-/// Formats a size with a suitable unit and one decimal place.
-pub(crate) fn size(bytes: u64) -> String {
-    let units = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    match units.iter().find(|(_, shift)| bytes >> shift > 0) {
-        Some((unit, shift)) => {
-            let tenths = (u128::from(bytes) * 10) >> shift;
-            format!("{}.{} {unit}", tenths / 10, tenths % 10)
-        }
-        None => format!("{bytes} bytes"),
     }
 }
 

@@ -22,12 +22,10 @@ use crate::interrupt;
 use crate::shell::script::{self, Next};
 use crate::shell::session::Session;
 
-const PROMPT: &str = "kv> ";
-
 /// Commands whose first argument is a key or the beginning of one.
-const COMMANDS_WITH_KEY: [&str; 13] = [
+const COMMANDS_WITH_KEY: [&str; 16] = [
     "get", "put", "delete", "del", "rm", "list", "ls", "keys", "history", "undo", "watch", "diff",
-    "export",
+    "export", "tree", "du", "edit",
 ];
 
 /// The most keys that are offered to complete a word.
@@ -45,8 +43,9 @@ pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
         let _ = editor.load_history(path);
     }
     println!("Quorate prompt. Type 'help' for a list of commands, or 'quit' to exit.");
+    let prompt = format!("[{}] kv> ", escape::cell(session.place.as_bytes()));
     loop {
-        match editor.readline(PROMPT) {
+        match editor.readline(&prompt) {
             Ok(line) => {
                 // Saved before the command runs, so that closing the terminal meanwhile loses
                 // nothing.
@@ -112,7 +111,7 @@ fn editor(session: &Session) -> Result<PromptEditor, Failure> {
         |error: ReadlineError| Failure::Usage(format!("cannot use the terminal: {error}"));
     let mut editor = PromptEditor::with_config(config).map_err(unusable)?;
     let keys = session.kv()?.and_options(Options { timeout: COMPLETION_TIMEOUT });
-    editor.set_helper(Some(Completion { names: commands::names(), keys }));
+    editor.set_helper(Some(Completion { line: commands::definition(), keys }));
     Ok(editor)
 }
 
@@ -131,10 +130,10 @@ fn remember(editor: &mut PromptEditor, line: &str, history: &mut Option<PathBuf>
     }
 }
 
-/// Completes the first word of a line, and keys.
+/// Completes commands, flags and keys.
 #[derive(Helper, Highlighter, Hinter, Validator)]
 struct Completion {
-    names: Vec<String>,
+    line: clap::Command,
     keys: Kv,
 }
 
@@ -150,21 +149,27 @@ impl Completer for Completion {
         let typed = &line[..position];
         Ok(match begun_key(typed) {
             Some(begin) => (typed.len() - begin.len(), keys(&self.keys, begin)),
-            None => candidates(&self.names, typed),
+            None => candidates(&self.line, typed),
         })
     }
 }
 
-/// Returns the start of the last word in `typed`, and its completions. Only the first word and the
-/// word after `help` have any.
-fn candidates(names: &[String], typed: &str) -> (usize, Vec<String>) {
+/// Returns the start of the last word in `typed`, and its completions: the flags or the subcommands
+/// of the command before it.
+fn candidates(line: &clap::Command, typed: &str) -> (usize, Vec<String>) {
     // Words are separated by ASCII blanks, which are one byte long.
     let start = typed.rfind(|c: char| c.is_ascii_whitespace()).map_or(0, |blank| blank + 1);
-    if !matches!(typed[..start].trim(), "" | "help") {
-        return (start, Vec::new());
-    }
-    let fitting = names.iter().filter(|name| name.starts_with(&typed[start..]));
-    (start, fitting.map(|name| format!("{name} ")).collect())
+    let words = typed[..start].split_ascii_whitespace();
+    let command =
+        words.fold(line, |command, word| command.find_subcommand(word).unwrap_or(command));
+    let names: Vec<String> = if typed[start..].starts_with('-') {
+        let flags = command.get_arguments().filter(|it| !it.is_hide_set());
+        flags.filter_map(|it| Some(format!("--{} ", it.get_long()?))).collect()
+    } else {
+        let commands = command.get_subcommands().filter(|it| !it.is_hide_set());
+        commands.map(|it| format!("{} ", it.get_name())).collect()
+    };
+    (start, names.into_iter().filter(|name| name.starts_with(&typed[start..])).collect())
 }
 
 /// Returns the beginning of a key at the end of `typed`, if the command takes one there.
@@ -172,7 +177,7 @@ fn begun_key(typed: &str) -> Option<&str> {
     let (command, begin) =
         typed.trim_ascii_start().split_once(|c: char| c.is_ascii_whitespace())?;
     let begin = begin.trim_ascii_start();
-    let is_one_word = !begin.contains(|c: char| c.is_ascii_whitespace());
+    let is_one_word = !begin.contains(|c: char| c.is_ascii_whitespace()) && !begin.starts_with('-');
     (is_one_word && COMMANDS_WITH_KEY.contains(&command)).then_some(begin)
 }
 
@@ -214,13 +219,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_word_is_completed_and_keys_are_not() {
-        let names = commands::names();
+    fn commands_subcommands_and_flags_are_completed() {
+        let names = commands::definition();
         assert_eq!(candidates(&names, "ge"), (0, vec!["get ".to_owned()]));
         assert_eq!(candidates(&names, "  st"), (2, vec!["status ".to_owned()]));
         assert_eq!(candidates(&names, "help pu"), (5, vec!["put ".to_owned()]));
         assert_eq!(candidates(&names, "get ge").1, Vec::<String>::new());
-        assert_eq!(candidates(&names, "").1.len(), names.len());
+        assert_eq!(candidates(&names, "").1.len(), commands::names().len());
+        assert_eq!(candidates(&names, "lease gr").1, ["grant "]);
+        assert_eq!(candidates(&names, "del k --pre").1, ["--prefix ", "--prev "]);
     }
 
     #[test]
@@ -236,7 +243,7 @@ mod tests {
     /// than one byte. Such a blank does not separate words.
     #[test]
     fn a_blank_of_another_script_is_part_of_a_word() {
-        let names = commands::names();
+        let names = commands::definition();
         assert_eq!(candidates(&names, "get\u{a0}"), (0, Vec::new()));
         assert_eq!(candidates(&names, "put \u{3000}pu"), (4, Vec::new()));
     }

@@ -8,18 +8,19 @@ use kv_client::kv_proto::{Compact, Consistency, Revision};
 use kv_client::{BackupOptions, Client, Config, Kv};
 
 use crate::args::auth::LoginArgs;
-use crate::args::commands::{Action, CertAction, CompactArgs, Overrides, SnapshotAction};
+use crate::args::commands::{Action, CertAction, CompactArgs, Overrides, SnapshotAction, UndoArgs};
+use crate::args::context::{self, Context};
 use crate::args::tls::TlsArgs;
 use crate::args::{Args, Environment};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{
-    certificate, doctor, keyring, leader, members, refresh, settings, status, trace,
+    certificate, demo, doctor, keyring, leader, members, refresh, settings, status, trace,
 };
 use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::keys::{diff, history, read, txn, watch, write};
+use crate::keys::{diff, edit, history, read, rollback, tree, txn, watch, write};
 use crate::output::{self, Format, written};
 use crate::transfer::{export, import, snapshot};
 
@@ -30,6 +31,9 @@ pub(crate) struct Session {
     format: Format,
     environment: Environment,
     tls: TlsArgs,
+    /// The options that reach the cluster, and its name for the prompt.
+    context: Context,
+    pub(crate) place: String,
     /// The last output has no newline at its end.
     is_in_line: bool,
 }
@@ -43,6 +47,7 @@ impl Session {
             args.action,
             Some(
                 Action::Cert { action: CertAction::Check(_) }
+                    | Action::Context { .. }
                     | Action::Supervise { .. }
                     | Action::RunWithParent { .. }
             )
@@ -61,6 +66,8 @@ impl Session {
             format: args.output,
             environment: args.environment()?,
             tls: args.tls.clone(),
+            context: args.to_context()?,
+            place: args.place()?,
             is_in_line: false,
         })
     }
@@ -105,24 +112,26 @@ impl Session {
         let mut out = io::BufWriter::new(io::stdout().lock());
         let (client, format) = (&mut self.client, self.format);
         let code = match action {
-            Action::Get(args) => {
-                self.is_in_line = args.raw;
+            Action::Get { mut args, end } => {
+                (self.is_in_line, args.selection.to) = (args.raw, args.selection.to.or(end));
                 read::get(&args, client, format, &mut out)
             }
-            Action::Put(args) if args.put.value == "-" => {
-                write::put(&args, &input.read_value()?, client, format, &mut out)
-            }
             Action::Put(args) => {
-                write::put(&args, args.put.value.as_bytes(), client, format, &mut out)
+                write::put(&args, &args.put.read_value(input)?, client, format, &mut out)
             }
             Action::Delete(args) => write::delete(&args, client, format, &mut out),
             Action::List(args) => read::list(&args, client, format, &mut out),
+            Action::Tree(args) => tree::tree(&args, client, format, &mut out),
+            Action::Du(args) => tree::usage(&args, client, format, &mut out),
+            Action::Edit { key } => edit::run(key.as_bytes(), client, format, &mut out),
             Action::Txn(args) => txn::run(args, client, format, input, &mut out),
             Action::History { key } => {
                 history::history(key.as_bytes(), &self.kv()?, &self.client, format, &mut out)
             }
-            Action::Undo(args) => history::undo(&args, &self.kv()?, format, &mut out),
-            Action::Diff(args) => diff::diff(&args, &self.kv()?, format, &mut out),
+            Action::Undo(args) => self.undo(&args, &mut out),
+            Action::Diff(args) => {
+                diff::diff(&args, (&self.kv()?, &mut self.client), format, &mut out)
+            }
             Action::Export(args) => export::export(&args, &self.kv()?, &mut out),
             Action::Import(args) => import::run(&args, client, format, input, &mut out),
             Action::Watch(args) => {
@@ -139,6 +148,7 @@ impl Session {
             Action::RunWithParent { parent, command } => {
                 Err(supervisor::run_with_parent(parent, &command))
             }
+            Action::Demo { words } => demo::run(&words, &mut out),
             Action::Doctor => doctor::run(client, format, &mut out),
             Action::Cert { action } => {
                 certificate::run(&action, &self.tls, client, format, &mut out)
@@ -149,6 +159,7 @@ impl Session {
                 status::run(&mut self.client, self.format, out)
             }),
             Action::Config { action } => settings::run(&action, client, format, &mut out),
+            Action::Context { action } => context::run(action, &self.context, format, &mut out),
             Action::Trace { action } => trace::run(&action, client, format, &mut out),
             Action::TransferLeader { id } => leader::run(id, client, format, &mut out),
             Action::Member { action } => members::run(&action, client, format, &mut out),
@@ -181,8 +192,19 @@ impl Session {
         Ok(Kv::with_config(endpoints, self.client.config())?)
     }
 
+    fn undo(&mut self, args: &UndoArgs, out: &mut impl Write) -> Result<(), Failure> {
+        let since = args.since.map(|ago| diff::revision_ago(ago, &mut self.client)).transpose()?;
+        let (changed, kv) =
+            (since.map(Revision::next).or(args.revision.map(Revision::new)), self.kv()?);
+        if args.prefix {
+            rollback::run(args, changed, (&kv, &mut self.client), self.format, out)
+        } else {
+            history::undo(args, changed, &kv, self.format, out)
+        }
+    }
+
     fn compact(&mut self, args: CompactArgs, out: &mut impl Write) -> Result<(), Failure> {
-        let compact = match (args.revision, args.keep) {
+        let compact = match (args.revision.or(args.before), args.keep) {
             (Some(revision), _) => Compact::Revision(Revision::new(revision)),
             (None, Some(keep)) => Compact::Keep(keep),
             (None, None) => return Err(Failure::Usage("specify --revision or --keep".into())),

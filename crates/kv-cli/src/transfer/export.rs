@@ -3,13 +3,13 @@
 //! An export shows one revision, however long it takes. After an interruption, it prints how to
 //! resume.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision};
 use kv_client::{Error, Kv};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::args::commands::ExportArgs;
 use crate::escape;
@@ -20,30 +20,38 @@ use crate::output::progress::Progress;
 use crate::output::{self, written};
 
 /// A line of an export.
-#[derive(Debug, Deserialize, Serialize)]
-#[serde(expecting = "an object")]
+#[derive(Debug, Serialize)]
 pub(super) struct Record {
-    pub(super) key: String,
-    pub(super) value: String,
+    key: String,
+    value: String,
     /// Encoding of the value, if it is not plain text.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) encoding: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) key_encoding: Option<String>,
-    /// The id of the key's lease, in hexadecimal. A number from another tool is ignored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lease: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encoding: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_encoding: Option<&'static str>,
+    /// The id of the key's lease, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
     /// The TTL with which the lease was granted. Missing if the lease has expired.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lease_ttl_ms: Option<u64>,
-    /// Any other fields, which an import ignores.
-    #[serde(flatten, skip_serializing)]
-    pub(super) others: BTreeMap<String, serde_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_ttl_ms: Option<u64>,
 }
 
 impl Record {
-    /// Creates the record of a key. `ttls` caches the leases, since many keys may share one.
-    fn new(
+    pub(super) fn new(
+        key: &[u8],
+        value: &[u8],
+        lease: Option<LeaseId>,
+        lease_ttl_ms: Option<u64>,
+    ) -> Self {
+        let (key, key_encoding) = json_text(key);
+        let (value, encoding) = json_text(value);
+        let lease = lease.map(|id| id.to_string());
+        Self { key, value, encoding, key_encoding, lease, lease_ttl_ms }
+    }
+
+    /// Creates the record of a stored key. `ttls` caches the leases, since many keys may share one.
+    fn of_pair(
         pair: &KeyValue,
         ttls: &mut HashMap<LeaseId, Option<u64>>,
         kv: &Kv,
@@ -57,20 +65,8 @@ impl Record {
             };
             ttls.insert(id, ttl);
         }
-        let (key, key_encoding) = json_text(&pair.key);
-        let (value, encoding) = json_text(&pair.value);
-        let [encoding, key_encoding] = [encoding, key_encoding].map(|it| it.map(str::to_owned));
-        let lease = pair.lease.map(|id| id.to_string().into());
         let lease_ttl_ms = pair.lease.and_then(|id| *ttls.get(&id)?);
-        Ok(Self {
-            key,
-            value,
-            encoding,
-            key_encoding,
-            lease,
-            lease_ttl_ms,
-            others: BTreeMap::new(),
-        })
+        Ok(Self::new(&pair.key, &pair.value, pair.lease, lease_ttl_ms))
     }
 }
 
@@ -99,7 +95,7 @@ pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result
     };
     let mut ttls = HashMap::new();
     for pair in first.reply.kvs.into_iter().map(Ok).chain(rest.into_iter().flatten()) {
-        let read = pair.and_then(|pair| Ok((Record::new(&pair, &mut ttls, kv)?, pair)));
+        let read = pair.and_then(|pair| Ok((Record::of_pair(&pair, &mut ttls, kv)?, pair)));
         let (record, pair) = match read {
             Ok(_) if interrupt::is_pending() => {
                 return Err(Failure::Partial(Box::new(Failure::Interrupted), to_continue(&last)));

@@ -13,7 +13,7 @@ use super::messages::{
     RangeRequest, RangeResponse, SnapshotResponse, TimeToLiveResponse,
 };
 use super::source::{Lease, Pair, Selection, Source, TakePair};
-use crate::args::commands::EtcdArgs;
+use crate::args::import::EtcdArgs;
 use crate::auth::password;
 use crate::escape;
 use crate::failure::Failure;

@@ -34,7 +34,7 @@ use serde::Serialize;
 use self::etcd::Etcd;
 use self::source::{Pair, Selection, Snapshot, Source};
 use self::users::Users;
-use crate::args::commands::TakeoverArgs;
+use crate::args::import::TakeoverArgs;
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::output::progress::Progress;

@@ -1,0 +1,91 @@
+//! Lets people keep what they type for `etcdctl`, where an alias of clap cannot express it.
+
+use std::env;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use crate::args::context::Context;
+
+/// Rewrites `-w FORMAT` as `-o FORMAT`, and `endpoint health|status` as `status`. `-w` cannot be an
+/// alias, because `status` and `elect` have it for `--watch`.
+pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let (mut words, mut translated) = (words.into_iter().peekable(), Vec::<OsString>::new());
+    let mut is_endpoint = false;
+    while let Some(word) = words.next() {
+        let text = word.to_str().unwrap_or_default();
+        let next = words.peek().and_then(|next| next.to_str()).unwrap_or_default();
+        let joined = ["--write-out=", "-w=", "-w"].iter().find_map(|it| text.strip_prefix(it));
+        let is_first = !translated.iter().any(|word| is_command(word));
+        match text {
+            // The rest belongs to another program, or is data.
+            "--" | "--exec" => {
+                translated.push(word);
+                break;
+            }
+            "-w" | "--write-out" if format(next).is_some() => {
+                translated.extend(format(next).map(Into::into));
+                words.next();
+            }
+            "endpoint" if is_first && matches!(next, "health" | "status") => {
+                translated.push("status".into());
+                is_endpoint = words.next().is_some();
+            }
+            // `status` always asks all members.
+            "--cluster" if is_endpoint && !next.contains(':') => {}
+            _ => translated.push(joined.and_then(format).map_or(word.clone(), Into::into)),
+        }
+    }
+    translated.extend(words);
+    translated
+}
+
+fn format(name: &str) -> Option<&'static str> {
+    match name {
+        "simple" => Some("--output=text"),
+        "json" => Some("--output=json"),
+        "table" => Some("--output=table"),
+        _ => None,
+    }
+}
+
+/// After one of these, `endpoint` is a key or a name.
+fn is_command(word: &std::ffi::OsStr) -> bool {
+    use clap::Subcommand;
+    word.to_str().is_some_and(super::commands::Action::has_subcommand)
+}
+
+/// Returns the cluster that the variables of `etcdctl` name, if they name one.
+pub(crate) fn etcdctl_context() -> Option<Context> {
+    let text = |name: &str| env::var(format!("ETCDCTL_{name}")).ok().filter(|it| !it.is_empty());
+    let endpoints = text("ENDPOINTS")?;
+    // Like etcdctl, ignore the files for http:// addresses.
+    let file = |name| text(name).filter(|_| !endpoints.contains("http://")).map(PathBuf::from);
+    let user = text("USER").map(|user| match text("PASSWORD") {
+        Some(password) if !user.contains(':') => format!("{user}:{password}"),
+        _ => user,
+    });
+    let (cacert, cert, key) = (file("CACERT"), file("CERT"), file("KEY"));
+    Some(Context { endpoints, cacert, cert, key, user, ..Context::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_habits_are_rewritten() {
+        for (typed, meant) in [
+            ("get k -w json", "get k --output=json"),
+            ("-wsimple get k --write-out=table", "--output=text get k --output=table"),
+            ("--user u endpoint status --cluster -w=table", "--user u status --output=table"),
+            ("endpoint health --cluster a:1", "status --cluster a:1"),
+            ("status -w", ""),
+            ("put endpoint health", ""),
+            ("lock l -- jq -w json", ""),
+            ("watch k --exec etcdctl -w json", ""),
+        ] {
+            let words = translate(typed.split(' ').map(Into::into)).join(" ".as_ref());
+            assert_eq!(words, if meant.is_empty() { typed } else { meant });
+        }
+    }
+}

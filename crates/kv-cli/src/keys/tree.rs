@@ -1,0 +1,133 @@
+//! `tree` and `du`: the keys as a hierarchy, in which a slash ends each level.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+
+use kv_client::Client;
+use kv_client::kv_proto::Range;
+use serde_json::json;
+
+use crate::args::commands::TreeArgs;
+use crate::failure::Failure;
+use crate::output::{self, Format, written};
+use crate::{escape, interrupt};
+
+/// Deeper levels count as one. Nobody could read them, and each takes a frame of the stack.
+const MAX_DEPTH: usize = 64;
+
+/// A key, or all keys with a prefix.
+#[derive(Default)]
+struct Node {
+    keys: u64,
+    /// The size of the keys, and of their values if those were read.
+    bytes: u64,
+    /// By the next part of their names.
+    children: BTreeMap<Vec<u8>, Node>,
+}
+
+impl Node {
+    fn add(&mut self, rest: &[u8], bytes: u64, depth: usize) {
+        (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
+        if depth > 0 && !rest.is_empty() {
+            // A slash at the beginning, as in `/registry/`, makes no level of its own.
+            let slash = rest.iter().skip(1).position(|byte| *byte == b'/');
+            let (name, rest) = rest.split_at(slash.map_or(rest.len(), |at| at + 2));
+            self.children.entry(name.to_vec()).or_default().add(rest, bytes, depth - 1);
+        }
+    }
+
+    fn draw(&self, indent: &str, out: &mut impl Write) -> io::Result<()> {
+        for (at, (name, node)) in self.children.iter().enumerate() {
+            let is_last = at + 1 == self.children.len();
+            let (branch, below) =
+                if is_last { ("└── ", "    ") } else { ("├── ", "│   ") };
+            let count = match node.keys {
+                _ if !name.ends_with(b"/") => String::new(),
+                1 => " (1 key)".to_owned(),
+                keys => format!(" ({keys} keys)"),
+            };
+            writeln!(out, "{indent}{branch}{}{count}", escape::cell(name))?;
+            node.draw(&format!("{indent}{below}"), out)?;
+        }
+        Ok(())
+    }
+
+    /// Appends all nodes below this one, with their full names.
+    fn flatten<'a>(&'a self, prefix: &[u8], all: &mut Vec<(String, &'a Self)>) {
+        for (name, node) in &self.children {
+            let name = [prefix, name].concat();
+            all.push((escape::cell(&name), node));
+            node.flatten(&name, all);
+        }
+    }
+}
+
+/// Reads page by page, so that only the levels which are shown take memory.
+fn read(
+    args: &TreeArgs,
+    depth: usize,
+    keys_only: bool,
+    client: &mut Client,
+) -> Result<Node, Failure> {
+    let (prefix, mut root) = (args.prefix.as_bytes(), Node::default());
+    let (mut range, depth) = (Range::prefix(prefix), args.depth.unwrap_or(depth).min(MAX_DEPTH));
+    range.options.keys_only = keys_only;
+    for page in client.pages(range) {
+        if interrupt::is_pending() {
+            return Err(Failure::Interrupted);
+        }
+        for pair in page?.reply.kvs {
+            let rest = pair.key.strip_prefix(prefix).unwrap_or(&pair.key);
+            root.add(rest, (pair.key.len() + pair.value.len()) as u64, depth);
+        }
+    }
+    Ok(root)
+}
+
+/// Runs `tree`.
+pub(crate) fn tree(
+    args: &TreeArgs,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let root = read(args, MAX_DEPTH, true, client)?;
+    if format == Format::Json {
+        let mut all = Vec::new();
+        root.flatten(args.prefix.as_bytes(), &mut all);
+        let entries: Vec<_> =
+            all.iter().map(|(name, it)| json!({ "name": name, "keys": it.keys })).collect();
+        return written(output::json(out, &json!({ "keys": root.keys, "entries": entries })));
+    }
+    let name =
+        if args.prefix.is_empty() { ".".into() } else { escape::cell(args.prefix.as_bytes()) };
+    let plural = if root.keys == 1 { "" } else { "s" };
+    written(writeln!(out, "{name} ({} key{plural})", root.keys).and_then(|()| root.draw("", out)))
+}
+
+/// Runs `du`.
+pub(crate) fn usage(
+    args: &TreeArgs,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let (root, mut all) = (read(args, 1, false, client)?, Vec::new());
+    root.flatten(args.prefix.as_bytes(), &mut all);
+    // The largest come last, where the output ends on the screen.
+    all.sort_by_key(|(_, node)| node.bytes);
+    if format == Format::Json {
+        let entries = all.iter().map(|(name, it)| {
+            let Node { keys, bytes, .. } = it;
+            json!({ "name": name, "keys": keys, "bytes": bytes })
+        });
+        let entries: Vec<_> = entries.collect();
+        let usage = json!({ "keys": root.keys, "bytes": root.bytes, "entries": entries });
+        return written(output::json(out, &usage));
+    }
+    all.push(("total".into(), &root));
+    let rows =
+        all.into_iter().map(|(name, it)| [output::size(it.bytes), it.keys.to_string(), name]);
+    written(output::rows(out, format, ["size", "keys", "name"], rows))
+}

@@ -1,0 +1,63 @@
+//! A key and its value, in whatever format they came.
+
+use std::os::unix::ffi::OsStrExt;
+
+use kv_client::kv_proto::{Command, LeaseChange, LeaseCommand, LeaseId, Limits, Put};
+
+use crate::args::import::ImportArgs;
+use crate::escape;
+
+/// A valid put, with `--prefix` applied.
+#[derive(Debug)]
+pub(super) struct Entry {
+    /// Its line in the file, from 1.
+    pub(super) line: u64,
+    pub(super) key: Vec<u8>,
+    pub(super) value: Vec<u8>,
+    pub(super) lease: Option<LeaseId>,
+    /// The TTL of the lease, if the file has it.
+    pub(super) ttl_millis: Option<u64>,
+}
+
+impl Entry {
+    /// Fails if no cluster would accept the key or the value.
+    pub(super) fn new(
+        line: u64,
+        key: &[u8],
+        value: Vec<u8>,
+        args: &ImportArgs,
+    ) -> Result<Self, String> {
+        let key = [args.prefix.as_deref().unwrap_or_default().as_bytes(), key].concat();
+        let entry = Self { line, key, value, lease: None, ttl_millis: None };
+        let limits = Limits::default().with_long_values();
+        Command::Put(entry.put()).validate(&limits).map_err(|error| entry.invalid(&error))?;
+        Ok(entry)
+    }
+
+    /// Attaches a lease. Fails if its TTL is out of range.
+    pub(super) fn with_lease(self, id: LeaseId, ttl_millis: Option<u64>) -> Result<Self, String> {
+        let entry = Self { lease: Some(id), ttl_millis, ..self };
+        if let Some(grant) = entry.grant() {
+            grant.validate().map_err(|error| entry.invalid(&error))?;
+        }
+        Ok(entry)
+    }
+
+    fn invalid(&self, why: &impl std::fmt::Display) -> String {
+        format!("line {} has the key {}: {why}", self.line, escape::abridged(&self.key))
+    }
+
+    pub(super) fn put(&self) -> Put<'_> {
+        let mut put = Put::new(&self.key, &self.value);
+        if let Some(id) = self.lease {
+            put.lease = LeaseChange::Attach(id);
+        }
+        put
+    }
+
+    /// The lease keeps its id. So its owner can renew it in this cluster, a resumed import finds it
+    /// again, and a lock that is imported where it is still held stays with its holder.
+    pub(super) fn grant(&self) -> Option<LeaseCommand> {
+        Some(LeaseCommand::Grant { id: Some(self.lease?), ttl_millis: self.ttl_millis? })
+    }
+}

@@ -1,0 +1,130 @@
+//! Reads `.env` files.
+//!
+//! The format has no specification. This reads it as Docker Compose documents it, but expands no
+//! variables, and rejects the shell syntax that other programs would interpret.
+
+use super::entry::Entry;
+use super::text::check_unquoted;
+use crate::args::import::ImportArgs;
+use crate::escape;
+
+const BLANKS: [char; 2] = [' ', '\t'];
+
+/// Reads a text whose lines end with `\n`.
+pub(super) fn read(mut text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> {
+    let (mut entries, mut number) = (Vec::new(), 1);
+    while !text.is_empty() {
+        let (line, mut rest) = split_line(text);
+        if !is_comment(line) {
+            let (name, after) = assignment(text).ok_or_else(|| {
+                let why = check_unquoted(line.split('=').next().unwrap_or(line)).err();
+                // The line is not quoted in the message, because it may be part of a secret.
+                let usual = "is not of the form NAME=VALUE; a value of several lines needs quotes";
+                format!("line {number} {}", why.as_deref().unwrap_or(usual))
+            })?;
+            let value;
+            (value, rest) = read_value(after, args.literal).map_err(|why| {
+                format!("line {number}: the value of {} {why}", escape::abridged(name.as_bytes()))
+            })?;
+            entries.push(Entry::new(number, name.as_bytes(), value.into_bytes(), args)?);
+        }
+        number += text[..text.len() - rest.len()].matches('\n').count() as u64;
+        text = rest;
+    }
+    Ok(entries)
+}
+
+/// Returns whether a line is blank or only a comment.
+pub(super) fn is_comment(line: &str) -> bool {
+    matches!(line.trim_start().chars().next(), None | Some('#'))
+}
+
+/// If `text` starts with `NAME=` or `export NAME=`, returns the name and all that follows.
+pub(super) fn assignment(text: &str) -> Option<(&str, &str)> {
+    let (name, rest) = text.split_once('=')?;
+    let name = name.trim_matches(BLANKS);
+    let exported = name.strip_prefix("export").filter(|name| name.starts_with(BLANKS));
+    let name = exported.map_or(name, |name| name.trim_start_matches(BLANKS));
+    let is_valid = name.chars().all(|char| char.is_alphanumeric() || "_.-/:".contains(char));
+    (is_valid && !name.is_empty()).then_some((name, rest))
+}
+
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once('\n').unwrap_or((text, ""))
+}
+
+/// Returns the value at the start of `text`, and the lines after it.
+fn read_value(text: &str, is_literal: bool) -> Result<(String, &str), String> {
+    let start = text.trim_start_matches(BLANKS);
+    let quoted = if let Some(inner) = start.strip_prefix('\'') {
+        inner.split_once('\'').map(|(value, rest)| (value.to_owned(), rest))
+    } else if let Some(inner) = start.strip_prefix('"') {
+        double_quoted(inner, is_literal)?
+    } else {
+        let (line, rest) = split_line(text);
+        return Ok((unquoted(line, is_literal)?.to_owned(), rest));
+    };
+    let (value, rest) = quoted.ok_or("has no closing quote")?;
+    let (line, rest) = split_line(rest);
+    if !is_comment(line) {
+        return Err(
+            "continues after its closing quote: put all of it in double quotes, and write \
+                    \\\" for a quote inside"
+                .into(),
+        );
+    }
+    Ok((value, rest))
+}
+
+fn unquoted(line: &str, is_literal: bool) -> Result<&str, String> {
+    // As in a shell, a # inside a word starts no comment.
+    let comment = line.match_indices('#').find(|(at, _)| line[..*at].ends_with(BLANKS));
+    let value = comment.map_or(line, |(at, _)| &line[..at]).trim_matches(BLANKS);
+    check_unquoted(value)?;
+    if is_literal {
+        Ok(value)
+    } else if value.split('$').skip(1).any(is_variable) || value.contains("$$") {
+        Err(shell_syntax("contains a $ variable, which is not expanded"))
+    } else if value.starts_with('`') || value.starts_with("$'") {
+        Err(shell_syntax("starts with a kind of quote that is not supported"))
+    } else if value.ends_with('\\') || value.contains("\\ ") {
+        Err(shell_syntax("has a backslash that a shell would remove"))
+    } else {
+        Ok(value)
+    }
+}
+
+/// Returns the value up to the closing quote and the text after it, or `None` without that quote.
+fn double_quoted(text: &str, is_literal: bool) -> Result<Option<(String, &str)>, String> {
+    let (mut value, mut chars) = (String::new(), text.chars());
+    while let Some(char) = chars.next() {
+        value.push(match char {
+            '"' => return Ok(Some((value, chars.as_str()))),
+            '$' if !is_literal && is_variable(chars.as_str()) => {
+                return Err(shell_syntax("contains a $ variable, which is not expanded"));
+            }
+            '\\' => match chars.next() {
+                Some('n') => '\n',
+                Some('r') => '\r',
+                Some('t') => '\t',
+                Some(char @ ('"' | '\'' | '`' | '$' | '\\')) => char,
+                _ => {
+                    return Err("has an unknown escape sequence: write \\\\ for a backslash, or \
+                                use single quotes"
+                        .into());
+                }
+            },
+            _ => char,
+        });
+    }
+    Ok(None)
+}
+
+/// Returns whether a `$` in front of this text would be expanded.
+fn is_variable(after: &str) -> bool {
+    after.starts_with(|char: char| char.is_ascii_alphabetic() || "_{($".contains(char))
+}
+
+fn shell_syntax(what: &str) -> String {
+    format!("{what}: to store it as it is written, add --literal or put it in single quotes")
+}

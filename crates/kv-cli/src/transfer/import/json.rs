@@ -1,0 +1,234 @@
+//! Reads JSON that is not one record per line: a listing of records, or any other document.
+//!
+//! Values stay raw text until their meaning is known. So numbers keep their digits, repeated names
+//! are noticed, and every value knows its line.
+
+use std::fmt;
+
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::entry::Entry;
+use super::records::{Origin, Records};
+use super::tree::{self, Child, MAX_DEPTH, Node};
+use crate::args::import::{FileFormat, ImportArgs};
+
+/// The fields of an object, in their order.
+#[derive(Default)]
+struct Fields<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for Fields<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Fields<'de> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(field) = map.next_entry()? {
+            self.0.push(field);
+        }
+        Ok(self)
+    }
+}
+
+impl<'a> Fields<'a> {
+    /// Returns no fields for anything but an object.
+    fn of(value: &'a RawValue) -> Self {
+        serde_json::from_str(value.get()).unwrap_or_default()
+    }
+
+    fn get(&self, name: &str) -> Option<&'a RawValue> {
+        self.0.iter().find(|field| field.0 == name).map(|field| field.1)
+    }
+
+    /// A misspelt record counts too, so that it is rejected and not imported as a document.
+    fn is_record(&self) -> bool {
+        self.0.iter().any(|field| field.0.eq_ignore_ascii_case("key"))
+    }
+}
+
+/// Returns whether a line is a complete record.
+pub(super) fn is_record(line: &[u8]) -> bool {
+    let line = String::from_utf8_lossy(line);
+    serde_json::from_str::<Fields<'_>>(&line).is_ok_and(|fields| fields.is_record())
+}
+
+/// Returns whether a text is a single JSON value.
+pub(super) fn is_valid(text: &str) -> bool {
+    serde_json::from_str::<&RawValue>(text).is_ok()
+}
+
+/// Records, and what their surroundings tell about them.
+struct Listing<'a> {
+    records: Vec<&'a RawValue>,
+    origin: Option<Origin>,
+    /// The number of keys that matched the query, including those beyond its limit.
+    count: usize,
+}
+
+impl<'a> Listing<'a> {
+    fn of(value: &'a RawValue) -> Option<Self> {
+        if let Ok(records) = serde_json::from_str::<Vec<&RawValue>>(value.get()) {
+            let first = records.first().copied().map(Fields::of);
+            if first.as_ref().is_some_and(|first| !first.is_record()) {
+                return None;
+            }
+            let origin = first.and_then(|first| first.get("flags")).map(|_| Origin::Consul);
+            return Some(Self { records, origin, count: 0 });
+        }
+        let fields = Fields::of(value);
+        if fields.is_record() {
+            return Some(Self { records: vec![value], origin: None, count: 0 });
+        }
+        let names = ["header", "revision", "count", "more", "kvs"];
+        let header = fields.get("header").map(Fields::of);
+        let origin = if header.is_some_and(|header| header.get("revision").is_some()) {
+            Some(Origin::Etcd)
+        } else {
+            fields.get("revision").and(fields.get("count")).map(|_| Origin::Quorate)
+        };
+        // Any other field belongs to a document, and must not be dropped.
+        let is_bare = fields.0.iter().all(|field| names.contains(&&*field.0));
+        let records = match fields.get("kvs") {
+            Some(records) if origin.is_some() || is_bare => {
+                serde_json::from_str(records.get()).ok()?
+            }
+            // etcdctl leaves out an empty list, and so does `get --count-only`.
+            None if origin.is_some() && is_bare => Vec::new(),
+            _ => return None,
+        };
+        // etcd's HTTP gateway puts numbers in quotes.
+        let count = fields.get("count").and_then(|it| it.get().trim_matches('"').parse().ok());
+        Some(Self { records, origin, count: count.unwrap_or(0) })
+    }
+}
+
+/// Reads a text whose lines end with `\n`.
+pub(super) fn read(
+    text: &str,
+    args: &ImportArgs,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Entry>, String> {
+    let file = File { text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() };
+    let values = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
+    let values = values.collect::<Result<Vec<_>, _>>().map_err(|error| file.invalid(&error))?;
+    let is_document = args.format == Some(FileFormat::Json);
+    let (mut records, mut entries) = (Records::new(args), Vec::new());
+    for &value in &values {
+        let line = file.line_of(value);
+        let listing = if is_document { None } else { Listing::of(value) };
+        let listing = match listing {
+            Some(_) if args.format.is_none() && values.len() == 1 && is_lone_record(value) => {
+                return Err("the object has a field \"key\", so it could be a document or a \
+                            record: add --format json to import each field as a key, or --format \
+                            quorate, consul or etcd for a record from that program"
+                    .into());
+            }
+            Some(listing) => listing,
+            None if args.format.is_some() && !is_document => {
+                return Err(format!(
+                    "line {line} has no records with a \"key\" and a \"value\": to import each \
+                     field of a document as a key, use --format json"
+                ));
+            }
+            None if values.len() > 1 => {
+                return Err(format!(
+                    "the file has {} JSON values, and the one in line {line} is not a record with \
+                     a \"key\" and a \"value\": import one document at a time",
+                    values.len()
+                ));
+            }
+            None => return tree::flatten(file.node(value, 0)?, "json", args),
+        };
+        let Listing { records: listed, origin, count } = listing;
+        if count > listed.len() {
+            let listed = listed.len();
+            warnings.push(format!("the file has only {listed} of the {count} keys of its query"));
+        }
+        for record in listed {
+            entries.extend(records.add(file.line_of(record), record.get(), origin)?);
+        }
+    }
+    records.finish(warnings)?;
+    Ok(entries)
+}
+
+fn is_lone_record(value: &RawValue) -> bool {
+    value.get().starts_with('{') && Fields::of(value).is_record()
+}
+
+/// Returns the parser's message without its position.
+pub(super) fn reason(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    message.rsplit_once(" at line ").map_or(&*message, |(reason, _)| reason).to_owned()
+}
+
+struct File<'a> {
+    text: &'a str,
+    line_ends: Vec<usize>,
+}
+
+impl File<'_> {
+    /// Returns the line in which a value starts. It must be borrowed from the text.
+    fn line_of(&self, value: &RawValue) -> u64 {
+        let offset = value.get().as_ptr().addr() - self.text.as_ptr().addr();
+        self.line_ends.partition_point(|end| *end < offset) as u64 + 1
+    }
+
+    fn invalid(&self, error: &serde_json::Error) -> String {
+        if error.is_eof() {
+            return "the JSON ends too early, so the file is incomplete".into();
+        }
+        let (number, column) = (error.line(), error.column());
+        let line = self.text.lines().nth(number.saturating_sub(1)).unwrap_or_default();
+        let rest = line.get(column.saturating_sub(1)..).unwrap_or_default();
+        let why = match rest.chars().next() {
+            Some('/' | '#') => "comments are not allowed".into(),
+            Some('\'' | '“' | '„') => "strings need straight double quotes".into(),
+            Some('\u{a0}') => "it has a no-break space".into(),
+            Some(']' | '}') => format!("{}, perhaps after a trailing comma", reason(error)),
+            Some(',') => "it has a stray or trailing comma".into(),
+            _ => reason(error),
+        };
+        format!("line {number} is not valid JSON at column {column}: {why}")
+    }
+
+    fn node(&self, value: &RawValue, depth: usize) -> Result<Node, String> {
+        let (text, line) = (value.get(), self.line_of(value));
+        if depth > MAX_DEPTH {
+            return Err(tree::too_deep(line));
+        }
+        // The first pass has checked everything but the escapes for surrogates.
+        let invalid = |error| format!("line {line} is not valid JSON: {}", reason(&error));
+        let mut children = Vec::new();
+        match text.bytes().next() {
+            Some(b'{') => {
+                for (name, value) in serde_json::from_str::<Fields<'_>>(text).map_err(invalid)?.0 {
+                    let (line, node) = (self.line_of(value), self.node(value, depth + 1)?);
+                    children.push(Child { name: name.into_bytes(), line, node });
+                }
+                Node::map(children)
+            }
+            Some(b'[') => {
+                for value in serde_json::from_str::<Vec<&RawValue>>(text).map_err(invalid)? {
+                    let node = self.node(value, depth + 1)?;
+                    children.push(Child::item(children.len(), self.line_of(value), node));
+                }
+                Ok(Node::List(children))
+            }
+            Some(b'"') => {
+                Ok(Node::Scalar(serde_json::from_str::<String>(text).map_err(invalid)?.into()))
+            }
+            Some(b'n') => Ok(Node::Null),
+            _ => Ok(Node::Scalar(text.into())),
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! Opens the file of an import, detects its format, and reads its entries.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Seek};
+use std::iter;
+use std::path::Path;
+
+use super::entry::Entry;
+use super::records::{Origin, Records};
+use super::{env, json, text, yaml};
+use crate::args::import::{FileFormat, ImportArgs};
+use crate::failure::Failure;
+use crate::input::Input;
+use crate::input::lines::Lines;
+use crate::transfer::kind::Kind;
+use crate::{escape, interrupt, output};
+
+type AnyLines = Box<dyn Iterator<Item = Result<Vec<u8>, Failure>>>;
+
+/// The content of a file.
+pub(super) enum Source {
+    /// One record per line. These files can be of any size, so they are streamed.
+    Lines { lines: AnyLines, size_bytes: u64 },
+    /// Any other file, which has been read and checked.
+    Document { entries: Vec<Entry>, warnings: Vec<String> },
+}
+
+/// What is known after the last entry.
+#[derive(Default)]
+pub(super) struct Summary {
+    /// The number of lines, if the file has one record per line.
+    pub(super) lines: u64,
+    warnings: Vec<String>,
+}
+
+impl Summary {
+    pub(super) fn warn(&self) {
+        for warning in &self.warnings {
+            output::warn(warning);
+        }
+    }
+}
+
+impl Source {
+    /// Opens the input, and checks as much of it as is possible before the first write.
+    pub(super) fn open(path: &Path, args: &ImportArgs, input: Input) -> Result<Self, Failure> {
+        let unchanged =
+            |failure| Failure::Partial(Box::new(failure), "nothing was imported".into());
+        if path.as_os_str() == "-" {
+            input.expect_free("the file", "kv-cli import - < FILE")?;
+            let mut reader = BufReader::new(io::stdin());
+            Kind::Export.expect(path, reader.fill_buf().map_err(Failure::Input)?)?;
+            return Self::read(reader, path, args).map_err(unchanged);
+        }
+        let failed = |error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
+        let mut file = File::open(path).map_err(failed)?;
+        let metadata = file.metadata().map_err(failed)?;
+        let mut reader = BufReader::new(file.try_clone().map_err(failed)?);
+        Kind::Export.expect(path, reader.fill_buf().map_err(failed)?)?;
+        let source = Self::read(reader, path, args).map_err(unchanged)?;
+        if source.is_document() || !metadata.is_file() {
+            return Ok(source);
+        }
+        source.for_each(args, |_, _| Ok(())).map_err(unchanged)?;
+        file.rewind().map_err(failed)?;
+        let lines = Box::new(Lines::new(BufReader::new(file)));
+        Ok(Self::Lines { lines, size_bytes: metadata.len() })
+    }
+
+    fn read(
+        reader: impl BufRead + 'static,
+        path: &Path,
+        args: &ImportArgs,
+    ) -> Result<Self, Failure> {
+        let mut lines = Lines::new(reader);
+        let may_be_records = args.format.is_none_or(|format| Origin::named(format).is_some());
+        if args.skip > 0 {
+            if !may_be_records {
+                let why = "--skip is only for files with one record per line";
+                return Err(Failure::Usage(why.into()));
+            }
+            return Ok(Self::Lines { lines: Box::new(lines), size_bytes: 0 });
+        }
+        // The first line with content decides, whatever the name of the file.
+        let (mut blanks, mut first) = (0, lines.next().transpose()?);
+        while first.as_ref().is_some_and(|line| text::unmarked(line).trim_ascii().is_empty()) {
+            blanks += 1;
+            first = lines.next().transpose()?;
+        }
+        let is_records = first.as_ref().is_none_or(|line| json::is_record(text::unmarked(line)));
+        // A terminal would wait for more input after its end.
+        let rest = first.is_some().then_some(lines).into_iter().flatten();
+        let lines = iter::repeat_n(Vec::new(), blanks).chain(first).map(Ok).chain(rest);
+        if may_be_records && is_records {
+            return Ok(Self::Lines { lines: Box::new(lines), size_bytes: 0 });
+        }
+        let mut warnings = Vec::new();
+        let entries = document(&text::document(lines)?, path, args, &mut warnings);
+        Ok(Self::Document { entries: entries.map_err(Failure::Usage)?, warnings })
+    }
+
+    pub(super) fn is_document(&self) -> bool {
+        matches!(self, Self::Document { .. })
+    }
+
+    /// Returns the number of bytes that [`for_each`](Self::for_each) reports in the end, or 0.
+    pub(super) fn size_bytes(&self) -> u64 {
+        match self {
+            Self::Lines { size_bytes, .. } => *size_bytes,
+            Self::Document { entries, .. } => entries.iter().map(size_bytes).sum(),
+        }
+    }
+
+    /// Calls `take` with each entry and the bytes read so far.
+    pub(super) fn for_each(
+        self,
+        args: &ImportArgs,
+        mut take: impl FnMut(Entry, u64) -> Result<(), Failure>,
+    ) -> Result<Summary, Failure> {
+        let check = || if interrupt::is_pending() { Err(Failure::Interrupted) } else { Ok(()) };
+        let (mut summary, mut read_bytes, mut is_empty) = (Summary::default(), 0, true);
+        match self {
+            Self::Document { entries, warnings } => {
+                summary.warnings = warnings;
+                is_empty = entries.is_empty();
+                for entry in entries {
+                    check()?;
+                    read_bytes += size_bytes(&entry);
+                    take(entry, read_bytes)?;
+                }
+            }
+            Self::Lines { lines, .. } => {
+                let mut records = Records::new(args);
+                for line in lines {
+                    check()?;
+                    let line = line?;
+                    summary.lines += 1;
+                    read_bytes += line.len() as u64;
+                    let (number, line) = (summary.lines, text::unmarked(&line).trim_ascii());
+                    if number <= args.skip || line.is_empty() {
+                        continue;
+                    }
+                    is_empty = false;
+                    let line = str::from_utf8(line).map_err(|_| text::not_utf8(number));
+                    let entries = line.and_then(|line| records.add(number, line, None));
+                    for entry in entries.map_err(Failure::Usage)? {
+                        take(entry, read_bytes)?;
+                    }
+                }
+                records.finish(&mut summary.warnings).map_err(Failure::Usage)?;
+            }
+        }
+        if is_empty {
+            let after = if args.skip > 0 { " after the skipped lines" } else { "" };
+            summary.warnings.push(format!("the file has no keys{after}"));
+        }
+        Ok(summary)
+    }
+}
+
+fn size_bytes(entry: &Entry) -> u64 {
+    (entry.key.len() + entry.value.len()) as u64
+}
+
+fn document(
+    text: &str,
+    path: &Path,
+    args: &ImportArgs,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Entry>, String> {
+    let format = args.format.map_or_else(|| detect(text, path), Ok)?;
+    let entries = match format {
+        FileFormat::Env => env::read(text, args)?,
+        FileFormat::Yaml => yaml::read(text, args)?,
+        _ => json::read(text, args, warnings)?,
+    };
+    let mut seen = HashMap::new();
+    for entry in &entries {
+        if let Some(first) = seen.insert(&entry.key, entry)
+            && first.value != entry.value
+        {
+            let hint = match format {
+                FileFormat::Json | FileFormat::Yaml => {
+                    ", or choose another --separator if a nested name contains it"
+                }
+                _ => "",
+            };
+            return Err(format!(
+                "lines {} and {} give the key {} different values: remove one{hint}",
+                first.line,
+                entry.line,
+                escape::abridged(&entry.key)
+            ));
+        }
+    }
+    Ok(entries)
+}
+
+/// Tells the format from the name of the file, or else from its first line with content.
+fn detect(text: &str, path: &Path) -> Result<FileFormat, String> {
+    const CHOICE: &str = "add --format env, json or yaml if it is one of these";
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+    let first = text.lines().find(|line| !env::is_comment(line)).unwrap_or_default().trim_start();
+    Ok(match extension {
+        // JSON is valid YAML, but as that, the base64 of a listing would not be decoded.
+        _ if first.starts_with(['{', '[']) && json::is_valid(text) => FileFormat::Json,
+        "yaml" | "yml" => FileFormat::Yaml,
+        "json" | "jsonl" | "ndjson" => FileFormat::Json,
+        "env" => FileFormat::Env,
+        // These can look like a .env file, but have other rules for quotes and escapes.
+        "toml" | "ini" | "properties" | "hcl" | "tfvars" => {
+            return Err(format!(".{extension} files are not supported: convert it, or {CHOICE}"));
+        }
+        _ if first.starts_with(['{', '[']) => FileFormat::Json,
+        _ if name.starts_with(".env") || first.is_empty() || env::assignment(first).is_some() => {
+            FileFormat::Env
+        }
+        _ if first.starts_with(['-', '%']) || first.ends_with(':') || first.contains(": ") => {
+            FileFormat::Yaml
+        }
+        _ => return Err(format!("cannot tell the format of the file: {CHOICE}")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    use clap::Parser;
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+    use proptest::test_runner::{Config, RngSeed};
+    use serde_json::json;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: ImportArgs,
+    }
+
+    fn read(file: &[u8], buffer_bytes: usize) -> (Vec<[Vec<u8>; 2]>, bool) {
+        let args = Command::parse_from(["import", "-"]).args;
+        let reader = BufReader::with_capacity(buffer_bytes, io::Cursor::new(file.to_vec()));
+        let mut pairs = Vec::new();
+        let read = Source::read(reader, Path::new("-"), &args).and_then(|source| {
+            source.for_each(&args, |entry, _| {
+                pairs.push([entry.key, entry.value]);
+                Ok(())
+            })
+        });
+        (pairs, read.is_ok())
+    }
+
+    /// Writes pairs as an export, as etcdctl, as Consul, as JSON, as YAML or as a .env file.
+    fn write(format: u8, pairs: &[(String, String)]) -> String {
+        let base64 = |text| STANDARD.encode(text);
+        let each = |line: &dyn Fn(&str, &str) -> String, separator: &str| {
+            pairs.iter().map(|(key, value)| line(key, value)).collect::<Vec<_>>().join(separator)
+        };
+        let listed = |record: &dyn Fn(String, String) -> serde_json::Value| {
+            each(&|key, value| record(key.into(), value.into()).to_string(), ",\n")
+        };
+        match format {
+            0 => each(&|key, value| json!({"key": key, "value": value}).to_string(), "\n"),
+            1 => format!(
+                r#"{{"header":{{"revision":1}},"kvs":[{}]}}"#,
+                listed(&|key, value| json!({"key": base64(key), "value": base64(value)}))
+            ),
+            2 => format!(
+                "[{}]",
+                listed(&|key, value| json!({"key": key, "flags": 0, "value": base64(value)}))
+            ),
+            3 => format!("{{{}}}", each(&|key, value| format!("\"{key}\":{}", json!(value)), ",")),
+            4 => each(&|key, value| format!("{key}: {}", json!(value)), "\n"),
+            _ => each(&|key, value| format!("{key}={}", json!(value)).replace('$', "\\$"), "\n"),
+        }
+    }
+
+    proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        #[test]
+        fn any_file_is_read_and_damage_causes_no_panic(
+            pairs in btree_map("a[aé/]{0,4}", "[aé\n\r\u{a0a}🙂\"'#$\\\\ :=]{0,8}", 1..4),
+            format in 0..6_u8,
+            is_utf_16 in any::<bool>(),
+            changes in vec(any::<(Index, u8)>(), 1..4),
+            buffer_bytes in 1..50_usize,
+        ) {
+            let pairs = Vec::from_iter(pairs);
+            let text = write(format, &pairs).replace('\n', "\r\n");
+            let utf_16 = text.encode_utf16().flat_map(u16::to_le_bytes);
+            let mut file = if is_utf_16 { utf_16.collect() } else { text.into_bytes() };
+            let expected = pairs.into_iter().map(|pair| [pair.0.into_bytes(), pair.1.into_bytes()]);
+            prop_assert_eq!(read(&file, buffer_bytes), (expected.collect(), true));
+            for (at, byte) in changes {
+                *at.get_mut(&mut file) = byte;
+            }
+            prop_assert_eq!(read(&file, buffer_bytes), read(&file, file.len()));
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Turns a JSON or YAML document into keys: the path to a scalar is the key of its text.
+
+use std::collections::HashMap;
+
+use super::entry::Entry;
+use crate::args::import::{ImportArgs, NullAction};
+use crate::escape;
+
+/// The maximum nesting of a document, which bounds the recursion over it.
+pub(super) const MAX_DEPTH: usize = 64;
+
+/// A part of a document.
+#[derive(Clone, Debug)]
+pub(super) enum Node {
+    Null,
+    /// A string, or a number or a boolean as it is spelled.
+    Scalar(Vec<u8>),
+    /// The items are named by their positions, from 0.
+    List(Vec<Child>),
+    Map(Vec<Child>),
+}
+
+/// A field of a map, or an item of a list.
+#[derive(Clone, Debug)]
+pub(super) struct Child {
+    pub(super) name: Vec<u8>,
+    pub(super) line: u64,
+    pub(super) node: Node,
+}
+
+impl Child {
+    pub(super) fn item(index: usize, line: u64, node: Node) -> Self {
+        Self { name: index.to_string().into_bytes(), line, node }
+    }
+}
+
+impl Node {
+    /// Fails if a name occurs twice, since programs disagree on which one counts.
+    pub(super) fn map(fields: Vec<Child>) -> Result<Self, String> {
+        let mut lines = HashMap::new();
+        for Child { name, line, .. } in &fields {
+            if let Some(first) = lines.insert(name, line) {
+                let name = escape::abridged(name);
+                return Err(format!("line {line} repeats {name} from line {first}: remove one"));
+            }
+        }
+        Ok(Self::Map(fields))
+    }
+}
+
+pub(super) fn too_deep(line: u64) -> String {
+    format!("line {line} is nested more than {MAX_DEPTH} levels deep")
+}
+
+/// Returns the entries of a document. `format` is the value of `--format` that stands for it.
+pub(super) fn flatten(root: Node, format: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> {
+    let children = match root {
+        Node::Null => Vec::new(),
+        Node::Map(fields) => fields,
+        Node::List(items) if args.format.is_some() => items,
+        // More likely, these are records of a kind that is not known here.
+        Node::List(_) => {
+            return Err(format!(
+                "the document is a list, so its items have no names: to import them as the keys \
+                 0, 1 and so on, add --format {format}"
+            ));
+        }
+        Node::Scalar(_) => {
+            return Err("the document is a single value without a key: store it with 'kv-cli put \
+                        KEY -', or add --format env if it has lines like NAME=VALUE"
+                .into());
+        }
+    };
+    let mut entries = Vec::new();
+    add(children, &[], args, &mut entries)?;
+    Ok(entries)
+}
+
+fn add(
+    children: Vec<Child>,
+    path: &[u8],
+    args: &ImportArgs,
+    entries: &mut Vec<Entry>,
+) -> Result<(), String> {
+    for Child { name, line, node } in children {
+        let key = [path, &name].concat();
+        let value = match (node, args.null) {
+            (Node::Scalar(value), _) => value,
+            // Without a key of their own, these would vanish.
+            (Node::List(items), _) if items.is_empty() => b"[]".to_vec(),
+            (Node::Map(fields), _) if fields.is_empty() => b"{}".to_vec(),
+            (Node::List(children) | Node::Map(children), _) => {
+                add(children, &[&key, args.separator.as_bytes()].concat(), args, entries)?;
+                continue;
+            }
+            (Node::Null, Some(NullAction::Empty)) => Vec::new(),
+            (Node::Null, Some(NullAction::Skip)) => continue,
+            (Node::Null, None) => {
+                return Err(format!(
+                    "line {line}: {} is null or has no value: add --null empty to store an empty \
+                     value, or --null skip to leave the key out",
+                    escape::abridged(&key)
+                ));
+            }
+        };
+        entries.push(Entry::new(line, &key, value, args)?);
+    }
+    Ok(())
+}

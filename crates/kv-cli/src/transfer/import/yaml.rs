@@ -1,0 +1,220 @@
+//! Reads a YAML document.
+//!
+//! The tree is built from the parser's events, because they have each scalar as it is spelled: `no`
+//! does not become `false`, nor `010` a number.
+
+use std::collections::{HashMap, HashSet};
+use std::str::Chars;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use yaml_rust2::parser::{Event, Parser, Tag};
+use yaml_rust2::scanner::TScalarStyle;
+
+use super::entry::Entry;
+use super::text::check_unquoted;
+use super::tree::{self, Child, MAX_DEPTH, Node};
+use crate::args::import::ImportArgs;
+use crate::escape;
+
+/// The maximum memory for copies of anchored nodes. Aliases of aliases grow exponentially.
+const MAX_COPIED_BYTES: usize = 64 << 20;
+
+pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> {
+    let parser = Parser::new_from_str(text);
+    let mut reader = Reader { text, parser, anchors: HashMap::new(), copied_bytes: 0 };
+    let mut documents = Vec::new();
+    loop {
+        match reader.next()? {
+            (Event::StreamEnd, _) => break,
+            (Event::StreamStart | Event::DocumentStart | Event::DocumentEnd, _) => {}
+            (event, line) => documents.push(reader.node(event, line, 0)?),
+        }
+    }
+    // A `---` at the end of a file starts a document without content.
+    documents.retain(|document| !matches!(document, Node::Null));
+    let count = documents.len();
+    let root = match args.document {
+        None if count > 1 => {
+            return Err(format!(
+                "the file has {count} YAML documents: choose one with --document N, from 1"
+            ));
+        }
+        None => documents.pop().unwrap_or(Node::Null),
+        Some(number) => (1..)
+            .zip(documents)
+            .find_map(|(at, document)| (at == number).then_some(document))
+            .ok_or_else(|| format!("there is no document {number}: the file has {count}"))?,
+    };
+    tree::flatten(root, "yaml", args)
+}
+
+struct Reader<'a> {
+    text: &'a str,
+    parser: Parser<Chars<'a>>,
+    anchors: HashMap<usize, Node>,
+    copied_bytes: usize,
+}
+
+impl Reader<'_> {
+    /// Returns the next event and its line.
+    fn next(&mut self) -> Result<(Event, u64), String> {
+        let (event, marker) = self.parser.next_token().map_err(|error| {
+            let number = error.marker().line();
+            let line = self.text.lines().nth(number.saturating_sub(1)).unwrap_or_default();
+            let hint = if line.trim_start_matches(' ').starts_with('\t') {
+                "is indented with a tab: use spaces".to_owned()
+            } else {
+                format!("is not valid YAML: {}", error.info())
+            };
+            format!("line {number} {}", check_unquoted(line).err().unwrap_or(hint))
+        })?;
+        Ok((event, marker.line() as u64))
+    }
+
+    /// Reads the node that starts with `event`.
+    fn node(&mut self, event: Event, line: u64, depth: usize) -> Result<Node, String> {
+        if depth > MAX_DEPTH {
+            return Err(tree::too_deep(line));
+        }
+        let (node, anchor) = match event {
+            Event::Scalar(text, style, anchor, tag) => (scalar(text, style, tag, line)?, anchor),
+            Event::SequenceStart(anchor, tag) => {
+                standard_tag(tag, line)?;
+                (self.list(depth)?, anchor)
+            }
+            Event::MappingStart(anchor, tag) => {
+                standard_tag(tag, line)?;
+                (self.map(depth)?, anchor)
+            }
+            Event::Alias(anchor) => {
+                let node = self.anchors.get(&anchor);
+                let node = node.ok_or_else(|| format!("line {line}: an alias contains itself"))?;
+                return copy(node, line, depth, &mut self.copied_bytes);
+            }
+            _ => return Err(format!("line {line} is not valid YAML: expected a value")),
+        };
+        // The parser numbers anchors from 1.
+        if anchor > 0 {
+            self.anchors.insert(anchor, copy(&node, line, depth, &mut self.copied_bytes)?);
+        }
+        Ok(node)
+    }
+
+    fn list(&mut self, depth: usize) -> Result<Node, String> {
+        let mut items = Vec::new();
+        loop {
+            let (event, line) = self.next()?;
+            if event == Event::SequenceEnd {
+                return Ok(Node::List(items));
+            }
+            items.push(Child::item(items.len(), line, self.node(event, line, depth + 1)?));
+        }
+    }
+
+    fn map(&mut self, depth: usize) -> Result<Node, String> {
+        let (mut fields, mut merged) = (Vec::new(), Vec::new());
+        loop {
+            let (event, line) = self.next()?;
+            let plain = match &event {
+                Event::MappingEnd => break,
+                Event::Scalar(text, TScalarStyle::Plain, _, None) => Some(text.clone()),
+                _ => None,
+            };
+            let is_merge = plain.as_deref() == Some("<<");
+            let name = match (self.node(event, line, depth + 1)?, plain) {
+                (Node::Scalar(name), _) => name,
+                // As a name, `null` is a word like any other.
+                (Node::Null, Some(name)) if !name.is_empty() => name.into_bytes(),
+                _ => {
+                    return Err(format!(
+                        "line {line} has a name that is not text: put it in quotes, or render the \
+                         file first if it is a template"
+                    ));
+                }
+            };
+            let (event, value_line) = self.next()?;
+            let node = self.node(event, value_line, depth + 1)?;
+            if is_merge {
+                merge(node, line, &mut merged)?;
+            } else {
+                fields.push(Child { name, line, node });
+            }
+        }
+        // A map's own fields override merged ones, and earlier merged ones override later ones.
+        if !merged.is_empty() {
+            let mut names: HashSet<_> = fields.iter().map(|field| field.name.clone()).collect();
+            fields.extend(merged.into_iter().filter(|field| names.insert(field.name.clone())));
+        }
+        Node::map(fields)
+    }
+}
+
+/// Adds the fields that `<<: node` stands for.
+fn merge(node: Node, line: u64, merged: &mut Vec<Child>) -> Result<(), String> {
+    match node {
+        Node::Map(fields) => merged.extend(fields),
+        Node::List(items) => {
+            items.into_iter().try_for_each(|item| merge(item.node, line, merged))?;
+        }
+        _ => return Err(format!("line {line}: << can only merge mappings")),
+    }
+    Ok(())
+}
+
+/// Clones a node within the limits on depth and memory.
+fn copy(node: &Node, line: u64, depth: usize, copied_bytes: &mut usize) -> Result<Node, String> {
+    let mut pending = vec![(node, depth)];
+    while let Some((node, depth)) = pending.pop() {
+        if depth > MAX_DEPTH {
+            return Err(tree::too_deep(line));
+        }
+        match node {
+            Node::Null => {}
+            Node::Scalar(text) => *copied_bytes += text.len(),
+            Node::List(children) | Node::Map(children) => {
+                for child in children {
+                    *copied_bytes += size_of::<Child>() + child.name.len();
+                    pending.push((&child.node, depth + 1));
+                }
+            }
+        }
+    }
+    if *copied_bytes > MAX_COPIED_BYTES {
+        let limit = MAX_COPIED_BYTES >> 20;
+        return Err(format!("line {line}: anchors and aliases expand to more than {limit} MiB"));
+    }
+    Ok(node.clone())
+}
+
+fn scalar(text: String, style: TScalarStyle, tag: Option<Tag>, line: u64) -> Result<Node, String> {
+    let is_plain = style == TScalarStyle::Plain;
+    if is_plain {
+        check_unquoted(&text).map_err(|why| format!("line {line} {why}"))?;
+    }
+    Ok(match standard_tag(tag, line)?.as_deref() {
+        None if is_plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL") => Node::Null,
+        Some("null") => Node::Null,
+        Some("binary") => {
+            let bytes = STANDARD.decode(text.split_ascii_whitespace().collect::<String>());
+            Node::Scalar(bytes.map_err(|_| format!("line {line}: !!binary is not valid base64"))?)
+        }
+        _ => Node::Scalar(text.into_bytes()),
+    })
+}
+
+/// Returns the name of a tag such as `!!str`. Other tags, such as `!include` or `!vault`, mean that
+/// the text is not the value.
+fn standard_tag(tag: Option<Tag>, line: u64) -> Result<Option<String>, String> {
+    const KNOWN: [&str; 9] =
+        ["str", "int", "float", "bool", "null", "binary", "timestamp", "seq", "map"];
+    let Some(Tag { handle, suffix }) = tag else { return Ok(None) };
+    if handle == "tag:yaml.org,2002:" && KNOWN.contains(&suffix.as_str()) {
+        return Ok(Some(suffix));
+    }
+    Err(format!(
+        "line {line} has the tag {}, which only its application can resolve: remove it, or put the \
+         value in quotes if it starts with !",
+        escape::abridged((handle + &suffix).as_bytes())
+    ))
+}

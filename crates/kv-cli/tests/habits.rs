@@ -1,0 +1,140 @@
+//! Tests etcdctl's habits, contexts, and the commands that show and edit data, with a real server.
+
+use std::fs;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::local::Local;
+use crate::runs::Run;
+
+/// A user with a home directory and a server of their own.
+struct Desk {
+    server: Local,
+    home: TempDir,
+}
+
+impl Desk {
+    fn new() -> Self {
+        Self { server: Local::start(), home: TempDir::new().unwrap() }
+    }
+
+    /// Runs a shell script in which `kv` is the program, and `$SERVER` the server's address.
+    fn sh(&self, script: &str) -> Run {
+        let script = format!("kv() {{ \"$PROGRAM\" --timeout 20s \"$@\"; }}; {script}");
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &script]).current_dir(&self.home).env_remove("VISUAL");
+        shell.env("PROGRAM", env!("CARGO_BIN_EXE_kv-cli")).env("SERVER", &self.server.address);
+        shell.env("ETCDCTL_ENDPOINTS", format!("http://{}", self.server.address));
+        let output = shell.env("XDG_STATE_HOME", self.home.path()).env("TMPDIR", self.home.path());
+        let output = output.output().unwrap();
+        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        Run { code: output.status.code().unwrap(), out, err }
+    }
+
+    #[track_caller]
+    fn expect(&self, script: &str, out: &str) {
+        let run = self.sh(script);
+        assert_eq!((run.code, &*run.out), (0, out), "{script}: {}", run.err);
+    }
+
+    #[track_caller]
+    fn fails(&self, script: &str, code: i32, cause: &str) {
+        let run = self.sh(script);
+        assert!(run.code == code && run.err.contains(cause), "{script}: {run:?}");
+    }
+}
+
+#[test]
+fn the_habits_of_etcdctl_work_or_get_a_hint() {
+    let desk = Desk::new();
+    desk.expect(
+        "kv put a 1; kv put a 2 --prev-kv; echo 3 | kv put m; kv put z 4",
+        "ok\n1\nok\nok\n",
+    );
+    desk.expect("kv get a --rev 2 --consistency s; kv get m --raw", "1\n3\n");
+    desk.expect("kv get a z --keys-only; kv get z --from-key", "a\nm\nz\t4\n");
+    desk.expect("kv get n --from-key --print-value-only", "4\n");
+    assert_eq!(desk.sh("kv get a -w json").out, desk.sh("kv get a -o json").out);
+    desk.expect("kv compact 3", "the oldest revision that can be read is 3\n");
+    assert!(desk.sh("kv lease timetolive $(kv lease grant 600)").out.contains("of 10m"));
+    let status = desk.sh("kv endpoint health; kv endpoint status --cluster -w json").out;
+    assert!(status.contains("revision 5, 3 keys, ") && status.contains(r#""keys":3,"#), "{status}");
+    desk.fails("kv del a z", 2, "--to END");
+    desk.fails("kv defrag", 2, "nothing to defragment");
+    // An unset variable in a script must not store an empty value.
+    desk.fails("kv put a < /dev/null", 2, "VALUE");
+    desk.fails(": | kv put a", 2, "VALUE");
+}
+
+#[test]
+fn a_context_counts_unless_something_else_names_a_cluster() {
+    let desk = Desk::new();
+    let sh = |script| format!("unset ETCDCTL_ENDPOINTS; {script}");
+    desk.sh("kv context add here --endpoints $SERVER; kv context add away --endpoints 127.0.0.1:1");
+    desk.expect(&sh("KV_ENDPOINTS=127.0.0.1:1 kv --context here put k v"), "ok\n");
+    desk.expect(&sh("kv context use here >/dev/null; kv get k"), "v\n");
+    desk.expect(&sh("KV_CONTEXT=here kv lock l -- \"$PROGRAM\" get k"), "v\n");
+    let list = format!("\taway\t127.0.0.1:1\t\n*\there\t{}\t\n", desk.server.address);
+    desk.expect("kv context list", &list);
+    desk.expect("kv context use away >/dev/null; kv get k; kv get k --endpoints $SERVER", "v\nv\n");
+    desk.fails("kv --context gone get k", 2, "no context \"gone\"");
+    desk.fails("kv context add secret --user root:pw", 2, "no password");
+    desk.expect(
+        "kv context rm away; kv context use",
+        "removed \"away\"\nfrom its next start, kv-cli uses no context\n",
+    );
+}
+
+#[test]
+fn keys_are_shown_as_a_tree_and_by_their_sizes() {
+    let desk = Desk::new();
+    desk.sh("kv put app/db/host x; kv put app/db/port 1; kv put app/name shop; kv put /top/k ''");
+    let tree = ". (4 keys)\n├── /top/ (1 key)\n│   └── k\n\
+                └── app/ (3 keys)\n    ├── db/ (2 keys)\n    \
+                └── name\n";
+    desk.expect("kv tree --depth 2", tree);
+    desk.expect("kv du app/", "12 bytes\t1\tapp/name\n24 bytes\t2\tapp/db/\n36 bytes\t3\ttotal\n");
+}
+
+#[test]
+fn an_edit_is_a_guarded_write_that_loses_no_text() {
+    let desk = Desk::new();
+    desk.sh("kv put k old --lease $(kv lease grant 600 --id 7)");
+    desk.expect("EDITOR=true kv edit k", "unchanged\n");
+    desk.expect("EDITOR='echo new >' kv edit k; kv get k --raw", "ok\nnew");
+    assert!(desk.sh("kv lease ttl 7 --keys").out.ends_with("k\n"));
+    desk.fails("EDITOR=false kv edit k", 2, "nothing was changed");
+    let run = desk.sh("EDITOR='\"$PROGRAM\" put k theirs; echo mine >' kv edit k");
+    let (_, kept) = run.err.trim_end().split_once("your text is in ").unwrap();
+    assert_eq!((run.code, &*fs::read_to_string(kept).unwrap()), (3, "mine\n"));
+    desk.expect("kv get k", "theirs\n");
+}
+
+#[test]
+fn a_diff_shows_the_lines_that_changed_in_a_recent_time() {
+    let desk = Desk::new();
+    desk.sh("seq 9 | kv put conf; seq 9 | sed 's/5/\x1b/' | kv put conf");
+    let lines = "~ conf\n@@ line 2\n  2\n  3\n  4\n- 5\n+ \\x1b\n  6\n  7\n  8\n";
+    desk.expect("kv diff --from 2 --lines", lines);
+    // The cluster is younger than that.
+    assert_eq!(desk.sh("kv diff --since 1h").out, desk.sh("kv diff --from 1 --lines").out);
+    desk.expect("kv undo c --prefix --since 1h", "back at revision 1: 0 restored, 1 deleted\n");
+}
+
+#[test]
+fn the_last_change_under_a_prefix_is_undone_in_several_transactions() {
+    let desk = Desk::new();
+    desk.sh("kv config set max-txn-ops 2; for k in a b c d e; do kv put p/$k $k; done; \
+         kv put p/lock me --lease $(kv lease grant 600 --id 7); kv delete p/ --prefix; \
+         kv lease revoke 7; kv put other 1");
+    let run = desk.sh("kv undo p/ --prefix; kv list p/ --count-only");
+    assert_eq!(run.out, "back at revision 7: 5 restored, 0 deleted\n5\n");
+    assert!(run.err.contains("leases have ended"), "{run:?}");
+    desk.expect(
+        "kv undo p/ --prefix --revision 4; kv list",
+        "back at revision 3: 0 restored, 3 deleted\nother\np/a\np/b\n",
+    );
+    desk.fails("kv undo '' --prefix", 2, "empty");
+    desk.fails("kv undo none/ --prefix", 1, "not found");
+}

@@ -1,0 +1,315 @@
+//! `import FILE` reads the formats that people have, and guesses nothing.
+
+use std::fmt::Write;
+use std::fs;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::local::Local;
+use crate::runs::{Run, kv_cli, parsed};
+
+const SAMPLES: &str = "tests/input/import";
+
+fn fed(server: &Local, arguments: &[&str], input: &str) -> Run {
+    let flags = ["--endpoints", &server.address, "--timeout", "20s"];
+    kv_cli(&[&flags, arguments].concat(), input.as_bytes())
+}
+
+/// A dry run, which needs no cluster.
+fn dry(arguments: &[&str], input: impl AsRef<[u8]>) -> Run {
+    kv_cli(&[&["import", "--dry-run"], arguments].concat(), input.as_ref())
+}
+
+/// Returns the keys and values that a file on standard input stands for, as one object.
+#[track_caller]
+fn read(flags: &[&str], input: impl AsRef<[u8]>) -> Value {
+    let run = dry(&[&["-", "-o", "json"], flags].concat(), input);
+    assert_eq!(run.code, 0, "{run:?}");
+    let records = run.out.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    records.map(|it| (it["key"].as_str().expect("a key").to_owned(), it["value"].clone())).collect()
+}
+
+#[track_caller]
+fn assert_rejected(run: &Run, expected: &str) {
+    assert!(run.code == 2 && run.out.is_empty(), "{expected}: {run:?}");
+    assert!(run.err.contains(expected), "{expected}: {run:?}");
+}
+
+#[test]
+fn every_format_is_stored_under_a_prefix_but_not_in_a_dry_run() {
+    let server = Local::start();
+    let (host, both) = ("p/i/host\tdb.internal\n", "p/db/host\tdb.internal\np/db/port\t5432\n");
+    for (file, flags, expected) in [
+        ("app.env", &[][..], "p/DB_HOST\tdb.internal\np/DB_PORT\t5432\n"),
+        ("document.json", &[], both),
+        ("flat.json", &[], both),
+        ("document.yaml", &[], "p/db/host\tdb.internal\n"),
+        ("consul-export.json", &[], host),
+        ("etcdctl-get.json", &[], host),
+        ("own-get.json", &[], host),
+        ("consul-export-lines.jsonl", &["--format", "consul"], host),
+        ("etcdctl-get-lines.jsonl", &["--format", "etcd"], host),
+    ] {
+        let path = format!("{SAMPLES}/{file}");
+        let import = [&["import", &path, "--prefix", "p/"], flags].concat();
+        assert_eq!(fed(&server, &[&import[..], &["--dry-run"]].concat(), "").out, expected);
+        assert_eq!(fed(&server, &["list"], "").out, "");
+        let run = fed(&server, &import, "");
+        assert_eq!((run.code, run.err.as_str()), (0, ""), "{file}");
+        assert_eq!(run.out, format!("{}\n", expected.lines().count()));
+        assert_eq!(fed(&server, &["list", "--values"], "").out, expected);
+        fed(&server, &["delete", "--all"], "");
+    }
+}
+
+#[test]
+fn binary_empty_and_leased_keys_from_etcdctl_survive_our_own_json() {
+    let (server, path) = (Local::start(), format!("{SAMPLES}/etcdctl-3.7.json"));
+    let import = fed(&server, &["import", &path, "-o", "json"], "");
+    assert_eq!(parsed(&import), json!({"keys": 3}));
+    assert!(import.err.contains("skipped: 1") && import.err.contains("--ignore-leases"));
+    assert_eq!(fed(&server, &["import", &path, "--ignore-leases"], "").out, "4\n");
+    let expected =
+        "app/binary\t\"\\xff\\x00\\n\"\napp/empty\t\napp/host\tdb.internal\napp/lock\tme\n";
+    assert_eq!(fed(&server, &["list", "--values"], "").out, expected);
+    let own = fed(&server, &["get", "app", "--prefix", "-o", "json"], "").out;
+    assert_eq!(dry(&["-"], own).out, expected);
+    // etcdctl prints this id in hexadecimal, and writes it to JSON as a decimal number.
+    assert!(dry(&[&path, "-o", "json"], "").out.contains(r#""lease":"694da2b21cbd9d06""#));
+}
+
+#[test]
+fn nothing_of_an_invalid_document_is_stored_even_from_a_pipe() {
+    let server = Local::start();
+    let many = |line: &str| (0..300).map(|n| line.replace('N', &n.to_string())).collect::<String>();
+    for (file, expected) in [
+        (many("kN=1\n") + "oops\n", "line 301 "),
+        (many("kN: 1\n") + "k7: 2\n", "line 301 repeats k7 from line 8"),
+        (format!("{{{}\"\": 1}}", many("\"kN\": 1,\n")), "line 301 "),
+        (format!("[{}", many(r#"{"key":"kN","flags":0,"value":""},"#)), "incomplete"),
+    ] {
+        let run = fed(&server, &["import", "-"], &file);
+        assert_rejected(&run, expected);
+        assert_rejected(&run, "nothing was imported");
+    }
+    assert_eq!(fed(&server, &["list"], "").out, "");
+}
+
+#[test]
+fn encodings_and_line_endings_change_nothing_or_are_named() {
+    let value = json!({"a": "grün\nß", "b": "1"});
+    for text in [
+        "a=\"grün\nß\"\nb=1\n",
+        "a: |-\n  grün\n  ß\nb: 1\n",
+        "{\n\"a\": \"grün\\nß\",\n\"b\": 1}\n",
+        "{\"key\":\"a\",\"value\":\"grün\\nß\"}\n{\"key\":\"b\",\"value\":\"1\"}\n",
+        "[{\"key\":\"a\",\"flags\":0,\"value\":\"Z3LDvG4Kw58=\"},\n\
+         {\"key\":\"b\",\"flags\":0,\"value\":\"MQ==\"}]\n",
+        "{\"header\":{\"revision\":1},\"kvs\":[{\"key\":\"YQ==\",\"value\":\"Z3LDvG4Kw58=\"},\n\
+         {\"key\":\"Yg==\",\"value\":\"MQ==\"}]}\n",
+        "{\"revision\":1,\"count\":2,\"kvs\":[{\"key\":\"a\",\"value\":\"grün\\nß\"},\n\
+         {\"key\":\"b\",\"value\":\"1\"}]}\n",
+    ] {
+        let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        for file in [
+            text.trim_end().into(),
+            text.replace('\n', "\r").into_bytes(),
+            windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            windows.into_bytes(),
+        ] {
+            assert_eq!(read(&[], &file), value, "{file:?}");
+        }
+        let utf_32: Vec<_> = text.chars().flat_map(|it| u32::from(it).to_le_bytes()).collect();
+        assert_rejected(&dry(&["-"], utf_32), "as UTF-8");
+        if !text.is_ascii() {
+            let latin_1: Vec<_> = text.chars().map(|it| u8::try_from(it).unwrap()).collect();
+            assert_rejected(&dry(&["-"], latin_1), "is not UTF-8");
+        }
+    }
+}
+
+#[test]
+fn env_files_are_read_with_their_quotes_and_comments() {
+    let file = r##"
+# A comment with a ' and a =
+export EMPTY=
+  SPACED = a b  # comment
+HASH=a#b
+COLOUR=#fff
+BLANK= # comment
+export=x=y
+SINGLE='$HOME \n "#' # comment
+DOUBLE="\$5 \"a\"\t\\ # b\n"
+PEM='one
+ two=2'
+PRICE=5$
+PATH=C:\new
+"##;
+    let expected = json!({
+        "EMPTY": "", "SPACED": "a b", "HASH": "a#b", "COLOUR": "#fff", "BLANK": "",
+        "export": "x=y", "SINGLE": "$HOME \\n \"#", "DOUBLE": "$5 \"a\"\t\\ # b\n",
+        "PEM": "one\n two=2", "PRICE": "5$", "PATH": "C:\\new",
+    });
+    assert_eq!(read(&[], file), expected);
+    assert_eq!(read(&["--literal"], "A=$B\nC=\"${D}\""), json!({"A": "$B", "C": "${D}"}));
+}
+
+#[test]
+fn scalars_keep_their_spelling() {
+    let document = r#"{"n":[12345678901234567890123,1.10,1e3,-0,true],"e":{},"l":[],"s":""}"#;
+    let expected = json!({
+        "n.0": "12345678901234567890123", "n.1": "1.10", "n.2": "1e3", "n.3": "-0", "n.4": "true",
+        "e": "{}", "l": "[]", "s": "",
+    });
+    for format in ["json", "yaml"] {
+        assert_eq!(read(&["--separator", ".", "--format", format], document), expected);
+    }
+    let yaml = "no: no\nmode: 010\nnull: 'null'\ntime: 1:30\nb: !!binary aGk=\ns: !!str ~\n---\n";
+    let expected =
+        json!({"no": "no", "mode": "010", "null": "null", "time": "1:30", "b": "hi", "s": "~"});
+    assert_eq!(read(&[], yaml), expected);
+}
+
+#[test]
+fn yaml_aliases_and_merges_are_resolved() {
+    let yaml = "a: &a {x: 1, y: &y 2}\nb: &b {x: 3, z: 4}\nc:\n  y: 5\n  <<: [*a, *b]\nd: *y\n";
+    let expected = json!({
+        "a/x": "1", "a/y": "2", "b/x": "3", "b/z": "4", "c/x": "1", "c/y": "5", "c/z": "4",
+        "d": "2",
+    });
+    assert_eq!(read(&[], yaml), expected);
+    let mut doubling = format!("k0: &k0 {}\n", "x".repeat(10_000));
+    for n in 1..40 {
+        writeln!(doubling, "k{n}: &k{n} [*k{0}, *k{0}]", n - 1).unwrap();
+    }
+    assert_rejected(&dry(&["-"], doubling), "aliases expand");
+}
+
+#[test]
+fn an_ambiguous_file_names_the_flag_that_resolves_it() {
+    let consul = r#"{"key":"a","flags":0,"value":"MQ=="}"#;
+    let etcd = r#"{"key":"YQ==","mod_revision":2,"value":"MQ=="}"#;
+    let keys_only = r#"{"header":{"revision":2},"kvs":[{"key":"YQ=="}]}"#;
+    for (file, flags, expected) in [
+        (consul, "--format consul", json!({"a": "1"})),
+        (consul, "--format quorate", json!({"a": "MQ=="})),
+        (etcd, "--format etcd", json!({"a": "1"})),
+        (&format!("[{etcd}]"), "--format etcd", json!({"a": "1"})),
+        (&format!("{etcd}\n").repeat(1100), "--format etcd", json!({"a": "1"})),
+        (keys_only, "--format etcd", json!({"a": ""})),
+        (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "--format quorate", json!({"a": "x y"})),
+        (r#"{"key":"a","id":1}"#, "--format json", json!({"key": "a", "id": "1"})),
+        ("{\n\"key\":\"a\",\"value\":\"1\"}", "--format quorate", json!({"a": "1"})),
+        ("[7]", "--format json", json!({"0": "7"})),
+        ("a:\nb: 1", "--null empty", json!({"a": "", "b": "1"})),
+        (r#"{"a":null,"b":1}"#, "--null skip", json!({"b": "1"})),
+        ("A=$B", "--literal", json!({"A": "$B"})),
+    ] {
+        assert_rejected(&dry(&["-"], file), flags);
+        assert_eq!(read(&flags.split(' ').collect::<Vec<_>>(), file), expected);
+    }
+    let (several, colliding) = ("a: 1\n---\na: 2\n", r#"{"a/b":1,"a":{"b":2}}"#);
+    assert_rejected(&dry(&["-"], several), "--document");
+    assert_eq!(read(&["--document", "2"], several), json!({"a": "2"}));
+    assert_rejected(&dry(&["-"], colliding), "--separator");
+    assert_eq!(read(&["--separator", "."], colliding), json!({"a/b": "1", "a.b": "2"}));
+}
+
+#[test]
+fn lines_that_are_shown_to_be_text_need_no_flag() {
+    // As `get -o json | jq -c '.kvs[]'` writes them. The first happens to be valid base64.
+    let lines = r#"{"key":"test","value":"true","mod_revision":2}
+                   {"key":"a","value":"1","mod_revision":3}"#;
+    assert_eq!(dry(&["-"], lines).out, "test\ttrue\na\t1\n");
+    // That says nothing about the lines of another program.
+    let mixed = format!("{lines}\n{}", json!({"key": "b", "flags": 0, "value": "MQ=="}));
+    assert!(dry(&["-"], mixed).err.contains("line 3 has the fields of 'consul kv export'"));
+}
+
+#[test]
+fn what_may_be_lost_causes_a_warning() {
+    let consul = r#"[{"key":"d/","flags":0,"value":""},{"key":"d/a","flags":42,"value":"MQ=="}]"#;
+    let limited = r#"{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"MQ=="}],"count":4}"#;
+    for (file, out, warning) in [
+        (consul, "d/\t\nd/a\t1\n", "ignored (flags)"),
+        (limited, "a\t1\n", "only 1 of the 4 keys"),
+        (r#"{"key":"YQ==","value":"aGk="}"#, "YQ==\taGk=\n", "look like base64"),
+        (r#"{"header":{"revision":2}}"#, "", "no keys"),
+        ("[]", "", "no keys"),
+        ("", "", "no keys"),
+    ] {
+        let run = dry(&["-"], file);
+        assert!(run.code == 0 && run.out == out && run.err.contains(warning), "{file}: {run:?}");
+    }
+}
+
+#[test]
+fn a_damaged_file_gets_a_message_with_the_cause() {
+    let deep = format!("{{\"a\":{}{}}}", "[".repeat(100), "]".repeat(100));
+    for (file, expected) in [
+        ("A='x\ny'\nB=\"open\n", "line 3: the value of B has no closing quote"),
+        ("A='it'\\''s'", "after its closing quote"),
+        ("A=\"C:\\dir\"", "unknown escape"),
+        ("A=one\\\nB=2", "backslash"),
+        ("A=“x”", "typographic quotes"),
+        ("A=1\nexport B", "line 2 is not of the form NAME=VALUE"),
+        ("A=1\nA=2", "lines 1 and 2 give the key A different values"),
+        ("a:\n  b:\u{a0}1", "line 2 has a no-break"),
+        ("a:\n\tb: 1", "tab"),
+        ("a: 1\n\0b: 2", "line 2 contains the control character 0x00"),
+        ("a: !vault x", "!vault"),
+        ("a: {{ b }}", "template"),
+        ("a: &a [*a]", "contains itself"),
+        ("{\"a\":{\"b\":1},\n\"a\":{\"c\":2}}", "line 2 repeats a from line 1"),
+        ("{\"a\":1,}", "trailing comma"),
+        ("{\n// b\n\"a\":1}", "comments"),
+        ("{\"a\":\"\\ud800\"}", "not valid JSON"),
+        ("{\"a\":1}\n{\"b\":2}", "2 JSON values"),
+        (&deep, "nested"),
+        (&format!("a: {deep}"), "nested"),
+        ("```yaml\na: 1\n```", "code fence"),
+        ("a,1\nb,2", "--format"),
+    ] {
+        assert_rejected(&dry(&["-"], file), expected);
+    }
+    for (file, expected) in [
+        ("number-value.jsonl", "not a string"),
+        ("object-value.jsonl", "not a string"),
+        ("unknown-fields.jsonl", "the field Encoding"),
+    ] {
+        assert_rejected(&dry(&[&format!("{SAMPLES}/{file}")], ""), expected);
+    }
+    assert_rejected(&dry(&["-", "--skip", "1"], "A=1\nB=2"), "--skip is only for");
+    assert_rejected(&dry(&["--from-snapshot", "file"], ""), "cannot be used with");
+}
+
+#[test]
+fn the_name_of_a_file_decides_only_where_its_content_does_not() {
+    let folder = TempDir::new().expect("a directory");
+    let named = |name: &str, text: &str| {
+        let path = folder.path().join(name);
+        fs::write(&path, text).expect("a file");
+        dry(&[path.to_str().expect("a plain path")], "")
+    };
+    assert_eq!(named("export.yaml", r#"{"key":"a","value":"1"}"#).out, "a\t1\n");
+    assert_eq!(named("flow.YML", "{a: 1}").out, "a\t1\n");
+    assert_rejected(&named(".env.local", "a: 1"), "NAME=VALUE");
+    assert_rejected(&named("app.toml", "a = 1"), ".toml files are not supported");
+}
+
+#[test]
+fn a_terminal_obeys_nothing_from_a_file() {
+    for file in [
+        r#"{"\u001b[2J":"\u001b[2J"}"#,
+        r#"{"\u001b[2J":null}"#,
+        r#"{"key":"a","value":"1","\u001b[2J":1}"#,
+    ] {
+        for format in ["text", "json", "table"] {
+            let run = dry(&["-", "-o", format], file);
+            let shown = run.out + &run.err;
+            assert!(shown.contains("1b") && !shown.contains('\x1b'), "{shown:?}");
+        }
+    }
+}
