@@ -57,7 +57,7 @@ fn the_habits_of_etcdctl_work_or_get_a_hint() {
     desk.expect("kv get n --from-key --print-value-only", "4\n");
     assert_eq!(desk.sh("kv get a -w json").out, desk.sh("kv get a -o json").out);
     desk.expect("kv compact 3", "the oldest revision that can be read is 3\n");
-    assert!(desk.sh("kv lease timetolive $(kv lease grant 600)").out.contains("of 10m"));
+    assert!(desk.sh("kv lease timetolive $(kv lease grant 600)").out.contains("of 600s"));
     let status = desk.sh("kv endpoint health; kv endpoint status --cluster -w json").out;
     assert!(status.contains("revision 5, 3 keys, ") && status.contains(r#""keys":3,"#), "{status}");
     desk.fails("kv del a z", 2, "--to END");

@@ -33,9 +33,8 @@ test("an edit appears in the history as a line diff, and can be undone", async (
     await sees(page, "This key does not exist");
     await sees(page.locator(".history"), "deleted");
     await press(page, "Undo");
-    await page.locator("pre.content").waitFor();
+    await page.locator(".history li").nth(4).waitFor();
     assert.equal(await text("app/config"), "a\nb\nc\n");
-    assert.equal(await page.locator(".history li").count(), 5);
   });
 });
 

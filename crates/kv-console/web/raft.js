@@ -22,7 +22,7 @@ import { button, visible } from "./widgets.js";
 const POLL_MILLIS = 300;
 const FLIGHT_MILLIS = 600;
 const FRAME_MICROS = 100_000;
-const MAX_FRAMES = 1000;
+const [MAX_FRAMES, MAX_BACKLOG] = [1000, 40];
 const [SHOWN_ENTRIES, SHOWN_SENTENCES] = [8, 5];
 
 /** @type {Frame[]} */
@@ -78,13 +78,12 @@ export async function followSteps() {
   if (isPolling) return;
   isPolling = true;
   try {
-    let isFirst = true;
     do {
       record(await call("steps", { after: cursors }));
       // The past is there to step back into, not to wait for.
-      if (isFirst && !isPaused) shown = frames.length;
-      if (isFirst) redraw();
-      isFirst = false;
+      const isPast = shown === 0 || frames.length - shown > MAX_BACKLOG;
+      if (isPast && !isPaused && !isFlying) shown = frames.length;
+      if (isPast) redraw();
       void play();
       await new Promise((resolve) => setTimeout(resolve, POLL_MILLIS));
     } while (!document.hidden && document.querySelector(".raft"));
@@ -243,7 +242,8 @@ function story() {
   const heartbeats = past.slice(-4).flatMap((it) => it.flights.filter(({ isLost }) => !isLost));
   const isQuiet = past.slice(-4).every((it) => it.sentences.length === 0);
   const quiet = isQuiet && routine(heartbeats.map((it) => it.message));
-  const latest = said.slice(quiet ? 1 - SHOWN_SENTENCES : -SHOWN_SENTENCES).reverse();
+  const count = Math.max(SHOWN_SENTENCES - (quiet ? 1 : 0), past.at(-1)?.sentences.length ?? 0);
+  const latest = said.slice(-count).reverse();
   return h(
     "ol.story",
     { "aria-label": "What has happened", "aria-live": "polite" },

@@ -1,9 +1,13 @@
 //! The web console's files and calls. Its pages are tested in a browser, in `kv-console`.
 
+use std::thread;
+use std::time::Duration;
+
+use kv_proto::{Put, Transaction};
 use serde_json::{Value, json};
 
 use crate::http::ask;
-use crate::node::{Cluster, wait_for};
+use crate::node::{Cluster, send_signal, wait_for};
 use crate::users::{PASSWORD, secured};
 
 /// Returns the status, the head and the body of a response.
@@ -53,9 +57,8 @@ fn only_the_nodes_own_page_reaches_the_console() {
 #[test]
 fn every_call_has_the_rights_of_its_user_also_at_a_follower() {
     let (cluster, mut root) = secured(3);
-    root.put(b"bob/key", b"secret").unwrap();
-    let leader = cluster.leader();
-    let address = cluster.client_address(leader % 3 + 1);
+    let leader = root.put(b"bob/key", b"secret").unwrap().header.node_id;
+    let address = cluster.client_address(if leader == 1 { 2 } else { 1 });
     let log_in = |user| {
         let login = json!({ "user": user, "password": PASSWORD });
         wait_for("a login", || {
@@ -106,9 +109,8 @@ fn sizes_and_searches_continue_across_slices() {
     let (mut client, address) = (cluster.client(), cluster.client_address(1));
     let keys: Vec<_> = (0..KEYS).map(|number| format!("k/{number:04}")).collect();
     for keys in keys.chunks(125) {
-        let puts: Vec<_> =
-            keys.iter().map(|it| kv_proto::Put::new(it.as_bytes(), b"v").into()).collect();
-        client.transaction(&kv_proto::Transaction::new([], puts)).unwrap();
+        let puts: Vec<_> = keys.iter().map(|it| Put::new(it.as_bytes(), b"v").into()).collect();
+        client.transaction(&Transaction::new([], puts)).unwrap();
     }
     let send = |name, request| call(&address, None, name, &request).1;
     // The first page does not wait for the sum.
@@ -139,11 +141,11 @@ fn slow_requests_are_listed_by_the_node_that_served_them() {
     let other = cluster.pid(follower % 3 + 1);
     let threshold = response[leader.to_string()]["thresholdMillis"].as_f64().unwrap();
     wait_for("a slow put", || {
-        crate::node::send_signal(other, "STOP");
-        std::thread::scope(|scope| {
+        send_signal(other, "-STOP");
+        thread::scope(|scope| {
             scope.spawn(|| drop(client.put(b"key", b"late")));
-            std::thread::sleep(std::time::Duration::from_secs_f64(1.3 * threshold / 1e3));
-            crate::node::send_signal(other, "CONT");
+            thread::sleep(Duration::from_secs_f64(1.3 * threshold / 1e3));
+            send_signal(other, "-CONT");
         });
         let (_, response) = call(&address, None, "slow", &json!({}));
         let mut all =
