@@ -60,6 +60,7 @@ fn the_habits_of_etcdctl_work_or_get_a_hint() {
     assert!(desk.sh("kv lease timetolive $(kv lease grant 600)").out.contains("of 600s"));
     let status = desk.sh("kv endpoint health; kv endpoint status --cluster -w json").out;
     assert!(status.contains("revision 5, 3 keys, ") && status.contains(r#""keys":3,"#), "{status}");
+    desk.fails("kv endpoint health --endpoints $SERVER,127.0.0.1:1", 4, "127.0.0.1:1 does not");
     desk.fails("kv del a z", 2, "--to END");
     desk.fails("kv defrag", 2, "nothing to defragment");
     // An unset variable in a script must not store an empty value.
@@ -77,7 +78,10 @@ fn a_context_counts_unless_something_else_names_a_cluster() {
     desk.expect(&sh("KV_CONTEXT=here kv lock l -- \"$PROGRAM\" get k"), "v\n");
     let list = format!("\taway\t127.0.0.1:1\t\n*\there\t{}\t\n", desk.server.address);
     desk.expect("kv context list", &list);
-    desk.expect("kv context use away >/dev/null; kv get k; kv get k --endpoints $SERVER", "v\nv\n");
+    // It wins over the variable of etcdctl, which names the server.
+    desk.expect("kv context use away >/dev/null; kv get k --endpoints $SERVER", "v\n");
+    desk.fails("\"$PROGRAM\" --timeout 100ms get k", 4, "127.0.0.1:1");
+    desk.expect("KV_CACERT=of-another-cluster kv --context here get k", "v\n");
     desk.fails("kv --context gone get k", 2, "no context \"gone\"");
     desk.fails("kv context add secret --user root:pw", 2, "no password");
     desk.expect(
@@ -105,6 +109,8 @@ fn an_edit_is_a_guarded_write_that_loses_no_text() {
     desk.expect("EDITOR='echo new >' kv edit k; kv get k --raw", "ok\nnew");
     assert!(desk.sh("kv lease ttl 7 --keys").out.ends_with("k\n"));
     desk.fails("EDITOR=false kv edit k", 2, "nothing was changed");
+    desk.fails("EDITOR='f() { echo mine >$1; false; }; f' kv edit k", 2, "your text is in");
+    desk.fails("echo edit k | EDITOR=true kv", 2, "in a script");
     let run = desk.sh("EDITOR='\"$PROGRAM\" put k theirs; echo mine >' kv edit k");
     let (_, kept) = run.err.trim_end().split_once("your text is in ").unwrap();
     assert_eq!((run.code, &*fs::read_to_string(kept).unwrap()), (3, "mine\n"));
@@ -135,6 +141,13 @@ fn the_last_change_under_a_prefix_is_undone_in_several_transactions() {
         "kv undo p/ --prefix --revision 4; kv list",
         "back at revision 3: 0 restored, 3 deleted\nother\np/a\np/b\n",
     );
+    // A lease that was added is taken back, but a lock is not taken from its holder.
+    desk.sh("kv lease grant 600 --id 8; kv put p/a a --lease 8; kv put p/8 held --lease 8");
+    desk.expect(
+        "kv undo p/ --prefix --revision 4 >/dev/null; kv lease ttl 8 --keys | tail -n +2",
+        "p/8\n",
+    );
+    desk.fails("kv undo p/ --prefix --since 10", 2, "unit");
     desk.fails("kv undo '' --prefix", 2, "empty");
     desk.fails("kv undo none/ --prefix", 1, "not found");
 }

@@ -170,6 +170,13 @@ fn scalars_keep_their_spelling() {
     let expected =
         json!({"no": "no", "mode": "010", "null": "null", "time": "1:30", "b": "hi", "s": "~"});
     assert_eq!(read(&[], yaml), expected);
+    assert_eq!(read(&[], "x: 1\na: |\n"), json!({"x": "1", "a": ""}));
+    assert_eq!(read(&[], "a: |\n  <b>\n"), json!({"a": "<b>\n"}));
+}
+
+#[test]
+fn ascii_that_was_appended_to_utf_16_is_rejected() {
+    assert_rejected(&dry(&["-"], b"\xff\xfeA\0=\x001\0B=2\n"), "UTF-16");
 }
 
 #[test]
@@ -206,6 +213,8 @@ fn an_ambiguous_file_names_the_flag_that_resolves_it() {
         ("a:\nb: 1", "--null empty", json!({"a": "", "b": "1"})),
         (r#"{"a":null,"b":1}"#, "--null skip", json!({"b": "1"})),
         ("A=$B", "--literal", json!({"A": "$B"})),
+        ("export C=1 D=2", "--literal", json!({"C": "1 D=2"})),
+        ("E=1; export E", "--literal", json!({"E": "1; export E"})),
     ] {
         assert_rejected(&dry(&["-"], file), flags);
         assert_eq!(read(&flags.split(' ').collect::<Vec<_>>(), file), expected);

@@ -87,23 +87,28 @@ impl Client {
         })
     }
 
-    /// Returns the revision of the time `ago`, or one that is up to a second older. Each node
-    /// records this while it runs, so the result is `None` if no reachable node has run that long.
-    pub fn revision_ago(&self, ago: Duration) -> Option<kv_proto::Revision> {
-        let call =
-            AdminCall::RevisionAgo { millis: ago.as_millis().try_into().unwrap_or(u64::MAX) };
-        let ask = |address: &String| {
-            self.at_node(address, Duration::MAX, |node, deadline| {
-                if node.welcome().version < HEALTH_SINCE_VERSION {
-                    return Ok(None);
-                }
-                match admin(node, call, deadline)? {
-                    (_, AdminReply::RevisionAgo(revision)) => Ok(revision),
-                    _ => Err(wrong_reply()),
-                }
-            })
-        };
-        self.endpoints().all().iter().find_map(|address| ask(address).ok().flatten())
+    /// Returns the revision that the node at `address` had at the time `ago`, or one that is up to
+    /// a second older. It is `None` if the node has not been running for that long. A node that
+    /// lagged then had an older revision than its cluster, so ask a majority and take the highest.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`status`](Self::status).
+    pub fn revision_ago(
+        &self,
+        address: &str,
+        ago: Duration,
+    ) -> Result<Option<kv_proto::Revision>, Error> {
+        let millis = ago.as_millis().try_into().unwrap_or(u64::MAX);
+        self.at_node(address, Duration::MAX, |node, deadline| {
+            if node.welcome().version < HEALTH_SINCE_VERSION {
+                return Ok(None);
+            }
+            match admin(node, AdminCall::RevisionAgo { millis }, deadline)? {
+                (_, AdminReply::RevisionAgo(revision)) => Ok(revision),
+                _ => Err(wrong_reply()),
+            }
+        })
     }
 
     /// Searches the audit log of the node at `address` for the newest `limit` records. Reading may

@@ -111,6 +111,9 @@ pub(crate) enum Action {
         /// Refresh every second until interrupted
         #[arg(short, long)]
         watch: bool,
+        /// Fail if one of these does not respond, as 'etcdctl endpoint health' does
+        #[arg(long, value_name = "NODES", conflicts_with = "watch", overrides_with = "require")]
+        require: Option<Required>,
     },
     /// Diagnose cluster, clock and disk problems
     Doctor,
@@ -363,6 +366,23 @@ The exit code is 3 if a comparison fails. Example:
 
   kv-cli txn if missing lock then put lock me else get lock";
 
+/// The nodes that `status` requires.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Required {
+    /// Those that the options name
+    Endpoints,
+    /// All members
+    Members,
+}
+
+/// Parses `--since`. A bare number is more likely a revision than milliseconds.
+fn time_ago(text: &str) -> Result<Duration, String> {
+    if text.parse::<u64>().is_ok() {
+        return Err("expected a duration with its unit, such as 10m".into());
+    }
+    duration(text)
+}
+
 /// Arguments of `diff`.
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
@@ -374,7 +394,7 @@ pub(crate) struct DiffArgs {
     #[arg(required_unless_present = "since")]
     pub(crate) from: Option<u64>,
     /// Compare with the state of DURATION ago, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "from")]
+    #[arg(long, value_name = "DURATION", value_parser = time_ago, conflicts_with = "from")]
     pub(crate) since: Option<Duration>,
     /// Compare values of several lines line by line [default: with --since, or on a terminal]
     #[arg(long)]
@@ -394,7 +414,7 @@ pub(crate) struct UndoArgs {
     #[arg(long, alias = "rev", value_name = "N", value_parser = whole(2..=u64::MAX))]
     pub(crate) revision: Option<u64>,
     /// Restore the value that KEY had DURATION ago, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "revision")]
+    #[arg(long, value_name = "DURATION", value_parser = time_ago, conflicts_with = "revision")]
     pub(crate) since: Option<Duration>,
     /// Treat KEY as a prefix: revert the latest revision that has changed any such key
     #[arg(long)]

@@ -36,8 +36,28 @@ pub(crate) fn load() -> Result<Args, Failure> {
     {
         args.tls.cert_key = None;
     }
+    // `lock` exports the credentials of its own cluster, which another one must not get.
+    if found.origin("context") == Some(&Origin::Flag) {
+        let is_inherited = |name| found.origin(name) != Some(&Origin::Flag);
+        let (tls, login) = (&mut args.tls, &mut args.login);
+        login.user.take_if(|_| is_inherited("user"));
+        login.password_file.take_if(|_| is_inherited("password-file"));
+        tls.cacert.take_if(|_| is_inherited("cacert"));
+        tls.cert.take_if(|_| is_inherited("cert"));
+        tls.cert_key.take_if(|_| is_inherited("cert-key"));
+        tls.insecure_skip_tls_verify &= !is_inherited("insecure-skip-tls-verify");
+    }
     if args.configuration.print_config {
         write!(io::stdout(), "{found}").map_err(Failure::Output)?;
+        if args.endpoints.is_none()
+            && args.open_context().is_ok()
+            && let Some(endpoints) = &args.endpoints
+        {
+            let source =
+                args.context.map_or("ETCDCTL_ENDPOINTS".into(), |it| format!("the context {it:?}"));
+            writeln!(io::stdout(), "# {source} names the endpoints {endpoints:?}")
+                .map_err(Failure::Output)?;
+        }
         process::exit(0);
     }
     if let Some(kind) = args.configuration.generate {

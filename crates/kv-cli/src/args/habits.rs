@@ -10,7 +10,8 @@ use crate::args::context::Context;
 /// alias, because `status` and `elect` have it for `--watch`.
 pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let (mut words, mut translated) = (words.into_iter().peekable(), Vec::<OsString>::new());
-    let mut is_endpoint = false;
+    let (mut is_endpoint, mut is_health) = (false, false);
+    let mut required = "--require=endpoints";
     while let Some(word) = words.next() {
         let text = word.to_str().unwrap_or_default();
         let next = words.peek().and_then(|next| next.to_str()).unwrap_or_default();
@@ -26,15 +27,22 @@ pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Vec<OsStri
                 translated.extend(format(next).map(Into::into));
                 words.next();
             }
-            "endpoint" if is_first && matches!(next, "health" | "status") => {
+            "endpoint"
+                if is_first && (matches!(next, "health" | "status") || next.starts_with('-')) =>
+            {
                 translated.push("status".into());
-                is_endpoint = words.next().is_some();
+                is_endpoint = true;
             }
+            "status" if is_endpoint => {}
+            "health" if is_endpoint => is_health = true,
             // `status` always asks all members.
-            "--cluster" if is_endpoint && !next.contains(':') => {}
+            "--cluster" if is_endpoint && (next.starts_with('-') || !next.contains(':')) => {
+                required = "--require=members";
+            }
             _ => translated.push(joined.and_then(format).map_or(word.clone(), Into::into)),
         }
     }
+    translated.extend(is_health.then(|| required.into()));
     translated.extend(words);
     translated
 }
@@ -65,7 +73,16 @@ pub(crate) fn etcdctl_context() -> Option<Context> {
         _ => user,
     });
     let (cacert, cert, key) = (file("CACERT"), file("CERT"), file("KEY"));
-    Some(Context { endpoints, cacert, cert, key, user, ..Context::default() })
+    let insecure_skip_tls_verify = text("INSECURE_SKIP_TLS_VERIFY").is_some_and(|it| it == "true");
+    Some(Context {
+        endpoints,
+        cacert,
+        cert,
+        key,
+        user,
+        insecure_skip_tls_verify,
+        ..Context::default()
+    })
 }
 
 #[cfg(test)]
@@ -78,7 +95,12 @@ mod tests {
             ("get k -w json", "get k --output=json"),
             ("-wsimple get k --write-out=table", "--output=text get k --output=table"),
             ("--user u endpoint status --cluster -w=table", "--user u status --output=table"),
-            ("endpoint health --cluster a:1", "status --cluster a:1"),
+            ("endpoint health --cluster a:1", "status --cluster a:1 --require=endpoints"),
+            (
+                "endpoint --cluster health --endpoints=a:1",
+                "status --endpoints=a:1 --require=members",
+            ),
+            ("endpoint status --cluster --endpoints=a:1", "status --endpoints=a:1"),
             ("status -w", ""),
             ("put endpoint health", ""),
             ("lock l -- jq -w json", ""),

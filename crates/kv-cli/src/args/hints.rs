@@ -21,7 +21,7 @@ const OTHER_NAMES: [(&str, &[&str]); 8] = [
 ];
 
 /// Commands and flags of `etcdctl` that have no direct equivalent, with what to do instead.
-const OF_ETCDCTL: [(&str, &str); 10] = [
+const OF_ETCDCTL: [(&str, &str); 14] = [
     ("defrag", "there is nothing to defragment: compacted space is reused"),
     ("alarm", "'status' shows alarms, and 'etcdctl alarm disarm' ends one"),
     ("endpoint", "'status' and 'doctor' check all nodes, and compare their states"),
@@ -31,6 +31,10 @@ const OF_ETCDCTL: [(&str, &str); 10] = [
     ("--sort-by", "use --sort"),
     ("--order", "use --descending"),
     ("--physical", "omit it: 'compact' always waits"),
+    ("--hex", "use -o json, which writes binary keys and values in base64"),
+    ("--ignore-value", "put the value again: get KEY --raw | put KEY - --lease ID"),
+    ("--ignore-lease", "name the lease with --lease, or use 'edit', which keeps it"),
+    ("--write-out", "use -w or -o with json, table or simple"),
     ("-w", "use -w or -o with json, table or simple"),
 ];
 
@@ -63,7 +67,9 @@ pub(crate) fn add(mut error: clap::Error, commands: &[String]) -> clap::Error {
             let usage = text(error.get(ContextKind::Usage));
             let tip = StyledStr::from(if usage.contains("<CMD>") {
                 "put -- before the command to run"
-            } else if usage.contains("delete ") || usage.contains("watch ") {
+            } else if usage.contains("watch ") {
+                "for a range, write --to END; to run a command, write --exec CMD"
+            } else if usage.contains("delete ") {
                 // A forgotten quote must not delete a range.
                 "for a range, write --to END; quote a key that contains spaces"
             } else {

@@ -25,6 +25,7 @@ use kv_client::kv_proto::FEATURE_LEVEL;
 
 use crate::args::commands::{Action, CertAction};
 use crate::args::context::Context;
+use crate::args::context::ContextAction;
 use crate::args::selection::{COMMON, duration};
 use crate::args::tls::TlsArgs;
 use crate::failure::Failure;
@@ -104,19 +105,38 @@ impl Args {
     /// Completes the options from a context or etcdctl's variables, unless they name a cluster.
     fn open_context(&mut self) -> Result<(), Failure> {
         let is_named = self.cluster.is_some() || self.endpoints.is_some();
-        // `context` must be able to repair a context, and `cert check` has files of its own.
-        let is_offline = matches!(
-            self.action,
-            Some(Action::Context { .. } | Action::Cert { action: CertAction::Check(_) })
-        );
-        if is_named || self.tls.credentials.is_some() || is_offline && self.context.is_none() {
+        if is_named || self.tls.credentials.is_some() {
             return Ok(());
         }
-        let mut context = habits::etcdctl_context().filter(|_| self.context.is_none());
-        if context.is_none() {
+        let (takes_current, takes_etcdctl) = match &self.action {
+            Some(Action::Context { action: ContextAction::Add { .. } }) => (false, true),
+            // `context` must be able to repair a context, and `cert check` has files of its own.
+            Some(Action::Context { .. } | Action::Cert { action: CertAction::Check(_) }) => {
+                (false, false)
+            }
+            // Those variables name the source.
+            Some(Action::Import(import)) if import.from_etcd.is_some() => (true, false),
+            _ => (true, true),
+        };
+        let mut context = None;
+        if takes_current || self.context.is_some() {
             (self.context, context) = context::find(self.context.as_deref())?.unzip();
         }
-        let Some(context) = context else { return Ok(()) };
+        let Some(mut context) =
+            context.or_else(|| habits::etcdctl_context().filter(|_| takes_etcdctl))
+        else {
+            return Ok(());
+        };
+        // Its password belongs to its own user.
+        if matches!(self.action, Some(Action::Login { .. } | Action::Logout)) {
+            context.password_file = None;
+            if let Some(user) = context.user.take() {
+                let name = user.split(':').next().unwrap_or_default();
+                log::warn!(
+                    "later commands still act as {name:?}, the user of the context or of ETCDCTL_USER"
+                );
+            }
+        }
         let (tls, login) = (&mut self.tls, &mut self.login);
         self.endpoints = Some(context.endpoints);
         tls.cacert = tls.cacert.take().or(context.cacert);
@@ -129,7 +149,11 @@ impl Args {
             let password_file = login.password_file.take().or(context.password_file);
             (login.user, login.password_file) = (context.user, password_file);
         }
-        Ok(())
+        let source = self
+            .context
+            .as_ref()
+            .map_or("ETCDCTL_ENDPOINTS".into(), |it| format!("the context {it:?}"));
+        self.endpoints().map(drop).map_err(|why| Failure::Usage(format!("{why} (from {source})")))
     }
 
     /// Returns the options that a context would save.

@@ -10,6 +10,7 @@ use kv_client::{Client, ClusterStatus, NodeRow};
 use kv_doctor::{Finding, Survey};
 use serde::Serialize;
 
+use crate::args::commands::Required;
 use crate::cluster::health;
 use crate::escape;
 use crate::failure::Failure;
@@ -17,6 +18,27 @@ use crate::output::{self, Format, written};
 
 /// Table cell of an unreachable node.
 const NOTHING: &str = "-";
+
+/// Runs `status`, and also fails if a node that is `required` does not respond.
+pub(crate) fn check(
+    required: Option<Required>,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    // The client is about to learn the addresses of all members.
+    let named = client.endpoints().all().to_vec();
+    run(client, format, out)?;
+    let addresses = match required {
+        None => return Ok(()),
+        Some(Required::Endpoints) => &named,
+        Some(Required::Members) => client.endpoints().all(),
+    };
+    match addresses.iter().find(|address| client.status(address).is_err()) {
+        Some(address) => Err(Failure::Unhealthy(format!("{address} does not respond"))),
+        None => Ok(()),
+    }
+}
 
 /// Runs `status`. Fails if the cluster cannot serve, rejects writes, or has split. Lesser problems
 /// are only warnings, because scripts wait for this command during restarts and upgrades.

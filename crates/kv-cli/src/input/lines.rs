@@ -117,6 +117,11 @@ fn decode(encoding: Encoding, bytes: &[u8]) -> Result<Vec<u8>, String> {
     let text = char::decode_utf16(units).collect::<Result<String, _>>().ok();
     // UTF-32 begins like UTF-16, and has zeros next to each letter.
     let text = text.filter(|text| rest.is_empty() && !text.contains('\0'));
+    // `echo B=2 >> FILE` appends ASCII, which reads as a last line of other characters.
+    let is_appended = bytes
+        .last_chunk()
+        .is_some_and(|[before, last]| before.is_ascii_graphic() && *last == b'\n');
+    let text = text.filter(|_| !is_appended);
     let text = text.ok_or("the file starts as UTF-16, but this line is invalid: save it as UTF-8");
     Ok(text?.into_bytes())
 }

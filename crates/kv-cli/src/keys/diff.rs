@@ -35,16 +35,24 @@ impl Difference {
 }
 
 /// Returns the revision of `--since`.
-pub(crate) fn revision_ago(ago: Duration, client: &mut Client) -> Result<Revision, Failure> {
-    // This reports an unreachable cluster, and finds all its nodes.
-    client.cluster_status()?;
-    client.revision_ago(ago).ok_or_else(|| {
-        Failure::Usage(
-            "no node has been running for that long, so the revision of that time is unknown: \
-             name a revision instead, as 'kv-cli history' shows them"
-                .into(),
-        )
-    })
+pub(crate) fn revision_ago(
+    ago: Duration,
+    kv: &Kv,
+    client: &mut Client,
+) -> Result<Revision, Failure> {
+    let nodes = client.cluster_status()?.nodes;
+    let addresses =
+        nodes.iter().filter(|it| it.status.is_ok()).flat_map(|it| &it.member.client_address);
+    let known: Vec<_> = addresses.filter_map(|it| client.revision_ago(it, ago).ok()?).collect();
+    // A minority may have been paused or cut off at that time, and would date old writes as new.
+    let why = match known.iter().max().filter(|_| known.len() > nodes.len() / 2) {
+        Some(revision) if *revision >= kv.oldest_revision()? => return Ok(*revision),
+        Some(_) => "the history of that time has been compacted",
+        None => {
+            "most nodes have not been running for that long, so the revision of that time is unknown"
+        }
+    };
+    Err(Failure::Usage(format!("{why}: name a later time, or a revision from 'kv-cli history'")))
 }
 
 /// Returns the keys with a prefix whose values differ between two revisions.
@@ -54,7 +62,7 @@ pub(super) fn differences(kv: &Kv, prefix: &[u8], from: Revision, to: Revision) 
         range.options.revision = Some(revision);
         Side::new(kv.pairs(range))
     };
-    Differences { before: at(from), after: at(to) }
+    Differences { before: at(from), after: at(to), compares_leases: false }
 }
 
 /// Runs `diff`.
@@ -65,7 +73,7 @@ pub(crate) fn diff(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let from = match args.since {
-        Some(ago) => revision_ago(ago, client)?,
+        Some(ago) => revision_ago(ago, kv, client)?,
         None => Revision::new(args.from.unwrap_or_default()),
     };
     // Programs that read the output of `--from` expect one line for each value.
@@ -144,6 +152,12 @@ fn print_lines(out: &mut impl Write, before: &str, after: &str) -> io::Result<()
             };
             let line = change.value().strip_suffix('\n').unwrap_or(change.value());
             writeln!(out, "{sign} {}", escape::visible(line.as_bytes()))?;
+            if sign != ' '
+                && change.missing_newline()
+                && before.ends_with('\n') != after.ends_with('\n')
+            {
+                writeln!(out, "\\ no newline at the end")?;
+            }
         }
     }
     Ok(())
@@ -178,6 +192,8 @@ struct JsonDifference {
 pub(super) struct Differences {
     before: Side,
     after: Side,
+    /// A key also differs if only its lease does.
+    pub(super) compares_leases: bool,
 }
 
 /// The pairs at one revision, and the next one of them.
@@ -220,7 +236,9 @@ impl Differences {
             let before = if takes_before { self.before.take()? } else { None };
             let after = if takes_after { self.after.take()? } else { None };
             let value = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.value.clone());
-            if value(&before) != value(&after) {
+            let lease =
+                |pair: &Option<KeyValue>| pair.as_ref()?.lease.filter(|_| self.compares_leases);
+            if value(&before) != value(&after) || lease(&before) != lease(&after) {
                 return Ok(Some(Difference { before, after }));
             }
         }

@@ -1,6 +1,6 @@
 //! `edit`: changes a value in the user's editor, unless somebody else changes it meanwhile.
 
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::Command;
@@ -11,6 +11,8 @@ use kv_client::kv_proto::{Compare, LeaseChange, Put, Revision, Transaction};
 use serde_json::json;
 
 use crate::failure::Failure;
+use crate::input::Input;
+use crate::interrupt;
 use crate::keys::write::found;
 use crate::output::{self, Format, written};
 
@@ -18,9 +20,13 @@ use crate::output::{self, Format, written};
 pub(crate) fn run(
     key: &[u8],
     client: &mut Client,
-    format: Format,
+    (format, input): (Format, Input),
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    // The editor would read the following commands of the script.
+    if input == Input::Taken && !io::stdin().is_terminal() {
+        return Err(Failure::Usage("edit cannot run in a script on standard input".into()));
+    }
     let before = client.get(key)?.reply;
     let old = before.as_ref().map_or(&[][..], |pair| &pair.value);
     let failed = |why| Failure::Usage(format!("cannot use a temporary file: {why}"));
@@ -28,9 +34,17 @@ pub(crate) fn run(
     let dir = tempfile::Builder::new().permissions(private()).tempdir().map_err(failed)?;
     let file = dir.path().join(file_name(key));
     fs::write(&file, old).map_err(failed)?;
-    run_editor(&file)?;
+    let outcome = run_editor(&file);
     let edited = fs::read(&file).map_err(failed)?;
     let new = without_added_newline(&edited, old);
+    let keeping_text = |failure| {
+        let _ = dir.keep();
+        Failure::Partial(Box::new(failure), format!("your text is in {}", file.display()))
+    };
+    match outcome {
+        Err(failure) if new != old => return Err(keeping_text(failure)),
+        outcome => outcome?,
+    }
     if new == old {
         return written(match format {
             Format::Json => output::json(out, &json!({ "revision": null })),
@@ -57,8 +71,7 @@ pub(crate) fn run(
         },
         Err(error) => Failure::Write(error),
     };
-    let _ = dir.keep();
-    Err(Failure::Partial(Box::new(failure), format!("your text is in {}", file.display())))
+    Err(keeping_text(failure))
 }
 
 fn private() -> fs::Permissions {
@@ -78,9 +91,18 @@ fn run_editor(file: &Path) -> Result<(), Failure> {
     let named =
         ["VISUAL", "EDITOR"].iter().find_map(|it| env::var(it).ok().filter(|it| !it.is_empty()));
     let editor = named.unwrap_or_else(|| "vi".into());
+    // Ctrl-C belongs to the editor.
+    let _deferral = interrupt::defer();
     // As for git, the variable may have arguments: `code --wait`.
-    let status =
-        Command::new("sh").arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(file).status();
+    let status = Command::new("sh")
+        .arg("-c")
+        .arg(format!("trap : INT; {editor} \"$1\""))
+        .arg("sh")
+        .arg(file)
+        .status();
+    if let Some(signal) = interrupt::take().filter(|signal| interrupt::is_final(*signal)) {
+        interrupt::end_by(signal);
+    }
     let why = match status {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => status.to_string(),
@@ -93,6 +115,9 @@ fn run_editor(file: &Path) -> Result<(), Failure> {
 
 /// Most editors end the last line. A value that had no such end must not gain one.
 fn without_added_newline<'a>(edited: &'a [u8], old: &[u8]) -> &'a [u8] {
+    if edited.strip_suffix(b"\n") == Some(old) && !old.ends_with(b"\n") {
+        return &edited[..old.len()];
+    }
     let stripped = edited.strip_suffix(b"\r\n").or_else(|| edited.strip_suffix(b"\n"));
     stripped.filter(|_| !old.ends_with(b"\n") && edited != old).unwrap_or(edited)
 }

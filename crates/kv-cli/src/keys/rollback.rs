@@ -34,8 +34,10 @@ pub(crate) fn run(
     }
     let changed = changed.map_or_else(|| last_change(prefix, kv), Ok)?;
     let before = Revision::new(changed.get() - 1);
-    let mut all = differences(kv, prefix, before, kv.revision()?).collect::<Result<Vec<_>, _>>()?;
-    skip_expired(&mut all, kv)?;
+    let mut all = differences(kv, prefix, before, kv.revision()?);
+    all.compares_leases = true;
+    let mut all = all.collect::<Result<Vec<_>, _>>()?;
+    skip_leased(&mut all, kv)?;
     let [_, settings] = client.settings()?.reply;
     let max_keys = usize::try_from(settings.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
     let mut rest = &all[..];
@@ -89,8 +91,16 @@ fn last_change(prefix: &[u8], kv: &Kv) -> Result<Revision, Failure> {
     last.ok_or(Failure::NotFound)
 }
 
-/// Leaves out the keys whose lease has ended. Without it, a lock would be held for ever.
-fn skip_expired(all: &mut Vec<Difference>, kv: &Kv) -> Result<(), Failure> {
+/// Leaves out the keys that belong to their lease: a lock must neither be taken from its holder,
+/// nor return without a lease, and be held for ever.
+fn skip_leased(all: &mut Vec<Difference>, kv: &Kv) -> Result<(), Failure> {
+    let is_held = |it: &mut Difference| {
+        it.before.is_none() && it.after.as_ref().is_some_and(|pair| pair.lease.is_some())
+    };
+    let held = all.extract_if(.., is_held).count();
+    if held > 0 {
+        output::warn(&format!("{held} of the new keys stay, because they have a lease"));
+    }
     let lease_of = |it: &Difference| it.before.as_ref()?.lease;
     let mut expired = std::collections::BTreeSet::new();
     for id in all.iter().filter_map(lease_of).collect::<std::collections::BTreeSet<_>>() {

@@ -123,7 +123,7 @@ impl Session {
             Action::List(args) => read::list(&args, client, format, &mut out),
             Action::Tree(args) => tree::tree(&args, client, format, &mut out),
             Action::Du(args) => tree::usage(&args, client, format, &mut out),
-            Action::Edit { key } => edit::run(key.as_bytes(), client, format, &mut out),
+            Action::Edit { key } => edit::run(key.as_bytes(), client, (format, input), &mut out),
             Action::Txn(args) => txn::run(args, client, format, input, &mut out),
             Action::History { key } => {
                 history::history(key.as_bytes(), &self.kv()?, &self.client, format, &mut out)
@@ -154,8 +154,10 @@ impl Session {
                 certificate::run(&action, &self.tls, client, format, &mut out)
             }
             Action::JoinToken => keyring::join_token(client)?.print(format, &mut out),
-            Action::Status { watch: false } => status::run(&mut self.client, self.format, &mut out),
-            Action::Status { watch: true } => refresh::every_second(&mut out, |out| {
+            Action::Status { watch: false, require } => {
+                status::check(require, client, format, &mut out)
+            }
+            Action::Status { watch: true, .. } => refresh::every_second(&mut out, |out| {
                 status::run(&mut self.client, self.format, out)
             }),
             Action::Config { action } => settings::run(&action, client, format, &mut out),
@@ -193,9 +195,9 @@ impl Session {
     }
 
     fn undo(&mut self, args: &UndoArgs, out: &mut impl Write) -> Result<(), Failure> {
-        let since = args.since.map(|ago| diff::revision_ago(ago, &mut self.client)).transpose()?;
-        let (changed, kv) =
-            (since.map(Revision::next).or(args.revision.map(Revision::new)), self.kv()?);
+        let kv = self.kv()?;
+        let since = args.since.map(|ago| diff::revision_ago(ago, &kv, &mut self.client));
+        let changed = since.transpose()?.map(Revision::next).or(args.revision.map(Revision::new));
         if args.prefix {
             rollback::run(args, changed, (&kv, &mut self.client), self.format, out)
         } else {

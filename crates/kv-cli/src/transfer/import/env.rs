@@ -26,6 +26,12 @@ pub(super) fn read(mut text: &str, args: &ImportArgs) -> Result<Vec<Entry>, Stri
             (value, rest) = read_value(after, args.literal).map_err(|why| {
                 format!("line {number}: the value of {} {why}", escape::abridged(name.as_bytes()))
             })?;
+            let is_unquoted = !after.trim_start_matches(BLANKS).starts_with(['"', '\'']);
+            if is_unquoted && !args.literal && has_second_statement(line, &value) {
+                let why = shell_syntax("continues with what a shell reads as another statement");
+                let name = escape::abridged(name.as_bytes());
+                return Err(format!("line {number}: the value of {name} {why}"));
+            }
             entries.push(Entry::new(number, name.as_bytes(), value.into_bytes(), args)?);
         }
         number += text[..text.len() - rest.len()].matches('\n').count() as u64;
@@ -47,6 +53,14 @@ pub(super) fn assignment(text: &str) -> Option<(&str, &str)> {
     let name = exported.map_or(name, |name| name.trim_start_matches(BLANKS));
     let is_valid = name.chars().all(|char| char.is_alphanumeric() || "_.-/:".contains(char));
     (is_valid && !name.is_empty()).then_some((name, rest))
+}
+
+/// Finds `export A=1 B=2`, and `A=1; export A`.
+fn has_second_statement(line: &str, value: &str) -> bool {
+    let is_exported = line.split(BLANKS).find(|word| !word.is_empty()) == Some("export");
+    value.contains("; export ")
+        || value.contains(";export ")
+        || is_exported && value.split(BLANKS).skip(1).any(|word| assignment(word).is_some())
 }
 
 fn split_line(text: &str) -> (&str, &str) {

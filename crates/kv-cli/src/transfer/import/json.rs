@@ -149,6 +149,12 @@ pub(super) fn read(
             None => return tree::flatten(file.node(value, 0)?, "json", args),
         };
         let Listing { records: listed, origin, count } = listing;
+        if listed.is_empty() && args.format.is_none() {
+            warnings.push(
+                "the file was read as a query without keys; for a document, add --format json"
+                    .into(),
+            );
+        }
         if count > listed.len() {
             let listed = listed.len();
             warnings.push(format!("the file has only {listed} of the {count} keys of its query"));

@@ -20,7 +20,15 @@ use crate::escape;
 /// The maximum memory for copies of anchored nodes. Aliases of aliases grow exponentially.
 const MAX_COPIED_BYTES: usize = 64 << 20;
 
+fn ends_with_block_header(text: &str) -> bool {
+    let line = text.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
+    line.split(" #").next().unwrap_or(line).trim_end().ends_with(['|', '>'])
+}
+
 pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> {
+    // At the very end of its input, the parser gives an empty block scalar a line feed.
+    let ended = text.ends_with('\n').then(|| format!("{text}...\n"));
+    let text = ended.as_deref().filter(|_| ends_with_block_header(text)).unwrap_or(text);
     let parser = Parser::new_from_str(text);
     let mut reader = Reader { text, parser, anchors: HashMap::new(), copied_bytes: 0 };
     let mut documents = Vec::new();
