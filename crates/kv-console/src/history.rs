@@ -51,9 +51,11 @@ pub(crate) fn page(node: &impl Node, History { key: Bytes(key), before }: &Histo
     let since = revisions.last().filter(|_| is_audited);
     let authors = since.map(|since| authors(node, key, *since)).unwrap_or_default();
     let at = |revision| read(node, key, Some(revision), false);
-    let mut changes = Vec::new();
+    let (mut changes, mut replaced) = (Vec::new(), None);
     for &revision in revisions {
-        match at(revision).and_then(|new| Ok((at(Revision::new(revision.get() - 1))?, new))) {
+        // What one change has replaced is the result of the change before it.
+        let new = replaced.take().map_or_else(|| at(revision), Ok);
+        match new.and_then(|new| Ok((at(Revision::new(revision.get() - 1))?, new))) {
             Ok((old, new)) => {
                 let (user, time) = authors.get(&revision.get()).cloned().unzip();
                 changes.push(json!({
@@ -65,6 +67,7 @@ pub(crate) fn page(node: &impl Node, History { key: Bytes(key), before }: &Histo
                     "time": time,
                     "diff": diff(value(old.as_ref()), value(new.as_ref())),
                 }));
+                replaced = Some(old);
             }
             // A compaction has overtaken this call.
             Err(Failure::Rpc(RpcError::Compacted { .. })) => has_more = false,
@@ -122,7 +125,12 @@ fn age_millis(node: &impl Node, revision: Revision) -> Option<u64> {
 /// are left out. Returns `None` unless both values are text of a moderate size.
 fn diff(old: &[u8], new: &[u8]) -> Option<Vec<Value>> {
     let text = |bytes| str::from_utf8(bytes).ok().filter(|it: &&str| it.len() <= MAX_DIFF_BYTES);
-    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(text(old)?, text(new)?);
+    let (old, new) = (text(old)?, text(new)?);
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
+    // Of long lines, as in minified JSON, the part around the first difference is shown.
+    let common = old.chars().zip(new.chars()).take_while(|(old, new)| old == new);
+    let column =
+        common.fold(0_usize, |column, (char, _)| if char == '\n' { 0 } else { column + 1 });
     let mut lines = Vec::new();
     for hunk in diff.grouped_ops(3) {
         if !lines.is_empty() {
@@ -139,11 +147,33 @@ fn diff(old: &[u8], new: &[u8]) -> Option<Vec<Value>> {
                 ChangeTag::Insert => "+",
             };
             let line = change.value().strip_suffix('\n').unwrap_or(change.value());
-            lines.push(match line.char_indices().nth(MAX_LINE_CHARS) {
-                Some((end, _)) => json!([sign, format!("{}…", &line[..end])]),
-                None => json!([sign, line]),
-            });
+            lines.push(json!([sign, abridge(line, column)]));
         }
     }
     Some(lines)
+}
+
+/// Shortens a long line to its part around a column.
+fn abridge(line: &str, column: usize) -> String {
+    let length = line.chars().count();
+    let skipped =
+        column.saturating_sub(MAX_LINE_CHARS / 2).min(length.saturating_sub(MAX_LINE_CHARS));
+    let part: String = line.chars().skip(skipped).take(MAX_LINE_CHARS).collect();
+    let mark = |is_cut| if is_cut { "…" } else { "" };
+    format!("{}{part}{}", mark(skipped > 0), mark(skipped + MAX_LINE_CHARS < length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_deep_in_a_long_line_is_shown() {
+        let line = |middle| format!("first\n{0}{middle}{0}", "é".repeat(5_000));
+        let lines = diff(line("old").as_bytes(), line("new").as_bytes()).expect("it is text");
+        let text = |at: usize| lines[at][1].as_str().expect("it is a string");
+        assert_eq!(text(0), "first");
+        assert!(text(1).contains("éoldé") && text(2).contains("énewé"));
+        assert_eq!(text(2).chars().count(), MAX_LINE_CHARS + 2);
+    }
 }

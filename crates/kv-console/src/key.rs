@@ -29,11 +29,17 @@ pub(crate) struct Save {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Restore {
     key: Bytes,
     /// The key becomes what it was at this revision.
     revision: Number,
     expected: Number,
+    /// The last change that the page shows. A key that is absent may have come and gone since.
+    latest: Option<Number>,
+    /// The user agrees that the key returns without its lease, which has ended.
+    #[serde(default)]
+    may_lose_lease: bool,
 }
 
 pub(crate) fn get(node: &impl Node, Get { key: Bytes(key), known }: &Get) -> Result {
@@ -74,36 +80,41 @@ pub(crate) fn read(
 pub(crate) fn save(node: &impl Node, Save { key, value, expected }: &Save) -> Result {
     // An edit must not make a key outlive its lease.
     let lease = if expected.0 == 0 { LeaseChange::Detach } else { LeaseChange::Keep };
-    replace(node, &key.0, value.as_ref().map(|value| (&*value.0, lease)), *expected)?;
+    let guard = Compare::unchanged_since(&key.0, expected.revision());
+    replace(node, &key.0, value.as_ref().map(|value| (&*value.0, lease)), guard)?;
     Ok(json!({}))
 }
 
-pub(crate) fn restore(node: &impl Node, Restore { key, revision, expected }: &Restore) -> Result {
-    let old = read(node, &key.0, Some(revision.revision()), false)?;
-    let write =
-        |lease| replace(node, &key.0, old.as_ref().map(|pair| (&*pair.value, lease)), *expected);
-    let lease = old.as_ref().and_then(|pair| pair.lease);
-    let is_lease_lost = match write(lease.map_or(LeaseChange::Detach, LeaseChange::Attach)) {
-        Err(Failure::Write(RpcError::LeaseNotFound { .. })) => {
-            write(LeaseChange::Detach).map(|()| true)
-        }
-        result => result.map(|()| false),
-    }?;
-    Ok(json!({ "isLeaseLost": is_lease_lost }))
+pub(crate) fn restore(node: &impl Node, restore: &Restore) -> Result {
+    let Restore { key: Bytes(key), revision, expected, latest, may_lose_lease } = restore;
+    let old = read(node, key, Some(revision.revision()), false)?;
+    let guard = match latest.filter(|_| expected.0 == 0) {
+        Some(latest) => Compare::untouched_since(key, latest.revision()),
+        None => Compare::unchanged_since(key, expected.revision()),
+    };
+    let lease = match old.as_ref().and_then(|pair| pair.lease) {
+        // As for an edit: the current lease belongs to whoever holds the key now.
+        _ if expected.0 != 0 => LeaseChange::Keep,
+        Some(lease) if !may_lose_lease => LeaseChange::Attach(lease),
+        _ => LeaseChange::Detach,
+    };
+    match replace(node, key, old.as_ref().map(|pair| (&*pair.value, lease)), guard) {
+        Err(Failure::Write(RpcError::LeaseNotFound { .. })) => Ok(json!({ "hasLeaseEnded": true })),
+        result => result.map(|()| json!({})),
+    }
 }
 
-/// Puts or deletes a key, if it still has the `expected` revision.
+/// Puts or deletes a key, if the guard holds.
 fn replace(
     node: &impl Node,
     key: &[u8],
     value: Option<(&[u8], LeaseChange)>,
-    expected: Number,
+    guard: Compare<'_>,
 ) -> Result<()> {
     let operation = match value {
         Some((value, lease)) => Put { lease, ..Put::new(key, value) }.into(),
         None => Delete::key(key).into(),
     };
-    let guard = Compare::unchanged_since(key, expected.revision());
     match node.write(&Write::Transaction(Transaction::new([guard], [operation])))? {
         (_, RpcReply::Transaction(reply)) if reply.succeeded => Ok(()),
         (_, RpcReply::Transaction(_)) => Err(Failure::Conflict),

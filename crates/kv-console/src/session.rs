@@ -1,6 +1,7 @@
 //! Who uses the console, and where.
 
 use kv_proto::auth::{AuthCall, AuthReply, Credentials};
+use kv_store::Need;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -15,17 +16,24 @@ pub(crate) struct Login {
 
 /// Returns what every page shows. Its revision tells the pages when to read again.
 pub(crate) fn describe(node: &impl Node) -> Result {
-    let ((header, status), principal) = (node.status()?, node.principal());
-    // A node without a trustworthy state still has a cluster to show.
-    let user = node.inspect(move |store| {
-        store.auth().name_of(principal).filter(|_| store.auth().is_enabled()).map(str::to_owned)
+    let principal = node.principal();
+    // First, so that a login form that is left open does not fill the audit log with denials.
+    let rights = node.inspect(move |store| {
+        let auth = store.auth();
+        let user = auth.name_of(principal).filter(|_| auth.is_enabled()).map(str::to_owned);
+        let is_root = store.authorize(principal, Need::Root).is_ok();
+        store.authorize(principal, Need::AnyUser).map(|()| (user, is_root, auth.changes()))
     });
+    // A node without a trustworthy state still has a cluster to show.
+    let (user, is_root, changes) = rights.unwrap_or(Ok((None, false, 0)))?;
+    let (header, status) = node.status()?;
     Ok(json!({
         "node": header.node_id.to_string(),
         "revision": header.revision.to_string(),
         "hasLeader": status.node.leader.is_some(),
-        "user": user.ok().flatten(),
-        "isRoot": node.require_root().is_ok(),
+        "user": user,
+        "isRoot": is_root,
+        "authChanges": changes,
         "isPaced": node.is_paced(),
         "isDemo": node.demo().is_some(),
     }))

@@ -25,7 +25,8 @@ test("an edit appears in the history as a line diff, and can be undone", async (
     assert.match(await first.innerText(), /created[^]*ago/);
 
     await press(page, "Undo");
-    await sees(page, "as it was");
+    await press(page.getByRole("dialog"), "Yes");
+    await sees(page, "has the value of");
     assert.equal(await text("app/config"), "a\nb\nc\n");
 
     await press(page, "Delete");
@@ -33,8 +34,48 @@ test("an edit appears in the history as a line diff, and can be undone", async (
     await sees(page, "This key does not exist");
     await sees(page.locator(".history"), "deleted");
     await press(page, "Undo");
+    await press(page.getByRole("dialog"), "Yes");
     await page.locator(".history li").nth(4).waitFor();
     assert.equal(await text("app/config"), "a\nb\nc\n");
+  });
+});
+
+test("a restore keeps a live lease, and asks before a lock returns without one", async () => {
+  for (const ID of [1, 2]) await node.etcd("lease/grant", { ID, TTL: 3600 });
+  await node.put("held", "first", 1);
+  await node.etcd("lease/revoke", { ID: 1 });
+  await node.put("held", "second", 2);
+  await openKey("held", async (page) => {
+    await press(page, "Restore");
+    await press(page.getByRole("dialog"), "Yes");
+    await sees(page, "has the value of");
+    assert.equal(await text("held"), "first");
+    await node.etcd("lease/revoke", { ID: 2 });
+    await page.locator(".history li").nth(4).waitFor();
+    await press(page, "Undo");
+    await press(page.getByRole("dialog"), "Yes");
+    await sees(page.getByRole("dialog"), "held for ever");
+    await press(page, "Cancel");
+    assert.equal(await text("held"), undefined);
+
+    // The key comes and goes while the question is open.
+    await press(page, "Undo");
+    await node.put("held", "unseen");
+    await node.etcd("kv/deleterange", { key: base64("held") });
+    await press(page.getByRole("dialog"), "Yes");
+    await sees(page, "Nothing was written");
+    await sees(page.locator(".history"), "unseen");
+  });
+});
+
+test("a save whose response is lost is recognised as the user's own", async () => {
+  await node.put("lossy", "old");
+  await openKey("lossy", async (page) => {
+    await page.route("**/api/save", (route) => route.fetch().then(() => route.abort()));
+    await press(page, "Edit");
+    await editor(page).fill("new");
+    await press(page, "Save");
+    await sees(page, "Saved.");
   });
 });
 

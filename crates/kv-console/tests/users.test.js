@@ -61,7 +61,6 @@ test("a user logs in, sees only its keys, and is named in the history", async ()
     await press(page, "Save");
     await sees(page, "Saved.");
     assert.equal(await asRoot("get", "team/key"), "by ann\n");
-    // The audit log is written in the background.
     await sees(page.locator(".history .facts"), "ann");
 
     const rows = await page.locator(".tree .row").allInnerTexts();
@@ -79,8 +78,13 @@ test("a user logs in, sees only its keys, and is named in the history", async ()
     await press(page, "Edit");
     await press(page, "Save");
     await sees(page.locator(".toast"), "Permission denied");
-    await page.goto(`${node.url}#operations/audit`);
+    // No key changes with the rights, but the page must.
+    await asRoot("role", "revoke", "ann", "mixed/readable");
+    await sees(page.locator(".value"), "Permission denied");
+    assert.doesNotMatch(await page.content(), /classified/);
+    await page.goto(`${node.url}#operations/slow`);
     await sees(page.locator("main"), "Permission denied");
+    assert.match(await asRoot("audit", "--by", "ann"), /denied.*console/);
 
     await press(page, "Log out");
     await page.getByLabel("Password").waitFor();

@@ -7,6 +7,7 @@
  * @property {boolean} hasLeader
  * @property {string | null} user
  * @property {boolean} isRoot
+ * @property {number} authChanges
  * @property {boolean} isPaced
  * @property {boolean} isDemo
  */
@@ -16,6 +17,15 @@ export const Status = { lost: 0, login: 401, denied: 403, conflict: 409 };
 
 // The token stays in this tab. It is no cookie, so no other site can make the browser send it.
 const TOKEN = "quorate-token";
+
+/**
+ * Returns a text that changes when what a page has read may have. Behind a load balancer, it may
+ * have read from a node that lagged, so the text also changes now and then.
+ * @param {Session} session
+ */
+export function stamp({ node, revision, authChanges }) {
+  return [node, revision, authChanges, Math.floor(Date.now() / 30_000)].join();
+}
 
 export class CallError extends Error {
   /** @param {number} status @param {string} message */

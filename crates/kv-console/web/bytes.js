@@ -75,13 +75,13 @@ export function isJson(text) {
 }
 
 /**
- * Splits valid JSON into indented tokens. Parsing and printing it would round large numbers, and
+ * Splits valid JSON, or its beginning, into indented tokens. Parsing and printing it would round large numbers, and
  * hide duplicate names.
  * @param {string} json
  */
 export function indentJson(json) {
   const tokens =
-    json.match(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g) ?? [];
+    json.match(/"[^"\\]*(?:\\.[^"\\]*)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g) ?? [];
   let depth = 0;
   // The limit keeps the output of deeply nested input linear.
   const newline = () => `\n${"  ".repeat(Math.min(depth, 32))}`;

@@ -19,7 +19,7 @@ const REFUSALS = {
   "log-behind": "its own log is more up to date, and a leader must have every committed entry",
   "already-voted": "it has already voted in this term, and each node has one vote per term",
   "leader-alive": "it still hears from a leader",
-  "old-term": "that term is over",
+  "old-term": "its own term is at least as recent",
   recovering: "it has lost log entries, and does not vote until it has them again",
 };
 
@@ -93,12 +93,10 @@ function leading(node, { received, sent, state }, before) {
       `A majority has ${entries(before.commit + 1, state.commit)} on disk, so ` +
         `${node.toLowerCase()} commits. That is final: every future leader will have it too.`,
     );
-  } else if (replies.some((it) => it.ok)) {
-    const [from, index] = [
-      replies.filter((it) => it.ok).map((it) => it.from),
-      replies.at(-1)?.index,
-    ];
-    said.push(`${node} learns that the log of ${nodes(from)} matches up to entry ${index}.`);
+  } else {
+    for (const { from, index } of replies.filter((it) => it.ok)) {
+      said.push(`${node} learns that the log of node ${from} matches up to entry ${index}.`);
+    }
   }
   if (state.last > before.last && before.role === "leader") {
     const labels = state.log.filter((it) => it.index > before.last).map((it) => it.label);
@@ -127,8 +125,8 @@ function following(node, { received, sent, state }, before) {
   const append = received.find((it) => it.kind === "append" && it.count);
   if (rejection) {
     said.push(
-      `${node} rejects an append: it lacks the leader's entry ${rejection.index}, and a ` +
-        "log may have no gaps.",
+      `${node} rejects an append: its log does not have the leader's entry ${rejection.index}, ` +
+        "which comes right before the new ones.",
     );
   } else if (append && hasNew) {
     const first = Math.min(before.last, append.index ?? 0) + 1;
@@ -137,7 +135,7 @@ function following(node, { received, sent, state }, before) {
   if (state.commit > before.commit) {
     said.push(
       `${node} learns that the leader has committed ` +
-        `${entries(before.commit + 1, state.commit)}, and applies the change to its keys.`,
+        `${entries(before.commit + 1, state.commit)}, and applies it.`,
     );
   }
   return said;

@@ -37,6 +37,8 @@ import {
 /** Longer values are shown in part, until the user asks for all. */
 const SHOWN_BYTES = 64 << 10;
 
+const [MAX_DIFF_BYTES, HISTORY_MILLIS_PER_BYTE] = [256 << 10, 0.1];
+
 /** Unsaved edits, which survive navigation and a new login. @type {Map<Bytes, Draft>} */
 const drafts = new Map();
 
@@ -52,8 +54,9 @@ class OpenKey {
   format = null;
   showsAll = false;
   isBusy = false;
-  /** The revision of the store for which it was loaded. */
-  revision = "";
+  /** The state of the store for which it was loaded. */
+  stamp = "";
+  isHistoryOutdated = true;
   /** @type {Resource<{ isUnchanged?: boolean, pair: Pair | null }>} */
   latest = new Resource("get");
   /** @type {Resource<{ changes: Change[], hasMore: boolean, compacted: string | null }>} */
@@ -74,8 +77,10 @@ class OpenKey {
 
   async load() {
     const known = this.pair === undefined ? null : this.expected;
-    if (!(await this.latest.load({ key: btoa(this.key), known })) || !this.latest.value)
-      return false;
+    if (!(await this.latest.load({ key: btoa(this.key), known })) || !this.latest.value) {
+      // To ask again would only fill the audit log.
+      return hasStatus(this.latest.error, Status.denied);
+    }
     const { isUnchanged, pair } = this.latest.value;
     if (!isUnchanged) {
       [this.pair, this.value] = [pair, atob(pair?.value ?? "")];
@@ -83,14 +88,14 @@ class OpenKey {
       this.isJson = this.text !== null && /^\s*[{[]/.test(this.text) && isJson(this.text);
       redraw();
     }
-    // The later pages are the past, which does not change.
-    if ((!isUnchanged && !this.pager.current) || this.history.error) await this.loadHistory();
+    // A key that is absent may have come and gone. The later pages are the past, which stays.
+    if ((!isUnchanged || this.pair === null) && !this.pager.current) this.isHistoryOutdated = true;
     return true;
   }
 
   loadHistory = async () => {
     if (await this.history.load({ key: btoa(this.key), before: this.pager.current })) {
-      this.historyAt = Date.now();
+      [this.historyAt, this.isHistoryOutdated] = [Date.now(), false];
     }
   };
 
@@ -118,10 +123,26 @@ export function startKey(key) {
   started = key;
 }
 
-/** @param {Bytes} key @param {string} revision */
-export async function refreshKey(key, revision) {
+function hasUnsavedText() {
+  return [...drafts.values()].some((it) => it.text !== it.original);
+}
+
+/** Returns false if the user wants to keep them. */
+export async function discardDrafts() {
+  if (hasUnsavedText() && !(await confirm("There are unsaved edits.", "Discard them")))
+    return false;
+  drafts.clear();
+  return true;
+}
+
+/** @param {Bytes} key @param {string} stamp */
+export async function refreshKey(key, stamp) {
   const open = select(key);
-  if (open.revision !== revision && (await open.load())) open.revision = revision;
+  if (open.stamp !== stamp && (await open.load())) open.stamp = stamp;
+  // Comparing large values costs the node much, so their history follows more slowly.
+  const pause = Math.min(open.value.length, MAX_DIFF_BYTES) * HISTORY_MILLIS_PER_BYTE;
+  const isDue = open.isHistoryOutdated && Date.now() - open.historyAt >= pause;
+  if (isDue && open.latest.error === null) await open.loadHistory();
   if (started === key && open.pair !== undefined) {
     started = null;
     if (!drafts.has(key)) edit(open);
@@ -155,7 +176,7 @@ async function write(open, name, request) {
   open.isBusy = true;
   redraw();
   try {
-    return /** @type {{ isLeaseLost?: boolean }} */ (
+    return /** @type {{ hasLeaseEnded?: boolean }} */ (
       await call(name, { key: btoa(open.key), ...request })
     );
   } catch (error) {
@@ -172,6 +193,7 @@ async function write(open, name, request) {
   } finally {
     open.pager.cursors = [];
     await open.load();
+    await open.loadHistory();
     open.isBusy = false;
     redraw();
   }
@@ -187,7 +209,9 @@ async function save(open, draft, expected) {
   const isBroken = draft.wasJson && !isJson(toText(value) ?? "");
   if (isBroken && !(await confirm("The value was valid JSON, and this is not.", "Save anyway")))
     return;
-  if (!(await write(open, "save", { value: btoa(value), expected }))) return;
+  const isSaved = await write(open, "save", { value: btoa(value), expected });
+  // The response to a write that has succeeded may get lost.
+  if (!isSaved && (open.expected === expected || !open.pair || open.value !== value)) return;
   drafts.delete(open.key);
   notify("Saved.");
   focus("[data-id=Edit]");
@@ -206,11 +230,25 @@ async function remove(open) {
   }
 }
 
-/** @param {OpenKey} open @param {bigint} revision @param {string} expected */
-async function restore(open, revision, expected) {
-  const result = await write(open, "restore", { revision: String(revision), expected });
-  const lease = result?.isLeaseLost ? " Its lease has ended, so it stays until it is deleted." : "";
-  if (result) notify(`The key is as it was at revision ${revision}.${lease}`);
+/**
+ * Asks first, because a new change may have moved another button under the pointer.
+ * @param {OpenKey} open @param {string} question @param {bigint} revision
+ */
+async function restore(open, question, revision) {
+  // The guard is what the history shows, which may be older than the value above it.
+  const newest = open.pager.current ? undefined : open.history.value?.changes[0];
+  const expected = !newest ? open.expected : newest.kind === "deleted" ? "0" : newest.revision;
+  const request = { revision: String(revision), expected, latest: newest?.revision };
+  let result = (await confirm(visible(question), "Yes")) && (await write(open, "restore", request));
+  if (result && result.hasLeaseEnded) {
+    const warning =
+      "The key's lease has ended. Without it, the key stays until it is deleted: a lock would " +
+      "be held for ever.";
+    result =
+      (await confirm(warning, "Restore without a lease")) &&
+      (await write(open, "restore", { ...request, mayLoseLease: true }));
+  }
+  if (result) notify(`The key has the value of revision ${revision} again.`);
 }
 
 /** @param {OpenKey} open @param {Draft} draft */
@@ -349,9 +387,8 @@ function renderChange(open, { revision, kind, bytes, user, time: at, ageMillis, 
       { "data-sign": sign.replace("@", "") },
       visibleLines(text),
     );
-  // An undo must not take back a later change that the list does not show yet.
-  const undo = () => restore(open, BigInt(revision) - 1n, kind === "deleted" ? "0" : revision);
-  const { expected } = open;
+  const what = `revision ${revision}${user === null ? "" : ` by ${user}`}`;
+  const undo = () => restore(open, `Undo ${what}?`, BigInt(revision) - 1n);
   return h(
     "li",
     { "data-id": revision },
@@ -369,9 +406,13 @@ function renderChange(open, { revision, kind, bytes, user, time: at, ageMillis, 
       isLatest
         ? button("Undo", undo, { disabled: open.isBusy })
         : kind !== "deleted" &&
-            button("Restore", () => restore(open, BigInt(revision), expected), {
-              disabled: open.isBusy,
-            }),
+            button(
+              "Restore",
+              () => restore(open, `Restore the value of ${what}?`, BigInt(revision)),
+              {
+                disabled: open.isBusy,
+              },
+            ),
     ),
     diff
       ? diff.length > 0 && h("pre.diff", {}, diff.map(line))
@@ -442,5 +483,5 @@ export function renderKey(key) {
 }
 
 addEventListener("beforeunload", (event) => {
-  if ([...drafts.values()].some((it) => it.text !== it.original)) event.preventDefault();
+  if (hasUnsavedText()) event.preventDefault();
 });

@@ -4,6 +4,7 @@ import { Status, call, hasStatus, setToken } from "./api.js";
 import { clusterPage } from "./cluster.js";
 import { focus, h, mount, redraw } from "./dom.js";
 import { time } from "./format.js";
+import { discardDrafts } from "./key.js";
 import { operationsPage } from "./operations.js";
 import { keysPage } from "./tree.js";
 import { badge, button, explain, problem, renderToast, visible } from "./widgets.js";
@@ -30,7 +31,7 @@ const PAGES = new Map([
 
 /** @type {Session | null} */
 let session = null;
-let needsLogin = false;
+let [needsLogin, isChangingUser] = [false, false];
 /** @type {unknown} */
 let loginError = null;
 /** @type {{ since: number, error: unknown } | null} */
@@ -55,13 +56,21 @@ async function refreshPage() {
   }
 }
 
+/** Starts afresh, because the pages hold what the previous user was allowed to read. */
+async function changeUser() {
+  if (isChangingUser) return;
+  isChangingUser = true;
+  if (await discardDrafts()) return location.reload();
+  setToken(null);
+  isChangingUser = false;
+}
+
 async function refreshSession() {
   try {
     /** @type {Session} */
     const fresh = await call("session", {}, LOST_AFTER_MILLIS);
-    // The pages hold what the previous user was allowed to read.
-    if (session?.user && fresh.user && session.user !== fresh.user) location.reload();
-    else [session, needsLogin, lost] = [fresh, false, null];
+    if (session && fresh.user && session.user !== fresh.user) return await changeUser();
+    [session, needsLogin, lost] = [fresh, false, null];
     void refreshPage();
   } catch (error) {
     const isNew = !needsLogin && hasStatus(error, Status.login);
@@ -96,7 +105,8 @@ async function logIn(event) {
   await refreshSession();
 }
 
-function logOut() {
+async function logOut() {
+  if (!(await discardDrafts())) return;
   setToken(null);
   location.reload();
 }

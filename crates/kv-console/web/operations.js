@@ -1,6 +1,6 @@
 // The operations page: one table for each subject.
 
-import { Resource, call } from "./api.js";
+import { Resource, Status, call, hasStatus } from "./api.js";
 import { fromText } from "./bytes.js";
 import { h, redraw } from "./dom.js";
 import { counted, duration, size, time } from "./format.js";
@@ -25,6 +25,7 @@ import {
  * @property {string} title
  * @property {number} intervalMillis
  * @property {() => Promise<unknown>} load
+ * @property {() => boolean} isDenied
  * @property {(session: Session) => Child} render
  */
 
@@ -40,6 +41,7 @@ function subject(title, resource, seconds, render, request = () => ({})) {
     title,
     intervalMillis: 1000 * seconds - 500,
     load: () => resource.load(request()),
+    isDenied: () => hasStatus(resource.error, Status.denied),
     render: (session) => loaded(resource, (value) => render(value, session)),
   };
 }
@@ -378,16 +380,18 @@ const SUBJECTS = new Map(
   Object.entries({ doctor, members, leases, locks, settings, users, audit, slow }),
 );
 
-let last = { subject: doctor, at: 0 };
+let last = { subject: doctor, at: 0, authChanges: -1 };
 
 /** @type {import("./main.js").Page} */
 export const operationsPage = {
   title: "Operations",
 
-  async refresh(_, path) {
+  async refresh({ authChanges }, path) {
     const current = SUBJECTS.get(path) ?? doctor;
-    if (current === last.subject && Date.now() - last.at < current.intervalMillis) return;
-    last = { subject: current, at: Date.now() };
+    const isSame = current === last.subject && authChanges === last.authChanges;
+    // To ask again after a denial would only fill the audit log.
+    if (isSame && (current.isDenied() || Date.now() - last.at < current.intervalMillis)) return;
+    last = { subject: current, at: Date.now(), authChanges };
     await current.load();
   },
 

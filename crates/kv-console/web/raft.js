@@ -33,6 +33,31 @@ let [isPaused, isFlying, isPolling] = [false, false, false];
 /** By node, the time of its last step. @type {Record<string, number>} */
 const cursors = {};
 
+/** For the steps before the first poll, it is not known which nodes were down. */
+let hasPolled = false;
+
+/** Stands for a node that has been down since the page was opened. @type {Step} */
+const UNKNOWN = {
+  at: 0,
+  isFirst: false,
+  received: [],
+  dropped: [],
+  sent: [],
+  events: [],
+  timerMillis: 0,
+  state: {
+    role: "down",
+    term: 0,
+    vote: null,
+    leader: null,
+    voters: 0,
+    commit: 0,
+    last: 0,
+    log: [],
+    matched: {},
+  },
+};
+
 /** @param {number} at */
 function addFrame(at) {
   /** @type {Frame} */
@@ -54,15 +79,19 @@ function record(reports) {
       step.received.some((it) => it.from === message.to),
     );
     if (frame === null || isCaused || step.at - frame.at > FRAME_MICROS) frame = addFrame(step.at);
-    const lost = [...step.dropped, ...step.sent.filter((it) => reports[it.to] === null)];
+    const isDown = (/** @type {Message} */ it) => reports[it.to] === null && hasPolled;
+    const lost = [...step.dropped, ...step.sent.filter(isDown)];
     frame.flights.push(...step.received.map((message) => ({ message, isLost: false })));
     frame.flights.push(...lost.map((message) => ({ message, isLost: true })));
     frame.sentences.push(...explain(id, step, frame.nodes.get(id)?.state));
     frame.nodes.set(id, step);
     cursors[id] = step.at;
   }
-  for (const [id, step] of frames.at(-1)?.nodes ?? []) {
-    const isDown = reports[id] == null;
+  hasPolled = true;
+  const known = frames.at(-1)?.nodes ?? new Map();
+  for (const id of known.keys()) if (!(id in reports)) addFrame(1000 * Date.now()).nodes.delete(id);
+  for (const id of Object.keys(reports)) {
+    const [step, isDown] = [known.get(id) ?? UNKNOWN, reports[id] === null];
     if (isDown === Boolean(step.isDown)) continue;
     const change = addFrame(1000 * Date.now());
     change.nodes.set(id, { ...step, isDown });

@@ -1,6 +1,6 @@
 // The keys page: a tree that loads one page of a level at a time, a search, and the open key.
 
-import { Resource, call } from "./api.js";
+import { Resource, call, stamp } from "./api.js";
 import { fromPath, fromText } from "./bytes.js";
 import { focus, h, redraw } from "./dom.js";
 import { counted, size } from "./format.js";
@@ -24,8 +24,8 @@ const MAX_DEPTH = 16;
 class Level {
   /** @type {Pager<string>} */
   pager = new Pager();
-  /** The revision of the store for which it was loaded. */
-  revision = "";
+  /** The state of the store for which it was loaded. */
+  stamp = "";
 
   /** @param {string} name @param {object} request */
   constructor(name, request) {
@@ -43,7 +43,7 @@ const levels = new Map();
 const usages = new Map();
 /** @type {Level | null} */
 let results = null;
-let [query, isSumming, openedFor] = ["", false, ""];
+let [query, isSumming, openedFor, nextSearchAt] = ["", false, "", 0];
 /** Keys that change after this revision light up. @type {bigint | null} */
 let firstRevision = null;
 
@@ -71,6 +71,28 @@ function reveal(key) {
     end = key.indexOf("/", end + 1) + 1;
     if (end === 0) break;
   }
+}
+
+/**
+ * Loads a level and the open ones that it shows. Returns whether any was outdated.
+ * @param {Bytes} prefix @param {string} now @returns {Promise<boolean>}
+ */
+async function refreshLevel(prefix, now) {
+  const level = levels.get(prefix);
+  if (!level) return false;
+  let wasOutdated = level.stamp !== now;
+  if (wasOutdated && (await level.load())) level.stamp = now;
+  for (const row of level.rows.value?.rows.filter((it) => it.keys !== undefined) ?? []) {
+    wasOutdated = (await refreshLevel(atob(row.key), now)) || wasOutdated;
+  }
+  return wasOutdated;
+}
+
+/** @param {Level} level @param {string} now */
+async function repeatSearch(level, now) {
+  if (level.stamp === now || Date.now() < nextSearchAt) return;
+  level.stamp = now;
+  await fill(level);
 }
 
 async function sumLargePrefixes() {
@@ -101,14 +123,18 @@ async function fill(level) {
   /** @type {Row[]} */
   let rows = [];
   let from = level.pager.current;
+  const startedAt = Date.now();
+  nextSearchAt = Infinity;
   while ((await level.rows.load({ ...level.request, from })) && level.rows.value) {
     const page = level.rows.value;
     rows = page.rows = [...rows, ...page.rows];
-    if (page.next === null || rows.length >= 100 || level !== results) return;
+    if (page.next === null || rows.length >= 100 || level !== results) break;
     from = page.next;
     if (rows.length === 0) level.rows.value = null;
     redraw();
   }
+  // A search may visit every key, so it is repeated for at most a hundredth of the time.
+  nextSearchAt = Date.now() + 100 * (Date.now() - startedAt);
 }
 
 /** @param {Row} row @param {Bytes} prefix @param {Bytes} selected @returns {Element} */
@@ -204,17 +230,16 @@ addEventListener("keydown", (event) => {
 export const keysPage = {
   title: "Keys",
 
-  async refresh({ revision }, path) {
-    const key = fromPath(path);
-    firstRevision ??= BigInt(revision);
+  async refresh(session, path) {
+    const [key, now] = [fromPath(path), stamp(session)];
+    firstRevision ??= BigInt(session.revision);
     if (levels.size === 0 || key !== openedFor) reveal((openedFor = key));
-    const refreshLevels = async () => {
-      const outdated = [...levels.values()].filter((it) => it.revision !== revision);
-      for (const level of outdated) if (await level.load()) level.revision = revision;
+    const refreshTree = async () => {
+      if (results) await repeatSearch(results, now);
+      else if (await refreshLevel("", now)) void sumLargePrefixes();
       redraw();
-      if (outdated.length > 0) void sumLargePrefixes();
     };
-    await Promise.all([refreshLevels(), key && refreshKey(key, revision)]);
+    await Promise.all([refreshTree(), key && refreshKey(key, now)]);
   },
 
   render(_, path) {

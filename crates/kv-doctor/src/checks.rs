@@ -204,7 +204,9 @@ fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
     for &setting in Setting::ALL {
         let all = details.iter().filter_map(|it| it.settings.as_ref());
         let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
-        if values.len() > 1 {
+        // Their defaults follow each machine's memory, and earlier releases do not have them.
+        let may_differ = matches!(setting, Setting::KeepMemory | Setting::CacheSize);
+        if values.len() > 1 && !may_differ {
             let values: Vec<_> = values.iter().map(|it| setting_text(setting, *it)).collect();
             findings.push(Finding::new(
                 None,

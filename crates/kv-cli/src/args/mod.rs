@@ -115,7 +115,7 @@ impl Args {
                 (false, false)
             }
             // Those variables name the source.
-            Some(Action::Import(import)) if import.from_etcd.is_some() => (true, false),
+            Some(Action::Import(import)) if import.takeover.from_etcd.is_some() => (true, false),
             _ => (true, true),
         };
         let mut context = None;
@@ -133,7 +133,7 @@ impl Args {
             if let Some(user) = context.user.take() {
                 let name = user.split(':').next().unwrap_or_default();
                 log::warn!(
-                    "later commands still act as {name:?}, the user of the context or of ETCDCTL_USER"
+                    "later commands still act as {name:?}, from the context or ETCDCTL_USER"
                 );
             }
         }

@@ -6,7 +6,7 @@
 mod members;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -15,15 +15,19 @@ use handoff::Sender;
 use kv_console::{DemoControl, Peer};
 use kv_gateway::Answer;
 use kv_proto::{Caller, Member, Principal, Rpc, RpcError, RpcResult};
-use kv_store::Store;
+use kv_store::{SharedAuth, Store};
 use log::debug;
 
 pub(crate) use self::members::Members;
 use crate::admission::inspect;
+use crate::audit::{AuditLog, Client};
 use crate::replica::Event;
 
 /// The most calls that are executed concurrently. A browser sends up to six.
 const MAX_CALLS: usize = 32;
+
+/// The HTTP status of a denial.
+const FORBIDDEN: u16 = 403;
 
 /// What the calls share.
 #[derive(Debug)]
@@ -32,6 +36,8 @@ pub(crate) struct Console {
     pub(crate) events: Sender<Event>,
     /// How long the node may take to respond.
     pub(crate) timeout: Duration,
+    pub(crate) auth: SharedAuth,
+    pub(crate) audit: AuditLog,
     pub(crate) is_paced: bool,
     pub(crate) demo: Option<DemoControl>,
     pub(crate) calls_in_flight: AtomicUsize,
@@ -41,6 +47,8 @@ pub(crate) struct Console {
 struct Call {
     console: Arc<Console>,
     caller: Caller,
+    /// A request was denied, and the node has recorded that.
+    is_denial_audited: AtomicBool,
 }
 
 impl Console {
@@ -53,13 +61,25 @@ impl Console {
         answer: Answer<(u16, String)>,
     ) {
         let others = self.calls_in_flight.fetch_add(1, Ordering::Relaxed);
-        let call = Call { console: Arc::clone(self), caller };
-        let execute = move || answer.send(kv_console::call(&call, &name, &request));
+        let call = Call { console: Arc::clone(self), caller, is_denial_audited: false.into() };
+        let execute = move || answer.send(call.execute(&name, &request));
         if others < MAX_CALLS
             && let Err(why) = thread::Builder::new().name("console".into()).spawn(execute)
         {
             debug!("cannot start a thread for the console: {why}");
         }
+    }
+}
+
+impl Call {
+    fn execute(&self, name: &str, request: &[u8]) -> (u16, String) {
+        let response = kv_console::call(self, name, request);
+        if response.0 == FORBIDDEN && !self.is_denial_audited.load(Ordering::Relaxed) {
+            let (auth, source) = (self.console.auth.get(), self.caller.source());
+            let client = Client { name: auth.name_of(self.caller.principal()), source };
+            self.console.audit.denied(client, ("console", None), &RpcError::NotPermitted);
+        }
+        response
     }
 }
 
@@ -80,7 +100,10 @@ impl kv_console::Node for Call {
         let respond = move |done| _ = sender.send(done);
         members.calls.relay.send(self.caller, call.to_body()?, *timeout, respond);
         // The gateway has stopped, and the outcome of a write is unknown.
-        result.recv().unwrap_or(Err(RpcError::LeadershipLost))
+        let result = result.recv().unwrap_or(Err(RpcError::LeadershipLost));
+        result.inspect_err(|error| {
+            _ = self.is_denial_audited.fetch_or(error.is_denial(), Ordering::Relaxed);
+        })
     }
 
     fn inspect<T: Send + 'static>(

@@ -18,6 +18,8 @@ pub(super) struct Front {
 #[derive(Debug, Default)]
 struct State {
     avoided: BTreeSet<u64>,
+    /// The last choice. All connections of a page should see the same state.
+    chosen: u64,
     /// The open connections, each with its node.
     connections: Vec<(u64, Weak<TcpStream>)>,
 }
@@ -46,10 +48,11 @@ impl Front {
     fn connect(&self, client: TcpStream, nodes: &[String]) {
         let mut state = self.state();
         let mut nodes: Vec<_> = (1..).zip(nodes).collect();
-        nodes.sort_by_key(|(id, _)| state.avoided.contains(id));
+        nodes.sort_by_key(|(id, _)| (state.avoided.contains(id), *id != state.chosen));
         let connect = |(id, address)| Some((id, TcpStream::connect(address).ok()?));
         let Some((id, node)) = nodes.into_iter().find_map(connect) else { return };
         let (client, node) = (Arc::new(client), Arc::new(node));
+        state.chosen = id;
         state.connections.retain(|(_, connection)| connection.strong_count() > 0);
         state.connections.push((id, Arc::downgrade(&client)));
         for (from, to) in [(Arc::clone(&client), Arc::clone(&node)), (node, client)] {

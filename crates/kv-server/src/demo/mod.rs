@@ -109,6 +109,7 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
         client.change_auth(AuthCommand::GrantRole { user: "demo".into(), role: ROOT.into() })?;
         stdio::print(&format_args!(
             "Log in to the console as demo, with the password {password}\n\
+             Your browser will warn of its certificate: the demo is its own authority\n\
              At the prompt you are root, with --credentials {}\n\
              Try: cert status, cert rotate, user list",
             dir.display()

@@ -317,7 +317,10 @@ impl GatewayParts {
         let (timeout, limits) = (request_timeout(&settings.timing), Limits::default());
         // A read at a member takes a round of heartbeats.
         let member_timeout = Duration::from_secs(1) + 2 * settings.timing.heartbeat_interval;
+        let (Replies { auth, audit, .. }, calls) = (clients.replies(), calls.clone());
         let console = Arc::new(Console {
+            auth: auth.clone(),
+            audit: audit.clone(),
             members: Members::new(calls.clone(), welcome(identity, limits), member_timeout),
             events: events.clone(),
             timeout,
@@ -325,7 +328,6 @@ impl GatewayParts {
             demo: settings.demo.clone().map(|(control, _)| control),
             calls_in_flight: 0.into(),
         });
-        let (Replies { auth, audit, .. }, calls) = (clients.replies(), calls.clone());
         let entrance = GatewayEntrance {
             timeout,
             limits,
@@ -382,9 +384,18 @@ fn secure_ports(
     Ok((tls, ports, agent))
 }
 
+/// Returns the names under which clients are told to reach this node.
+fn host_names(settings: &Settings) -> Vec<String> {
+    let urls = settings.announcement.profile.iter().flat_map(|it| &it.client_urls);
+    let hosts = urls.filter_map(|url| Some(url.split_once("://")?.1.rsplit_once(':')?.0));
+    let certified = settings.tls.automatic().ok().flatten().into_iter().flat_map(|it| &it.hosts);
+    let all = hosts.chain([settings.client_address.host()]).chain(certified.map(String::as_str));
+    all.map(str::to_owned).collect()
+}
+
 fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Settings {
     kv_gateway::Settings {
-        names: vec![settings.client_address.host().to_owned()],
+        names: host_names(settings),
         allowed_origins: settings.allowed_origins.clone(),
         clients_use_tls: settings.tls.do_all_serve_clients() && !settings.advertises_plaintext(),
         peers_use_tls: settings.tls.security().dials_tls(),
