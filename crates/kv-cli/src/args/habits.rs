@@ -79,8 +79,8 @@ pub(crate) fn etcdctl_context() -> Option<Context> {
         cacert,
         cert,
         key,
-        user,
         insecure_skip_tls_verify,
+        user,
         ..Context::default()
     })
 }

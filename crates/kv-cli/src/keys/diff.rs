@@ -48,9 +48,7 @@ pub(crate) fn revision_ago(
     let why = match known.iter().max().filter(|_| known.len() > nodes.len() / 2) {
         Some(revision) if *revision >= kv.oldest_revision()? => return Ok(*revision),
         Some(_) => "the history of that time has been compacted",
-        None => {
-            "most nodes have not been running for that long, so the revision is unknown"
-        }
+        None => "most nodes have not been running for that long, so the revision is unknown",
     };
     Err(Failure::Usage(format!("{why}: name a later time, or a revision from 'kv-cli history'")))
 }
