@@ -60,7 +60,7 @@ fn the_habits_of_etcdctl_work_or_get_a_hint() {
     assert!(desk.sh("kv lease timetolive $(kv lease grant 600)").out.contains("of 600s"));
     let status = desk.sh("kv endpoint health; kv endpoint status --cluster -w json").out;
     assert!(status.contains("revision 5, 3 keys, ") && status.contains(r#""keys":3,"#), "{status}");
-    desk.fails("kv endpoint health --endpoints $SERVER,127.0.0.1:1", 4, "127.0.0.1:1 does not");
+    desk.fails("kv endpoint health --endpoints $SERVER,127.0.0.1:1", 3, "127.0.0.1:1 does not");
     desk.fails("kv del a z", 2, "--to END");
     desk.fails("kv defrag", 2, "nothing to defragment");
     // An unset variable in a script must not store an empty value.
