@@ -6,7 +6,7 @@ use crate::value_log::Record;
 
 /// Deletions beyond this many changes in one revision are summarised. A transaction cannot have
 /// that many puts, but one delete may remove millions of keys.
-const LISTED_PER_REVISION: u32 = 1000;
+pub(crate) const LISTED_PER_REVISION: u32 = 1000;
 
 /// How many changes keep their memory for the next entry.
 const KEPT: usize = 16;
@@ -46,27 +46,38 @@ impl ChangedKeys {
 
     #[inline(never)]
     pub(crate) fn add(&mut self, record: &Record<'_>) {
-        let is_summarised = record.put.is_none() && record.sub >= LISTED_PER_REVISION;
-        if is_summarised
-            && let Some(ChangedKey { revision, key, last_and_count: Some((last, count)), .. }) =
-                self.changes[..self.len].last_mut()
-            && *revision == record.modified
+        if record.put.is_none() && record.sub >= LISTED_PER_REVISION {
+            return self.summarise(record.modified, record.key, record.key, 1);
+        }
+        self.push(record.modified, record.put.is_some(), record.key).last_and_count = None;
+    }
+
+    /// Adds `more` deletions beyond those that are listed, from the key `lowest` to `highest`.
+    pub(crate) fn summarise(&mut self, at: Revision, lowest: &[u8], highest: &[u8], more: u64) {
+        if let Some(ChangedKey { revision, key, last_and_count: Some((last, count)), .. }) =
+            self.changes[..self.len].last_mut()
+            && *revision == at
         {
-            if *record.key > **last {
-                record.key.clone_into(last);
-            } else if *record.key < **key {
-                record.key.clone_into(key);
+            if *highest > **last {
+                highest.clone_into(last);
             }
-            *count += 1;
+            if *lowest < **key {
+                lowest.clone_into(key);
+            }
+            *count += more;
             return;
         }
+        self.push(at, false, lowest).last_and_count = Some((highest.to_vec(), more));
+    }
+
+    fn push(&mut self, revision: Revision, is_put: bool, key: &[u8]) -> &mut ChangedKey {
         if self.len == self.changes.len() {
             self.changes.push(ChangedKey::default());
         }
         let change = &mut self.changes[self.len];
         self.len += 1;
-        (change.revision, change.is_put) = (record.modified, record.put.is_some());
-        record.key.clone_into(&mut change.key);
-        change.last_and_count = is_summarised.then(|| (record.key.to_vec(), 1));
+        (change.revision, change.is_put) = (revision, is_put);
+        key.clone_into(&mut change.key);
+        change
     }
 }

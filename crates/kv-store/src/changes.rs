@@ -1,12 +1,21 @@
-//! The one place through which every change of a key passes.
+//! The place through which every change of a key passes, except for those of a
+//! [large deletion](crate::sweep).
 
 use kv_proto::{LeaseId, Revision};
 
 use crate::changed_keys::ChangedKey;
+use crate::digest::Digest;
 use crate::mvcc::version::{KeyId, Version};
 use crate::store::Store;
 use crate::value_log::Record;
 use crate::value_log::values::Values;
+
+/// From this feature level on, only the first [`DIGESTED_CHANGES`] of a revision enter the digest
+/// if they are deletions. For the others, the number of changes does.
+const COUNTED_DELETIONS_LEVEL: u32 = 5;
+
+/// Part of the format: see [`COUNTED_DELETIONS_LEVEL`].
+pub(crate) const DIGESTED_CHANGES: u32 = 1000;
 
 impl Store {
     /// The keys that the last entry has changed. Empty if the cluster never had a user or a role.
@@ -17,21 +26,9 @@ impl Store {
     /// Gives a key a new version: in the digest, the index, the keys of its lease and the value
     /// log.
     pub(crate) fn change(&mut self, id: KeyId, record: &Record<'_>) {
-        let digest = &mut self.digest;
-        digest.bytes(record.key);
-        digest.number(record.modified.get());
-        digest.number(u64::from(record.sub));
-        match &record.put {
-            None => {
-                digest.number(0);
-                self.deletes += 1;
-            }
-            Some(put) => {
-                digest.number(put.version);
-                digest.number(put.created.get());
-                digest.number(put.lease.map_or(0, LeaseId::get));
-                digest.bytes(put.value);
-            }
+        self.deletes += u64::from(record.put.is_none());
+        if record.put.is_some() || record.sub < DIGESTED_CHANGES || !self.counts_deletions() {
+            digest_record(&mut self.digest, record);
         }
         if self.auth.changes() > 0 {
             self.changed_keys.add(record);
@@ -49,12 +46,34 @@ impl Store {
         self.next_seq += 1;
     }
 
+    /// Returns whether a large deletion enters the digest by the number of its keys. To hash a
+    /// million keys would stall every request.
+    pub(crate) fn counts_deletions(&self) -> bool {
+        self.cluster.feature_level >= COUNTED_DELETIONS_LEVEL
+    }
+
     /// Notes for watches which record the next one supersedes, if the key exists.
     fn note_superseded(&mut self, id: KeyId, revision: Revision) {
         let latest = self.index.history(id).latest.as_ref();
         let superseded = latest.filter(|version| version.is_live()).map(|version| version.seq);
         if let Values::Disk(disk) = &mut self.values {
             disk.note_superseded(revision, superseded);
+        }
+    }
+}
+
+#[inline]
+pub(crate) fn digest_record(digest: &mut Digest, record: &Record<'_>) {
+    digest.bytes(record.key);
+    digest.number(record.modified.get());
+    digest.number(u64::from(record.sub));
+    match &record.put {
+        None => digest.number(0),
+        Some(put) => {
+            digest.number(put.version);
+            digest.number(put.created.get());
+            digest.number(put.lease.map_or(0, LeaseId::get));
+            digest.bytes(put.value);
         }
     }
 }

@@ -102,6 +102,12 @@ impl Feed {
         self.with_lineage(|_, applied| end(applied))
     }
 
+    /// Returns the revision of the store. While a large deletion is swept, it is beyond the
+    /// [end](Self::end).
+    pub fn revision(&self) -> Revision {
+        self.0.queue().revision()
+    }
+
     /// Returns the oldest revision that can be read.
     pub fn compacted(&self) -> Revision {
         self.with_lineage(|_, applied| applied.compacted)
@@ -130,7 +136,7 @@ impl Feed {
     }
 
     /// Returns the next changes if they are in memory: `max_bytes` or a little more, and whole
-    /// revisions only. There are none at the end.
+    /// revisions only, except for a large deletion. There are none at the end.
     pub fn read_memory(&self, from: FeedPosition, max_bytes: usize) -> Option<Changes> {
         let chunks = self.0.queue().since(from.next, max_bytes)?;
         Some(self.changes(from, Records::Memory(chunks)))

@@ -24,10 +24,12 @@
 //! Where to read:
 //!
 //! * `store`: [`Store`], which applies entries. `error`: what can go wrong with its file.
-//! * `apply`: what each command does. `changes`: the one place that every change of a key passes.
+//! * `apply`: what each command does. `changes`: what a change of a key does. `sweep`: the same
+//!   for large deletions, in the background.
 //! * `auth`: users and roles, and the function that permits or denies an operation.
 //! * `feed`: the changes in order, for watches. `change_search`: those of certain keys.
 //! * `read`: ranges, and the [`PendingRange`] whose values are still to be read from the disk.
+//!   A [`Scan`] finds the pairs of a long read in slices.
 //! * `mvcc`: the keys and their versions, in memory.
 //! * `value_log`: the values and everything that a restart needs, in a file.
 //! * `tables`: replicated tables besides the keys: the members of the cluster, the clock, the
@@ -68,6 +70,7 @@ mod mvcc;
 mod read;
 pub mod snapshot;
 mod store;
+mod sweep;
 mod tables;
 mod value_log;
 
@@ -81,6 +84,7 @@ pub use mvcc::pins::{Pin, Pins};
 pub use mvcc::retention::Retention;
 pub use read::browse::{Browser, KeySummary, LeaseSummary};
 pub use read::pending::PendingRange;
+pub use read::scan::{Begun, Scan, ScanStep};
 pub use store::{AHEAD, Applied, Options, Stats, Store};
 pub use tables::RESTORED_FEATURE_LEVEL;
 pub use tables::cluster::{ClusterState, ImportState, Timeline};

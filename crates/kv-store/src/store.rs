@@ -13,9 +13,10 @@ use kv_proto::{
 };
 use redb::StorageBackend;
 
-use crate::apply::LeaseCounts;
+use crate::apply::{LeaseCounts, first_key_of_transaction};
 use crate::auth::{Auth, SharedAuth};
 use crate::changed_keys::ChangedKeys;
+use crate::changes::DIGESTED_CHANGES;
 use crate::digest::Digest;
 use crate::error::{Failure, StoreError};
 use crate::feed::Feed;
@@ -26,7 +27,7 @@ use crate::mvcc::leased_keys::LeasedKeys;
 use crate::mvcc::links::Links;
 use crate::mvcc::pins::Pins;
 use crate::mvcc::retention::{HISTORY_LEVEL, Retention};
-use crate::read::left_over::LeftOver;
+use crate::read::counts::Counts;
 use crate::snapshot::{Snapshot, Snapshots};
 use crate::tables::cluster::ClusterState;
 #[cfg(doc)]
@@ -53,7 +54,11 @@ pub struct Store {
     pub(crate) ahead: vec::IntoIter<KeyHint>,
     /// How to find the older versions of the keys.
     pub(crate) links: Links,
-    pub(crate) left_over: LeftOver,
+    pub(crate) counts: Counts,
+    /// Deletions of more keys are [swept](Self::sweep) later.
+    pub(crate) deferred_above: usize,
+    /// The removals of old versions that entries have put off during a sweep.
+    pub(crate) owed_steps: u64,
     pins: Pins,
     retention: Retention,
     retention_by_log: Retention,
@@ -167,7 +172,9 @@ impl Store {
             index: Index::default(),
             ahead: vec::IntoIter::default(),
             links: Links::new(Revision::FRESH, 0),
-            left_over: LeftOver::default(),
+            counts: Counts::default(),
+            deferred_above: usize::MAX,
+            owed_steps: 0,
             pins: Pins::default(),
             retention,
             retention_by_log: Retention::BY_LOG,
@@ -304,7 +311,8 @@ impl Store {
             Ok(Command::Put(put)) => put.key,
             Ok(Command::Delete(delete)) => delete.key,
             // A placeholder: no key is empty, so it finds nothing.
-            Ok(Command::Compact(_)) | Err(_) => &[],
+            Ok(Command::Compact(_)) => &[],
+            Err(_) => first_key_of_transaction(command).unwrap_or_default(),
         };
         let keys: Vec<_> = commands.map(key).collect();
         self.ahead = match &*keys {
@@ -317,7 +325,8 @@ impl Store {
     /// every replica. Commands are checked again, limits included, although the leader checked them
     /// before.
     ///
-    /// Takes time in proportion to the keys that change, and a small multiple of that to remove old
+    /// Takes time in proportion to the keys that change, unless their deletion is
+    /// [deferred](Self::defer_deletions), and a small multiple of that to remove old
     /// versions. Waits for the disk only if too much is unwritten
     /// ([`Options::max_unwritten_bytes`]), or to read a value that the command keeps or returns.
     ///
@@ -339,12 +348,16 @@ impl Store {
             }
             Err(Failure::Broken(error)) => return Err(error),
         };
+        let changes = self.next_seq - first_seq;
+        if changes > DIGESTED_CHANGES.into() && self.counts_deletions() {
+            self.digest.number(changes);
+        }
         self.digest.number(outcome_code(&result));
         self.digest.number(self.revision.get());
         self.forget(match &result {
             Ok(RpcReply::Compact(_) | RpcReply::Applied) => Links::steps_of_compaction(),
             // Every changed key has a record.
-            _ => Links::steps(self.next_seq - first_seq),
+            _ => Links::steps(changes),
         });
         if let Ok(RpcReply::Compact(compact)) = &mut result {
             compact.overdue = self.links.overdue();
@@ -550,7 +563,8 @@ impl Store {
         self.values.durable()
     }
 
-    /// Waits until the state file holds everything that was applied.
+    /// Waits until the state file holds everything that was applied, up to the first deletion that
+    /// is not [swept](Self::sweep).
     ///
     /// # Errors
     ///
@@ -651,6 +665,8 @@ impl Store {
     /// propose one. Below that level, the store compacts by itself, and this returns `None`.
     pub fn excess(&self) -> Option<Revision> {
         let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
+        // The size of the history is not known before a sweep has finished.
+        let is_by_log = is_by_log && !self.index.is_sweeping();
         is_by_log.then(|| self.links.excess(self.retention_by_log, self.revision))?
     }
 
@@ -660,7 +676,8 @@ impl Store {
     /// The digest covers, in order: the index of every entry; for every command its success or
     /// error code, and the revision after it; for every changed key the key, whether it was put or
     /// deleted, and after a put its value, version, lease and create revision; and every change of
-    /// the clock, of a lease and of an outcome.
+    /// the clock, of a lease and of an outcome. From feature level 5, deletions beyond the first
+    /// thousand changes of a revision are only counted.
     ///
     /// It does not cover which old revisions were removed. Nor does it detect memory that is
     /// damaged after a write: it shows that replicas *did* the same.
@@ -694,16 +711,19 @@ impl Store {
         Ok(())
     }
 
-    fn end_entry(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn end_entry(&mut self) -> Result<(), StoreError> {
         if !self.journal.row.bytes.is_empty() {
             self.journal.end_entry(&self.timed);
             self.values.add_journal(&mut self.journal.row);
+        }
+        if self.index.is_sweeping() {
+            return self.hold_entry();
         }
         let checkpoint = self.checkpoint();
         self.values.end_entry(checkpoint)
     }
 
-    fn checkpoint(&self) -> Checkpoint {
+    pub(crate) fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
             position: self.position,
             revision: self.revision,
@@ -718,7 +738,11 @@ impl Store {
     }
 
     /// Removes a limited number of versions that cannot be read any more.
-    fn forget(&mut self, steps: u64) {
+    pub(crate) fn forget(&mut self, steps: u64) {
+        if self.index.is_sweeping() {
+            self.owed_steps += steps;
+            return;
+        }
         // Every entry does a bounded part of the work, so that none takes long.
         self.links.pin(self.pins.oldest(self.links.compacted()), self.retention_by_log);
         let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;

@@ -162,6 +162,15 @@ fn rule_29_a_tick_leaves_most_of_very_many_leases_to_the_next_one() {
 }
 
 #[test]
+fn rule_29_a_tick_ends_fewer_leases_once_each_has_its_own_revision() {
+    let mut fed = Fed::new();
+    fed.raise_feature_level(5);
+    (1..=2_001).for_each(|id| fed.grant(id));
+    fed.tick(2 * TTL);
+    assert_eq!((fed.left(2_000), fed.left(2_001)), (None, Some((0, 0))));
+}
+
+#[test]
 fn rule_29_a_tick_ends_a_whole_lease_and_no_further_one_after_very_many_keys() {
     let mut fed = Fed::new();
     (1..=2).for_each(|id| fed.grant(id));

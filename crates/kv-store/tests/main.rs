@@ -27,4 +27,5 @@ mod rules;
 mod snapshot;
 mod steps;
 mod support;
+mod sweeps;
 mod transactions;

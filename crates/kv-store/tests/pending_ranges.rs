@@ -31,15 +31,12 @@ fn a_pending_answer_is_not_changed_by_later_entries() {
             range.options.limit = Some(1 + u32::try_from(dice.roll(60)).expect("it is small"));
             range.options.keys_only = dice.roll(2) == 0;
         }
-        let is_sorted = range.options.sort_by == SortBy::Value;
         let pending = store.find(&range).expect("it can be read");
         missing += pending.missing();
-        assert_eq!(pending.is_complete(), pending.missing() == 0 && !is_sorted);
+        assert_eq!(pending.is_complete(), pending.missing() == 0);
         let expected = in_memory.range(&range).expect("it can be read");
-        if !is_sorted {
-            let size_bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
-            assert_eq!(pending.size_bytes(), expected.kvs.iter().map(size_bytes).sum::<usize>());
-        }
+        let size_bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
+        assert_eq!(pending.size_bytes(), expected.kvs.iter().map(size_bytes).sum::<usize>());
         open.push((pending, expected));
         while open.len() > 20 || !open.is_empty() && dice.roll(3) == 0 {
             let one = usize::try_from(dice.roll(open.len() as u64)).expect("a place");

@@ -194,12 +194,10 @@ fn sort_by_value(store: &Store, end: Vec<u8>) {
     range.options.limit = Some(10);
     range.options.sort_by = SortBy::Value;
     let started = Instant::now();
-    let draft = store.find(&range).expect("they are few enough");
-    let (settled, pairs) = (started.elapsed(), draft.pairs());
-    draft.complete().expect("the disk works");
-    let (settled, all) = (settled.as_secs_f64() * 1e3, started.elapsed().as_secs_f64() * 1e3);
+    let pairs = store.range(&range).expect("they are few enough").count;
     println!(
-        "  by value         {settled:.0} ms at its turn, {all:.0} ms in all, of {pairs} pairs"
+        "  by value         {:.0} ms for {pairs} pairs",
+        started.elapsed().as_secs_f64() * 1e3
     );
 }
 

@@ -6,7 +6,7 @@ use kv_proto::span::Span;
 use kv_proto::{Import, ImportedChange, ImportedPut, LeaseChange, Revision, RpcError};
 
 use crate::error::Failure;
-use crate::read::left_over::LeftOver;
+use crate::read::counts::Counts;
 use crate::store::Store;
 use crate::tables::cluster::ClusterState;
 use crate::tables::timed::TableChange;
@@ -24,7 +24,7 @@ impl Store {
         }
         self.revision = import.revision;
         // The last import may have ended within the same revision.
-        self.left_over = LeftOver::default();
+        self.counts = Counts::default();
         self.links.jump_to(self.revision);
         if import.is_last && self.timed.clock().is_awaited {
             // Their owners have yet to find this cluster.
@@ -72,8 +72,7 @@ impl Store {
                 self.check_lease(LeaseChange::Attach(lease))?;
             }
             let (last, exists) = changed.remove(key).unwrap_or_else(|| {
-                let last = self.index.last_changes(Span::One(key)).next();
-                last.map_or((Revision::ZERO, false), |last| (last.modified, last.is_live()))
+                self.index.last_changes(Span::One(key)).next().unwrap_or((Revision::ZERO, false))
             });
             if last >= *revision {
                 return Err(RpcError::invalid(format!(

@@ -8,10 +8,10 @@ use kv_proto::{
 
 use super::too_large;
 use crate::error::{Failure, StoreError};
-use crate::mvcc::key::Key;
 use crate::mvcc::keys::KeyHint;
 use crate::mvcc::live_key::LiveKey;
-use crate::mvcc::version::{KeyId, LiveVersion, Version};
+use crate::mvcc::sweeps::Doomed;
+use crate::mvcc::version::{KeyId, LiveVersion};
 use crate::store::Store;
 use crate::value_log::values::Reader;
 use crate::value_log::{PutRecord, Record};
@@ -23,7 +23,7 @@ impl Store {
         hint: Option<KeyHint>,
     ) -> Result<PutReply, Failure> {
         let id = self.key_id_for(put, hint)?;
-        let old = self.found(put.key, id);
+        let old = self.index.found(put.key, id);
         let (prev, kept) = read_old(put, old, &self.values.reader())?;
         let value = put.value.or(kept.as_deref()).unwrap_or_default();
         let modified = self.revision.next();
@@ -57,8 +57,16 @@ impl Store {
     pub(super) fn delete(&mut self, delete: &Delete<'_>) -> Result<DeleteReply, Failure> {
         let span = Span::parse(delete.key, delete.range_end)?;
         let prev = if delete.prev { self.removed_pairs(span)? } else { Vec::new() };
-        let removed: Vec<(Key, KeyId)> =
-            self.index.live(span).map(|found| (found.key.into(), found.id)).collect();
+        // One key is searched for once.
+        if !delete.range_end.is_empty()
+            && let count = self.index.count(span)
+            && self.defers(count)
+        {
+            self.revision = self.revision.next();
+            self.delete_later(Doomed::Range(span), count, 0);
+            return Ok(DeleteReply { deleted: count as u64, prev });
+        }
+        let removed = self.index.ids(span);
         let deleted = removed.len() as u64;
         if deleted > 0 {
             self.revision = self.revision.next();
@@ -76,10 +84,19 @@ impl Store {
     /// Returns the pairs that a delete is about to remove, if they fit into one reply. A single
     /// pair always does.
     fn removed_pairs(&self, span: Span<'_>) -> Result<Vec<KeyValue>, Failure> {
+        let limits = &self.limits;
+        // Below that level, the error has the size of all pairs, and is part of the digest.
+        if self.counts_deletions()
+            && let count = self.index.count(span) as u64
+            && count > limits.max_reply_pairs.max(1).into()
+        {
+            return Err(LimitKind::DeletedPairs
+                .exceeded(count, limits.max_reply_pairs.into())
+                .into());
+        }
         let removed = || self.index.live(span);
         let (count, bytes) = removed()
             .fold((0, 0), |(count, bytes), found| (count + 1, bytes + found.size_bytes(false)));
-        let limits = &self.limits;
         if count > 1 && bytes > limits.max_reply_bytes as usize {
             return Err(too_large(Part::PreviousPairs, bytes, limits.max_reply_bytes).into());
         }
@@ -90,12 +107,6 @@ impl Store {
         let values = self.values.reader();
         let pair = |found: LiveKey<'_>| Ok(found.to_key_value(found.value(&values)?));
         Ok(removed().map(pair).collect::<Result<_, StoreError>>()?)
-    }
-
-    pub(super) fn found<'a>(&'a self, key: &'a [u8], id: KeyId) -> Option<LiveKey<'a>> {
-        let (version, live) = self.index.history(id).live()?;
-        let Version { modified, seq, .. } = *version;
-        Some(LiveKey { key, id, modified, seq, live })
     }
 }
 

@@ -5,10 +5,13 @@
 //! that the leader has counted.
 
 use kv_proto::LimitKind;
-use kv_proto::{LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Principal, RpcError, Setting};
+use kv_proto::{
+    Bytes, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Principal, RpcError, Setting,
+};
 
 use crate::error::Failure;
 use crate::mvcc::key::Key;
+use crate::mvcc::sweeps::Doomed;
 use crate::store::Store;
 use crate::tables::leases::Lease;
 use crate::tables::timed::{Clock, TableChange};
@@ -17,6 +20,9 @@ use crate::value_log::Record;
 /// Maximum number of leases that one tick ends, and of keys that it deletes with them. The next
 /// tick ends the remaining leases.
 const MAX_ENDED: usize = 10_000;
+
+/// The same from [`OWN_REVISION_LEVEL`] on, so that a tick takes only a few milliseconds.
+const MAX_ENDED_BRIEFLY: usize = 2_000;
 
 /// The feature level from which every expired lease gets a revision of its own.
 const OWN_REVISION_LEVEL: u32 = 5;
@@ -62,22 +68,11 @@ impl Store {
                     return LeaseReply::Unknown;
                 };
                 let now = self.timed.now.max(leader_time);
-                let mut reply = Vec::new();
-                let mut left_bytes = self.limits.max_reply_bytes as usize;
-                let mut all = self.leased_keys.of(id).filter(|_| keys);
-                let more = all.any(|key| {
-                    let key = key.as_slice();
-                    let rest = left_bytes.checked_sub(key.len());
-                    let is_full = reply.len() >= self.limits.max_reply_pairs as usize;
-                    let Some(rest) = rest.filter(|_| !is_full) else { return true };
-                    left_bytes = rest;
-                    reply.push(key.into());
-                    false
-                });
+                let (keys, more) = if keys { self.lease_keys(id, b"") } else { Default::default() };
                 LeaseReply::Remaining {
                     granted_millis: ttl,
                     remaining_millis: ends_at.saturating_sub(now).min(ttl),
-                    keys: reply,
+                    keys,
                     more,
                 }
             }
@@ -95,6 +90,21 @@ impl Store {
             }
             _ => LeaseReply::Unknown,
         }
+    }
+
+    /// Returns the keys of a lease behind `after`, as many as fit into a reply, and whether there
+    /// are more.
+    pub fn lease_keys(&self, id: LeaseId, after: &[u8]) -> (Vec<Bytes>, bool) {
+        let (mut keys, mut left_bytes) = (Vec::new(), self.limits.max_reply_bytes as usize);
+        let more = self.keys_of_lease(id, after).any(|key| {
+            let rest = left_bytes.checked_sub(key.len());
+            let is_full = keys.len() >= self.limits.max_reply_pairs as usize;
+            let Some(rest) = rest.filter(|_| !is_full) else { return true };
+            left_bytes = rest;
+            keys.push(key.into());
+            false
+        });
+        (keys, more)
     }
 
     pub(super) fn change_leases(
@@ -162,16 +172,17 @@ impl Store {
         if self.cluster.is_importing {
             return;
         }
-        let (mut ended, mut keys) = (Vec::new(), 0);
-        for id in self.timed.leases.ended(now) {
-            if ended.len() >= MAX_ENDED || keys >= MAX_ENDED {
-                break;
-            }
-            ended.push(id);
-            keys += self.leased_keys.of(id).count();
-        }
+        let has_own_revisions = self.cluster.feature_level >= OWN_REVISION_LEVEL;
+        let max_ended = if has_own_revisions { MAX_ENDED_BRIEFLY } else { MAX_ENDED };
+        let mut ended: Vec<_> = self.timed.leases.ended(now).take(max_ended).collect();
+        let mut keys = 0;
+        ended.retain(|id| {
+            let has_room = keys < max_ended;
+            keys += if has_room { self.count_keys_of_lease(*id) } else { 0 };
+            has_room
+        });
         self.lease_counts.expired += ended.len() as u64;
-        if self.cluster.feature_level >= OWN_REVISION_LEVEL {
+        if has_own_revisions {
             // A watch cannot resume inside a revision, and etcd's clients get it as one message.
             for id in ended {
                 self.end_leases(&[id]);
@@ -186,23 +197,31 @@ impl Store {
     /// Ends leases, and deletes all their keys with one revision, in the order of the keys. Returns
     /// the number of these.
     fn end_leases(&mut self, ended: &[LeaseId]) -> u64 {
-        let keys = ended.iter().flat_map(|id| self.leased_keys.of(*id));
-        let mut keys: Vec<Key> = keys.cloned().collect();
-        keys.sort_unstable();
-        if !keys.is_empty() {
+        let count = ended.iter().map(|id| self.count_keys_of_lease(*id)).sum();
+        if count > 0 {
             self.revision = self.revision.next();
         }
-        let modified = self.revision;
-        for (sub, key) in (0..).zip(&keys) {
-            let key = key.as_slice();
-            // A key with a lease exists, so this finds it.
-            let id = self.index.find_or_insert(key, None);
-            self.change(id, &Record { modified, sub, key, put: None });
+        if let [id] = *ended
+            && self.defers(count)
+        {
+            let keys = self.leased_keys.take(id);
+            self.delete_later(Doomed::Lease(id, keys), count, 0);
+        } else {
+            let keys = ended.iter().flat_map(|id| self.leased_keys.of(*id, b""));
+            let mut keys: Vec<Key> = keys.map(Key::from).collect();
+            keys.sort_unstable();
+            let modified = self.revision;
+            for (sub, key) in (0..).zip(&keys) {
+                let key = key.as_slice();
+                // A key with a lease exists, so this finds it.
+                let id = self.index.find_or_insert(key, None);
+                self.change(id, &Record { modified, sub, key, put: None });
+            }
         }
         for id in ended {
             self.change_table(TableChange::LeaseEnded(*id));
         }
         self.lease_counts.ended += ended.len() as u64;
-        keys.len() as u64
+        count as u64
     }
 }

@@ -27,6 +27,7 @@ use crate::error::{Failure, StoreError};
 use crate::store::Store;
 
 pub use lease::LeaseCounts;
+pub(crate) use transaction::first_key_of_transaction;
 
 impl Store {
     /// Executes a command, or changes nothing and returns the reason. `admitted` gets the identity
@@ -89,7 +90,7 @@ impl Store {
             Write::Command(Command::Delete(delete)) => RpcReply::Delete(self.delete(&delete)?),
             Write::Command(Command::Compact(compact)) => RpcReply::Compact(self.compact(compact)?),
             Write::Import(import) => self.import(&import).map(|()| RpcReply::Applied)?,
-            Write::Transaction(txn) => RpcReply::Transaction(self.transaction(&txn)?),
+            Write::Transaction(txn) => RpcReply::Transaction(self.transaction(&txn, hint)?),
             Write::Lease(command) => RpcReply::Lease(self.change_leases(principal, &command)?),
         })
     }

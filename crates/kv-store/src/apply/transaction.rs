@@ -2,28 +2,32 @@
 //!
 //! A transaction is planned first, and the plan only reads the store. So a transaction that fails
 //! leaves no trace. Then all changes of the plan are made in their order.
+//!
+//! A [large deletion](crate::sweep) is planned as a whole, unless another operation sees its keys.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::iter;
+use std::{iter, vec};
 
 use kv_proto::LimitKind;
 use kv_proto::span::Span;
 use kv_proto::{
-    Bytes, Compare, Delete, DeleteReply, Direction, LeaseId, Limits, Operation, OperationReply,
-    Operator, Put, PutReply, Query, RangeOptions, RangeReply, Revision, RpcError, Setting, SortBy,
-    Target, Transaction, TransactionReply,
+    Bytes, Compare, Delete, DeleteReply, Direction, LeaseId, Limits, LogCommand, Operation,
+    OperationReply, Operator, Put, PutReply, Query, RangeOptions, RangeReply, Revision, RpcError,
+    Setting, SortBy, Target, Transaction, TransactionReply, Write,
 };
 
 use super::kv::{read_old, successor};
 use crate::error::{Failure, StoreError};
 use crate::mvcc::key::Key;
+use crate::mvcc::keys::KeyHint;
 use crate::mvcc::live_key::{KeyAt, LiveKey, key_value};
+use crate::mvcc::sweeps::Doomed;
 use crate::mvcc::version::LiveVersion;
 use crate::read::pending::{PageLimits, directed, first_of};
 use crate::read::{MAX_SORT_BYTES, rank};
-use crate::store::Store;
+use crate::store::{AHEAD, Store};
 use crate::value_log::values::Reader;
 use crate::value_log::{PutRecord, Record};
 
@@ -44,22 +48,27 @@ impl Store {
     ) -> Result<TransactionReply, RpcError> {
         transaction.validate(&self.limits)?;
         transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
-        Plan::new(self).run(transaction).map_err(Failure::of_read)
+        Plan::new(self, None).run(transaction).map_err(Failure::of_read)
     }
 
     pub(super) fn transaction(
         &mut self,
         transaction: &Transaction<'_>,
+        hint: Option<KeyHint>,
     ) -> Result<TransactionReply, Failure> {
         transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
-        let mut plan = Plan::new(self);
+        let mut plan = Plan::new(self, hint);
         let reply = plan.run(transaction)?;
-        let mut changes: Vec<_> = plan.changes.into_iter().collect();
+        let Plan { changes, large, next_sub, .. } = plan;
+        let (mut changes, mut large) = (Vec::from_iter(changes), large.into_iter().peekable());
         changes.sort_unstable_by_key(|(_, change)| change.sub);
-        if !changes.is_empty() {
+        if next_sub > 0 {
             self.revision = self.revision.next();
         }
-        for (key, Change { sub, put }) in &changes {
+        for (key, Change { sub, hint, put }) in &changes {
+            while let Some(earlier) = large.next_if(|large| large.sub < *sub) {
+                self.delete_later(Doomed::Range(earlier.span), earlier.count, earlier.sub);
+            }
             let (modified, key) = (self.revision, key.as_slice());
             let put = put.as_ref().map(|PlannedPut { live, value }| PutRecord {
                 created: live.created,
@@ -67,11 +76,29 @@ impl Store {
                 lease: live.lease,
                 value,
             });
-            let id = self.index.find_or_insert(key, None);
+            let id = self.index.find_or_insert(key, *hint);
             self.change(id, &Record { modified, sub: *sub, key, put });
+        }
+        for LargeDeletion { span, count, sub } in large {
+            self.delete_later(Doomed::Range(span), count, sub);
         }
         Ok(reply)
     }
+}
+
+/// Returns the key that a transaction looks up first. Most look up no other.
+pub(crate) fn first_key_of_transaction(command: &[u8]) -> Option<&[u8]> {
+    let Ok(LogCommand::Write(write) | LogCommand::Identified(_, write)) =
+        LogCommand::decode(command)
+    else {
+        return None;
+    };
+    let Write::Transaction(Transaction { compare, then, .. }) = write else { return None };
+    compare.first().map(|compare| compare.key).or_else(|| then.first().and_then(key_of_put))
+}
+
+fn key_of_put<'t>(operation: &Operation<'t>) -> Option<&'t [u8]> {
+    if let Operation::Put(put) = operation { Some(put.key) } else { None }
 }
 
 /// The changes and answers of a transaction, as far as it is planned.
@@ -82,12 +109,26 @@ struct Plan<'s, 't> {
     modified: Revision,
     /// One change for each key: [`Transaction::validate`] has refused a second one.
     changes: BTreeMap<Key, Change<'t>>,
+    /// The deletions whose keys are not in `changes`, in their order.
+    large: Vec<LargeDeletion<'t>>,
+    /// The number of changes of both kinds.
+    next_sub: u32,
+    /// Where the next key probably is.
+    hint: Option<KeyHint>,
     budget: Budget,
+}
+
+struct LargeDeletion<'t> {
+    span: Span<'t>,
+    count: usize,
+    /// The place of its first key among the changes.
+    sub: u32,
 }
 
 struct Change<'t> {
     /// Its place among the changes.
     sub: u32,
+    hint: Option<KeyHint>,
     /// `None` for a deletion.
     put: Option<PlannedPut<'t>>,
 }
@@ -98,31 +139,56 @@ struct PlannedPut<'t> {
 }
 
 impl<'s, 't> Plan<'s, 't> {
-    fn new(store: &'s Store) -> Self {
+    fn new(store: &'s Store, hint: Option<KeyHint>) -> Self {
         Self {
             store,
             modified: store.revision.next(),
             changes: BTreeMap::new(),
+            large: Vec::new(),
+            next_sub: 0,
+            hint,
             budget: Budget::of(&store.limits),
         }
     }
 
     fn run(&mut self, transaction: &Transaction<'t>) -> Result<TransactionReply, Failure> {
         let mut succeeded = true;
-        for compare in &transaction.compare {
-            succeeded = succeeded && self.holds(compare)?;
+        for compares in transaction.compare.chunks(AHEAD) {
+            let mut hints = self.look_ahead(compares.iter().map(|compare| compare.key));
+            for compare in compares {
+                self.hint = hints.next().or(self.hint);
+                succeeded = succeeded && self.holds(compare)?;
+            }
         }
         let branch = if succeeded { &transaction.then } else { &transaction.otherwise };
-        let replies = branch.iter().map(|operation| {
-            Ok(match operation {
-                Operation::Put(put) => OperationReply::Put(self.put(put)?),
-                Operation::Delete(delete) => OperationReply::Delete(self.delete(delete)?),
-                Operation::Range(query) => OperationReply::Range(self.range(query)?),
-                Operation::Transaction(nested) => OperationReply::Transaction(self.run(nested)?),
-                _ => return Err(unknown().into()),
-            })
-        });
-        Ok(TransactionReply::new(succeeded, replies.collect::<Result<_, Failure>>()?))
+        let mut replies = Vec::with_capacity(branch.len());
+        for operations in branch.chunks(AHEAD) {
+            let mut hints = self.look_ahead(operations.iter().filter_map(key_of_put));
+            for operation in operations {
+                replies.push(match operation {
+                    Operation::Put(put) => {
+                        self.hint = hints.next().or(self.hint);
+                        OperationReply::Put(self.put(put)?)
+                    }
+                    Operation::Delete(delete) => OperationReply::Delete(self.delete(delete)?),
+                    Operation::Range(query) => OperationReply::Range(self.range(query)?),
+                    Operation::Transaction(inner) => OperationReply::Transaction(self.run(inner)?),
+                    _ => return Err(unknown().into()),
+                });
+            }
+        }
+        Ok(TransactionReply::new(succeeded, replies))
+    }
+
+    /// Returns a hint for each of these keys if there are several, as [`Store::look_ahead`] does.
+    fn look_ahead<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]> + Clone,
+    ) -> vec::IntoIter<KeyHint> {
+        if keys.clone().nth(1).is_none() {
+            return vec::IntoIter::default();
+        }
+        self.store.index.hints(&keys.collect::<Vec<_>>()).into_iter()
     }
 
     /// Returns whether a comparison holds for the store before the transaction.
@@ -133,7 +199,11 @@ impl<'s, 't> Plan<'s, 't> {
             return Ok(operator.admits(is_changed.cmp(&false)));
         }
         let values = store.values.reader();
-        let mut found = store.index.live(Span::parse(compare.key, compare.range_end)?).peekable();
+        let (one, many) = match Span::parse(compare.key, compare.range_end)? {
+            Span::One(key) => (store.index.find_near(key, &mut self.hint), None),
+            span => (None, Some(store.index.live(span))),
+        };
+        let mut found = one.into_iter().chain(many.into_iter().flatten()).peekable();
         if found.peek().is_none() {
             // A missing key has no value to compare, so that no operator holds for it.
             let numbers = numbers(compare.target, None);
@@ -172,12 +242,13 @@ impl<'s, 't> Plan<'s, 't> {
         let store = self.store;
         let revision = store.readable_everywhere(revision)?;
         let compacted = store.compacted_everywhere();
-        for last in store.index.last_changes(Span::parse(compare.key, compare.range_end)?) {
+        let span = Span::parse(compare.key, compare.range_end)?;
+        for (modified, exists) in store.index.last_changes(span) {
             // Some replicas have forgotten an earlier deletion, and all must account for the same.
-            if last.is_live() || last.modified > compacted {
+            if exists || modified > compacted {
                 self.budget.visit()?;
             }
-            if last.modified > revision {
+            if modified > revision {
                 return Ok(true);
             }
         }
@@ -189,7 +260,7 @@ impl<'s, 't> Plan<'s, 't> {
     fn put(&mut self, put: &Put<'t>) -> Result<PutReply, Failure> {
         let store = self.store;
         store.check_lease(put.lease)?;
-        let old = store.index.find(put.key).and_then(|id| store.found(put.key, id));
+        let old = store.index.find_near(put.key, &mut self.hint);
         if let (None, Some(old)) = (put.value, old) {
             // A short put can keep a long value, and so copy it.
             self.budget.load(old.live)?;
@@ -212,11 +283,24 @@ impl<'s, 't> Plan<'s, 't> {
     }
 
     /// Plans a deletion of all keys in a range that no earlier operation has deleted.
-    fn delete(&mut self, delete: &Delete<'_>) -> Result<DeleteReply, Failure> {
-        let store = self.store;
+    fn delete(&mut self, delete: &Delete<'t>) -> Result<DeleteReply, Failure> {
+        let (store, span) = (self.store, Span::parse(delete.key, delete.range_end)?);
+        self.plan_singly(span);
+        if !delete.prev
+            && !delete.range_end.is_empty()
+            && let count = store.index.count(span)
+            && store.defers(count)
+            && self.changes.range::<[u8], _>(span.bounds()).next().is_none()
+        {
+            self.budget.visit_all(count as u64)?;
+            self.large.push(LargeDeletion { span, count, sub: self.next_sub });
+            // The budget limits the count.
+            self.next_sub += u32::try_from(count).unwrap_or_default();
+            return Ok(DeleteReply { deleted: count as u64, prev: Vec::new() });
+        }
         let values = store.values.reader();
         let mut reply = DeleteReply::default();
-        for found in store.index.live(Span::parse(delete.key, delete.range_end)?) {
+        for found in store.index.live(span) {
             self.budget.visit()?;
             if self.changes.contains_key(found.key) {
                 continue;
@@ -232,9 +316,23 @@ impl<'s, 't> Plan<'s, 't> {
     }
 
     fn change(&mut self, key: &[u8], put: Option<PlannedPut<'t>>) {
+        let hint = self.hint.filter(|_| put.is_some());
+        self.changes.insert(key.into(), Change { sub: self.next_sub, hint, put });
         // There are fewer changes than visited keys and operations.
-        let sub = u32::try_from(self.changes.len()).unwrap_or(u32::MAX);
-        self.changes.insert(key.into(), Change { sub, put });
+        self.next_sub += 1;
+    }
+
+    /// Replaces the large deletions that overlap `span` by a change for each of their keys.
+    fn plan_singly(&mut self, span: Span<'_>) {
+        let first = |(Span::One(key) | Span::Between(key, _) | Span::From(key))| key;
+        let overlaps = |large: &mut LargeDeletion<'t>| {
+            large.span.contains(first(span)) || span.contains(first(large.span))
+        };
+        for large in self.large.extract_if(.., overlaps) {
+            for (sub, found) in (large.sub..).zip(self.store.index.live(large.span)) {
+                self.changes.insert(found.key.into(), Change { sub, hint: None, put: None });
+            }
+        }
     }
 
     /// Reads a range as the operations before this one left it, or at the revision that it names.
@@ -242,7 +340,8 @@ impl<'s, 't> Plan<'s, 't> {
         if let Some(revision) = query.range.options.revision {
             return self.range_at(revision, query);
         }
-        let Self { store, modified, changes, budget } = self;
+        self.plan_singly(query.range.span()?);
+        let Self { store, modified, changes, budget, .. } = self;
         let Query { range, filters, .. } = query;
         let (options, span) = (&range.options, range.span()?);
         let changed = || changes.range::<[u8], _>(span.bounds());

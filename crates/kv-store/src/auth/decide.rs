@@ -135,8 +135,8 @@ impl Judge<'_> {
             }
             Need::Lease(LeaseQuery::TimeToLive { id, .. }) => self.covers_keys_of(read, *id),
             Need::Lease(LeaseQuery::List { .. } | LeaseQuery::Expiries { .. }) => {
-                let mut leased = self.store.into_iter().flat_map(|store| store.leased_keys.all());
-                read.cover(ALL_KEYS) || leased.all(|key| read.cover(Span::One(key.as_slice())))
+                let mut leases = self.store.into_iter().flat_map(|it| it.leased_keys.leases());
+                read.cover(ALL_KEYS) || leases.all(|lease| self.covers_keys_of(read, lease))
             }
             Need::Auth(AuthCall::User(user)) => user == name,
             Need::Auth(AuthCall::Role(role)) => {
@@ -203,7 +203,7 @@ impl Judge<'_> {
 
     /// Returns whether the user may renew and revoke a lease.
     fn controls(&self, lease: LeaseId) -> bool {
-        let has_keys = self.store.is_some_and(|it| it.leased_keys.of(lease).next().is_some());
+        let has_keys = self.store.is_some_and(|it| it.keys_of_lease(lease, b"").next().is_some());
         if has_keys {
             self.covers_keys_of(&self.rights.write, lease)
         } else {
@@ -219,8 +219,11 @@ impl Judge<'_> {
     }
 
     fn covers_keys_of(&self, ranges: &Ranges, lease: LeaseId) -> bool {
-        let mut keys = self.store.into_iter().flat_map(|store| store.leased_keys.of(lease));
-        ranges.cover(ALL_KEYS) || keys.all(|key| ranges.cover(Span::One(key.as_slice())))
+        let Some(store) = self.store else { return true };
+        let Some((first, last)) = store.leased_keys.ends(lease) else { return true };
+        // Most leases lie within one permission, however many keys they have.
+        ranges.cover(Span::Between(first, last)) && ranges.cover(Span::One(last))
+            || store.keys_of_lease(lease, b"").all(|key| ranges.cover(Span::One(key)))
     }
 }
 

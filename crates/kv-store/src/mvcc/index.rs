@@ -1,15 +1,17 @@
 //! The ordered keys, each with its history.
 
+use std::collections::VecDeque;
 use std::iter;
 
-use kv_proto::Revision;
 use kv_proto::span::Span;
+use kv_proto::{Direction, Revision};
 
 use super::history::History;
 use super::key::Key;
 use super::keys::{KeyHint, Keys, touch};
 use super::links::{Deletion, Links, OVERHEAD_BYTES, Previous};
 use super::live_key::{KeyAt, LiveKey};
+use super::sweeps::Sweep;
 use super::version::{KeyId, Version};
 
 /// Every key with a retained version, in order.
@@ -18,16 +20,18 @@ use super::version::{KeyId, Version};
 /// The histories are in a table. Its free entries are reused, but the table never shrinks.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// The keys that exist now.
-    live: Keys,
+    /// The keys that exist now, and those of an ended lease that are not swept yet.
+    pub(super) live: Keys,
     /// The keys that were deleted, while a read at an old revision may find them. They have a map
     /// of their own, because there may be far more of them than of the others.
-    deleted: Keys,
-    histories: Vec<History>,
+    pub(super) deleted: Keys,
+    /// The large deletions that are not swept yet, in their order.
+    pub(super) sweeps: VecDeque<Sweep>,
+    pub(super) histories: Vec<History>,
     /// Entries of the table that belong to no key.
-    free: Vec<KeyId>,
-    /// The size of the keys that exist now, with their values and metadata.
-    live_bytes: u64,
+    pub(super) free: Vec<KeyId>,
+    /// The size of the keys that exist now or are not swept yet, with their values and metadata.
+    pub(super) live_bytes: u64,
 }
 
 impl Index {
@@ -39,7 +43,7 @@ impl Index {
         histories: Vec<History>,
         free: Vec<KeyId>,
     ) -> Self {
-        let mut index = Self { live, deleted, histories, free, live_bytes: 0 };
+        let mut index = Self { live, deleted, histories, free, ..Self::default() };
         // After heavy writes, most records of a file are older versions.
         if index.free.len() > index.histories.len() / 4 {
             index.drop_free();
@@ -68,7 +72,25 @@ impl Index {
 
     /// Returns the id of a key that exists now.
     pub(crate) fn find(&self, key: &[u8]) -> Option<KeyId> {
-        self.live.get(key)
+        self.live.get(key).filter(|id| self.ended_at(*id).is_none())
+    }
+
+    /// Returns a key if it exists now. Starts at `hint`, and makes it right.
+    pub(crate) fn find_near<'a>(
+        &'a self,
+        key: &'a [u8],
+        hint: &mut Option<KeyHint>,
+    ) -> Option<LiveKey<'a>> {
+        *hint = self.live.locate(key, *hint);
+        self.found(key, (*hint)?.id()?)
+    }
+
+    /// Returns the key with this id if it exists now.
+    #[inline]
+    pub(crate) fn found<'a>(&'a self, key: &'a [u8], id: KeyId) -> Option<LiveKey<'a>> {
+        let (version, live) = self.history(id).live()?;
+        let Version { modified, seq, .. } = *version;
+        self.ended_at(id).is_none().then_some(LiveKey { key, modified, seq, live })
     }
 
     /// Returns a hint for each of these keys, in their order, or nothing if no key exists. Also
@@ -82,6 +104,9 @@ impl Index {
     /// Returns the id of a key, which `hint` probably finds. If the key does not exist, the caller
     /// must [put](Self::set_latest) it.
     pub(crate) fn find_or_insert(&mut self, key: &[u8], hint: Option<KeyHint>) -> KeyId {
+        if self.is_sweeping() {
+            self.detach(Span::One(key));
+        }
         let Self { live, deleted, histories, free, .. } = self;
         let place = || {
             let id = deleted.remove(key).or_else(|| free.pop());
@@ -136,7 +161,34 @@ impl Index {
 
     /// Counts the keys of `span` that exist now.
     pub(crate) fn count(&self, span: Span<'_>) -> usize {
-        self.live.count_within(span)
+        let count = self.live.count_within(span);
+        if self.is_sweeping() { count - self.count_attached(span) } else { count }
+    }
+
+    /// Counts the keys that a read of `span` at an old revision has to visit.
+    pub(crate) fn count_retained(&self, span: Span<'_>) -> usize {
+        self.maps().map(|map| map.count_within(span)).sum()
+    }
+
+    /// Returns the key that divides `span` after about `keys` retained keys, seen from the end at
+    /// which a read in this direction begins. It belongs to the upper part. `None` if there are no
+    /// more keys than that.
+    pub(crate) fn border(&self, span: Span<'_>, keys: usize, direction: Direction) -> Option<&Key> {
+        let maps = self.maps().map(|map| map.within(span).map(|(key, _)| key));
+        match direction {
+            Direction::Ascending => maps.filter_map(|mut all| all.nth(keys)).min(),
+            Direction::Descending => maps.filter_map(|mut all| all.nth_back(keys)).max(),
+        }
+    }
+
+    fn maps(&self) -> impl Iterator<Item = &Keys> {
+        [&self.live, &self.deleted].into_iter().chain(self.sweeps.iter().map(Sweep::detached))
+    }
+
+    /// Returns the keys of `span` that exist now, in order, each with its id.
+    pub(crate) fn ids(&self, span: Span<'_>) -> Vec<(Key, KeyId)> {
+        let all = self.live.within(span).filter(|(_, id)| self.ended_at(*id).is_none());
+        all.map(|(key, id)| (key.clone(), id)).collect()
     }
 
     /// Returns the keys of `span` that exist now, in order.
@@ -145,59 +197,103 @@ impl Index {
         &'a self,
         span: Span<'_>,
     ) -> impl DoubleEndedIterator<Item = LiveKey<'a>> {
-        self.live.within(span).filter_map(|(key, id)| {
-            let (version, live) = self.history(id).live()?;
-            let Version { modified, seq, .. } = *version;
-            Some(LiveKey { key: key.as_slice(), id, modified, seq, live })
-        })
+        self.live.within(span).filter_map(|(key, id)| self.found(key.as_slice(), id))
     }
 
-    /// Returns the last change of each key of `span`. A compacted deletion may be missing.
-    pub(crate) fn last_changes(&self, span: Span<'_>) -> impl Iterator<Item = &Version> {
-        let all = self.live.within(span).chain(self.deleted.within(span));
-        all.filter_map(|(_, id)| self.history(id).latest.as_ref())
+    /// Returns the revision of the last change of each key of `span`, and whether the key exists:
+    /// first those that do, each group in order. A compacted deletion may be missing.
+    pub(crate) fn last_changes<'a>(
+        &'a self,
+        span: Span<'a>,
+    ) -> impl Iterator<Item = (Revision, bool)> {
+        let deleted = self.deleted.within(span).filter_map(|(key, id)| {
+            Some((key.as_slice(), self.history(id).latest.as_ref()?.modified))
+        });
+        let deleted = merged(deleted, self.unswept_deletions(span), |(key, _)| *key);
+        let live = self.live(span).map(|found| (found.modified, true));
+        live.chain(deleted.map(|(_, revision)| (revision, false)))
     }
 
     /// Returns the keys of `span` in order, deleted ones too, with the number of their last record.
-    pub(crate) fn latest_records(&self, span: Span<'_>) -> impl Iterator<Item = (&[u8], u64)> {
-        merged(self.live.within(span), self.deleted.within(span))
-            .filter_map(|(key, id)| Some((key.as_slice(), self.history(id).latest.as_ref()?.seq)))
+    /// For a key that is not swept yet, that is the last one before its deletion: the feed does not
+    /// reach further.
+    pub(crate) fn latest_records<'a>(
+        &'a self,
+        span: Span<'a>,
+    ) -> impl Iterator<Item = (&'a [u8], u64)> {
+        let of = move |keys: &'a Keys, earlier_sweeps: usize| {
+            let is_oldest = move |key: &[u8]| {
+                self.sweeps.iter().take(earlier_sweeps).all(|it| it.detached().get(key).is_none())
+            };
+            let all = keys.within(span).filter(move |(key, _)| is_oldest(key.as_slice()));
+            all.filter_map(move |(key, id)| {
+                Some((key.as_slice(), self.history(id).latest.as_ref()?.seq))
+            })
+        };
+        let mut unswept: Boxed<'a, (&[u8], u64)> = Box::new(iter::empty());
+        for (at, sweep) in self.sweeps.iter().enumerate() {
+            unswept = Box::new(merged(unswept, of(sweep.detached(), at), |(key, _)| *key));
+        }
+        let deleted = merged(of(&self.deleted, usize::MAX), unswept, |(key, _)| *key);
+        merged(of(&self.live, usize::MAX), deleted, |(key, _)| *key)
     }
 
     /// Returns the keys of `span` that existed at `revision`, in order. The revision must not be
     /// compacted.
     pub(crate) fn at<'a>(
         &'a self,
-        span: Span<'_>,
+        span: Span<'a>,
         revision: Revision,
         links: &'a Links,
     ) -> impl Iterator<Item = KeyAt<'a>> {
-        merged(self.live.within(span), self.deleted.within(span)).filter_map(move |(key, id)| {
+        let at = move |(key, id): (&'a Key, KeyId), deleted_at: Option<Revision>| {
             let (key, version) = (key.as_slice(), self.history(id).latest.as_ref()?);
             let Version { modified, seq, .. } = *version;
-            if modified <= revision {
-                let (_, live) = version.live()?;
-                return Some(KeyAt::Latest(LiveKey { key, id, modified, seq, live }));
+            if deleted_at.is_some_and(|deleted_at| deleted_at <= revision) {
+                return None;
             }
-            let old = links.version_at(seq, revision)?;
-            Some(KeyAt::Superseded { key, seq: old.seq, size_bytes: old.size_bytes })
-        })
+            if modified > revision {
+                let old = links.version_at(seq, revision)?;
+                return Some(KeyAt::Superseded { key, seq: old.seq, size_bytes: old.size_bytes });
+            }
+            let (_, live) = version.live()?;
+            if deleted_at.is_none() {
+                return Some(KeyAt::Latest(LiveKey { key, modified, seq, live }));
+            }
+            // The limits of a transaction tell the two apart, so every replica must say the same,
+            // however far it has swept.
+            let size_bytes = u32::try_from(key.len() + version.value_bytes()).unwrap_or(u32::MAX);
+            Some(KeyAt::Superseded { key, seq, size_bytes })
+        };
+        let live = self.live.within(span).filter_map(move |pair| at(pair, self.ended_at(pair.1)));
+        let deleted = self.deleted.within(span).filter_map(move |pair| at(pair, None));
+        // A key may be in several maps, but only one of them has it at this revision.
+        let mut unswept: Boxed<'a, KeyAt<'a>> = Box::new(iter::empty());
+        for sweep in self.sweeps.iter().filter(|sweep| revision < sweep.revision) {
+            let keys = sweep.detached().within(span);
+            let keys = keys.filter_map(move |pair| at(pair, Some(sweep.revision)));
+            unswept = Box::new(merged(unswept, keys, KeyAt::key));
+        }
+        merged(live, merged(deleted, unswept, KeyAt::key), KeyAt::key)
     }
 }
 
+pub(super) type Boxed<'a, T> = Box<dyn Iterator<Item = T> + 'a>;
+
 /// Merges two iterators over different keys, both in order.
-fn merged<'a>(
-    left: impl Iterator<Item = (&'a Key, KeyId)>,
-    right: impl Iterator<Item = (&'a Key, KeyId)>,
-) -> impl Iterator<Item = (&'a Key, KeyId)> {
+pub(super) fn merged<'a, T>(
+    left: impl Iterator<Item = T>,
+    right: impl Iterator<Item = T>,
+    key: impl Fn(&T) -> &'a [u8],
+) -> impl Iterator<Item = T> {
     let (mut left, mut right) = (left.peekable(), right.peekable());
     iter::from_fn(move || {
-        let other = right.peek().map(|(key, _)| *key);
-        left.next_if(|(key, _)| other.is_none_or(|other| *key < other)).or_else(|| right.next())
+        let other = right.peek().map(&key);
+        left.next_if(|next| other.is_none_or(|other| key(next) < other)).or_else(|| right.next())
     })
 }
 
-fn size_bytes(key: &[u8], value_bytes: usize) -> u64 {
+pub(super) fn size_bytes(key: &[u8], value_bytes: usize) -> u64 {
     (key.len() + value_bytes) as u64 + OVERHEAD_BYTES
 }
 

@@ -113,15 +113,17 @@ impl<'a> SearchKey<'a> {
     /// suffix.
     pub(crate) fn tag(&self) -> u8 {
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
-        let mut words = [0; SHORT_BYTES + 2];
-        words[..16].copy_from_slice(&self.head.0.to_le_bytes());
-        words[16..].copy_from_slice(&self.head.1.to_le_bytes());
-        let length = self.key.len() as u64;
-        let mixed = words.as_chunks::<8>().0.iter().fold(length, |mixed, word| {
-            let spread = (mixed ^ u64::from_le_bytes(*word)).wrapping_mul(SPREAD);
-            spread ^ (spread >> 32)
-        });
-        mixed.to_le_bytes()[0]
+        let (high, low) = ((self.head.0 >> 64) as u64, self.head.0 & u128::from(u64::MAX));
+        let head = high.rotate_left(21) ^ self.head.1.rotate_left(43);
+        let mut folded = head ^ u64::try_from(low).unwrap_or_default();
+        // The keys of Kubernetes share far more than their head, and may differ anywhere behind it.
+        if let Some((_, rest @ [_, ..])) = self.key.split_at_checked(SHORT_BYTES) {
+            for word in rest.as_chunks::<8>().0.iter().chain(self.key.last_chunk()) {
+                folded = folded.wrapping_mul(SPREAD).rotate_left(29) ^ u64::from_be_bytes(*word);
+            }
+        }
+        // Only the highest byte of a product depends on all bits.
+        folded.wrapping_mul(SPREAD).to_be_bytes()[0]
     }
 
     pub(crate) fn is_at_or_after(&self, key: &Key) -> bool {

@@ -23,6 +23,8 @@
 //! 2. A link is removed only when its revision is compacted, and not [pinned](super::pins). Then
 //!    no read can need the version before it.
 
+mod reserved;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use kv_proto::Revision;
@@ -68,7 +70,7 @@ pub(crate) struct Links {
     intact: Revision,
     /// The oldest revision that must stay intact for a long read.
     pinned: Option<Revision>,
-    /// All but the last are full.
+    /// All but the last are full, or wait for [reserved] links.
     chunks: VecDeque<Chunk>,
     /// The number of the first record of the chunks.
     first: u64,
@@ -76,6 +78,9 @@ pub(crate) struct Links {
     removed: usize,
     /// The records that are deletions, in their order.
     deletions: VecDeque<Deletion>,
+    /// The number of reserved links that are not filled, and the deletions behind the first.
+    unfilled: u64,
+    later_deletions: VecDeque<Deletion>,
     /// The size of the keys in `deletions`.
     deleted_bytes: u64,
     /// The record before another one, where it is [`FAR`] before.
@@ -204,6 +209,8 @@ impl Links {
             first: next,
             removed: 0,
             deletions: VecDeque::new(),
+            unfilled: 0,
+            later_deletions: VecDeque::new(),
             deleted_bytes: 0,
             far: BTreeMap::new(),
             superseded: 0,
@@ -258,7 +265,9 @@ impl Links {
         *chain = Chain { length: chain.length % (1 << 30) + 1, skip };
         if let Some(key) = deleted {
             self.deleted_bytes += key.as_slice().len() as u64;
-            self.deletions.push_back(Deletion { seq, key });
+            let is_later = self.unfilled > 0;
+            let deletions = if is_later { &mut self.later_deletions } else { &mut self.deletions };
+            deletions.push_back(Deletion { seq, key });
         }
         let Previous { seq: previous, superseded_bytes } = previous;
         self.add(Link { seq, revision, previous, superseded_bytes, skip });

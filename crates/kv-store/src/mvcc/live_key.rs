@@ -2,7 +2,7 @@
 
 use kv_proto::{Bytes, KeyValue, Revision};
 
-use super::version::{KeyId, LiveVersion};
+use super::version::LiveVersion;
 use crate::error::StoreError;
 use crate::value_log::values::Reader;
 
@@ -10,7 +10,6 @@ use crate::value_log::values::Reader;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LiveKey<'a> {
     pub(crate) key: &'a [u8],
-    pub(crate) id: KeyId,
     pub(crate) modified: Revision,
     pub(crate) seq: u64,
     pub(crate) live: &'a LiveVersion,

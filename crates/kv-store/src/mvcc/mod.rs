@@ -13,6 +13,7 @@
 //! * `history`: the versions of one key.
 //! * `keys`: the ordered map from keys to their ids; `keys::hints` searches for many keys at once.
 //! * `index`: the keys with their histories. `live_key`: what a lookup in it returns.
+//!   `sweeps`: its large deletions, which take effect immediately and are worked off later.
 //! * `leased_keys`: the keys of each lease.
 //! * `build`: builds the index of a whole state file at once; `order` sorts its keys.
 
@@ -27,4 +28,5 @@ pub(crate) mod live_key;
 mod order;
 pub(crate) mod pins;
 pub(crate) mod retention;
+pub(crate) mod sweeps;
 pub(crate) mod version;

@@ -85,8 +85,11 @@ impl<'a> Browser<'a> {
     pub fn changes(self, key: &[u8]) -> Result<impl Iterator<Item = Revision> + use<'a>, RpcError> {
         let Store { index, links, .. } = self.store;
         self.store.authorize(self.principal, Need::Read(key, b""))?;
-        let latest = index.last_changes(Span::One(key)).next().map(|version| version.seq);
-        Ok(latest.into_iter().flat_map(|seq| links.revisions_from(seq)))
+        let revisions = |(deleted_at, seq): (Option<Revision>, u64)| {
+            let deletion = deleted_at.filter(|revision| *revision > links.compacted());
+            deletion.into_iter().chain(links.revisions_from(seq))
+        };
+        Ok(index.histories_of(key).into_iter().flat_map(revisions))
     }
 
     /// Returns the leases after `after`, in order.
@@ -109,7 +112,7 @@ impl<'a> Browser<'a> {
 
     /// Returns the keys of a lease, in order.
     pub fn keys_of(self, lease: LeaseId) -> impl Iterator<Item = KeySummary<'a>> {
-        self.store.leased_keys.of(lease).flat_map(move |key| self.keys(Span::One(key.as_slice())))
+        self.store.keys_of_lease(lease, b"").flat_map(move |key| self.keys(Span::One(key)))
     }
 
     /// Returns the readable parts of `span`, in order.

@@ -3,28 +3,31 @@
 //! The store finds the keys and the values in memory at once. The result is a [`PendingRange`]: it
 //! reads what is only on disk later, on another thread if the caller wants.
 //!
-//! Of the current revision, only values can be on disk. `old` reads earlier ones, whose metadata is
-//! on disk as well. `page` collects the pairs of a reply, and
-//! `left_over` knows how many keys are behind it.
+//! One key, and a page of the current revision in the order of the keys, take one step. Every other
+//! read may have to visit far more keys than it returns, so a `scan` does it in slices. `old` reads
+//! earlier revisions for transactions. `page` collects the pairs of a reply, and `counts` knows how
+//! many keys are behind it.
 
+mod best;
 pub(crate) mod browse;
-pub(crate) mod left_over;
+pub(crate) mod counts;
 mod old;
 mod page;
 pub(crate) mod pending;
+pub(crate) mod scan;
 
 use kv_proto::LimitKind;
 use kv_proto::span::Span;
 use kv_proto::{Direction, Filters, Range, RangeReply, Revision, RpcError, SortBy};
 
 use self::page::Page;
-use self::pending::{PageLimits, PendingRange, Selection, directed, first_of};
+use self::pending::{PageLimits, PendingRange};
+use self::scan::{Begun, ScanStep};
 use crate::error::Failure;
-use crate::mvcc::live_key::LiveKey;
 use crate::mvcc::version::LiveVersion;
 use crate::store::Store;
 
-/// The most bytes of values that a sort may hold in memory.
+/// The most bytes of values that a sort may compare.
 pub(crate) const MAX_SORT_BYTES: u64 = 64 << 20;
 
 impl Store {
@@ -35,8 +38,8 @@ impl Store {
     /// the consistency that it names.
     ///
     /// Takes time in proportion to the returned pairs, and very little for keys that are only
-    /// counted. A sort by anything but the key takes time and memory for every key of the range; so
-    /// does a filter or a descending order at an old revision.
+    /// counted. A sort by anything but the key takes time for every key of the range, and so does
+    /// the first page at an old revision. A filter takes time for the keys that it skips.
     ///
     /// # Errors
     ///
@@ -50,10 +53,10 @@ impl Store {
         found.map_err(|error| RpcError::Internal { reason: error.to_string() })
     }
 
-    /// As [`range`](Self::range), but does not wait for the disk. The result lacks the values that
-    /// are not in memory. It is final nevertheless: entries that are applied later do not change
-    /// it. [`PendingRange::complete`] reads the missing values, on any thread, and sorts by value
-    /// if asked to.
+    /// As [`range`](Self::range), but waits for the disk only if a sort or a filter needs it. The
+    /// result lacks the values that are not in memory. It is final nevertheless: entries that are
+    /// applied later do not change it. [`PendingRange::complete`] reads the missing values, on any
+    /// thread.
     ///
     /// # Errors
     ///
@@ -72,7 +75,7 @@ impl Store {
         range: &Range,
         filters: &Filters,
     ) -> Result<PendingRange, RpcError> {
-        self.pending(range, filters, self.compacted_revision()).map_err(Failure::of_read)
+        self.find_whole(range, filters, false)
     }
 
     /// As [`find_filtered`](Self::find_filtered), for a later step of a read that holds a
@@ -82,77 +85,96 @@ impl Store {
     ///
     /// As [`range`](Self::range).
     pub fn find_pinned(&self, range: &Range, filters: &Filters) -> Result<PendingRange, RpcError> {
-        match range.options.revision {
-            Some(asked) if asked >= self.links.intact() => {
-                self.pending(range, filters, asked).map_err(Failure::of_read)
+        self.find_whole(range, filters, true)
+    }
+
+    #[inline]
+    fn find_whole(
+        &self,
+        range: &Range,
+        filters: &Filters,
+        is_pinned: bool,
+    ) -> Result<PendingRange, RpcError> {
+        let mut scan = match self.begin_read(range, filters, is_pinned)? {
+            Begun::Found(found) => return Ok(found),
+            Begun::Scan(scan) => scan,
+        };
+        loop {
+            match scan.next_step() {
+                ScanStep::Advance => self.advance(&mut scan)?,
+                ScanStep::Load => scan.load().map_err(|error| Failure::from(error).of_read())?,
+                ScanStep::Conclude => return self.conclude(&scan),
             }
-            _ => self.find_filtered(range, filters),
         }
     }
 
-    /// Reads a range, unless its revision is below `oldest`.
-    fn pending(
+    /// As [`find_filtered`](Self::find_filtered) or [`find_pinned`](Self::find_pinned), but takes
+    /// only a short time: it leaves the rest of a long read to a [`Scan`](crate::Scan).
+    ///
+    /// # Errors
+    ///
+    /// As [`range`](Self::range).
+    #[inline]
+    pub fn begin_read(
+        &self,
+        range: &Range,
+        filters: &Filters,
+        is_pinned: bool,
+    ) -> Result<Begun, RpcError> {
+        let oldest = match range.options.revision {
+            Some(asked) if is_pinned && asked >= self.links.intact() => asked,
+            _ => self.compacted_revision(),
+        };
+        self.begin_from(range, filters, oldest).map_err(Failure::of_read)
+    }
+
+    /// Begins a read, unless its revision is below `oldest`.
+    fn begin_from(
         &self,
         range: &Range,
         filters: &Filters,
         oldest: Revision,
-    ) -> Result<PendingRange, Failure> {
+    ) -> Result<Begun, Failure> {
         range.validate(&self.limits)?;
-        let span = range.span()?;
-        let options = &range.options;
+        let (span, options) = (range.span()?, &range.options);
         let revision = self.check_readable(options.revision.unwrap_or(self.revision), oldest)?;
         let limits = PageLimits::of(options, &self.limits);
-        if revision < self.revision {
-            return self.pending_at(revision, range, filters, limits, |_| Ok(()));
+        let page = || Page::new(limits, self.values.reader());
+        let counted = |count| PendingRange::of(RangeReply { count, ..RangeReply::default() });
+        if let Span::One(_) = span {
+            if revision < self.revision {
+                return self
+                    .pending_at(revision, range, filters, limits, |_| Ok(()))
+                    .map(Begun::Found);
+            }
+            let found = self.index.live(span).next();
+            let count = u64::from(found.is_some());
+            if options.count_only {
+                return Ok(Begun::Found(counted(count)));
+            }
+            let found = found.filter(|found| filters.admit(found.live.created, found.modified));
+            return page().fill(count, found.into_iter()).map(Begun::Found);
         }
-        let all = || self.index.live(span);
-        let found = || all().filter(|found| filters.admit(found.live.created, found.modified));
-        // One key is searched for once.
-        let single = matches!(span, Span::One(_)).then(|| all().next());
-        let count = match &single {
-            Some(found) => u64::from(found.is_some()),
-            None => self.index.count(span) as u64,
+        let is_current = revision == self.revision && !self.index.has_attached(span);
+        let count = is_current.then(|| self.index.count(span) as u64);
+        let is_plain = options.sort_by == SortBy::Key && *filters == Filters::default();
+        let found = match (count, options.direction) {
+            (Some(count), _) if options.count_only => counted(count),
+            (Some(count), Direction::Ascending) if is_plain => {
+                page().fill(count, self.index.live(span))?
+            }
+            (Some(count), Direction::Descending) if is_plain => {
+                let mut found = page().fill(count, self.index.live(span).rev())?;
+                found.reply.next_key = None;
+                found
+            }
+            _ => return self.begin_scan(range, filters, revision, count),
         };
-        if options.count_only {
-            return Ok(PendingRange::of(RangeReply { count, ..RangeReply::default() }));
+        // The next page may come at this revision, when it is no longer the current one.
+        if found.reply.more {
+            self.counts.note(span, revision, found.reply.count);
         }
-        let page = |limits| Page::new(limits, self.values.reader());
-        let mut pending = match (options.sort_by, options.direction) {
-            // Most reads have no filter.
-            (SortBy::Key, Direction::Ascending) if *filters == Filters::default() => match single {
-                Some(found) => page(limits).fill(count, found.into_iter()),
-                None => page(limits).fill(count, all()).inspect(|page| {
-                    if let Some(next_key) = &page.reply.next_key {
-                        let left = count - page.reply.kvs.len() as u64;
-                        self.left_over.note(range, next_key, revision, left);
-                    }
-                }),
-            },
-            (SortBy::Key, Direction::Ascending) => page(limits).fill(count, found()),
-            (SortBy::Key, Direction::Descending) => page(limits).fill(count, found().rev()),
-            (sort_by @ SortBy::Value, direction) => {
-                let bytes = found().map(|found| u64::from(found.live.value_bytes));
-                check_sortable(bytes.sum())?;
-                let filters = Filters::default();
-                let unread = Vec::new();
-                let selection = Selection { filters, sort_by, direction, limits, unread };
-                page(PageLimits::NONE).fill(count, found()).map(|all| all.select(selection))
-            }
-            (sort_by, direction) => {
-                let ranked = found()
-                    .map(|found| (rank(found.modified, found.live, sort_by), found))
-                    .collect();
-                let compare = |(one, a): &(u64, LiveKey<'_>), (other, b): &(u64, LiveKey<'_>)| {
-                    directed(direction, one.cmp(other)).then_with(|| a.key.cmp(b.key))
-                };
-                let first = first_of(ranked, limits.max_pairs, compare);
-                page(limits).fill(count, first.into_iter().map(|(_, found)| found))
-            }
-        }?;
-        if !options.is_by_key_ascending() {
-            pending.reply.next_key = None;
-        }
-        Ok(pending)
+        Ok(Begun::Found(found))
     }
 
     /// Returns `asked` if it can be read, with the same result on all replicas.
@@ -175,10 +197,9 @@ impl Store {
     }
 }
 
-/// The number to sort a key by; 0 where the order is that of the keys.
+/// The number to sort a key by; 0 where the order is that of the keys or of the values.
 pub(crate) fn rank(modified: Revision, live: &LiveVersion, sort_by: SortBy) -> u64 {
     match sort_by {
-        // Values may not be in memory yet. `PendingRange::complete` sorts by them.
         SortBy::Key | SortBy::Value => 0,
         SortBy::Version => live.version,
         SortBy::CreateRevision => live.created.get(),
@@ -186,7 +207,7 @@ pub(crate) fn rank(modified: Revision, live: &LiveVersion, sort_by: SortBy) -> u
     }
 }
 
-/// Checks that a sort does not need too much memory for values.
+/// Checks that a sort does not compare too many values.
 fn check_sortable(value_bytes: u64) -> Result<(), RpcError> {
     if value_bytes <= MAX_SORT_BYTES {
         return Ok(());

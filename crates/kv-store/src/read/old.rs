@@ -1,4 +1,6 @@
-//! Reads at a revision before the current one.
+//! Reads at an earlier revision in one step: of a single key, or for a transaction.
+//!
+//! What this charges, and when it fails, decides the results of entries. So it must stay as it is.
 
 use kv_proto::{Filters, Range, RangeReply, Revision, SortBy};
 
@@ -27,20 +29,14 @@ impl Store {
         let (span, options) = (range.span()?, &range.options);
         let found = || self.index.at(span, revision, &self.links);
         if options.count_only {
-            let count = found().count() as u64;
+            let count = self.count_at(span, revision);
             return Ok(PendingRange::of(RangeReply { count, ..RangeReply::default() }));
         }
         if options.is_by_key_ascending() && *filters == Filters::default() {
-            let (mut page, mut found) = (Page::new(limits, self.values.reader()), found());
-            while let Some(next) = found.next() {
-                let taken = page.len() as u64;
+            let mut page = Page::new(limits, self.values.reader());
+            for next in found() {
                 if !page.admits(next.size_bytes(limits.keys_only)) {
-                    let left = match self.left_over.count(range, revision) {
-                        Some(count) => count - taken,
-                        None => 1 + found.count() as u64,
-                    };
-                    self.left_over.note(range, next.key(), revision, left);
-                    return page.finish(taken + left, Some(next.key()));
+                    return page.finish(self.count_at(span, revision), Some(next.key()));
                 }
                 charge(&next)?;
                 page.push_at(&next);

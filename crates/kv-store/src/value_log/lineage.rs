@@ -58,6 +58,16 @@ impl Lineage {
         self.0.push_back(Block { first: seq, revisions: (revision, revision), records });
     }
 
+    /// Adds the records of `other`, which must come after all others.
+    pub(super) fn append(&mut self, mut other: Self) {
+        if let (Some(last), Some(next)) = (self.0.back(), other.0.front_mut())
+            && last.revisions.1 == next.revisions.0
+        {
+            next.records[0] &= !BEGINS_REVISION;
+        }
+        self.0.append(&mut other.0);
+    }
+
     /// Forgets records of revisions below `compacted`, except those from `in_memory` on.
     pub(crate) fn forget(&mut self, compacted: Revision, in_memory: u64) {
         while self

@@ -14,6 +14,7 @@
 //!
 //! * [`ValueLog`], here: the side of the apply thread. `values` also has a variant without a file.
 //! * `queue`: changes on their way to the file. `recent`: the latest records, in memory.
+//! * `held`: changes that wait for the records of a large deletion.
 //! * `writer`: the thread that writes. `gc`: how it drops garbage.
 //! * `reader`: reads values from the file. `read_cache` and `shared_values` keep them in memory.
 //! * `change_reader`: reads records in their order, for watches. `lineage`: which superseded which.
@@ -40,6 +41,7 @@
 mod change_reader;
 pub(crate) mod file;
 mod gc;
+mod held;
 pub(crate) mod lineage;
 mod load;
 mod queue;
@@ -175,14 +177,34 @@ impl ValueLog {
         self.sources.queue.add(&mut self.changes, checkpoint)
     }
 
+    /// Holds everything back from now on, up to the next [`end_entry`](Self::end_entry). The
+    /// records of the entries end before the number `end`, and the next one gets the number `next`.
+    pub(crate) fn leave_entries(&mut self, end: u64, next: u64) {
+        self.changes.hold_records(end, next);
+    }
+
+    /// Returns to the records of the entries, at the number `next`, after deletions up to `end`.
+    pub(crate) fn resume_entries(&mut self, end: u64, next: u64) {
+        self.changes.jump(end, next);
+    }
+
+    /// Ends an entry while records before it are missing. Returns whether such entries take too
+    /// much memory now.
+    pub(crate) fn hold_entry(&mut self, checkpoint: Checkpoint) -> Result<bool, StoreError> {
+        let held_bytes = self.changes.hold_entry(checkpoint.next_seq);
+        Ok(held_bytes > self.sources.queue.note_held(checkpoint.revision)?)
+    }
+
     /// Returns a value of an earlier entry if it is in memory.
     pub(crate) fn in_memory(&self, seq: u64) -> Option<Bytes> {
-        self.sources.in_memory(seq)
+        let held = || Some(self.changes.held_record(seq)?.put?.value.into());
+        self.sources.in_memory(seq).or_else(held)
     }
 
     /// As [`in_memory`](Self::in_memory), with the metadata.
     pub(crate) fn put_in_memory(&self, seq: u64) -> Option<StoredPut> {
-        self.sources.queue.with_record(seq, StoredPut::of).flatten()
+        let held = || StoredPut::of(&self.changes.held_record(seq)?);
+        self.sources.queue.with_record(seq, StoredPut::of).flatten().or_else(held)
     }
 
     /// Returns a reader for values that were not found in memory since the last entry. It may be

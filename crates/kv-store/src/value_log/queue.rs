@@ -14,6 +14,7 @@ use kv_proto::{Bytes, Revision};
 use super::Bounds;
 use super::file::checkpoint::{Checkpoint, Position};
 use super::file::record::Record;
+use super::held::Held;
 use super::lineage::Lineage;
 use super::recent::{Chunk, Recent};
 use super::steps::Steps;
@@ -45,6 +46,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// leader has accepted 64 MiB at most, and the store had 16 MiB unwritten.
 const NO_ROOM_FACTOR: usize = 8;
 
+/// The entries behind a large deletion may take this many times the memory limit.
+const HELD_FACTOR: usize = 4;
+
 /// The changes of one entry.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
@@ -58,6 +62,8 @@ pub(crate) struct Changes {
     pub(crate) tables: Option<Tables>,
     /// The changes of the timed tables.
     pub(crate) journal: JournalRow,
+    /// What comes before all that, since a large deletion.
+    pub(super) held: Option<Box<Held>>,
 }
 
 /// The changes of some consecutive entries.
@@ -90,6 +96,10 @@ struct Inner {
     lineage: Lineage,
     /// The state after the last entry.
     applied: Checkpoint,
+    /// The revision after the last entry that is or was [held](super::held).
+    held_revision: Revision,
+    /// By how much the memory limit is raised, until the records before a number are durable.
+    allowance: (usize, u64),
     import: ImportState,
     /// The waiting changes besides the records.
     garbage: Vec<(u64, u64)>,
@@ -119,6 +129,8 @@ impl Queue {
             recent: Recent::new(durable.next_seq, bounds.cache_bytes),
             lineage: Lineage::default(),
             applied: durable,
+            held_revision: Revision::ZERO,
+            allowance: (0, 0),
             import: ImportState::NotBegun,
             garbage: Vec::new(),
             tables: None,
@@ -157,6 +169,9 @@ impl Queue {
         // next entry.
         let unwritten = inner.durable.next_seq;
         inner.recent.evict(unwritten);
+        if changes.held.is_some() {
+            inner.add_held(changes, checkpoint);
+        }
         inner.waiting_bytes += changes.memory_bytes();
         inner.waiting_records += changes.records.len();
         inner.add_lineage(changes, checkpoint);
@@ -168,7 +183,7 @@ impl Queue {
             inner.tables = Some(tables);
         }
         if !changes.journal.bytes.is_empty() {
-            inner.add_journal(&changes.journal);
+            add_journal(&mut inner.journal, &changes.journal);
             changes.journal.clear();
         }
         if !was_waiting || inner.is_due() {
@@ -183,7 +198,21 @@ impl Queue {
     /// The current limit for unwritten changes.
     fn max_bytes(&self, inner: &Inner) -> usize {
         let factor = if inner.has_no_room { NO_ROOM_FACTOR } else { 1 };
-        self.max_unwritten_bytes.saturating_mul(factor)
+        self.max_unwritten_bytes.saturating_mul(factor).saturating_add(inner.allowance.0)
+    }
+
+    /// Notes the revision after an entry that is held. Returns the limit for the size of all such
+    /// entries.
+    pub(super) fn note_held(&self, revision: Revision) -> Result<usize, StoreError> {
+        let mut inner = self.lock();
+        inner.held_revision = revision;
+        inner.outcome().map(|_| self.max_unwritten_bytes.saturating_mul(HELD_FACTOR))
+    }
+
+    /// Returns the revision of the store, which may be held.
+    pub(crate) fn revision(&self) -> Revision {
+        let inner = self.lock();
+        inner.applied.revision.max(inner.held_revision)
     }
 
     /// Sets whether the writer waits for disk space.
@@ -340,6 +369,9 @@ impl Queue {
         let mut inner = self.lock();
         inner.writing_bytes = 0;
         inner.durable = durable;
+        if durable.next_seq >= inner.allowance.1 {
+            inner.allowance.0 = 0;
+        }
         self.to_store.notify_all();
     }
 
@@ -353,6 +385,18 @@ impl Queue {
     pub(crate) fn close(&self) {
         self.lock().is_closing = true;
         self.to_writer.notify_one();
+    }
+}
+
+/// Adds the changes of an entry to the last row of a journal, or to a new one.
+#[inline]
+pub(super) fn add_journal(rows: &mut Vec<JournalRow>, changes: &JournalRow) {
+    match rows.last_mut() {
+        Some(row) if !changes.starts_rewrite && row.bytes.len() < JOURNAL_ROW_BYTES => {
+            row.bytes.extend_from_slice(&changes.bytes);
+            row.ends_rewrite |= changes.ends_rewrite;
+        }
+        _ => rows.push(changes.clone()),
     }
 }
 
@@ -383,15 +427,21 @@ impl Inner {
         }
     }
 
-    /// Adds the changes of an entry to the last row of the journal, or to a new one.
-    fn add_journal(&mut self, changes: &JournalRow) {
-        match self.journal.last_mut() {
-            Some(row) if !changes.starts_rewrite && row.bytes.len() < JOURNAL_ROW_BYTES => {
-                row.bytes.extend_from_slice(&changes.bytes);
-                row.ends_rewrite |= changes.ends_rewrite;
-            }
-            _ => self.journal.push(changes.clone()),
+    /// Adds everything since a large deletion, up to the records that are still in `changes`.
+    #[cold]
+    fn add_held(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
+        let Some(mut held) = changes.held.take() else { return };
+        let mut bytes = held.journal.iter().map(|row| row.bytes.len()).sum();
+        self.journal.append(&mut held.journal);
+        for (chunk, lineage) in held.pieces.into_values() {
+            bytes += chunk.memory_bytes();
+            self.waiting_records += chunk.len();
+            self.lineage.append(lineage);
+            self.recent.adopt(chunk);
         }
+        self.waiting_bytes += bytes;
+        // They are in memory already, and to wait for the disk now would stall every request.
+        self.allowance = (self.allowance.0.max(bytes), checkpoint.next_seq);
     }
 
     fn unwritten_bytes(&self) -> usize {

@@ -87,6 +87,17 @@ impl Chunk {
         (self.first..).zip((0..self.slots.len()).map(|at| self.record(at)))
     }
 
+    /// Returns the record at this index.
+    pub(super) fn nth(&self, at: u64) -> Option<Record<'_>> {
+        let at = usize::try_from(at).ok().filter(|at| *at < self.slots.len())?;
+        Record::decode(self.record(at))
+    }
+
+    /// Returns a copy whose first record has the number `first`.
+    pub(super) fn numbered_from(&self, first: u64) -> Self {
+        Self { first, ..self.clone() }
+    }
+
     /// Returns a copy of the records from number `seq` on.
     fn since(&self, seq: u64) -> Self {
         let skipped = usize::try_from(seq.saturating_sub(self.first)).unwrap_or(usize::MAX);
@@ -146,6 +157,17 @@ impl Recent {
         }
     }
 
+    /// As [`append`](Self::append), without a copy. The chunk must have its numbers.
+    pub(super) fn adopt(&mut self, chunk: Chunk) {
+        if !self.open.is_empty() {
+            self.freeze();
+        }
+        self.open.first = chunk.end();
+        self.frozen_bytes += chunk.held_bytes();
+        self.frozen.push_back(Arc::new(chunk));
+        self.new_chunks += 1;
+    }
+
     fn freeze(&mut self) {
         let next = Chunk::new(self.open.end());
         let mut chunk = std::mem::replace(&mut self.open, next);
@@ -177,9 +199,7 @@ impl Recent {
             at if at < self.frozen.len() => &*self.frozen[at],
             _ => &self.open,
         };
-        let at = usize::try_from(seq.checked_sub(chunk.first)?).ok()?;
-        let record = (at < chunk.slots.len()).then(|| chunk.record(at))?;
-        Record::decode(record)
+        chunk.nth(seq.checked_sub(chunk.first)?)
     }
 
     /// Drops the oldest chunks until the limit is met, but no record from `unwritten` on.
@@ -197,7 +217,8 @@ impl Recent {
     }
 
     /// Returns chunks with the records from number `seq` on: all records, or at least `max_bytes`
-    /// of them, and only whole entries. `None` if the first of them is not in memory any more.
+    /// of them. Only the entry of a large deletion may be incomplete. `None` if the first of them
+    /// is not in memory any more.
     pub(crate) fn since(&self, seq: u64, max_bytes: usize) -> Option<Vec<Arc<Chunk>>> {
         if seq < self.first() {
             return None;

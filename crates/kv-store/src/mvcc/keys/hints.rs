@@ -53,6 +53,23 @@ impl Keys {
         nodes.into_iter().zip(leaves).zip(sought).map(hint).collect()
     }
 
+    /// Returns the right hint for a key, or nothing if the map is empty. `hint` saves the search if
+    /// it is right already.
+    pub(crate) fn locate(&self, key: &[u8], hint: Option<KeyHint>) -> Option<KeyHint> {
+        if let Some(hint) = hint
+            && let Some(id) = self.get_at(hint, key)
+        {
+            // The key may have been deleted and put again, under another id.
+            return Some(KeyHint { seen: hint.seen.map(|(entry, _)| (entry, id)), ..hint });
+        }
+        let search_key = SearchKey::new(key);
+        let way = hint.and_then(|hint| self.way_to(hint, &search_key));
+        let (node, leaf) = way.or_else(|| self.way(&search_key))?;
+        let here = &self.nodes.children[node].children[leaf];
+        let seen = here.find(&search_key).map(|entry| (entry, here.entries[entry].id));
+        Some(KeyHint { node, leaf, seen })
+    }
+
     /// The place of a key, if the key is at this hint.
     pub(super) fn get_at(&self, hint: KeyHint, key: &[u8]) -> Option<KeyId> {
         let leaf = self.nodes.children.get(hint.node)?.children.get(hint.leaf)?;
@@ -164,6 +181,7 @@ mod tests {
         for ((name, hint), id) in names.iter().zip(hints).zip(ids(keys, hints, names)) {
             let search_key = SearchKey::new(name);
             assert!(id.is_none() || id == keys.get(name), "{}", name.escape_ascii());
+            assert_eq!(keys.locate(name, Some(*hint)).and_then(KeyHint::id), keys.get(name));
             let way = keys.way_to(*hint, &search_key);
             assert!(way.is_none() || way == keys.way(&search_key), "{}", name.escape_ascii());
         }

@@ -15,7 +15,9 @@
 //! 3. No node and no leaf is empty.
 //! 4. A leaf has at most [`LEAF_KEYS`] keys, a node at most [`NODE_LEAVES`] leaves. After a
 //!    removal, neighbouring leaves with a quarter of that together are merged.
+//! 5. Each node knows the number of its keys.
 
+mod cut;
 mod hints;
 
 use kv_proto::span::Span;
@@ -71,7 +73,7 @@ impl Keys {
         let Some((node_at, leaf_at)) = way.or_else(|| self.way(&search_key)) else {
             let id = place();
             let leaf = Leaf::of(&search_key, Entry { key: key.into(), id });
-            self.nodes = Level::of(key.into(), Level::of(key.into(), leaf));
+            self.nodes = Level::of(key.into(), Level::of(key.into(), leaf).counted());
             return id;
         };
         let node = &mut self.nodes.children[node_at];
@@ -80,11 +82,13 @@ impl Keys {
             return leaf.entries[at].id;
         }
         let id = place();
+        node.keys += 1;
         if let Some((bound, upper)) = leaf.insert(&search_key, Entry { key: key.into(), id }) {
             node.insert(leaf_at + 1, bound, upper);
             if node.children.len() > NODE_LEAVES {
-                let (bound, upper) = node.split();
-                self.nodes.insert(node_at + 1, bound, upper);
+                let upper = node.split_off(NODE_LEAVES / 2).counted();
+                node.keys -= upper.keys;
+                self.nodes.insert(node_at + 1, upper.bounds[0].clone(), upper);
             }
         }
         id
@@ -100,10 +104,27 @@ impl Keys {
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<KeyId> {
         let search_key = SearchKey::new(key);
         let (node_at, leaf_at) = self.way(&search_key)?;
+        let at = self.nodes.children[node_at].children[leaf_at].find(&search_key)?;
+        Some(self.remove_at(node_at, leaf_at, at).id)
+    }
+
+    /// Returns the lowest key.
+    pub(crate) fn first(&self) -> Option<&Key> {
+        Some(&self.nodes.children.first()?.children[0].entries[0].key)
+    }
+
+    /// Removes the lowest key.
+    pub(crate) fn pop_first(&mut self) -> Option<(Key, KeyId)> {
+        self.first()?;
+        let Entry { key, id } = self.remove_at(0, 0, 0);
+        Some((key, id))
+    }
+
+    fn remove_at(&mut self, node_at: usize, leaf_at: usize, at: usize) -> Entry {
         let node = &mut self.nodes.children[node_at];
         let leaf = &mut node.children[leaf_at];
-        let at = leaf.find(&search_key)?;
-        let id = leaf.remove(at);
+        let entry = leaf.remove(at);
+        node.keys -= 1;
         if leaf.entries.is_empty() {
             node.remove(leaf_at);
             if node.children.is_empty() {
@@ -113,7 +134,7 @@ impl Keys {
             node.unite(leaf_at);
             node.unite(leaf_at.saturating_sub(1));
         }
-        Some(id)
+        entry
     }
 
     /// Gives every key the id that `rename` returns for its old one, in the order of the keys.
@@ -166,12 +187,15 @@ impl Keys {
     /// Counts the keys from `start` up to but not including `end`, which must not lie before
     /// `start`.
     ///
-    /// Adds up the lengths of the leaves, and searches only the first and the last of them.
+    /// Only the first and the last node add up their leaves, and only two leaves are searched.
     pub(crate) fn count(&self, start: &[u8], end: Option<&[u8]>) -> usize {
         let ends = (SearchKey::new(start), end.map(SearchKey::new));
-        let nodes = self.nodes.between(ends).iter();
-        let mut leaves = nodes.flat_map(move |node| node.between(ends));
-        let whole: usize = leaves.clone().map(|leaf| leaf.entries.len()).sum();
+        let nodes = self.nodes.between(ends);
+        let inner = nodes.get(1..nodes.len().saturating_sub(1)).unwrap_or_default();
+        let outer = nodes.first().into_iter().chain(nodes.last().filter(|_| nodes.len() > 1));
+        let mut leaves = outer.flat_map(move |node| node.between(ends));
+        let whole = leaves.clone().map(|leaf| leaf.entries.len());
+        let whole: usize = whole.chain(inner.iter().map(|node| node.keys)).sum();
         let before = leaves.clone().next().map_or(0, |leaf| leaf.place(&ends.0));
         let last = ends.1.zip(leaves.next_back());
         let after = last.map_or(0, |(end, leaf)| leaf.entries.len() - leaf.place(&end));
@@ -210,7 +234,7 @@ impl KeysBuilder {
     fn end_node(&mut self) {
         let node = std::mem::take(&mut self.node);
         if let Some(bound) = node.bounds.first().cloned() {
-            self.keys.nodes.push(bound, node);
+            self.keys.nodes.push(bound, node.counted());
         }
     }
 
@@ -230,17 +254,19 @@ type Ends<'a> = (SearchKey<'a>, Option<SearchKey<'a>>);
 struct Level<T> {
     bounds: Vec<Key>,
     children: Vec<T>,
+    /// The number of keys, in a level of leaves.
+    keys: usize,
 }
 
 impl<T> Default for Level<T> {
     fn default() -> Self {
-        Self { bounds: Vec::new(), children: Vec::new() }
+        Self { bounds: Vec::new(), children: Vec::new(), keys: 0 }
     }
 }
 
 impl<T> Level<T> {
     fn of(bound: Key, child: T) -> Self {
-        Self { bounds: vec![bound], children: vec![child] }
+        Self { bounds: vec![bound], children: vec![child], keys: 0 }
     }
 
     /// The index of the child that a key belongs in; 0 if there is none.
@@ -269,15 +295,18 @@ impl<T> Level<T> {
         self.children.remove(at)
     }
 
-    /// Splits off the upper half. Returns its lower bound and the half.
-    fn split(&mut self) -> (Key, Self) {
-        let middle = self.children.len() / 2;
-        let (bounds, children) = (self.bounds.split_off(middle), self.children.split_off(middle));
-        (bounds[0].clone(), Self { bounds, children })
+    /// Splits off the children from `at` on.
+    fn split_off(&mut self, at: usize) -> Self {
+        Self { bounds: self.bounds.split_off(at), children: self.children.split_off(at), keys: 0 }
     }
 }
 
 impl Level<Leaf> {
+    /// Sets the number of keys.
+    fn counted(self) -> Self {
+        Self { keys: self.children.iter().map(|leaf| leaf.entries.len()).sum(), ..self }
+    }
+
     /// Merges a leaf with the next one if both are small.
     fn unite(&mut self, at: usize) {
         let (Some(leaf), Some(next)) = (self.children.get(at), self.children.get(at + 1)) else {
@@ -352,7 +381,7 @@ impl Leaf {
         if at == LEAF_KEYS {
             return Some((entry.key.clone(), Self::of(search_key, entry)));
         }
-        let mut upper = self.split();
+        let mut upper = self.split_off(LEAF_KEYS / 2);
         match at.checked_sub(LEAF_KEYS / 2) {
             Some(at) if at > 0 => upper.insert_at(at, search_key, entry),
             _ => self.insert_at(at, search_key, entry),
@@ -366,16 +395,16 @@ impl Leaf {
         self.entries.insert(at, entry);
     }
 
-    fn remove(&mut self, at: usize) -> KeyId {
+    fn remove(&mut self, at: usize) -> Entry {
         self.tags.copy_within(at + 1.., at);
-        self.entries.remove(at).id
+        self.entries.remove(at)
     }
 
-    /// Splits off the upper half.
-    fn split(&mut self) -> Self {
+    /// Splits off the entries from `at` on.
+    fn split_off(&mut self, at: usize) -> Self {
         let mut tags = [0; LEAF_KEYS];
-        tags[..LEAF_KEYS / 2].copy_from_slice(&self.tags[LEAF_KEYS / 2..]);
-        Self { entries: self.entries.split_off(LEAF_KEYS / 2), tags }
+        tags[..LEAF_KEYS - at].copy_from_slice(&self.tags[at..]);
+        Self { entries: self.entries.split_off(at), tags }
     }
 
     /// Appends the entries of the next leaf, which must fit.
@@ -386,8 +415,14 @@ impl Leaf {
     }
 
     fn between(&self, (start, end): Ends<'_>) -> &[Entry] {
+        // Most leaves of a long range lie inside it, which two comparisons show.
+        let is_above = |key: &SearchKey<'_>, entry: Option<&Entry>| {
+            entry.is_some_and(|entry| key.cmp_to(&entry.key).is_gt())
+        };
+        let end = end.filter(|end| !is_above(end, self.entries.last()));
         let end = end.map_or(self.entries.len(), |end| self.place(&end));
-        self.entries.get(self.place(&start)..end).unwrap_or_default()
+        let start = if is_above(&start, self.entries.first()) { self.place(&start) } else { 0 };
+        self.entries.get(start..end).unwrap_or_default()
     }
 }
 
@@ -430,6 +465,7 @@ mod tests {
             let mut last: Option<&Key> = None;
             for (node_at, node) in self.nodes.children.iter().enumerate() {
                 assert!((1..=NODE_LEAVES).contains(&node.children.len()));
+                assert_eq!(node.keys, node.children.iter().map(|leaf| leaf.entries.len()).sum());
                 for (leaf_at, leaf) in node.children.iter().enumerate() {
                     assert!((1..=LEAF_KEYS).contains(&leaf.entries.len()));
                     if leaf_at > 0 {
@@ -492,6 +528,16 @@ mod tests {
             }
             keys.check();
             assert_same(&keys, &model, &ends.0, &ends.1);
+            let mut taken = keys.take(Span::Between(&ends.0, &ends.1));
+            let inside: BTreeMap<_, _> =
+                model.extract_if(ends.0.clone()..ends.1.clone(), |_, _| true).collect();
+            for (keys, model) in [(&keys, &model), (&taken, &inside)] {
+                keys.check();
+                assert_same(keys, model, b"", b"\xff\xff\xff\xff");
+                prop_assert!(model.iter().all(|(key, id)| keys.get(key) == Some(*id)));
+            }
+            let popped = std::iter::from_fn(|| taken.pop_first()).map(|(_, id)| id);
+            prop_assert!(popped.eq(inside.into_values()));
             for key in model.into_keys() {
                 keys.remove(&key);
                 prop_assert_eq!(keys.get(&key), None);
@@ -519,6 +565,44 @@ mod tests {
             keys.check();
             assert_eq!(keys.range(b"", None).count(), 2 * count);
         }
+    }
+
+    /// A lookup compares its key with every entry of the leaf that has the same tag.
+    #[test]
+    fn a_lookup_among_keys_with_a_common_prefix_or_suffix_compares_few_of_them() {
+        let long = "/registry/pods/a-namespace/a-deployment-with-a-long-name";
+        for (start, end) in [(long, ""), (long, long), ("", long), ("key/", ""), ("", "")] {
+            let name = |number| format!("{start}{number:06}{end}").into_bytes();
+            let mut keys = Keys::default();
+            for number in 0..2_000 {
+                keys.get_or_insert(&name(number), None, || KeyId::new(number));
+            }
+            let leaves = keys.nodes.children.iter().flat_map(|node| &node.children);
+            let compared = |leaf: &Leaf| -> usize {
+                let hits = |entry: &Entry| leaf.hits(&SearchKey::new(entry.key.as_slice())).count();
+                leaf.entries.iter().map(hits).sum()
+            };
+            let compared: usize = leaves.map(compared).sum();
+            assert!(compared < 3_000, "{compared} comparisons for {start:?} and {end:?}");
+        }
+    }
+
+    #[test]
+    fn a_range_over_several_nodes_is_counted_and_taken_out() {
+        let name = |number: u32| number.to_be_bytes();
+        let mut builder = KeysBuilder::default();
+        (0..80_000).for_each(|number| builder.push(name(number)[..].into(), KeyId::new(number)));
+        let (mut keys, mut left) = (builder.finish(), 80_000);
+        for (start, end) in [(77, 60_001), (60_100, 60_101), (0, 50), (60_200, 80_000)] {
+            let (count, start, end) = ((end - start) as usize, name(start), name(end));
+            assert_eq!(keys.count(&start, Some(&end)), count);
+            let taken = keys.take(Span::Between(&start, &end));
+            left -= count;
+            keys.check();
+            taken.check();
+            assert_eq!((keys.count(b"", None), taken.count(b"", None)), (left, count));
+        }
+        assert_eq!(keys.nodes.children.len(), 1, "the remains of nodes are joined");
     }
 
     #[test]

@@ -1,0 +1,164 @@
+//! Large deletions: they take effect with their entry, and are swept between later entries.
+//!
+//! The entry of such a deletion does everything that replicas must agree on: it raises the revision,
+//! hides the keys (`mvcc::sweeps`), reserves the numbers of their records, and updates the digest.
+//! Later entries and reads go on as if nothing were left to do. [`Store::sweep`] then makes the
+//! records, a slice at a time. Until it has made the last one, the state file and the watches stay
+//! before the deletion (`value_log::held`).
+//!
+//! Invariant: results, digests and records are those of a store that deletes every key immediately.
+//! So each replica may choose what it defers, and sweep at its own pace.
+
+use kv_proto::LeaseId;
+
+use crate::changed_keys::LISTED_PER_REVISION;
+use crate::changes::{DIGESTED_CHANGES, digest_record};
+use crate::error::StoreError;
+use crate::mvcc::sweeps::{Doomed, Swept};
+use crate::store::Store;
+use crate::value_log::Record;
+use crate::value_log::values::Values;
+
+/// The maximum number of unfinished sweeps. Lookups search all of them.
+const MAX_SWEEPS: usize = 64;
+
+impl Store {
+    /// From now on, a deletion of more than `keys` keys is left to [`sweep`](Self::sweep). The
+    /// caller must call that while [`has_sweeping`](Self::has_sweeping) returns true: until then,
+    /// the state file and the [feed](Self::feed) do not advance.
+    pub fn defer_deletions(&mut self, keys: usize) {
+        self.deferred_above = keys;
+    }
+
+    /// Returns whether [`sweep`](Self::sweep) has work to do.
+    pub fn has_sweeping(&self) -> bool {
+        self.index.is_sweeping() || self.owed_steps > 0
+    }
+
+    /// Works off up to `keys` keys of large deletions, or as many old versions that could not be
+    /// removed meanwhile. No result depends on when this is called.
+    ///
+    /// # Errors
+    ///
+    /// As [`apply`](Self::apply).
+    pub fn sweep(&mut self, keys: usize) -> Result<(), StoreError> {
+        if self.index.is_sweeping() {
+            self.sweep_keys(keys);
+        } else if self.owed_steps > 0 {
+            let steps = self.owed_steps.min(keys as u64);
+            self.owed_steps -= steps;
+            self.forget(steps);
+            if self.links.overdue() == 0 {
+                self.owed_steps = 0;
+            }
+        } else {
+            return Ok(());
+        }
+        self.end_entry()
+    }
+
+    /// Returns whether a deletion of this number of keys is left to a sweep.
+    pub(crate) fn defers(&self, keys: usize) -> bool {
+        keys > self.deferred_above
+    }
+
+    /// Deletes `count` keys at the current revision, the first of them as its change `first_sub`.
+    pub(crate) fn delete_later(&mut self, doomed: Doomed<'_>, count: usize, first_sub: u32) {
+        while self.index.sweeps() >= MAX_SWEEPS {
+            self.sweep_keys(usize::MAX);
+        }
+        let (modified, first, counts) = (self.revision, self.next_seq, self.counts_deletions());
+        let sweep = self.index.doom(doomed, modified, first, first_sub);
+        let records = || {
+            let record = |(sub, key)| Record { modified, sub, key, put: None };
+            (first_sub..).zip(sweep.keys()).map(record)
+        };
+        for record in records().take_while(|record| record.sub < DIGESTED_CHANGES || !counts) {
+            digest_record(&mut self.digest, &record);
+        }
+        if self.auth.changes() > 0 {
+            for (record, left) in records().zip((1..=count as u64).rev()) {
+                if record.sub >= LISTED_PER_REVISION {
+                    let highest = sweep.keys().next_back().unwrap_or(record.key);
+                    self.changed_keys.summarise(modified, record.key, highest, left);
+                    break;
+                }
+                self.changed_keys.add(&record);
+            }
+        }
+        let count = count as u64;
+        self.links.reserve(count, modified);
+        (self.next_seq, self.deletes) = (first + count, self.deletes + count);
+        if let Values::Disk(disk) = &mut self.values {
+            disk.leave_entries(first, first + count);
+        }
+    }
+
+    /// Makes up to `keys` records of the oldest deletion.
+    fn sweep_keys(&mut self, keys: usize) {
+        let Self { index, links, values, leased_keys, next_seq, .. } = self;
+        let Some(mut seq) = index.next_to_sweep() else { return };
+        // A store in memory has no records of deletions.
+        let mut disk = if let Values::Disk(disk) = values { Some(disk) } else { None };
+        if let Some(disk) = &mut disk {
+            disk.leave_entries(*next_seq, seq);
+        }
+        for _ in 0..keys {
+            seq += 1;
+            let has_more = index.sweep(links, |Swept { record, superseded, left_lease }| {
+                leased_keys.reattach(record.key, left_lease, None);
+                if let Some(disk) = &mut disk {
+                    disk.note_superseded(record.modified, Some(superseded));
+                    disk.add(&record);
+                }
+            });
+            if !has_more {
+                break;
+            }
+        }
+        if let Some(disk) = disk {
+            disk.resume_entries(seq, *next_seq);
+        }
+    }
+
+    /// Ends an entry while a sweep is unfinished.
+    #[cold]
+    pub(crate) fn hold_entry(&mut self) -> Result<(), StoreError> {
+        let checkpoint = self.checkpoint();
+        let Values::Disk(disk) = &mut self.values else { return Ok(()) };
+        if !disk.hold_entry(checkpoint)? {
+            return Ok(());
+        }
+        // Writes come faster than the sweep advances, so they must wait for it.
+        while self.index.is_sweeping() {
+            self.sweep_keys(1 << 10);
+        }
+        self.values.end_entry(checkpoint)
+    }
+
+    /// Returns the keys of a lease behind `after`, in order.
+    pub(crate) fn keys_of_lease<'a>(
+        &'a self,
+        lease: LeaseId,
+        after: &[u8],
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let (keys, are_exact) = (self.leased_keys.of(lease, after), self.are_keys_exact(lease));
+        keys.filter(move |key| are_exact || self.index.lease_of(key) == Some(lease))
+    }
+
+    /// Returns the number of keys of a lease, after it has dropped those that are deleted.
+    pub(crate) fn count_keys_of_lease(&mut self, lease: LeaseId) -> usize {
+        if !self.are_keys_exact(lease) {
+            let keys = self.leased_keys.take(lease).into_iter();
+            let keys = keys.filter(|key| self.index.lease_of(key.as_slice()) == Some(lease));
+            self.leased_keys.set(lease, keys.collect());
+        }
+        self.leased_keys.count(lease)
+    }
+
+    /// Returns false if a lease may still list keys of a deleted range.
+    fn are_keys_exact(&self, lease: LeaseId) -> bool {
+        let ends = self.index.is_sweeping().then(|| self.leased_keys.ends(lease)).flatten();
+        ends.is_none_or(|(first, last)| !self.index.has_unswept_range(first, last))
+    }
+}
