@@ -57,7 +57,7 @@ pub use metrics::own_metrics;
 pub use node::{
     Action, Answer, Audited, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node,
 };
-pub use node::{IsWanted, OpenSnapshot, Pin};
+pub use node::{IsWanted, LeaseKeys, OpenSnapshot, Pin};
 pub use relay::Relay;
 pub use report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,

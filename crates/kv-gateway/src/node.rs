@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::auth::CertifiedUser;
-use kv_proto::{Caller, ClusterSettings, Principal, RpcError, RpcRequest, Setting, Welcome};
+use kv_proto::{
+    Bytes, Caller, ClusterSettings, LeaseId, Principal, RpcError, RpcRequest, Setting, Welcome,
+};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -92,6 +94,12 @@ pub trait Node: Send + Sync + 'static {
         drop((caller, name, body, answer));
     }
 
+    /// Responds with the next keys of a lease behind `after`, or with the first ones once this node
+    /// could serve a linearizable read. The gateway must check the right to read them.
+    fn lease_keys(&self, lease: LeaseId, after: Option<Bytes>, answer: Answer<LeaseKeys>) {
+        drop((lease, after, answer));
+    }
+
     /// Keeps the revisions that are readable now, and all later ones, for
     /// [pinned](kv_proto::Query::is_pinned) reads on this node.
     fn pin(&self) -> Pin {
@@ -114,6 +122,9 @@ pub trait Node: Send + Sync + 'static {
         ClusterSettings::default().limit(setting)
     }
 }
+
+/// Keys of a lease in order, and whether there are more.
+pub type LeaseKeys = (Vec<Bytes>, bool);
 
 /// Keeps revisions until its last clone is dropped.
 pub type Pin = Arc<dyn Send + Sync>;
@@ -248,6 +259,14 @@ impl<N: Node> Questions<N> {
 
     pub(crate) async fn snapshot(&self) -> Result<OpenSnapshot, NoAnswer> {
         self.ask(|answer| self.node.snapshot(self.caller, answer)).await
+    }
+
+    pub(crate) async fn lease_keys(
+        &self,
+        lease: LeaseId,
+        after: Option<Bytes>,
+    ) -> Result<LeaseKeys, NoAnswer> {
+        self.ask(|answer| self.node.lease_keys(lease, after, answer)).await
     }
 
     async fn ask<T>(&self, question: impl FnOnce(Answer<T>)) -> Result<T, NoAnswer> {

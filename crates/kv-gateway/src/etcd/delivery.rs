@@ -14,6 +14,7 @@ use super::grpc::PREFIX_BYTES;
 use super::json;
 use super::lists::List;
 use super::meters::Metered;
+use super::ranges::aside;
 use super::status::{Code, Result, Status};
 use super::stream::{Answers, Format};
 use crate::body::Body;
@@ -22,6 +23,9 @@ use crate::response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 
 /// The size of a slice. A stream whose client does not read keeps up to two.
 const SLICE_BYTES: usize = 32 << 10;
+
+/// A longer message is converted and freed on another thread, because this one serves other clients.
+const HUGE_BYTES: usize = 1 << 20;
 
 /// How long a client may leave a slice unread while other reads wait for the memory of its
 /// response, if that response cannot be read again.
@@ -97,7 +101,9 @@ impl Sender<'_> {
     /// Sends encoded messages, which `charge` counts.
     pub(super) async fn message(self, mut message: Bytes, mut charge: Charge) -> Result<()> {
         if let Format::Json(method) = self.answers.format() {
-            message = json::object(&method.response.0, &message[PREFIX_BYTES..]).into();
+            let is_huge = message.len() > HUGE_BYTES;
+            let convert = move || json::object(&method.response.0, &message[PREFIX_BYTES..]);
+            message = if is_huge { aside(convert).await? } else { convert() }.into();
             charge.set(message.len());
         }
         let mut sent_bytes = 0;
@@ -106,6 +112,9 @@ impl Sender<'_> {
                 return Err(STALLED);
             }
             sent_bytes += self.slice(&message[sent_bytes..]).await?;
+        }
+        if message.len() > HUGE_BYTES {
+            tokio::task::spawn_blocking(move || drop((message, charge)));
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use super::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget,
 };
-use super::ranges::{self, Pages};
+use super::ranges::{self, Encoded, Pages};
 use super::status::{Code, EMPTY_KEY, INVALID_SORT, LEASE_GIVEN, Result, Status, VALUE_GIVEN};
 use super::stream::Answers;
 use crate::calls::unexpected;
@@ -44,11 +44,13 @@ impl<N: Node> Etcd<N> {
 
     /// Reads a range of any length for a client.
     pub(super) async fn serve_range(&self, request: RangeRequest) -> Result<Unary> {
-        let (header, reply, pages) = self.begin_range(&request).await?;
+        let (header, reply, mut pages) = self.begin_range(&request).await?;
+        if pages.needs_sorting(&reply) {
+            drop((pages, reply));
+            return Box::pin(self.serve_sorted(query(&request)?)).await;
+        }
         let (header, memory) = (self.header(&header), &self.shared.memory);
-        if let Some(mut pages) = pages
-            && (pages.has_more(&reply) || lists::size_bytes(&reply.kvs) > SMALL_RESPONSE_BYTES)
-        {
+        if pages.has_more(&reply) || lists::size_bytes(&reply.kvs) > SMALL_RESPONSE_BYTES {
             pages.pin(&self.calls);
             let list = List::new(header, pages, reply, memory);
             return Ok(Unary::Large(Large::List(Box::new(list))));
@@ -57,24 +59,32 @@ impl<N: Node> Etcd<N> {
         Ok(Unary::new(grpc::encode(&response), memory))
     }
 
-    /// Returns the first page of a range, and what has read it. If the range needs several pages
-    /// and is not in the order of its keys, returns all of it instead.
-    async fn begin_range(
-        &self,
-        request: &RangeRequest,
-    ) -> Result<(Header, RangeReply, Option<Pages>)> {
+    /// Returns the first page of a range, and what has read it.
+    async fn begin_range(&self, request: &RangeRequest) -> Result<(Header, RangeReply, Pages)> {
         if request.serializable {
             self.calls.catch_up().await;
         }
         let mut pages = Pages::new(query(request)?);
         let (header, reply) = pages.read(&self.calls).await?;
-        if !pages.needs_sorting(&reply) {
-            return Ok((header, reply, Some(pages)));
-        }
-        drop((pages, reply));
+        Ok((header, reply, pages))
+    }
+
+    /// Reads a range that needs several pages, and is not in the order of its keys.
+    async fn serve_sorted(&self, query: Query) -> Result<Unary> {
         let _turn = self.shared.assembly.acquire().await;
-        let (header, reply) = Box::pin(ranges::read_sorted(&self.calls, query(request)?)).await?;
-        Ok((header, reply, None))
+        let options = query.range.options;
+        let message = if options.limit.is_none() && options.sort_by != SortBy::Value {
+            let all = Encoded::read(&self.calls, query).await?;
+            let (header, count) = (Some(self.header(&all.header)), signed(all.count));
+            let rest = RangeResponse { header, count, ..RangeResponse::default() };
+            ranges::aside(move || all.into_message(&rest)).await??.into()
+        } else {
+            let (header, reply) = ranges::read_sorted(&self.calls, query).await?;
+            let header = Some(self.header(&header));
+            ranges::aside(|| grpc::encode(&RangeResponse { header, ..range_response(reply) }))
+                .await?
+        };
+        Ok(Unary::new(message, &self.shared.memory))
     }
 
     /// Reads a range, and answers with each page as it comes.
@@ -106,7 +116,12 @@ impl<N: Node> Etcd<N> {
 
     /// Streams a range with a sort target. Its first pair is known only when all were read.
     async fn sorted_stream(&self, request: RangeRequest, answers: &Answers) -> Result<()> {
-        let (header, reply, _) = self.begin_range(&request).await?;
+        let (mut header, mut reply, pages) = self.begin_range(&request).await?;
+        if pages.needs_sorting(&reply) {
+            let _turn = self.shared.assembly.acquire().await;
+            (header, reply) = Box::pin(ranges::read_sorted(&self.calls, query(&request)?)).await?;
+        }
+        drop(pages);
         let header = Some(self.header(&header));
         let mut last = RangeResponse { header, ..range_response(reply) };
         let (mut messages, mut chunk_bytes) = (Vec::new(), 0);

@@ -7,20 +7,21 @@ use std::sync::{Mutex, PoisonError};
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
 use kv_proto::{
     AdminCall, AdminReply, Caller, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply,
-    Principal, Range, Rpc, RpcError, RpcReply, Write,
+    Principal, Rpc, RpcError, RpcReply, Write,
 };
+use prost::Message;
 use prost::bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
 use super::Etcd;
 use super::convert::{lease, lease_number, signed};
+use super::grpc::{self, PREFIX_BYTES};
 use super::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use super::ranges::Pages;
 use super::status::{Code, LEASE_EXISTS, Result, STOPPED, Status, TTL_TOO_LARGE};
 use super::stream::{Answers, Requests};
 use crate::calls::{Calls, unexpected};
@@ -32,6 +33,11 @@ const MIN_TTL_SECONDS: i64 = 2;
 
 /// The first feature level at which every member can list the expiry times of leases.
 const EXPIRIES_LEVEL: u32 = 5;
+
+const TOO_MANY_KEYS: Status = Status::new(
+    Code::ResourceExhausted,
+    "etcdserver: the keys of the lease exceed the 2 GiB of a gRPC message",
+);
 
 /// Renewals of leases that wait for a command. While one is under way, all others gather for the
 /// next one: a client renews each of its leases by itself.
@@ -167,12 +173,19 @@ impl<N: Node> Etcd<N> {
         }
     }
 
+    /// Returns the encoded response, which may have millions of keys.
     pub(super) async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
-    ) -> Result<LeaseTimeToLiveResponse> {
+    ) -> Result<Bytes> {
         let query = LeaseQuery::TimeToLive { id: lease(request.id), keys: request.keys };
-        let (header, reply) = self.ask_lease(query).await?;
+        let (mut header, mut reply) = self.ask_lease(query).await?;
+        let mut message = vec![0; PREFIX_BYTES];
+        if let LeaseReply::Remaining { more: true, .. } = reply {
+            self.encode_keys_of(lease(request.id), &mut message).await?;
+            // The lease may have ended meanwhile, or have got keys that the caller may not read.
+            (header, reply) = self.ask_lease(query).await?;
+        }
         let mut answer = LeaseTimeToLiveResponse {
             header: Some(self.header(&header)),
             id: request.id,
@@ -183,30 +196,38 @@ impl<N: Node> Etcd<N> {
                 // Some time has passed since the grant, even if the store has not counted any.
                 answer.ttl = seconds(remaining_millis.saturating_sub(1));
                 answer.granted_ttl = seconds(granted_millis);
-                let keys = if more { self.keys_of(lease(request.id)).await? } else { keys };
-                answer.keys = keys.into_iter().map(Bytes::from_owner).collect();
+                if !more {
+                    answer.keys = keys.into_iter().map(Bytes::from_owner).collect();
+                    return Ok(grpc::encode(&answer));
+                }
             }
             // This is no error.
-            LeaseReply::Unknown => answer.ttl = -1,
+            LeaseReply::Unknown => {
+                return Ok(grpc::encode(&LeaseTimeToLiveResponse { ttl: -1, ..answer }));
+            }
             _ => return Err(unexpected().into()),
         }
-        Ok(answer)
+        message.extend(answer.encode_to_vec());
+        let length = i32::try_from(message.len() - PREFIX_BYTES).map_err(|_| TOO_MANY_KEYS)?;
+        message[..PREFIX_BYTES].copy_from_slice(&grpc::prefix(length.cast_unsigned()));
+        Ok(message.into())
     }
 
-    /// Searches the store for the keys of a lease that has more of them than one answer holds.
-    async fn keys_of(&self, id: LeaseId) -> Result<Vec<kv_proto::Bytes>> {
-        let mut all = Range::prefix(b"");
-        all.options.keys_only = true;
-        let (mut pages, mut keys) = (Pages::new(all.into()), Vec::new());
-        // The caller may read these keys, but not all others.
-        let node = self.calls.as_node();
-        while pages.continues {
-            let pairs = pages.next(&node).await?.1.kvs.into_iter();
-            keys.extend(pairs.filter(|pair| pair.lease == Some(id)).map(|pair| pair.key));
+    /// Appends the keys of a lease to a response, page by page: concatenated messages are one
+    /// message with the fields of all.
+    async fn encode_keys_of(&self, id: LeaseId, message: &mut Vec<u8>) -> Result<()> {
+        let _turn = self.shared.assembly.acquire().await;
+        let mut after = None;
+        loop {
+            let (keys, more) = self.node.lease_keys(id, after).await?;
+            after = keys.last().cloned().filter(|_| more);
+            let keys = keys.into_iter().map(Bytes::from_owner).collect();
+            let page = LeaseTimeToLiveResponse { keys, ..LeaseTimeToLiveResponse::default() };
+            message.extend(page.encode_to_vec());
+            if after.is_none() {
+                return Ok(());
+            }
         }
-        // Keys that it may not read could have been attached meanwhile.
-        self.ask_lease(LeaseQuery::TimeToLive { id, keys: true }).await?;
-        Ok(keys)
     }
 
     pub(super) async fn lease_leases(&self, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {

@@ -45,7 +45,7 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a client that reads, but slowly, may keep a page from waiting reads.
 const TURN: Duration = Duration::from_secs(2);
 
-const TOO_LONG: Status = Status::new(
+pub(super) const TOO_LONG: Status = Status::new(
     Code::ResourceExhausted,
     "etcdserver: the response exceeds the 2 GiB of a gRPC message: set a limit, or use RangeStream",
 );

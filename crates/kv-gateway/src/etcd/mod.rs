@@ -263,6 +263,9 @@ impl<N: Node> Etcd<N> {
 
     async fn call_rare(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Bytes> {
         let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or((path, ""));
+        if (service, method) == ("etcdserverpb.Lease", "LeaseTimeToLive") {
+            return self.lease_time_to_live(grpc::decode(request)?).await;
+        }
         macro_rules! route {
             ($($service:literal { $($method:literal => $handler:ident),* })*) => {
                 match (service, method) {
@@ -280,7 +283,7 @@ impl<N: Node> Etcd<N> {
             "etcdserverpb.KV" { "DeleteRange" => delete_range, "Compact" => compact }
             "etcdserverpb.Lease" {
                 "LeaseGrant" => lease_grant, "LeaseRevoke" => lease_revoke,
-                "LeaseTimeToLive" => lease_time_to_live, "LeaseLeases" => lease_leases
+                "LeaseLeases" => lease_leases
             }
             "etcdserverpb.Cluster" {
                 "MemberList" => member_list, "MemberAdd" => member_add,

@@ -6,7 +6,13 @@ use kv_proto::{
     Bytes, Consistency, Direction, Header, KeyValue, Outcome, Query, RangeOptions, RangeReply,
     RpcError, SortBy,
 };
+use prost::Message;
 
+use super::convert::key_value;
+use super::grpc;
+use super::lists::TOO_LONG;
+use super::messages::RangeResponse;
+use super::status::Status;
 use crate::calls::Calls;
 use crate::node::{Node, Pin};
 
@@ -46,11 +52,83 @@ pub(super) async fn read_sorted<N: Node>(
     let best = RangeOptions { limit, keys_only: false, ..asked };
     while pages.continues {
         if limit.is_some_and(|limit| all.kvs.len() / 2 > limit as usize) {
-            all = sort_and_cut(all, &best);
+            all = aside(move || sort_and_cut(all, &best)).await?;
         }
         all.kvs.extend(pages.next(calls).await?.1.kvs);
     }
-    Ok((header, sort_and_cut(all, &asked)))
+    Ok((header, aside(move || sort_and_cut(all, &asked)).await?))
+}
+
+/// All pairs of a range that is sorted by a number, encoded.
+///
+/// To free a million pairs at the end would leave the allocator with work that stalls the node's
+/// next request. So each page is encoded as it comes, and only its places are sorted.
+pub(super) struct Encoded {
+    pub(super) header: Header,
+    pub(super) count: u64,
+    /// For each page, its pairs as fields of a response.
+    pages: Vec<Vec<u8>>,
+    /// For each pair its rank, its page, and its place there. That is the order of the response.
+    places: Vec<(u64, usize, usize, usize)>,
+}
+
+impl Encoded {
+    /// Reads a range without a limit.
+    pub(super) async fn read<N: Node>(
+        calls: &Calls<N>,
+        mut query: Query,
+    ) -> Result<Self, RpcError> {
+        let options = &mut query.range.options;
+        let (sort_by, is_descending) =
+            (options.sort_by, options.direction == Direction::Descending);
+        (options.sort_by, options.direction) = (SortBy::Key, Direction::Ascending);
+        let mut pages = Pages::new(query);
+        let (header, mut page) = pages.next(calls).await?;
+        let places = Vec::with_capacity(usize::try_from(page.count).unwrap_or_default());
+        let mut all = Self { header, count: page.count, pages: Vec::new(), places };
+        loop {
+            let (mut bytes, mut field) = (Vec::new(), RangeResponse::default());
+            for pair in page.kvs {
+                let rank = if is_descending { !rank(sort_by, &pair) } else { rank(sort_by, &pair) };
+                let start = bytes.len();
+                field.kvs.push(key_value(pair));
+                // A vector grows, so it is never too small.
+                let _ = field.encode(&mut bytes);
+                field.kvs.clear();
+                all.places.push((rank, all.pages.len(), start, bytes.len()));
+            }
+            all.pages.push(bytes);
+            if !pages.continues {
+                return Ok(all);
+            }
+            page = pages.next(calls).await?.1;
+        }
+    }
+
+    /// Sorts the pairs, and returns them as one message with the fields of `rest`.
+    pub(super) fn into_message(mut self, rest: &RangeResponse) -> Result<Vec<u8>, Status> {
+        let length = rest.encoded_len() + self.pages.iter().map(Vec::len).sum::<usize>();
+        let prefix = grpc::prefix(i32::try_from(length).map_err(|_| TOO_LONG)?.cast_unsigned());
+        let mut message = Vec::with_capacity(prefix.len() + length);
+        message.extend(prefix);
+        message.extend(
+            RangeResponse { header: rest.header.clone(), ..RangeResponse::default() }
+                .encode_to_vec(),
+        );
+        self.places.sort_unstable();
+        for (_, page, start, end) in self.places {
+            message.extend_from_slice(&self.pages[page][start..end]);
+        }
+        message.extend(RangeResponse { header: None, ..rest.clone() }.encode_to_vec());
+        Ok(message)
+    }
+}
+
+/// Does work that grows with a whole response on another thread. This one serves other clients.
+pub(super) async fn aside<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, RpcError> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| RpcError::ShuttingDown)
 }
 
 /// Sorts all pairs of a range, and leaves out what `options` do not ask for.
@@ -175,9 +253,17 @@ impl Pages {
 fn order(sort_by: SortBy, one: &KeyValue, other: &KeyValue) -> Ordering {
     match sort_by {
         SortBy::Key => one.key.cmp(&other.key),
-        SortBy::Version => one.version.cmp(&other.version),
-        SortBy::CreateRevision => one.create_revision.cmp(&other.create_revision),
-        SortBy::ModRevision => one.mod_revision.cmp(&other.mod_revision),
         SortBy::Value => one.value.cmp(&other.value),
+        _ => rank(sort_by, one).cmp(&rank(sort_by, other)),
+    }
+}
+
+/// Returns the number that a pair is sorted by, if there is one.
+fn rank(sort_by: SortBy, pair: &KeyValue) -> u64 {
+    match sort_by {
+        SortBy::Key | SortBy::Value => 0,
+        SortBy::Version => pair.version,
+        SortBy::CreateRevision => pair.create_revision.get(),
+        SortBy::ModRevision => pair.mod_revision.get(),
     }
 }

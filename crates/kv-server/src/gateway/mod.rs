@@ -11,10 +11,12 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Action, Answer, Audited, Credential, Founding, MemberConnection, Node, OpenSnapshot, Pin,
-    Report, ResponseMemory, WatchAnswer, WatchCall,
+    Action, Answer, Audited, Credential, Founding, LeaseKeys, MemberConnection, Node, OpenSnapshot,
+    Pin, Report, ResponseMemory, WatchAnswer, WatchCall,
 };
-use kv_proto::{Caller, Limits, Part, Principal, Rpc, RpcError, RpcRequest, Setting};
+use kv_proto::{
+    Bytes, Caller, LeaseId, Limits, Part, Principal, Rpc, RpcError, RpcRequest, Setting,
+};
 use kv_store::{Need, Pins, SharedAuth};
 use log::debug;
 
@@ -193,6 +195,12 @@ impl Node for GatewayEntrance {
         answer: Answer<(u16, String)>,
     ) {
         self.console.call(caller, name, body, answer);
+    }
+
+    fn lease_keys(&self, lease: LeaseId, after: Option<Bytes>, answer: Answer<LeaseKeys>) {
+        inspect(Caller::Local, &self.events, after.is_none(), self.timeout, move |node| {
+            answer.send(node.store.lease_keys(lease, after.as_deref().unwrap_or_default()));
+        });
     }
 
     fn pin(&self) -> Pin {

@@ -35,7 +35,7 @@ use crate::state::backups::{Backups, Work};
 use crate::state::change_log::ChangeLog;
 use crate::state::completeness::Completeness;
 use crate::state::history_reach::HistoryReach;
-use crate::state::reads::{self, Keys, ReadRequest, Reads};
+use crate::state::reads::{Keys, ReadRequest, Reads};
 use crate::state::revision_times::RevisionTimes;
 use crate::state::state_machine::{StateMachine, version};
 use crate::state::watched_file::WatchedFile;
@@ -49,6 +49,10 @@ const BYTES_PER_BATCH: usize = 1 << 20;
 
 /// The time between two checks whether there is too much history.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A deletion of more keys is swept in the background, this many at a time. That takes about a
+/// millisecond.
+const SWEPT_KEYS: usize = 1024;
 
 /// The store of a node, with the threads that read from it.
 #[derive(Debug)]
@@ -215,8 +219,9 @@ impl KvBackend {
     }
 
     /// Notifies the loop from now on when the disk has no space for the store, and measures the
-    /// commits of its file.
-    fn listen_to_store(&self) {
+    /// commits of its file. Lets the store leave large deletions to [`work`](Self::work).
+    fn listen_to_store(&mut self) {
+        self.state_machine.store_mut().defer_deletions(SWEPT_KEYS);
         let commits = Arc::clone(&self.commits);
         self.state_machine.store().on_commit(move |took| commits.add(took));
         let events = self.events.clone();
@@ -450,7 +455,36 @@ impl KvBackend {
         Ok(())
     }
 
-    fn read(&mut self, request: ReadRequest) -> Result<(), Problem> {
+    /// Does a slice of the work that no request has just asked for. The thread calls it whenever it
+    /// has sent its responses, and again and again while it is idle.
+    fn work(&mut self) -> Result<(), Problem> {
+        if self.state_machine.store().has_sweeping() {
+            self.state_machine.store_mut().sweep(SWEPT_KEYS).map_err(|error| failed(&error))?;
+            self.wake_watches();
+        }
+        self.reads.resume(&self.state_machine).map_err(|error| failed(&error))
+    }
+
+    /// Returns when [`work`](Self::work) is needed, if it is.
+    fn work_due_in(&self) -> Option<Duration> {
+        let has_sweeping = self.state_machine.store().has_sweeping();
+        has_sweeping.then_some(Duration::ZERO).or_else(|| self.reads.due_in())
+    }
+
+    fn wake_watches(&self) {
+        if let Some(watches) = &self.watches {
+            watches.applied(self.state_machine.store().position().term);
+        }
+    }
+
+    fn read(
+        &mut self,
+        request_id: RequestId,
+        keys: Keys,
+        term: u64,
+        deadline: Deadline,
+    ) -> Result<(), Problem> {
+        let request = ReadRequest { request_id, keys, term, deadline, long: None };
         self.reads.add(request, &self.state_machine, &mut self.batch).map_err(|it| failed(&it))
     }
 
@@ -490,19 +524,13 @@ impl Backend for KvBackend {
         }
         match query {
             Query::Range(query) => {
-                return self.read(ReadRequest {
-                    request_id,
-                    keys: Keys::Range(query),
-                    term,
-                    deadline,
-                });
+                return self.read(request_id, Keys::Range(query), term, deadline);
             }
             Query::Lease(query, leader_time) => {
                 self.batch.push(self.state_machine.lease(request_id, &query, leader_time, term));
             }
             Query::Transaction(bytes) => {
-                let keys = Keys::Transaction(bytes);
-                return self.read(ReadRequest { request_id, keys, term, deadline });
+                return self.read(request_id, Keys::Transaction(bytes), term, deadline);
             }
             Query::Time => self.batch.push(self.state_machine.time(request_id, term)),
             Query::Status(Some(mut status)) => {
@@ -581,19 +609,17 @@ impl Backend for KvBackend {
         // Before the responses, so that the alarm precedes the next write of the same client.
         self.report_quota(false);
         self.reads.send(std::mem::take(&mut self.batch));
-        if let Some(watches) = &self.watches {
-            watches.applied(self.state_machine.store().position().term);
-        }
-        self.reads.resume(&self.state_machine).map_err(|error| failed(&error))
+        self.wake_watches();
+        self.work()
     }
 
     fn next_check_in(&self) -> Duration {
-        if self.reads.are_waiting() { reads::POLL_INTERVAL } else { self.watched.next_check_in() }
+        self.work_due_in().unwrap_or_else(|| self.watched.next_check_in())
     }
 
     fn check(&mut self) -> Result<(), Problem> {
         self.check_state()?;
-        self.reads.resume(&self.state_machine).map_err(|error| failed(&error))
+        self.work()
     }
 
     fn applied(&self) -> Index {
@@ -605,8 +631,8 @@ impl Backend for KvBackend {
     }
 
     fn is_storing(&self) -> bool {
-        // The pause while storing is too long for reads that wait, and replaces `next_check_in`.
-        self.stored() < self.applied() && !self.reads.are_waiting()
+        // The pause while storing is too long for work that is due, and replaces `next_check_in`.
+        self.stored() < self.applied() && self.work_due_in().is_none()
     }
 
     fn version(&self) -> ClusterVersion {
@@ -633,7 +659,14 @@ impl Backend for KvBackend {
         Ok(())
     }
 
-    fn stop(self) {
+    fn stop(mut self) {
+        // Otherwise the state file would end before the deletion. The log has it in either case.
+        let store = self.state_machine.store_mut();
+        while store.has_sweeping() && store.sweep(SWEPT_KEYS).is_ok() {}
+        self.stop_after_halt();
+    }
+
+    fn stop_after_halt(self) {
         let Self { state_machine, reads, backups, watches, .. } = self;
         reads.stop();
         // They keep the state file open.

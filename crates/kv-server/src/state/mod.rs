@@ -1,8 +1,9 @@
 //! The store of a node, and the threads that apply entries to it and read from it.
 //!
 //! `apply` runs on the apply thread and owns the `state_machine`, which the simulator drives too.
-//! `reads` executes reads as memory permits, `continuations` pins the revisions of long lists,
-//! `readers` read values from disk, and `backups` streams the state to clients.
+//! `reads` executes reads as memory permits, `long_reads` runs them in slices, `continuations` pins
+//! the revisions of long lists, `readers` read values from disk, and `backups` streams the state to
+//! clients.
 
 pub(crate) mod apply;
 mod auth_calls;
@@ -11,6 +12,7 @@ mod change_log;
 pub(crate) mod completeness;
 mod continuations;
 mod history_reach;
+mod long_reads;
 mod readers;
 mod reads;
 mod revision_times;

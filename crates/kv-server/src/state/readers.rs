@@ -21,6 +21,7 @@ use log::error;
 
 use crate::clients::{Replies, Reply, ReservedBytes};
 use crate::replica::{Deadline, read_error};
+use crate::state::long_reads::Running;
 use crate::state::state_machine::PendingRead;
 use raft_node::Clock;
 
@@ -31,6 +32,9 @@ const READERS: usize = 4;
 /// The most reads in one batch for a thread.
 pub(crate) const READS_TOGETHER: usize = 32;
 
+/// The work that a slice of a long read counts as.
+const SLICE_WORK: usize = 1024;
+
 /// A handle to the threads.
 #[derive(Debug)]
 pub(crate) struct Readers {
@@ -40,7 +44,7 @@ pub(crate) struct Readers {
 
 #[derive(Debug)]
 struct Reader {
-    queue: Sender<Batch>,
+    queue: Sender<Job>,
     /// The work in its queue: the number of values to read, plus one for each answer.
     left: Arc<AtomicUsize>,
     thread: JoinHandle<()>,
@@ -51,6 +55,14 @@ struct Reader {
 pub(crate) struct QueuedRead {
     pub(crate) read: PendingRead,
     pub(crate) deadline: Deadline,
+}
+
+/// What a thread does next.
+#[derive(Debug)]
+enum Job {
+    Complete(Batch),
+    /// Load a slice of a long read, and send the read back.
+    Load(Box<Running>, crossbeam_channel::Sender<Running>),
 }
 
 /// Reads for one thread.
@@ -73,14 +85,25 @@ impl Readers {
 
     /// Passes reads to the thread with the least work, which completes and answers them.
     pub(crate) fn submit(&self, reads: Vec<QueuedRead>) {
+        let work = reads.iter().map(|read| read.read.missing() + 1).sum();
+        let bytes = reads.iter().map(|read| read.read.size_bytes()).sum();
+        self.send(
+            Job::Complete(Batch { reads, work, _reserved: self.replies.reserve(bytes) }),
+            work,
+        );
+    }
+
+    /// Lets a thread load what a long read needs, and send it `back`.
+    pub(super) fn load(&self, running: Running, back: crossbeam_channel::Sender<Running>) {
+        self.send(Job::Load(Box::new(running), back), SLICE_WORK);
+    }
+
+    fn send(&self, job: Job, work: usize) {
         let left = |reader: &&Reader| reader.left.load(Ordering::Relaxed);
         let Some(reader) = self.readers.iter().min_by_key(left) else { return };
-        let work = reads.iter().map(|read| read.read.missing() + 1).sum();
         reader.left.fetch_add(work, Ordering::Relaxed);
-        let bytes = reads.iter().map(|read| read.read.size_bytes()).sum();
-        let batch = Batch { reads, work, _reserved: self.replies.reserve(bytes) };
         // The thread ends only after this sender is gone.
-        let _ = reader.queue.send(batch);
+        let _ = reader.queue.send(job);
     }
 
     /// Waits until the threads have handled everything in their queues and have ended.
@@ -108,8 +131,21 @@ impl Reader {
     }
 }
 
-fn serve(work: &Receiver<Batch>, left: &AtomicUsize, replies: &Replies, clock: Clock) {
-    while let Ok(batch) = work.recv() {
+fn serve(work: &Receiver<Job>, left: &AtomicUsize, replies: &Replies, clock: Clock) {
+    while let Ok(job) = work.recv() {
+        let batch = match job {
+            Job::Complete(batch) => batch,
+            Job::Load(mut running, back) => {
+                if let Err(error) = running.1.scan.load() {
+                    replies.halt.store_failed(&error);
+                    running.1.error = Some(RpcError::ShuttingDown);
+                }
+                left.fetch_sub(SLICE_WORK, Ordering::Relaxed);
+                // The apply thread keeps the receiver until this thread has ended.
+                let _ = back.send(*running);
+                continue;
+            }
+        };
         let answer = |read: QueuedRead| {
             let may = read.deadline.check(clock.now()).map_err(|why| read_error(&why));
             let request_id = read.read.request_id;

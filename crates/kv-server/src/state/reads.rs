@@ -10,7 +10,8 @@
 //! * A small read waits only for responses in transit, never for other clients.
 //!
 //! A read that must wait is executed again at its turn, first come, first served. It then sees a
-//! later state, which every consistency level allows.
+//! later state, which every consistency level allows. A [long read](super::long_reads) keeps its
+//! result instead.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use kv_gateway::{ResponseMemory, SMALL_RESPONSE_BYTES};
 use kv_proto::{Bytes, Query, Range, RpcError};
-use kv_store::StoreError;
+use kv_store::{Begun, Pin, StoreError};
 use raft_core::Time;
 use raft_node::Clock;
 
@@ -27,6 +28,7 @@ use crate::admission::reply_bytes;
 use crate::clients::{Replies, Reply};
 use crate::replica::{self, Deadline, RequestId, read_error};
 use crate::state::continuations::{Continuations, EndedBy};
+use crate::state::long_reads::{LongRead, LongReads};
 use crate::state::readers::{QueuedRead, READS_TOGETHER, Readers};
 use crate::state::state_machine::{PendingRead, Read, StateMachine};
 
@@ -38,7 +40,10 @@ const MAX_TRANSIT_BYTES: usize = 32 << 20;
 const SMALL_HEADROOM_BYTES: usize = 16 << 20;
 
 /// The time between two checks for free memory while reads wait.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The same while a long read waits for a reader thread.
+const LOAD_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The time between two searches for reads that have waited too long, and for expired pins.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,6 +55,8 @@ pub(super) struct ReadRequest {
     pub(super) keys: Keys,
     pub(super) term: u64,
     pub(super) deadline: Deadline,
+    /// Its result, if it has run in slices.
+    pub(super) long: Option<Box<LongRead>>,
 }
 
 /// What a read asks for.
@@ -67,6 +74,9 @@ enum Size {
     Large,
 }
 
+/// The place in [`Reads::waiting`] of the long reads that have not begun.
+const LONG: usize = 2;
+
 /// The reads of the apply thread.
 #[derive(Debug)]
 pub(super) struct Reads {
@@ -79,8 +89,10 @@ pub(super) struct Reads {
     unread_bytes: usize,
     /// The size of the complete responses since the last [`send`](Self::send).
     batch_bytes: usize,
-    /// By [`Size`]. They need no bound: connections and their requests in flight have one.
-    waiting: [VecDeque<ReadRequest>; 2],
+    /// By [`Size`], and then [`LONG`]. They need no bound: connections and their requests in flight
+    /// have one.
+    waiting: [VecDeque<ReadRequest>; 3],
+    long: LongReads,
     continuations: Continuations,
     expire_at: Time,
 }
@@ -97,6 +109,7 @@ impl Reads {
             unread_bytes: 0,
             batch_bytes: 0,
             waiting: Default::default(),
+            long: LongReads::default(),
             continuations: Continuations::default(),
             expire_at: Time::ZERO,
         })
@@ -105,11 +118,23 @@ impl Reads {
     /// Executes a read, or lets it wait. Adds its response to `batch` if that is complete.
     pub(super) fn add(
         &mut self,
-        mut request: ReadRequest,
+        request: ReadRequest,
         state: &StateMachine,
         batch: &mut Vec<Reply>,
     ) -> Result<(), StoreError> {
-        let read = self.begin(&mut request, state);
+        let may_be_long = self.waiting[LONG].is_empty();
+        self.execute(request, may_be_long, state, batch)
+    }
+
+    #[inline]
+    fn execute(
+        &mut self,
+        request: ReadRequest,
+        may_be_long: bool,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Result<(), StoreError> {
+        let Some((request, read)) = self.begin(request, may_be_long, state) else { return Ok(()) };
         let size = Size::of(read.size_bytes());
         if self.waiting[size as usize].is_empty() && self.has_room(size) {
             return self.finish(&request, read, state, batch);
@@ -118,7 +143,8 @@ impl Reads {
         Ok(())
     }
 
-    /// Executes the waiting reads that have memory now, and sends their responses.
+    /// Executes a slice of a long read, and the waiting reads that have memory now. Sends their
+    /// responses.
     pub(super) fn resume(&mut self, state: &StateMachine) -> Result<(), StoreError> {
         let (now, mut batch) = (self.clock.now(), Vec::new());
         if now >= self.expire_at {
@@ -126,18 +152,19 @@ impl Reads {
             self.continuations.expire(now);
             self.reject_waiting(&RpcError::Busy, |request| request.has_waited_enough(now));
         }
+        if let Some(request) = self.long.advance(state.store(), &self.readers, now) {
+            self.add(request, state, &mut batch)?;
+        } else if self.long.has_room()
+            && let Some(request) = self.next_waiting(LONG, state, &mut batch)
+        {
+            self.execute(request, true, state, &mut batch)?;
+        }
         for size in [Size::Small, Size::Large] {
             while !self.waiting[size as usize].is_empty()
                 && self.has_room(size)
-                && let Some(mut request) = self.waiting[size as usize].pop_front()
+                && let Some(request) = self.next_waiting(size as usize, state, &mut batch)
             {
-                // The read will see a later state, in which its user may have lost the right.
-                let request_id = request.request_id;
-                if let Err(error) = state.authorize(request_id.principal, &request.keys.query()) {
-                    batch.push(Reply { request_id, result: Err(error) });
-                    continue;
-                }
-                let read = self.begin(&mut request, state);
+                let Some((request, read)) = self.begin(request, true, state) else { continue };
                 match (size, Size::of(read.size_bytes())) {
                     // Its keys have grown in the meantime.
                     (Size::Small, Size::Large) => {
@@ -155,9 +182,33 @@ impl Reads {
         Ok(())
     }
 
-    /// Returns whether [`resume`](Self::resume) is needed soon.
-    pub(super) fn are_waiting(&self) -> bool {
-        self.waiting.iter().any(|waiting| !waiting.is_empty())
+    /// Takes the next read of a queue that is still permitted. It will see a later state, in which
+    /// its user may have lost the right.
+    fn next_waiting(
+        &mut self,
+        queue: usize,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Option<ReadRequest> {
+        loop {
+            let request = self.waiting[queue].pop_front()?;
+            let request_id = request.request_id;
+            match state.authorize(request_id.principal, &request.keys.query()) {
+                Ok(()) => return Some(request),
+                Err(error) => batch.push(Reply { request_id, result: Err(error) }),
+            }
+        }
+    }
+
+    /// Returns when [`resume`](Self::resume) is needed, if any read waits for it.
+    pub(super) fn due_in(&self) -> Option<Duration> {
+        if self.long.are_due() || self.long.has_room() && !self.waiting[LONG].is_empty() {
+            Some(Duration::ZERO)
+        } else if self.long.are_loading() {
+            Some(LOAD_INTERVAL)
+        } else {
+            self.waiting.iter().any(|waiting| !waiting.is_empty()).then_some(POLL_INTERVAL)
+        }
     }
 
     /// Returns the size of the responses that were added to the batch.
@@ -176,6 +227,11 @@ impl Reads {
     pub(super) fn stop(mut self) {
         self.reject_waiting(&RpcError::ShuttingDown, |_| true);
         self.readers.stop();
+        let reject = |it: ReadRequest| Reply {
+            request_id: it.request_id,
+            result: Err(RpcError::ShuttingDown),
+        };
+        self.replies.send(self.long.into_requests().map(reject).collect());
     }
 
     fn has_room(&self, size: Size) -> bool {
@@ -194,21 +250,53 @@ impl Reads {
         }
     }
 
-    /// Fixes the result of a read, without waiting for the disk if it is a range.
-    fn begin(&self, request: &mut ReadRequest, state: &StateMachine) -> Read {
-        let ReadRequest { request_id, keys, term, deadline } = request;
+    /// Fixes the result of a read, without waiting for the disk if it is a range. Returns `None` for
+    /// a long read, which comes again with its result. Unless it `may_be_long`, it waits to begin.
+    #[inline]
+    fn begin(
+        &mut self,
+        mut request: ReadRequest,
+        may_be_long: bool,
+        state: &StateMachine,
+    ) -> Option<(ReadRequest, Read)> {
+        let ReadRequest { request_id, keys, term, deadline, long } = &mut request;
+        let (store, header) = (state.store(), state.header(*term));
         let may = deadline.check(self.clock.now()).map_err(|why| read_error(&why));
-        match keys {
-            Keys::Range(query) => {
+        let read = match (keys, long) {
+            (_, Some(long)) => {
+                let may = long.error.clone().map_or(may, Err);
+                Read::of(*request_id, long.header, may.and_then(|()| store.conclude(&long.scan)))
+            }
+            (Keys::Range(query), None) => {
                 if request_id.connection != RequestId::GATEWAY {
                     query.is_pinned = self.continuations.pin_of(&query.range).is_some();
                 }
-                state.read(*request_id, query, *term, may)
+                let Query { range, filters, is_pinned, .. } = query;
+                match may.and_then(|()| store.begin_read(range, filters, *is_pinned)) {
+                    Ok(Begun::Found(found)) => Read::of(*request_id, header, Ok(found)),
+                    Err(error) => Read::of(*request_id, header, Err(error)),
+                    Ok(Begun::Scan(scan)) => {
+                        if may_be_long && self.long.has_room() {
+                            let pin = self.pin_for(range, state);
+                            self.long.add(request, scan, header, pin);
+                        } else {
+                            self.waiting[LONG].push_back(request);
+                        }
+                        return None;
+                    }
+                }
             }
-            Keys::Transaction(bytes) => {
+            (Keys::Transaction(bytes), None) => {
                 Read::Done(state.read_transaction(*request_id, bytes, *term, may))
             }
-        }
+        };
+        Some((request, read))
+    }
+
+    /// Returns a pin for the revision of a range that can be read now.
+    fn pin_for(&self, range: &Range, state: &StateMachine) -> Arc<Pin> {
+        // A new pin would not cover a revision that is compacted by now.
+        self.continuations.pin_of(range).unwrap_or_else(|| Arc::new(state.store().pins().pin()))
     }
 
     fn finish(
@@ -223,7 +311,7 @@ impl Reads {
             && (query.is_pinned || read.next_key().is_some())
             && request.request_id.connection != RequestId::GATEWAY
         {
-            self.pin_next_page(&query.range, read, state);
+            self.pin_next_page(&query.range, read, request.long.as_deref(), state);
         }
         let reply = match read {
             Read::Done(reply) => reply,
@@ -247,14 +335,19 @@ impl Reads {
         Ok(())
     }
 
-    fn pin_next_page(&mut self, range: &Range, read: &PendingRead, state: &StateMachine) {
-        let (now, store) = (self.clock.now(), state.store());
+    fn pin_next_page(
+        &mut self,
+        range: &Range,
+        read: &PendingRead,
+        long: Option<&LongRead>,
+        state: &StateMachine,
+    ) {
+        let now = self.clock.now();
         self.continuations.served(range, now);
         let Some(next_key) = read.next_key() else { return };
-        // A new pin would not cover a revision that is compacted by now.
-        let pin = self.continuations.pin_of(range).unwrap_or_else(|| Arc::new(store.pins().pin()));
+        let pin = long.map_or_else(|| self.pin_for(range, state), |long| Arc::clone(&long.pin));
         let mut rest = Range::new(next_key.to_vec(), range.range_end.clone());
-        rest.options.revision = range.options.revision.or(Some(store.revision()));
+        rest.options.revision = range.options.revision.or(Some(read.header.revision));
         let is_at_limit = range.options.limit.is_some_and(|limit| limit as usize == read.pairs());
         let ended_by = if is_at_limit { EndedBy::Client } else { EndedBy::Node };
         self.continuations.expect(&rest, pin, ended_by, now);

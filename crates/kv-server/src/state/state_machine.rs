@@ -188,8 +188,8 @@ impl StateMachine {
         self.store.authorize(principal, need)
     }
 
-    /// Starts a read on the current state, or refuses it with the error in `may`. The result is
-    /// fixed on return; another thread can read the values that are on disk.
+    /// Starts a read on the current state in one step, or refuses it with the error in `may`. The
+    /// result is fixed on return; another thread can read the values that are on disk.
     pub fn read(
         &self,
         request_id: RequestId,
@@ -199,10 +199,8 @@ impl StateMachine {
     ) -> Read {
         let header = self.header(term);
         let find = if query.is_pinned { Store::find_pinned } else { Store::find_filtered };
-        match may.and_then(|()| find(&self.store, &query.range, &query.filters)) {
-            Ok(pending) => Read::Pending(PendingRead { request_id, header, pending }),
-            Err(error) => Read::Done(Reply { request_id, result: Err(error) }),
-        }
+        let found = may.and_then(|()| find(&self.store, &query.range, &query.filters));
+        Read::of(request_id, header, found)
     }
 
     /// Answers a question about leases. `leader_time` is the time of the store's clock with what
@@ -279,6 +277,19 @@ pub enum Read {
 }
 
 impl Read {
+    /// Returns the read that has found these pairs, or has failed.
+    #[inline]
+    pub(super) fn of(
+        request_id: RequestId,
+        header: Header,
+        found: Result<PendingRange, RpcError>,
+    ) -> Self {
+        match found {
+            Ok(pending) => Self::Pending(PendingRead { request_id, header, pending }),
+            Err(error) => Self::Done(Reply { request_id, result: Err(error) }),
+        }
+    }
+
     /// Returns the memory that the response takes, or will take.
     pub(crate) fn size_bytes(&self) -> usize {
         match self {
@@ -293,7 +304,7 @@ impl Read {
 #[derive(Debug)]
 pub struct PendingRead {
     pub(super) request_id: RequestId,
-    header: Header,
+    pub(super) header: Header,
     pending: PendingRange,
 }
 

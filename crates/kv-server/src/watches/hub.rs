@@ -276,7 +276,9 @@ impl Hub {
         // feed, which is read below.
         self.signal.set_watched(true);
         let end = self.feed.end();
-        let header = self.header(end.revision);
+        // The client may know of entries that the feed holds back behind a large deletion.
+        let current = self.feed.revision();
+        let header = self.header(current);
         let (all_bytes, messages) = (&self.unfetched_bytes, &self.messages);
         let client = self.clients.entry(client_id).or_insert_with(|| Client {
             outlet,
@@ -298,7 +300,7 @@ impl Hub {
         };
         // As in etcd, a watch of a compacted revision is created first, and then cancelled.
         client.send(id, header, SharedReply::Created, 0);
-        let from = watch.options.from.unwrap_or(end.revision.next());
+        let from = watch.options.from.unwrap_or(current.next());
         let at = match watch.options.from {
             Some(from) => self.feed.after(before(from)),
             None => Ok(end),
@@ -342,12 +344,12 @@ impl Hub {
 
     /// Notes that a client wants to hear of the progress of a watch.
     fn ask(&mut self, client: ClientId, id: u64) {
-        let end = self.feed.end();
+        let current = self.feed.revision();
         let watch = self.clients.get(&client).and_then(|client| client.watches.get(&id));
         let Some(id) = watch else { return };
         let Some(watch) = self.watches.get_mut(id) else { return };
         // A client that asks again before the answer gets one answer.
-        if watch.asked.replace(end.revision).is_none() {
+        if watch.asked.replace(current).is_none() {
             self.asked.push(*id);
         }
     }
@@ -380,7 +382,7 @@ impl Hub {
         if self.watches.is_empty() {
             self.cache.clear();
         }
-        let current = self.feed.end().revision;
+        let current = self.feed.revision();
         for (id, watch) in &mut self.watches {
             let is_live = watch.scan.is_some_and(|scan| self.live.contains(&scan));
             let is_due = watch.wants_progress && watch.is_quiet && is_live && watch.asked.is_none();

@@ -8,6 +8,7 @@ mod kv;
 mod leases;
 mod long_reads;
 mod maintenance;
+mod many_keys;
 mod members;
 mod metrics;
 mod queues;
