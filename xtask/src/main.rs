@@ -81,6 +81,8 @@ enum Bench {
     Storage(bench::storage::Options),
     /// Benchmark three nodes with a million leases
     Leases,
+    /// Benchmark long reads and large deletions at 100 000 and at a million keys
+    Scale(bench::cluster::scale::Options),
     /// Benchmark three nodes with ten thousand watchers, half of which never read
     Watches,
 }
@@ -118,6 +120,9 @@ fn run(task: Task) -> Result<(), Failure> {
         }
         Task::Bench { part: Some(Bench::Storage(options)), .. } => bench::storage::run(&options),
         Task::Bench { part: Some(Bench::Leases), .. } => bench::cluster::run_leases(),
+        Task::Bench { part: Some(Bench::Scale(options)), .. } => {
+            bench::cluster::scale::run(&options)
+        }
         Task::Bench { part: Some(Bench::Watches), .. } => bench::cluster::run_watches(),
         Task::Torture { server: Some(server), options } => torture::run(&server, options),
         Task::Torture { server: None, options } => {

@@ -17,6 +17,7 @@ mod disk;
 mod leases;
 mod nodes;
 mod report;
+pub mod scale;
 mod shape;
 mod system;
 mod usage;

@@ -1,0 +1,306 @@
+//! `cargo xtask bench scale`: what long reads and large deletions cost as the store grows, and how
+//! long a small get waits beside them.
+
+use std::fs;
+use std::io::{self, Read, Write as _};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use kv_client::kv_proto::{
+    Command, Compact, Delete, Direction, Filters, LeaseChange, LeaseCommand, LeaseId, Operation,
+    Put, Query, Range, RangeReply, Revision, Rpc, RpcReply, SortBy, Transaction, Write,
+};
+use kv_client::{Connection, Deadline};
+
+use super::nodes::{Nodes, TIMEOUT};
+use crate::failure::{Context, Failure};
+use crate::workspace::{self, Profile};
+
+const PREFIX: &[u8] = b"/registry/pods/";
+const PREFIX_END: &[u8] = b"/registry/pods0";
+const LEASE: LeaseId = LeaseId::new(7);
+
+/// The limit of a page, as Kubernetes sets it.
+const PAGE_KEYS: u32 = 500;
+
+/// A node is idle when it uses less than a tenth of a core for this long.
+const IDLE: Duration = Duration::from_millis(100);
+
+/// The options of `cargo xtask bench scale`.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// The sizes of the store
+    #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
+    keys: Vec<u64>,
+    /// Measure this kv-server instead of a new release build
+    #[arg(long, value_name = "PATH")]
+    server: Option<PathBuf>,
+}
+
+/// Measures one node at each size, and prints a table.
+///
+/// # Errors
+///
+/// If the node cannot be started, or a request fails.
+pub fn run(options: &Options) -> Result<(), Failure> {
+    let server = match &options.server {
+        Some(server) => server.clone(),
+        None => workspace::build_programs(Profile::Release)?.server,
+    };
+    let mut columns = Vec::new();
+    for keys in &options.keys {
+        let folder = tempfile::tempdir().context(|| "cannot create a directory".into())?;
+        let nodes = Nodes::start(&server, 1, folder.path())?;
+        nodes.wait_for_features()?;
+        let mut bench = Bench { client: Client::open(&nodes)?, nodes: &nodes, rows: Vec::new() };
+        bench.client.fill(*keys)?;
+        bench.measure_reads()?;
+        bench.measure_deletions(*keys)?;
+        columns.push(bench.rows);
+    }
+    let sizes = options.keys.iter().map(|keys| format!("{keys} keys: CPU | longest get"));
+    println!("| operation | {} |", sizes.collect::<Vec<_>>().join(" | "));
+    for (at, (name, _)) in columns.first().into_iter().flatten().enumerate() {
+        let cells: Vec<_> = columns.iter().map(|rows| rows[at].1.as_str()).collect();
+        println!("| {name} | {} |", cells.join(" | "));
+    }
+    Ok(())
+}
+
+struct Bench<'a> {
+    nodes: &'a Nodes,
+    client: Client,
+    /// The name of each operation, and its cells.
+    rows: Vec<(&'static str, String)>,
+}
+
+impl Bench<'_> {
+    fn measure_reads(&mut self) -> Result<(), Failure> {
+        let first = |sort_by, direction| {
+            let mut query = Query::from(Range::prefix(PREFIX));
+            let options = &mut query.range.options;
+            (options.sort_by, options.direction, options.limit) =
+                (sort_by, direction, Some(PAGE_KEYS));
+            query
+        };
+        let (by_key, mut passing, mut selective) =
+            (first(SortBy::Key, Direction::Ascending), Filters::default(), Filters::default());
+        passing.min_mod_revision = Some(Revision::FRESH);
+        selective.max_mod_revision = Some(Revision::FRESH);
+        self.measure("the first page, with its count", |it| it.read(&by_key).map(drop))?;
+        for (name, query) in [
+            ("all pages at one revision", by_key.clone()),
+            ("the same, descending", first(SortBy::Key, Direction::Descending)),
+            ("the same, with a filter that all keys pass", by_key.clone().filtered(passing)),
+        ] {
+            self.measure(name, |client| client.list(query))?;
+        }
+        let mut old = by_key.clone();
+        old.range.options.revision = Some(self.client.touch()?);
+        self.client.touch()?;
+        for (name, query) in [
+            ("the first page at an old revision", old),
+            ("a filter that no key passes", by_key.filtered(selective)),
+            ("the 500 newest keys", first(SortBy::ModRevision, Direction::Descending)),
+        ] {
+            self.measure(name, |client| client.read(&query).map(drop))?;
+        }
+        let [key, end] = [PREFIX, PREFIX_END].map(|key| BASE64_STANDARD.encode(key));
+        let sorted = format!(
+            r#"{{"key":"{key}","range_end":"{end}","sort_target":"MOD","keys_only":true}}"#
+        );
+        self.measure("all keys by age, in one JSON response", |it| it.post("kv/range", &sorted))?;
+        let lease = format!(r#"{{"ID":{},"keys":true}}"#, LEASE.get());
+        self.measure("all keys of a lease, in one JSON response", |it| {
+            it.post("lease/timetolive", &lease)
+        })
+    }
+
+    fn measure_deletions(&mut self, keys: u64) -> Result<(), Failure> {
+        let delete = Delete { key: PREFIX, range_end: PREFIX_END, prev: false };
+        let compact = Write::Command(Command::Compact(Compact::Keep(0)));
+        self.measure("a compaction", |client| client.write(&compact).map(drop))?;
+        for (at, (name, write)) in [
+            ("deleting the range", Write::Command(Command::Delete(delete))),
+            (
+                "the same in a transaction",
+                Write::Transaction(Transaction::new([], [delete.into()])),
+            ),
+            ("revoking the lease", Write::Lease(LeaseCommand::Revoke { id: LEASE })),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            if at > 0 {
+                self.client.fill(keys)?;
+            }
+            self.measure(name, |client| client.write(&write).map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Runs an operation beside small gets, until the node has done all the work that it causes.
+    fn measure(
+        &mut self,
+        name: &'static str,
+        operation: impl FnOnce(&mut Client) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut prober = Client::open(self.nodes)?;
+        self.wait_until_idle(Duration::ZERO);
+        let is_over = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let longest = scope.spawn(|| prober.longest_get(&is_over));
+            let cpu = (|| {
+                let probing = self.cpu_while_waiting();
+                let (before, began) = (self.cpu(), Instant::now());
+                operation(&mut self.client)?;
+                self.wait_until_idle(probing);
+                let cpu = self.cpu().saturating_sub(before);
+                Ok::<_, Failure>(
+                    cpu.saturating_sub(probing.mul_f64(began.elapsed().div_duration_f64(IDLE))),
+                )
+            })();
+            is_over.store(true, Ordering::Relaxed);
+            let longest = longest.join().map_err(|_| Failure::new("a get has panicked"))??;
+            let millis = [cpu?, longest].map(|time| time.as_secs_f64() * 1e3);
+            self.rows.push((name, format!("{:.0} ms | {:.1} ms", millis[0], millis[1])));
+            Ok(())
+        })
+    }
+
+    /// Waits until the node uses little more than `probing` in the time [`IDLE`].
+    fn wait_until_idle(&self, probing: Duration) {
+        while self.cpu_while_waiting() > probing + IDLE / 10 {}
+    }
+
+    fn cpu_while_waiting(&self) -> Duration {
+        let before = self.cpu();
+        thread::sleep(IDLE);
+        self.cpu().saturating_sub(before)
+    }
+
+    /// Returns the CPU time of the node's threads. That of the process has a resolution of 10 ms.
+    fn cpu(&self) -> Duration {
+        let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).ok();
+        let threads = self.nodes.pids().into_iter().filter_map(threads).flatten().flatten();
+        let nanos = threads.filter_map(|thread| {
+            let stat = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            stat.split(' ').next()?.parse::<u64>().ok()
+        });
+        Duration::from_nanos(nanos.sum())
+    }
+}
+
+struct Client {
+    connection: Connection,
+    address: String,
+}
+
+impl Client {
+    fn open(nodes: &Nodes) -> Result<Self, Failure> {
+        let connection = Connection::open(&nodes.leader, &Deadline::after(TIMEOUT));
+        Ok(Self {
+            connection: connection.context(|| "cannot connect".into())?,
+            address: nodes.leader.clone(),
+        })
+    }
+
+    fn call(&mut self, call: Rpc<'_>) -> Result<(Revision, RpcReply), Failure> {
+        let (deadline, failed) = (Deadline::after(TIMEOUT), || "a request has failed".to_owned());
+        self.connection.queue(call, &deadline).context(failed)?;
+        self.connection.flush(&deadline).context(failed)?;
+        let response = self.connection.next_response(&deadline).context(failed)?;
+        response.into_result().map(|(header, reply)| (header.revision, reply)).context(failed)
+    }
+
+    fn write(&mut self, write: &Write<'_>) -> Result<Revision, Failure> {
+        let mut bytes = Vec::new();
+        write.encode(&mut bytes).context(|| "a write is too long".into())?;
+        Ok(self.call(Rpc::Write(&bytes))?.0)
+    }
+
+    /// Makes a revision, and returns it.
+    fn touch(&mut self) -> Result<Revision, Failure> {
+        self.write(&Write::Command(Command::Put(Put::new(b"bench", b"goes on"))))
+    }
+
+    fn read(&mut self, query: &Query) -> Result<RangeReply, Failure> {
+        match self.call(Rpc::Query(Box::new(query.clone())))?.1 {
+            RpcReply::Range(reply) => Ok(reply),
+            other => Err(Failure::new(format!("unexpected response: {other:?}"))),
+        }
+    }
+
+    /// Puts keys like those of Kubernetes, out of order, all with one lease.
+    fn fill(&mut self, keys: u64) -> Result<(), Failure> {
+        self.write(&Write::Lease(LeaseCommand::Grant { id: Some(LEASE), ttl_millis: 3_600_000 }))?;
+        for first in (0..keys).step_by(128) {
+            let name = |number: u64| {
+                let scattered = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                let rest =
+                    format!("namespace-{:03}/a-deployment-{scattered:016x}", scattered % 500);
+                [PREFIX, rest.as_bytes()].concat()
+            };
+            let names: Vec<_> = (first..keys.min(first + 128)).map(name).collect();
+            let lease = LeaseChange::Attach(LEASE);
+            let puts = names.iter().map(|name| Put { lease, ..Put::new(name, b"8 bytes.") }.into());
+            self.write(&Write::Transaction(Transaction::new(
+                [],
+                puts.collect::<Vec<Operation<'_>>>(),
+            )))?;
+        }
+        Ok(())
+    }
+
+    /// Reads the keys of all pages as etcd's clients do, at a revision that is not the current one.
+    fn list(&mut self, mut query: Query) -> Result<(), Failure> {
+        query.range.options.revision = Some(self.touch()?);
+        query.range.options.keys_only = true;
+        self.touch()?;
+        loop {
+            let page = self.read(&query)?;
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
+            match query.range.options.direction {
+                Direction::Ascending => query.range.key = [&*last.key, b"\0"].concat(),
+                Direction::Descending => query.range.range_end = last.key.to_vec(),
+            }
+        }
+    }
+
+    /// Makes a call of etcd's API, and drops the response.
+    fn post(&self, call: &str, body: &str) -> Result<(), Failure> {
+        let request = format!(
+            "POST /v3/{call} HTTP/1.0\r\nHost: {}\r\nContent-Length: {}\r\n\r\n{body}",
+            self.address,
+            body.len()
+        );
+        let mut status = [0; 12];
+        let exchanged = TcpStream::connect(&self.address).and_then(|mut stream| {
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            stream.write_all(request.as_bytes())?;
+            stream.read_exact(&mut status)?;
+            io::copy(&mut stream, &mut io::sink())
+        });
+        exchanged.context(|| format!("{call} has failed"))?;
+        let failure = || Failure::new(format!("{call} has failed: {}", status.escape_ascii()));
+        status.ends_with(b" 200").then_some(()).ok_or_else(failure)
+    }
+
+    /// Reads one key through both protocols in turn. Returns the longest wait.
+    fn longest_get(&mut self, is_over: &AtomicBool) -> Result<Duration, Failure> {
+        let (query, mut longest) = (Query::from(Range::key("bench")), Duration::ZERO);
+        while !is_over.load(Ordering::Relaxed) {
+            let began = Instant::now();
+            self.read(&query)?;
+            let between = Instant::now();
+            self.post("kv/range", r#"{"key":"YmVuY2g="}"#)?;
+            longest = longest.max(between - began).max(between.elapsed());
+            thread::sleep(Duration::from_millis(2));
+        }
+        Ok(longest)
+    }
+}
