@@ -1,6 +1,6 @@
 //! Large deletions: they take effect with their entry, and are swept between later entries.
 //!
-//! The entry of such a deletion does everything that replicas must agree on: it raises the revision,
+//! The entry of such a deletion does all that replicas must agree on: it raises the revision,
 //! hides the keys (`mvcc::sweeps`), reserves the numbers of their records, and updates the digest.
 //! Later entries and reads go on as if nothing were left to do. [`Store::sweep`] then makes the
 //! records, a slice at a time. Until it has made the last one, the state file and the watches stay

@@ -24,7 +24,7 @@ use crate::response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 /// The size of a slice. A stream whose client does not read keeps up to two.
 const SLICE_BYTES: usize = 32 << 10;
 
-/// A longer message is converted and freed on another thread, because this one serves other clients.
+/// A longer message is converted and freed on another thread: this one serves other clients.
 const HUGE_BYTES: usize = 1 << 20;
 
 /// How long a client may leave a slice unread while other reads wait for the memory of its

@@ -250,8 +250,8 @@ impl Reads {
         }
     }
 
-    /// Fixes the result of a read, without waiting for the disk if it is a range. Returns `None` for
-    /// a long read, which comes again with its result. Unless it `may_be_long`, it waits to begin.
+    /// Fixes the result of a read, without waiting for the disk if it is a range. Returns `None`
+    /// for a long read, which comes again with its result. Unless it `may_be_long`, it waits first.
     #[inline]
     fn begin(
         &mut self,

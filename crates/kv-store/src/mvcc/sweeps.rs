@@ -7,8 +7,8 @@
 //! * The keys of a lease may be anywhere in that map, so they stay *attached*. A lookup recognises
 //!   them by their lease. One that is in the way of a write is detached first.
 //!
-//! Either way the history of the key is untouched, and serves reads of earlier revisions. If the key
-//! is put again, it gets a new id and a new history. The sweep joins the two when it gets there.
+//! Either way the history of the key is untouched, and serves reads of earlier revisions. If the
+//! key is put again, it gets a new id and a new history. The sweep joins the two when it arrives.
 //!
 //! Invariants:
 //! 1. No lookup depends on how far a sweep is.

@@ -130,8 +130,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// As [`range`](Self::range). If the pin is lost: [`RpcError::Compacted`], or [`RpcError::Busy`]
-    /// for a read that names no revision.
+    /// As [`range`](Self::range). If the pin is lost: [`RpcError::Compacted`], or
+    /// [`RpcError::Busy`] for a read that names no revision.
     pub fn advance(&self, scan: &mut Scan) -> Result<(), RpcError> {
         self.check_intact(scan)?;
         scan.visit_slice(self).map_err(Failure::of_read)
