@@ -16,8 +16,8 @@ pub(crate) struct Path {
     pub(crate) start: fn(u32) -> Box<dyn FnMut()>,
 }
 
-/// In the order of a put, then of a get; at the end, a renewal.
-pub(crate) const PATHS: [Path; 16] = [
+/// In the order of a put, then of a get; at the end, a renewal and the requests of Kubernetes.
+pub(crate) const PATHS: [Path; 18] = [
     Path {
         name: "request-put",
         meaning: "a put taken off a client's stream, and checked",
@@ -113,5 +113,17 @@ pub(crate) const PATHS: [Path; 16] = [
         meaning: "the renewal of a lease applied",
         steps: 2000,
         start: store::renew,
+    },
+    Path {
+        name: "store-update",
+        meaning: "a transaction that compares and puts a long key, applied",
+        steps: 2000,
+        start: store::update,
+    },
+    Path {
+        name: "store-page",
+        meaning: "a later page of 100 out of 20 000 long keys, at an old revision",
+        steps: 50,
+        start: |_| store::page(),
     },
 ];

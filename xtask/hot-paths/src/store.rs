@@ -3,7 +3,10 @@
 
 use std::hint::black_box;
 
-use kv_proto::{LeaseCommand, LeaseId, Range, Write, WriteId};
+use kv_proto::{
+    Command, Compare, LeaseCommand, LeaseId, Operator, Put, Range, Target, Transaction, Write,
+    WriteId,
+};
 use kv_store::{Options, Position, Store};
 use tempfile::TempDir;
 
@@ -35,6 +38,35 @@ pub(crate) fn overwrite_once(steps: u32) -> Box<dyn FnMut()> {
     applied(Home::filled(), (0..u64::from(steps)).map(command).collect())
 }
 
+/// Updates keys with a long common prefix as Kubernetes does: compare, put, or else get.
+pub(crate) fn update(steps: u32) -> Box<dyn FnMut()> {
+    let command = |step: u64| {
+        let key = pod(step % KEYS);
+        let exists = Compare::new(&key, Operator::Greater, Target::Version(0));
+        let update = Transaction::new([exists], [Put::new(&key, &[7; 256]).into()]);
+        in_envelope(&Write::Transaction(update.or_else([Range::key(key.clone()).into()])))
+    };
+    applied(Home::with_pods(KEYS), (0..u64::from(steps)).map(command).collect())
+}
+
+/// Lists keys in pages at an old revision, as etcd's clients do. The list is far longer than the
+/// pages that are read, so a page that visited the rest of it would show.
+pub(crate) fn page() -> Box<dyn FnMut()> {
+    let mut home = Home::with_pods(20 * KEYS);
+    let mut range = Range::prefix(b"/registry/pods/");
+    (range.options.revision, range.options.limit) = (Some(home.store.revision()), Some(100));
+    range.options.keys_only = true;
+    home.apply(&samples::put(0));
+    Box::new(move || {
+        let page = home.store.range(&range).expect("the disk works");
+        range.key = [&*page.kvs[99].key, b"\0"].concat();
+    })
+}
+
+fn pod(number: u64) -> Vec<u8> {
+    format!("/registry/pods/a-namespace/a-deployment-{:016x}", scattered(number)).into_bytes()
+}
+
 /// Renews leases, each by itself.
 pub(crate) fn renew(steps: u32) -> Box<dyn FnMut()> {
     let id = |number: u64| LeaseId::new(scattered(number % KEYS));
@@ -52,7 +84,11 @@ fn scattered(number: u64) -> u64 {
 }
 
 fn enclosed(command: LeaseCommand) -> Vec<u8> {
-    let (write, mut bytes, mut command) = (Write::Lease(command), Vec::new(), Vec::new());
+    in_envelope(&Write::Lease(command))
+}
+
+fn in_envelope(write: &Write<'_>) -> Vec<u8> {
+    let (mut bytes, mut command) = (Vec::new(), Vec::new());
     write.encode(&mut bytes).expect("it is short");
     write.enclose(&bytes, &mut command).expect("it is short");
     command
@@ -99,6 +135,15 @@ impl Home {
     fn filled() -> Self {
         let mut home = Self::new();
         (0..KEYS).for_each(|number| home.apply(&samples::put(number)));
+        home
+    }
+
+    /// Creates a store that contains this number of long keys.
+    fn with_pods(keys: u64) -> Self {
+        let mut home = Self::new();
+        for key in (0..keys).map(pod) {
+            home.apply(&in_envelope(&Write::Command(Command::Put(Put::new(&key, b"")))));
+        }
         home
     }
 
