@@ -1,6 +1,6 @@
 //! Quorate's web console: its pages, and the calls behind them. An internal crate.
 //!
-//! The pages in `web/` are plain ES modules, which [`file`] embeds in the binary. They send JSON to
+//! The pages in `web/` are plain ES modules, which [`file()`] embeds in the binary. They send JSON to
 //! `/console/api/NAME`, and [`call`] executes that with the rights of the person who has logged in.
 //! Only those pages use the calls, so they may change with any release.
 //!

@@ -58,9 +58,11 @@ impl Found {
         self.load_previous(pairs, signal)
     }
 
-    /// Returns its memory, with room for one encoding.
+    /// Returns its memory, with room for one encoding. The event without its previous value stays
+    /// beside the one with it.
     fn memory_bytes(&self) -> usize {
-        CHANGE_BYTES + 2 * self.with_previous().unwrap_or(&self.event).size_bytes()
+        let plain = self.event.size_bytes();
+        CHANGE_BYTES + self.with_previous().map_or(2 * plain, |it| plain + 2 * it.size_bytes())
     }
 }
 

@@ -44,7 +44,10 @@ impl ChangedFlags {
     /// Compares the flags with those of the last start. Without one, they are only recorded: a new
     /// node must not change its cluster.
     pub(crate) fn find(data_dir: &Path, flags: &ClusterSettings) -> Option<Self> {
-        let with_flags = Setting::ALL.iter().filter(|it| it.default_value().is_none());
+        // `--cache-size` describes one machine, which must not resize the caches of the others.
+        let is_for_cluster =
+            |it: &&Setting| it.default_value().is_none() && **it != Setting::CacheSize;
+        let with_flags = Setting::ALL.iter().filter(is_for_cluster);
         let values: Vec<_> = with_flags.map(|it| (*it, flags.get(*it))).collect();
         let text = values.iter().fold(String::new(), |mut text, (setting, value)| {
             let unit = if *setting == Setting::KeepTime { MILLIS } else { "" };
@@ -145,6 +148,15 @@ mod tests {
         assert!(is_changed("300000", 60_000), "the flag was added");
         assert!(is_changed("60000", KEEP_TIME_MILLIS), "the flag was removed");
         assert!(is_changed("300000ms", KEEP_TIME_MILLIS), "it was removed after the upgrade");
+    }
+
+    #[test]
+    fn the_cache_size_of_one_node_is_not_proposed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for bytes in [1 << 20, 2 << 20] {
+            let flags = [(Setting::CacheSize, bytes)].into_iter().collect();
+            assert!(ChangedFlags::find(dir.path(), &flags).is_none());
+        }
     }
 
     #[test]

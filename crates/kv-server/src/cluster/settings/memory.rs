@@ -17,6 +17,9 @@ const ASSUMED_BYTES: u64 = 2048 * MIB;
 /// Larger caches gain little by default, because the system's page cache has the state file too.
 const MAX_CACHE_BYTES: u64 = 128 * MIB;
 
+/// What version 0.1.1 allows for history. An upgrade must not shorten it.
+const MIN_KEEP_BYTES: u64 = 64 * MIB;
+
 /// The memory that this process may use.
 static MEMORY_BYTES: LazyLock<u64> =
     LazyLock::new(|| memory_bytes(Path::new("/")).unwrap_or(ASSUMED_BYTES));
@@ -28,9 +31,9 @@ pub(super) fn defaults() -> ClusterSettings {
 
 fn defaults_for(memory_bytes: u64) -> ClusterSettings {
     let part = |parts: u64| (memory_bytes / parts / MIB).max(1) * MIB;
-    [(Setting::KeepMemory, part(8)), (Setting::CacheSize, part(64).min(MAX_CACHE_BYTES))]
-        .into_iter()
-        .collect()
+    let keep_memory = part(8).max(MIN_KEEP_BYTES);
+    let cache_size = part(64).min(MAX_CACHE_BYTES);
+    [(Setting::KeepMemory, keep_memory), (Setting::CacheSize, cache_size)].into_iter().collect()
 }
 
 /// How `cache-size` is divided, in bytes.
@@ -150,7 +153,7 @@ mod tests {
     #[test]
     fn the_defaults_grow_with_the_memory_and_are_valid() {
         for (memory, expected) in
-            [(4, [1, 1]), (512, [64, 8]), (2000, [250, 31]), (65_536, [8192, 128])]
+            [(4, [64, 1]), (512, [64, 8]), (2000, [250, 31]), (65_536, [8192, 128])]
         {
             let defaults = defaults_for(memory * MIB);
             let values = [Setting::KeepMemory, Setting::CacheSize].map(|setting| {
