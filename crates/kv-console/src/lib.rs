@@ -1,8 +1,8 @@
 //! Quorate's web console: its pages, and the calls behind them. An internal crate.
 //!
-//! The pages in `web/` are plain ES modules, which [`file()`] embeds in the binary. They send JSON to
-//! `/console/api/NAME`, and [`call`] executes that with the rights of the person who has logged in.
-//! Only those pages use the calls, so they may change with any release.
+//! The pages in `web/` are plain ES modules, which [`file()`] embeds in the binary. They send JSON
+//! to `/console/api/NAME`, and [`call`] executes that with the rights of the person who has logged
+//! in. Only those pages use the calls, so they may change with any release.
 //!
 //! The pages poll. Unlike a watch, that costs the same on a busy cluster as on an idle one. Keys
 //! come from the node's own state, so they can be examined without a quorum. That state may be
