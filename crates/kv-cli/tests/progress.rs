@@ -43,7 +43,8 @@ fn with_backup() -> Fake {
     let store = kv_store::Store::open(&folder.path().join("state"), &Options::default());
     let mut store = store.expect("it opens");
     store.skip(Position { term: 1, index: 1 }).expect("the disk works");
-    let mut snapshot = store.snapshots().expect("a file").take().expect("the disk works");
+    let mut snapshot =
+        store.snapshots().unwrap().take_within(std::time::Duration::MAX).unwrap().unwrap();
     let next = || snapshot.next_piece().expect("the disk works");
     let pieces: Vec<_> = std::iter::from_fn(next).collect();
     Fake::single(move |call| {

@@ -22,7 +22,8 @@ fn pieces(keys: u64) -> Vec<Vec<u8>> {
         put.encode(&mut bytes).expect("the key is short");
         store.apply(Position { term: 1, index }, &bytes).expect("the disk works");
     }
-    let mut snapshot = store.snapshots().expect("a file").take().expect("the disk works");
+    let mut snapshot =
+        store.snapshots().unwrap().take_within(std::time::Duration::MAX).unwrap().unwrap();
     let mut pieces = Vec::new();
     while let Some(piece) = snapshot.next_piece().expect("the disk works") {
         pieces.push(piece);

@@ -152,6 +152,7 @@ fn offline(command: Command) -> ExitCode {
             return ExitCode::from(USAGE);
         }
         Command::ResetRootPassword { dir } => offline::reset_root::run(&dir, out),
+        Command::Downgrade { dir } => offline::downgrade::run(&dir, out),
         Command::Restore(options) => offline::restore::run(options, out),
         Command::Recover(options) => {
             offline::recover::run(&options, &mut std::io::stdin().lock(), out)

@@ -14,6 +14,11 @@ pub(crate) fn put_number(number: u64, out: &mut Vec<u8>) {
     }
 }
 
+/// Returns how many bytes [`put_number`] appends.
+pub(crate) fn number_bytes(number: u64) -> u64 {
+    u64::from(number.max(1).ilog2() / 7 + 1)
+}
+
 /// Appends the length of some bytes, and the bytes.
 pub(crate) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     put_number(bytes.len() as u64, out);

@@ -1,4 +1,4 @@
-//! The errors of a store and its state file.
+//! The errors of a store and its files.
 
 use std::fmt;
 use std::io;
@@ -29,10 +29,35 @@ pub enum StoreError {
         /// What is damaged.
         what: String,
     },
-    /// Another process has the file open.
-    InUse {
+    /// A file was removed while the store had it open.
+    Removed {
         /// The state file.
         file: PathBuf,
+    },
+    /// Another process has the store open.
+    InUse {
+        /// Its directory.
+        dir: PathBuf,
+    },
+    /// The disk is too small to [convert](crate::released::convert) the state of an earlier
+    /// release.
+    NoRoomToConvert {
+        /// The file of that state.
+        file: PathBuf,
+        /// The free space that is enough.
+        needed_bytes: u64,
+    },
+    /// Earlier releases do not know this feature level, so the state is not
+    /// [downgraded](crate::released::downgrade).
+    CannotDowngrade(u32),
+    /// The state ends before the [log begins](crate::Options::log_start).
+    TooOld {
+        /// The state file.
+        file: PathBuf,
+        /// The last index in the state.
+        state_end: u64,
+        /// The log begins after this index.
+        log_start: u64,
     },
     /// A newer version of this program wrote it.
     TooNew {
@@ -65,23 +90,19 @@ impl StoreError {
         Self::Damaged { file: file.to_owned(), what: what.into() }
     }
 
-    /// Converts an error of the database.
-    pub(crate) fn database(file: &Path, error: impl Into<redb::Error>) -> Self {
-        match error.into() {
-            redb::Error::DatabaseAlreadyOpen => Self::InUse { file: file.to_owned() },
-            redb::Error::Io(source) => match source.kind() {
-                // The file ends early, or does not begin as a database.
-                io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
-                    Self::damaged(file, source.to_string())
-                }
-                _ => Self::system(file, source),
-            },
-            // The database refuses every operation after its first error. Another call got that
-            // error; the file need not be damaged.
-            redb::Error::PreviousIo => {
-                Self::system(file, io::Error::other("an earlier attempt failed"))
-            }
-            other => Self::damaged(file, other.to_string()),
+    /// Whether a write was rejected because the disk or a quota is full.
+    pub(crate) fn is_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        let Self::System { source, .. } = self else { return false };
+        matches!(source.kind(), StorageFull | QuotaExceeded)
+    }
+
+    /// Returns the same error, but not as one of a [full](Self::is_full) disk. After a failed sync,
+    /// for example, it is unknown what the disk has, so nothing may be tried again.
+    pub(crate) fn into_final(self) -> Self {
+        match self {
+            Self::System { file, source } => Self::system(&file, io::Error::other(source)),
+            other => other,
         }
     }
 }
@@ -97,13 +118,33 @@ impl fmt::Display for StoreError {
             ),
             Self::Damaged { file, what } => write!(
                 f,
-                "the state file {} is damaged: {what}; move it away and restart: the state is then \
-                 rebuilt, if the log still has all of its entries",
+                "the state file {} is damaged: {what}; move all files state.* away and restart: \
+                 the state is then rebuilt, if the log still has all of its entries",
                 file.display()
             ),
-            Self::InUse { file } => write!(
+            Self::Removed { file } => write!(f, "the state file {} was removed", file.display()),
+            Self::InUse { dir } => write!(
                 f,
-                "the state file {} is in use: stop the other process that has it open",
+                "the state in {} is in use: stop the other process that has it open",
+                dir.display()
+            ),
+            Self::NoRoomToConvert { file, needed_bytes } => write!(
+                f,
+                "converting {} to this release's format needs {} MiB of free disk space: free that \
+                 much, or start the previous release again; nothing was changed",
+                file.display(),
+                needed_bytes.div_ceil(1 << 20)
+            ),
+            Self::CannotDowngrade(level) => write!(
+                f,
+                "the cluster has reached feature level {level}, and earlier releases support \
+                 levels up to {}: to go back, restore a backup from before the upgrade",
+                crate::released::FEATURE_LEVEL
+            ),
+            Self::TooOld { file, state_end, log_start } => write!(
+                f,
+                "the state file {} ends at index {state_end}, and the log begins after index \
+                 {log_start}: the file is an older copy",
                 file.display()
             ),
             Self::TooNew { file, found, known } => write!(
@@ -172,18 +213,5 @@ impl From<kv_proto::Error> for Failure {
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
         Self::Broken(error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// After its first I/O error, the database refuses everything. Such an error must not tell
-    /// people that the file is damaged and should be moved away.
-    #[test]
-    fn a_database_that_gave_up_on_its_disk_is_not_taken_for_damage() {
-        let told = StoreError::database(Path::new("state"), redb::Error::PreviousIo);
-        assert!(matches!(told, StoreError::System { .. }), "{told}");
     }
 }

@@ -16,9 +16,9 @@ use crate::auth::{Auth, SharedAuth};
 use crate::error::StoreError;
 use crate::tables::cluster::ImportState;
 use crate::value_log::lineage::Lineage;
-use crate::value_log::{ChangeReader, Checkpoint, Chunk, Record, Row, Rows, Sources};
+use crate::value_log::{Checkpoint, Chunk, Reader, Record, Run, Sources};
 
-/// The least size that a change counts for if it is read alone, which may take a block of the file.
+/// The least size that a change counts for if it is read alone, which takes a system call.
 const SINGLE_READ_BYTES: usize = 1 << 10;
 
 /// Reads the changes of a store, on any thread and while the store applies further entries. It
@@ -56,9 +56,7 @@ pub struct Changes {
 #[derive(Debug)]
 enum Records {
     Memory(Vec<Arc<Chunk>>),
-    File(Rows),
-    /// Copies of single records, with their numbers.
-    Picked(Vec<(u64, Vec<u8>)>),
+    Read(Run),
 }
 
 /// One change of one key.
@@ -75,7 +73,7 @@ pub struct PreviousPairs {
     feed: Feed,
     may_read_file: bool,
     /// The view of the file, once one is needed.
-    file: Option<ChangeReader>,
+    file: Option<Reader>,
 }
 
 /// The pair before a change.
@@ -105,7 +103,7 @@ impl Feed {
     /// Returns the revision of the store. While a large deletion is swept, it is beyond the
     /// [end](Self::end).
     pub fn revision(&self) -> Revision {
-        self.0.queue().revision()
+        self.0.queue.revision()
     }
 
     /// Returns the oldest revision that can be read.
@@ -116,7 +114,7 @@ impl Feed {
     /// Returns how far the store is with an import of several entries. While one is under way, a
     /// later entry may add changes to the last revision.
     pub fn import_state(&self) -> ImportState {
-        self.0.queue().import_state()
+        self.0.queue.import_state()
     }
 
     /// Returns the position after all changes of `revision` and before it: that of the
@@ -126,9 +124,12 @@ impl Feed {
     ///
     /// [`FeedError::Compacted`] if later changes were discarded.
     pub fn after(&self, revision: Revision) -> Result<FeedPosition, FeedError> {
+        // During a sweep, the changes are still there. But the answer must not depend on its pace.
+        let compacted = self.0.queue.compacted();
         self.with_lineage(|lineage, applied| {
-            if revision.next() < applied.compacted {
-                return Err(FeedError::Compacted(applied.compacted));
+            let compacted = compacted.max(applied.compacted);
+            if revision.next() < compacted {
+                return Err(FeedError::Compacted(compacted));
             }
             let next = lineage.first_after(revision);
             Ok(next.map_or(end(applied), |next| FeedPosition { next, revision }))
@@ -138,7 +139,7 @@ impl Feed {
     /// Returns the next changes if they are in memory: `max_bytes` or a little more, and whole
     /// revisions only, except for a large deletion. There are none at the end.
     pub fn read_memory(&self, from: FeedPosition, max_bytes: usize) -> Option<Changes> {
-        let chunks = self.0.queue().since(from.next, max_bytes)?;
+        let chunks = self.0.queue.since(from.next, max_bytes)?;
         Some(self.changes(from, Records::Memory(chunks)))
     }
 
@@ -153,19 +154,18 @@ impl Feed {
             return Ok(changes);
         }
         // The view is opened first. What it lacks was compacted before, and the check notices that.
-        let reader = ChangeReader::open(&self.0)?;
+        let reader = Reader::new(&self.0);
         let compacted = self.compacted();
         if from.revision.next() < compacted {
             return Err(FeedError::Compacted(compacted));
         }
-        let rows = reader.rows_since(from.next, max_bytes)?;
-        let changes = self.changes(from, Records::File(rows));
-        if changes.is_gapless() {
-            return Ok(changes);
+        let run = reader.into_run(from.next, max_bytes)?;
+        if run.end().is_some() {
+            return Ok(self.changes(from, Records::Read(run)));
         }
         // Never, as far as is known. A client that has to read everything again loses nothing, but
         // one that is not told would.
-        Err(FeedError::Compacted(changes.end.revision.next()))
+        Err(FeedError::Compacted(from.revision.next().next()))
     }
 
     /// As [`read`](Self::read), but up to `until` it returns only the changes with these `numbers`,
@@ -186,45 +186,39 @@ impl Feed {
         if from.revision.next() < compacted {
             return Err(FeedError::Compacted(compacted));
         }
-        let copy = |record: &Record<'_>| {
-            let mut bytes = Vec::new();
-            record.encode(&mut bytes);
-            bytes
-        };
-        let (mut records, mut bytes, mut file) = (Vec::new(), 0, None);
+        let (mut run, mut bytes, mut file) = (Run::default(), 0, None);
         for &seq in &numbers[numbers.partition_point(|seq| *seq < from.next)..] {
             if bytes >= max_bytes {
-                return Ok(self.changes(from, Records::Picked(records)));
+                return Ok(self.changes(from, Records::Read(run)));
             }
-            let record = match self.0.queue().with_record(seq, copy) {
-                Some(record) => Some(record),
+            let mut copy = |record: &Record<'_>| run.push(seq, record);
+            let copied = match self.0.queue.with_record(seq, &mut copy) {
+                Some(copied) => Some(copied),
                 None => self.read_record(&mut file, seq, copy)?,
             };
             // It was compacted since the check above.
             let gone = || FeedError::Compacted(self.compacted().max(from.revision.next().next()));
-            let record = record.ok_or_else(gone)?;
-            bytes += record.len().max(SINGLE_READ_BYTES);
-            records.push((seq, record));
+            bytes += copied.ok_or_else(gone)?.max(SINGLE_READ_BYTES);
         }
-        Ok(Changes { from: from.next, records: Records::Picked(records), end: until })
+        Ok(Changes { from: from.next, records: Records::Read(run), end: until })
     }
 
     /// Passes a record that is not in memory to `read`, unless it is compacted. Opens `file` when
     /// necessary.
     fn read_record<T>(
         &self,
-        file: &mut Option<ChangeReader>,
+        file: &mut Option<Reader>,
         seq: u64,
-        read: impl Fn(&Record<'_>) -> T,
+        read: impl FnOnce(&Record<'_>) -> T,
     ) -> Result<Option<T>, StoreError> {
         if let Some(file) = file
-            && let Some(found) = file.read(seq, &read)?
+            && let Some(record) = file.record(seq)?
         {
-            return Ok(Some(found));
+            return Ok(Some(read(&record)));
         }
         // The record may have been written after that view of the file was opened. If a new one
         // does not have it either, it is compacted.
-        file.insert(ChangeReader::open(&self.0)?).read(seq, read)
+        Ok(file.insert(Reader::new(&self.0)).record(seq)?.as_ref().map(read))
     }
 
     /// Returns a reader for the pairs before changes.
@@ -250,7 +244,7 @@ impl Feed {
     }
 
     fn with_lineage<T>(&self, read: impl FnOnce(&Lineage, &Checkpoint) -> T) -> T {
-        self.0.queue().with_lineage(read)
+        self.0.queue.with_lineage(read)
     }
 }
 
@@ -279,23 +273,16 @@ impl Changes {
     fn numbered(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.records.iter().filter(|(number, _)| (self.from..self.end.next).contains(number))
     }
-
-    fn is_gapless(&self) -> bool {
-        self.numbered().map(|(number, _)| number).eq(self.from..self.end.next)
-    }
 }
 
 impl Records {
     /// Returns all of them with their numbers. The first ones may come before the changes.
     fn iter(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        let (chunks, rows, picked) = match self {
-            Self::Memory(chunks) => (&**chunks, &[][..], &[][..]),
-            Self::File(file) => (&[][..], &*file.rows, &[][..]),
-            Self::Picked(picked) => (&[][..], &[][..], &**picked),
+        let (chunks, run) = match self {
+            Self::Memory(chunks) => (&**chunks, None),
+            Self::Read(run) => (&[][..], Some(run)),
         };
-        let chunks = chunks.iter().flat_map(|chunk| chunk.numbered());
-        let picked = picked.iter().map(|(number, bytes)| (*number, bytes.as_slice()));
-        chunks.chain(rows.iter().flat_map(Row::records)).chain(picked)
+        chunks.iter().flat_map(|chunk| chunk.numbered()).chain(run.into_iter().flat_map(Run::iter))
     }
 }
 
@@ -353,7 +340,7 @@ impl PreviousPairs {
             return Ok(Previous::Known(None));
         };
         let sources = &self.feed.0;
-        if let Some(pair) = sources.queue().with_record(seq, pair) {
+        if let Some(pair) = sources.queue.with_record(seq, pair) {
             return Ok(Previous::Known(pair));
         }
         if !self.may_read_file {

@@ -11,19 +11,19 @@
 //! for a while, so that a client can read page by page at one revision while writes go on.
 //!
 //! ```text
-//!                  mvcc, in memory                       value_log, in a file
+//!                  mvcc, in memory                       value_log, on disk
 //!   key  ->  KeyId  ->  History: the latest Version  ->  record number  ->  value
 //!                          `-> Links: the older ones  ->  record number  ->  value and metadata
 //! ```
 //!
-//! Keys are in memory and take about a hundred bytes each besides their own. Values are in a file;
-//! the latest and the most read ones are in memory as well. A thread writes the file in the
+//! Keys are in memory and take about a hundred bytes each besides their own. Values are on disk;
+//! the latest and the most read ones are in memory as well. A thread writes the files in the
 //! background: the log is durable already, and its end is applied again after a restart. So
 //! applying waits for the disk only when unwritten changes would take too much memory.
 //!
 //! Where to read:
 //!
-//! * `store`: [`Store`], which applies entries. `error`: what can go wrong with its file.
+//! * `store`: [`Store`], which applies entries. `error`: what can go wrong with its files.
 //! * `apply`: what each command does. `changes`: what a change of a key does. `sweep`: the same
 //!   for large deletions, in the background.
 //! * `auth`: users and roles, and the function that permits or denies an operation.
@@ -31,7 +31,8 @@
 //! * `read`: ranges, and the [`PendingRange`] whose values are still to be read from the disk.
 //!   A [`Scan`] finds the pairs of a long read in slices.
 //! * `mvcc`: the keys and their versions, in memory.
-//! * `value_log`: the values and everything that a restart needs, in a file.
+//! * `value_log`: the values and everything that a restart needs, on disk. [`released`]: the
+//!   file that earlier releases have instead.
 //! * `tables`: replicated tables besides the keys: the members of the cluster, the clock, the
 //!   leases.
 //! * [`snapshot`]: the whole store in pieces, for another node or for a backup.
@@ -68,6 +69,7 @@ mod error;
 mod feed;
 mod mvcc;
 mod read;
+pub mod released;
 pub mod snapshot;
 mod store;
 mod sweep;
@@ -90,4 +92,4 @@ pub use tables::RESTORED_FEATURE_LEVEL;
 pub use tables::cluster::{ClusterState, ImportState, Timeline};
 pub use tables::revision_time::RevisionTime;
 pub use tables::timed::Clock;
-pub use value_log::{Position, Steps};
+pub use value_log::{DRAFT_FILE, MANIFEST_FILE, Position, StateDisk, Steps, is_state_file};

@@ -11,7 +11,6 @@ use kv_proto::{
     Alarms, ClusterSettings, Command, FEATURE_LEVEL, Import, Limits, LogCommand, MemberCommand,
     MemberRecords, Revision, RpcError, RpcReply, SettingsChange,
 };
-use redb::StorageBackend;
 
 use crate::apply::{LeaseCounts, first_key_of_transaction};
 use crate::auth::{Auth, SharedAuth};
@@ -26,8 +25,9 @@ use crate::mvcc::keys::KeyHint;
 use crate::mvcc::leased_keys::LeasedKeys;
 use crate::mvcc::links::Links;
 use crate::mvcc::pins::Pins;
-use crate::mvcc::retention::{HISTORY_LEVEL, Retention};
+use crate::mvcc::retention::{HISTORY_LEVEL, RELEASE_LEVEL, Retention};
 use crate::read::counts::Counts;
+use crate::released;
 use crate::snapshot::{Snapshot, Snapshots};
 use crate::tables::cluster::ClusterState;
 #[cfg(doc)]
@@ -37,7 +37,8 @@ use crate::tables::timed::{TableChange, TimedTables};
 use crate::tables::{ALARMS, CLUSTER, MEMBER_RECORDS, MEMBERS, SETTINGS, TableId, Tables};
 use crate::value_log::values::Values;
 use crate::value_log::{
-    self, Bounds, Checkpoint, PAGE_CACHE_BYTES, Position, State, Steps, ValueLog, weight,
+    self, Checkpoint, Draft, Files, MANIFEST_FILE, MIN_SEGMENT_BYTES, Position, State, StateDisk,
+    Steps, ValueLog,
 };
 
 /// The best number of commands to [look ahead](Store::look_ahead) at once: as many cache misses as
@@ -57,8 +58,8 @@ pub struct Store {
     pub(crate) counts: Counts,
     /// Deletions of more keys are [swept](Self::sweep) later.
     pub(crate) deferred_above: usize,
-    /// The removals of old versions that entries have put off during a sweep.
-    pub(crate) owed_steps: u64,
+    /// Whether there may be old versions to remove, for which no entry may come.
+    pub(crate) owes_removal: bool,
     pins: Pins,
     retention: Retention,
     retention_by_log: Retention,
@@ -111,11 +112,16 @@ pub struct Options {
     /// The memory for values that small reads loaded from the state file, in bytes. The default is
     /// 8 MiB.
     pub read_cache_bytes: usize,
-    /// The memory for pages of the state file, in bytes. The default is 8 MiB.
-    pub page_cache_bytes: usize,
+    /// The size of a segment file while the state is small. The default is 8 MiB; tests use less.
+    pub segment_bytes: u64,
+    /// How fast the files are read in the background, to find damage. The default is 4 MiB. With 0,
+    /// it is not even checked that they are still in their directory.
+    pub scrub_bytes_per_second: u64,
     /// The memory for values that are not in the state file yet, in bytes. Above it, applying waits
     /// for the disk. On a full disk the limit is eight times as high. The default is 16 MiB.
     pub max_unwritten_bytes: usize,
+    /// The index after which the log begins. A state that ends before is rejected, and not changed.
+    pub log_start: u64,
 }
 
 impl Default for Options {
@@ -126,8 +132,10 @@ impl Default for Options {
             retention_by_log: Retention::BY_LOG,
             cache_bytes: 8 << 20,
             read_cache_bytes: 8 << 20,
-            page_cache_bytes: PAGE_CACHE_BYTES,
+            segment_bytes: MIN_SEGMENT_BYTES,
+            scrub_bytes_per_second: 4 << 20,
             max_unwritten_bytes: 16 << 20,
+            log_start: 0,
         }
     }
 }
@@ -174,7 +182,7 @@ impl Store {
             links: Links::new(Revision::FRESH, 0),
             counts: Counts::default(),
             deferred_above: usize::MAX,
-            owed_steps: 0,
+            owes_removal: false,
             pins: Pins::default(),
             retention,
             retention_by_log: Retention::BY_LOG,
@@ -200,36 +208,36 @@ impl Store {
         }
     }
 
-    /// Opens the store in the state file at `path`, or creates an empty one there. The next entry
-    /// is the one after [`position`](Self::position).
+    /// Opens the store whose files are in `dir`, or creates an empty one there. The next entry is
+    /// the one after [`position`](Self::position).
     ///
-    /// Reads and checks the whole file, which takes about half a second for a million keys.
+    /// Reads all keys, which takes about half a second for a million of them, but few values. The
+    /// state of an earlier release is [converted](released::convert) first.
     ///
     /// # Errors
     ///
-    /// If the file cannot be used, or is damaged.
-    pub fn open(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        let empty = Self::with_retention(options.limits, options.retention).state();
-        Self::load(value_log::find_or_create(path, &empty)?, path, None, options, None)
+    /// If the files cannot be used, or are damaged.
+    pub fn open(dir: &Path, options: &Options) -> Result<Self, StoreError> {
+        let disk = value_log::directory(dir)?;
+        let lock = value_log::lock(dir)?;
+        let mut store = Self::open_on(disk, options)?;
+        if let Values::Disk(disk) = &mut store.values {
+            disk.lock = Some(lock);
+        }
+        Ok(store)
     }
 
-    /// As [`open`](Self::open), with the file in `backend`, for tests that simulate the disk.
-    /// `name` stands for the path in errors.
+    /// As [`open`](Self::open), for tests that simulate the disk. It is not locked.
     ///
     /// # Errors
     ///
     /// As [`open`](Self::open).
-    pub fn open_on(
-        backend: impl StorageBackend,
-        name: &Path,
-        options: &Options,
-    ) -> Result<Self, StoreError> {
-        let empty = Self::with_retention(options.limits, options.retention).state();
-        Self::load(backend, name, Some(&empty), options, None)
+    pub fn open_on(disk: impl StateDisk, options: &Options) -> Result<Self, StoreError> {
+        Self::load(&Files::new(disk), options, None)
     }
 
-    /// As [`open_on`](Self::open_on), for a simulator: the file is written only during a step of
-    /// `steps`, which must belong to this store alone.
+    /// As [`open_on`](Self::open_on), for a simulator: the files are written only during a step of
+    /// `steps`, which must belong to this store alone. There is no scrub.
     ///
     /// No call may wait for the writer, because it would never return. So
     /// [`Options::max_unwritten_bytes`] must be out of reach, and [`flush`](Self::flush) and
@@ -239,33 +247,34 @@ impl Store {
     ///
     /// As [`open`](Self::open).
     pub fn open_in_steps(
-        backend: impl StorageBackend,
-        name: &Path,
+        disk: impl StateDisk,
         options: &Options,
         steps: &Steps,
     ) -> Result<Self, StoreError> {
-        let empty = Self::with_retention(options.limits, options.retention).state();
-        Self::load(backend, name, Some(&empty), options, Some(steps.clone()))
+        let options = Options { scrub_bytes_per_second: 0, ..*options };
+        Self::load(&Files::new(disk), &options, Some(steps.clone()))
     }
 
-    /// Loads a file. If it has no state, it gets `empty`, if given.
-    fn load(
-        backend: impl StorageBackend,
-        path: &Path,
-        empty: Option<&State>,
-        options: &Options,
-        steps: Option<Steps>,
-    ) -> Result<Self, StoreError> {
+    fn load(files: &Files, options: &Options, steps: Option<Steps>) -> Result<Self, StoreError> {
         let mut store = Self::with_retention(options.limits, options.retention);
         store.retention_by_log = options.retention_by_log;
-        let (file, mut loaded, parts) =
-            value_log::open(backend, path, options.page_cache_bytes, empty)?;
-        // The records rebuild the index and the versions. The rest of the state is in the state
-        // row.
-        let built = build(parts, &loaded.state.checkpoint);
+        released::convert_files(files, |_| {})?;
+        if !files.has(MANIFEST_FILE)? {
+            Draft::begin(files)?.finish(&store.state())?;
+            Draft::put_in_place(files)?;
+        }
+        let (mut loaded, parts) = value_log::load(files, MANIFEST_FILE)?;
+        // The records rebuild the index and the versions. The rest is in the manifest.
+        let (state, file) = (&loaded.view.state, &loaded.view.manifest.file);
+        // An old copy of the manifest must not make this store remove the newer segments.
+        let (state_end, log_start) = (state.checkpoint.position.index, options.log_start);
+        if state_end < log_start {
+            return Err(StoreError::TooOld { file: file.path.clone(), state_end, log_start });
+        }
+        let built = build(parts, &state.checkpoint);
         let built = built.map_err(|(seq, why)| file.damaged(format!("record {seq} {why}")))?;
         (store.index, store.links) = (built.index, built.links);
-        let Checkpoint { position, revision, digest, next_seq, .. } = loaded.state.checkpoint;
+        let Checkpoint { position, revision, digest, next_seq, .. } = state.checkpoint;
         (store.position, store.revision, store.next_seq) = (position, revision, next_seq);
         store.digest = Digest::resume(digest);
         store.timed = std::mem::take(&mut loaded.journal.tables);
@@ -273,7 +282,7 @@ impl Store {
         if built.has_leases {
             store.leased_keys = store.find_leased_keys();
         }
-        (store.first_seq, store.tables) = (next_seq, loaded.state.tables.clone());
+        (store.first_seq, store.tables) = (next_seq, state.tables.clone());
         let cluster = store.tables.cluster();
         store.cluster = cluster.ok_or_else(|| file.damaged("its cluster table is invalid"))?;
         // Before anything is written: this release might damage what it does not know.
@@ -286,10 +295,7 @@ impl Store {
         let alarms = Alarms::decode(store.tables.get(ALARMS));
         store.alarms = alarms.ok_or_else(|| file.damaged("its alarms are invalid"))?;
         store.load_auth().ok_or_else(|| file.damaged("its users and roles are invalid"))?;
-        let Options { cache_bytes, read_cache_bytes, max_unwritten_bytes, .. } = *options;
-        let bounds = Bounds { cache_bytes, read_cache_bytes, max_unwritten_bytes };
-        let log = ValueLog::start(file, loaded, bounds, steps)?;
-        log.set_lineage(built.lineage);
+        let log = ValueLog::start(files, loaded, built.lineage, options, steps)?;
         store.values = Values::Disk(Box::new(log));
         Ok(store)
     }
@@ -575,51 +581,48 @@ impl Store {
 
     /// Returns a snapshot of the store at its [durable](Self::durable) position. `None` for a store
     /// in memory.
-    ///
-    /// # Errors
-    ///
-    /// If the state file cannot be read.
-    pub fn snapshot(&self) -> Result<Option<Snapshot>, StoreError> {
-        match &self.values {
-            Values::Memory(_) => Ok(None),
-            Values::Disk(disk) => Snapshot::new(disk.shared_file()).map(Some),
-        }
+    pub fn snapshot(&self) -> Option<Snapshot> {
+        self.disk().map(|disk| Snapshot::new(&disk.sources))
     }
 
     /// Returns a handle for snapshots of this store, for another thread, which may wait for the
     /// disk. `None` for a store in memory.
     pub fn snapshots(&self) -> Option<Snapshots> {
-        match &self.values {
-            Values::Memory(_) => None,
-            Values::Disk(disk) => Some(Snapshots::new(disk, self.position)),
-        }
+        self.disk().map(|disk| Snapshots::new(&disk.sources, self.position))
     }
 
     /// Returns the changes of the store, for watches. `None` for a store in memory.
     pub fn feed(&self) -> Option<Feed> {
-        match &self.values {
-            Values::Memory(_) => None,
-            Values::Disk(disk) => Some(Feed::new(disk.sources(), self.shared_auth.clone())),
-        }
+        self.disk().map(|disk| Feed::new(Arc::clone(&disk.sources), self.shared_auth.clone()))
     }
 
-    /// Calls `listener` with `true` when the disk has no space for the state file, with `false`
-    /// when writes continue, and once at the start with the current state. Later calls come from
-    /// another thread. A store in memory never calls it.
+    /// The size of the files; 0 for a store in memory.
+    pub fn size_on_disk(&self) -> u64 {
+        self.disk().map_or(0, |disk| disk.sources.view().size_bytes())
+    }
+
+    fn disk(&self) -> Option<&ValueLog> {
+        if let Values::Disk(disk) = &self.values { Some(disk) } else { None }
+    }
+
+    /// Calls `listener` with `true` when the disk is short of space, with `false` when that is
+    /// over, and once at the start with the current state. Later calls come from another thread. A
+    /// store in memory never calls it.
     ///
-    /// Nothing is lost meanwhile, and reads go on. But applying waits once eight times
-    /// [`Options::max_unwritten_bytes`] are unwritten, so the caller should accept fewer writes.
+    /// The caller should then accept only writes that free space, for which a reserve is left. If
+    /// that is used up too, nothing is lost, and reads go on. But applying waits once eight times
+    /// [`Options::max_unwritten_bytes`] are unwritten.
     pub fn on_full_disk(&self, listener: impl Fn(bool) + Send + 'static) {
-        if let Values::Disk(disk) = &self.values {
-            disk.file().space_wait().add_listener(listener);
+        if let Some(disk) = self.disk() {
+            disk.sources.listeners.on_space(listener);
         }
     }
 
-    /// Sets a listener for the time that each batch takes to become durable in the state file. It
-    /// runs on the thread that writes the file. Only the first one counts.
-    pub fn on_commit(&self, listener: impl Fn(Duration) + Send + Sync + 'static) {
-        if let Values::Disk(disk) = &self.values {
-            disk.file().on_commit(Box::new(listener));
+    /// Adds a listener for the time that each batch takes to become durable. It runs on the thread
+    /// that writes the files.
+    pub fn on_commit(&self, listener: impl Fn(Duration) + Send + 'static) {
+        if let Some(disk) = self.disk() {
+            disk.sources.listeners.on_commit(listener);
         }
     }
 
@@ -740,22 +743,35 @@ impl Store {
     /// Removes a limited number of versions that cannot be read any more.
     pub(crate) fn forget(&mut self, steps: u64) {
         if self.index.is_sweeping() {
-            self.owed_steps += steps;
+            self.owes_removal = true;
             return;
         }
         // Every entry does a bounded part of the work, so that none takes long.
-        self.links.pin(self.pins.oldest(self.links.compacted()), self.retention_by_log);
+        self.follow_pins();
         let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
         let retention = if is_by_log { Retention::ALL } else { self.retention };
         for _ in 0..steps {
-            let Some(old) = self.links.pop(retention, self.revision) else { break };
-            self.values.discard(old.seq, weight(old.size_bytes));
+            let old = match self.links.pop(retention, self.revision) {
+                None if self.releases_versions() => self.links.release(),
+                old => old,
+            };
+            let Some(old) = old else { break };
+            if let Some(seq) = old.seq {
+                self.values.discard(seq);
+            }
             if let Some(deletion) = &old.deletion {
-                let key_bytes = deletion.key.as_slice().len() as u64;
-                self.values.discard(deletion.seq, weight(key_bytes));
+                self.values.discard(deletion.seq);
                 self.index.forget(deletion);
             }
         }
+    }
+
+    pub(crate) fn follow_pins(&mut self) {
+        self.links.pin(self.pins.oldest(self.links.compacted()), self.retention_by_log);
+    }
+
+    pub(crate) fn releases_versions(&self) -> bool {
+        self.cluster.feature_level >= RELEASE_LEVEL
     }
 }
 

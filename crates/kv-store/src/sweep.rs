@@ -32,7 +32,14 @@ impl Store {
 
     /// Returns whether [`sweep`](Self::sweep) has work to do.
     pub fn has_sweeping(&self) -> bool {
-        self.index.is_sweeping() || self.owed_steps > 0
+        self.index.is_sweeping() || self.owes_removal
+    }
+
+    /// Leaves the compacted versions that entries have not removed to [`sweep`](Self::sweep). Call
+    /// this now and then, so that an idle store frees their space too.
+    pub fn sweep_compacted(&mut self) {
+        self.follow_pins();
+        self.owes_removal = self.links.has_removable(self.releases_versions());
     }
 
     /// Works off up to `keys` keys of large deletions, or as many old versions that could not be
@@ -44,13 +51,9 @@ impl Store {
     pub fn sweep(&mut self, keys: usize) -> Result<(), StoreError> {
         if self.index.is_sweeping() {
             self.sweep_keys(keys);
-        } else if self.owed_steps > 0 {
-            let steps = self.owed_steps.min(keys as u64);
-            self.owed_steps -= steps;
-            self.forget(steps);
-            if self.links.overdue() == 0 {
-                self.owed_steps = 0;
-            }
+        } else if self.owes_removal {
+            self.forget(keys as u64);
+            self.sweep_compacted();
         } else {
             return Ok(());
         }
@@ -124,16 +127,15 @@ impl Store {
     /// Ends an entry while a sweep is unfinished.
     #[cold]
     pub(crate) fn hold_entry(&mut self) -> Result<(), StoreError> {
-        let checkpoint = self.checkpoint();
+        let (checkpoint, unswept) = (self.checkpoint(), self.links.unfilled());
         let Values::Disk(disk) = &mut self.values else { return Ok(()) };
-        if !disk.hold_entry(checkpoint)? {
-            return Ok(());
+        // If writes come faster than the sweep advances, each pays its share. Otherwise one of them
+        // would have to finish the sweep, and stall all requests.
+        let left = unswept - disk.hold_entry(checkpoint, unswept)?;
+        while self.links.unfilled() > left {
+            self.sweep_keys(usize::try_from(self.links.unfilled() - left).unwrap_or(usize::MAX));
         }
-        // Writes come faster than the sweep advances, so they must wait for it.
-        while self.index.is_sweeping() {
-            self.sweep_keys(1 << 10);
-        }
-        self.values.end_entry(checkpoint)
+        if self.index.is_sweeping() { Ok(()) } else { self.values.end_entry(checkpoint) }
     }
 
     /// Returns the keys of a lease behind `after`, in order.

@@ -75,7 +75,7 @@ fn a_restored_cluster_goes_on_above_the_original_under_a_name_of_its_own() {
     let path = dir.path().join("restored");
     let mut restore = Restore::begin(&path).expect("there is room");
     restore.begin_cluster();
-    let mut content = original.snapshot().expect("it can be read").expect("it has a file");
+    let mut content = original.snapshot().expect("it has a file");
     while let Some(piece) = content.next_piece().expect("it can be read") {
         restore.take(&piece).expect("it is whole");
     }

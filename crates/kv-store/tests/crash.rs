@@ -1,61 +1,25 @@
-//! Tests a loss of power at every write and sync: the file then contains the complete state at one
+//! Tests a loss of power at every write and sync: the files then contain the complete state at one
 //! position of the log, and no durable entry is missing.
-
-use std::path::Path;
 
 use kv_proto::Range;
 use kv_store::{Options, Store, StoreError};
 
-use crate::support::sim_disk::{Dice, SimDisk};
-use crate::support::workload::{apply_until, assert_same, forgetful, reference};
+use crate::support::sim_disk::{Dice, Image, SimDisk, left_by};
+use crate::support::workload::{Stepped, apply_until, assert_same, forgetful, reference};
 
-/// Writes a few batches, some of which collect garbage. Returns the last index that was certainly
-/// durable.
+/// Writes a few batches, and collects garbage. Returns the last index that was reported as durable.
 fn live(disk: &SimDisk, last: u64) -> (u64, Result<(), StoreError>) {
-    let mut durable = 0;
-    let mut run = || {
-        let mut store = Store::open_on(disk.clone(), Path::new("disk"), &forgetful())?;
-        durable = store.durable().index;
-        while store.applied_index() < last {
-            let next = store.applied_index() + 60;
-            apply_until(&mut store, next.min(last))?;
-            durable = store.flush()?.index;
+    match Stepped::open(disk, &forgetful()) {
+        Ok(mut node) => {
+            let outcome = node.run_until(last);
+            (node.store.durable().index, outcome)
         }
-        Ok(())
-    };
-    let outcome = run();
-    (durable, outcome)
+        Err(error) => (0, Err(error)),
+    }
 }
 
-fn reopen(image: Vec<u8>) -> Result<Store, StoreError> {
-    Store::open_on(SimDisk::with_content(image), Path::new("disk"), &forgetful())
-}
-
-/// Returns possible contents of the disk after a loss of power: every subset of the unsynced
-/// changes if they are few. Otherwise none of them, all, the first ones, and random subsets.
-fn left_by(disk: &SimDisk, dice: &mut Dice) -> Vec<Vec<u8>> {
-    let mut changes = 0_u32;
-    let nothing = disk.after_power_loss(|| {
-        changes += 1;
-        false
-    });
-    let mut images = vec![nothing, disk.after_power_loss(|| true)];
-    let mut keep = |kept: &mut dyn FnMut(u32) -> bool| {
-        let mut nth = 0..;
-        images.push(disk.after_power_loss(|| nth.next().is_some_and(&mut *kept)));
-    };
-    if changes <= 3 {
-        for subset in 1..1_u32 << changes {
-            keep(&mut |nth| subset >> nth & 1 == 1);
-        }
-        return images;
-    }
-    for _ in 0..2 {
-        let first = u32::try_from(dice.roll(u64::from(changes))).expect("below");
-        keep(&mut |nth| nth < first);
-        keep(&mut |_| dice.roll(2) == 0);
-    }
-    images
+fn reopen(image: Image) -> Result<Store, StoreError> {
+    Store::open_on(SimDisk::with_content(image), &forgetful())
 }
 
 #[test]
@@ -66,6 +30,9 @@ fn power_may_fail_at_every_step() {
     let whole = SimDisk::default();
     let (durable, outcome) = live(&whole, LAST);
     assert_eq!((durable, outcome.is_ok()), (LAST, true));
+    let numbers: Vec<u64> =
+        whole.content().keys().filter_map(|it| it.get(15..21)?.parse().ok()).collect();
+    assert!(numbers.last() > Some(&(2 * numbers.len() as u64)), "little garbage: {numbers:?}");
     let mut dice = Dice(1);
     for step in 0..whole.steps() {
         let disk = SimDisk::default();
@@ -77,28 +44,64 @@ fn power_may_fail_at_every_step() {
     }
 }
 
-/// Some file systems extend a file in small steps, but the database only knows lengths of whole
-/// pages. A file that ended within its new part once counted as damaged, and the node did not
-/// start.
 #[test]
-fn power_may_fail_while_the_file_is_extended() {
-    let whole = SimDisk::default();
-    live(&whole, 300).1.expect("nothing fails");
-    let references: Vec<_> = (0..=5).map(|batch| reference(&forgetful(), 60 * batch)).collect();
-    for sectors in 1..=24 {
+fn power_may_fail_while_the_manifest_is_replaced() {
+    let options = Options { segment_bytes: 800, ..forgetful() };
+    // Many small batches, and a journal that has rows from entry 40 on.
+    let live = |disk: &SimDisk| {
+        let Ok(mut node) = Stepped::open(disk, &options) else { return (0, 0) };
+        let (mut size, mut replaced) = (0, 0);
+        for last in 1..=70 {
+            if node.run_until(last).is_err() {
+                break;
+            }
+            let now = disk.content()[kv_store::MANIFEST_FILE].len();
+            replaced += usize::from(now < std::mem::replace(&mut size, now));
+        }
+        (node.store.durable().index, replaced)
+    };
+    let (whole, mut dice) = (SimDisk::default(), Dice(6));
+    let references: Vec<_> = (0..=70).map(|last| reference(&options, last)).collect();
+    assert!(matches!(live(&whole), (70, 3..)));
+    for step in 0..whole.steps() {
         let disk = SimDisk::default();
-        disk.fail_power_at(whole.steps() - 3 - sectors % 8);
-        let (durable, _) = live(&disk, 300);
-        assert!(durable > 0, "it had a file");
-        let mut image = disk.after_power_loss(|| false);
-        image.resize(image.len() + 512 * sectors, 0);
-        assert_whole(image, durable, &references, &format!("{sectors} sectors more"));
+        disk.fail_power_at(step);
+        let (durable, _) = live(&disk);
+        for image in left_by(&disk, &mut dice) {
+            let store = reopen(image).expect("it opens");
+            assert!(store.applied_index() >= durable, "step {step}");
+            assert_same(&store, &references[usize::try_from(store.applied_index()).unwrap()]);
+        }
+    }
+}
+
+/// A killed process leaves its unsynced writes in the page cache. The next one must not report them
+/// as durable before they are.
+#[test]
+fn power_may_fail_after_a_killed_process_was_restarted() {
+    let references: Vec<_> = (0..=8).map(|batch| reference(&forgetful(), 60 * batch)).collect();
+    let whole = SimDisk::default();
+    live(&whole, 480).1.expect("the disk works");
+    for step in 0..whole.steps() {
+        let disk = SimDisk::default();
+        disk.fail_power_at(step);
+        let (before, _) = live(&disk, 480);
+        disk.fail_power_at(usize::MAX);
+        let restarted = Stepped::open(&disk, &forgetful()).expect("it opens");
+        let durable = restarted.store.durable().index;
+        assert!(durable >= before, "step {step}");
+        assert_whole(
+            disk.after_power_loss(|| false),
+            durable,
+            &references,
+            &format!("step {step}"),
+        );
     }
 }
 
 /// Checks the disk after an error: it contains the state at the end of a batch, and everything that
 /// was durable.
-fn assert_whole(image: Vec<u8>, durable: u64, references: &[Store], what: &str) {
+fn assert_whole(image: Image, durable: u64, references: &[Store], what: &str) {
     match reopen(image) {
         Ok(store) => {
             let index = store.applied_index();
@@ -106,8 +109,7 @@ fn assert_whole(image: Vec<u8>, durable: u64, references: &[Store], what: &str) 
             assert_eq!(index % 60, 0, "{what}: a batch is whole or not there");
             assert_same(&store, &references[usize::try_from(index / 60).expect("a few")]);
         }
-        // Not even an empty store existed yet.
-        Err(error) => assert_eq!(durable, 0, "{what}: {error}"),
+        Err(error) => panic!("{what}: {error}"),
     }
 }
 
@@ -134,16 +136,14 @@ fn after_any_failed_write_or_sync_the_store_stops() {
         assert_whole(torn, durable, &references, &what);
     }
     // The last steps close the file. Everything is durable before.
-    assert!(failed + 20 > whole.steps(), "{failed} of {} failed", whole.steps());
+    assert!(failed + 3 > whole.steps(), "{failed} of {} failed", whole.steps());
 }
 
 #[test]
 fn after_any_failed_read_no_answer_is_wrong() {
     const LAST: u64 = 300;
-    let references: Vec<_> =
-        (0..=LAST / 60).map(|batch| reference(&forgetful(), 60 * batch)).collect();
     // A store opened from a file, because it reads for almost every call.
-    let options = Options { page_cache_bytes: 0, cache_bytes: 0, ..forgetful() };
+    let options = Options { cache_bytes: 0, ..forgetful() };
     let begin = SimDisk::default();
     live(&begin, 120).1.expect("the disk works");
     let image = begin.after_power_loss(|| true);
@@ -151,13 +151,12 @@ fn after_any_failed_read_no_answer_is_wrong() {
         let mut durable = 120;
         let mut answers = Vec::new();
         let mut run = || -> Result<(), StoreError> {
-            let mut store = Store::open_on(disk.clone(), Path::new("disk"), &options)?;
-            while store.applied_index() < LAST {
-                let next = store.applied_index() + 60;
-                apply_until(&mut store, next)?;
-                durable = store.flush()?.index;
-                answers.push(store.range(&Range::prefix(b"")));
-                store.check()?;
+            let mut node = Stepped::open(disk, &options)?;
+            while node.store.applied_index() < LAST {
+                node.run_until(node.store.applied_index() + 60)?;
+                durable = node.store.durable().index;
+                answers.push(node.store.range(&Range::prefix(b"")));
+                node.store.check()?;
             }
             Ok(())
         };
@@ -177,7 +176,10 @@ fn after_any_failed_read_no_answer_is_wrong() {
             assert!(answer.is_err() || answer == expected, "after read {read} failed");
         }
         let what = format!("after read {read} failed");
-        assert_whole(disk.after_power_loss(|| true), durable, &references, &what);
+        // A store that is dropped writes the entries before the failed one.
+        let store = reopen(disk.content()).expect("it opens");
+        assert!(store.applied_index() >= durable, "{what}");
+        assert_same(&store, &reference(&options, store.applied_index()));
     }
     assert!(2 * failed > whole.reads(), "only {failed} of {} were noticed", whole.reads());
 }
@@ -190,7 +192,7 @@ fn the_log_continues_after_repeated_losses_of_power() {
         let mut last = 0;
         for _ in 0..4 {
             let disk = image.take().map_or_else(SimDisk::default, SimDisk::with_content);
-            disk.fail_power_at(60 + usize::try_from(dice.roll(200)).expect("a few"));
+            disk.fail_power_at(usize::try_from(dice.roll(80)).expect("a few"));
             last += 240;
             let (durable, _) = live(&disk, last);
             let after = disk.after_power_loss(|| dice.roll(2) == 0);
@@ -206,10 +208,10 @@ fn the_log_continues_after_repeated_losses_of_power() {
 #[test]
 fn a_failing_disk_is_reported_and_stops_the_store() {
     let disk = SimDisk::default();
-    let mut store = Store::open_on(disk.clone(), Path::new("disk"), &forgetful()).expect("empty");
+    let mut store = Store::open_on(disk.clone(), &forgetful()).expect("empty");
     apply_until(&mut store, 100).expect("the disk works");
     store.flush().expect("the disk works");
-    disk.fail_power_at(disk.steps());
+    disk.fail_power_at(0);
     let outcome = apply_until(&mut store, 200).and_then(|()| store.flush());
     let error = outcome.expect_err("the disk is gone");
     assert!(matches!(error, StoreError::System { .. }), "{error}");

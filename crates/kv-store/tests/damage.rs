@@ -1,183 +1,185 @@
-//! Tests damaged state files: the store reports the damage, never panics, and never returns wrong
-//! data.
+//! Tests damaged files: the store reports the damage, never panics, and never returns wrong data.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::time::Duration;
 
-use kv_proto::{Command, Put, Range, RpcError};
-use kv_store::{Options, Store, StoreError};
+use kv_proto::{Range, Revision, RpcError};
+use kv_store::{FeedError, MANIFEST_FILE, Options, Store, StoreError};
+use raft_storage::Disk;
 
-use crate::support::sim_disk::{Dice, SimDisk};
-use crate::support::workload::{apply_until, assert_same, forgetful, reference};
-use crate::support::{encode, entry};
+use crate::support::sim_disk::{Dice, Image, SimDisk};
+use crate::support::workload::{Stepped, assert_same, forgetful, numbered, reference, unscrubbed};
+use crate::support::{at, entry};
 
 const LAST: u64 = 700;
 
-/// Returns a file with every kind of page.
-fn image() -> Vec<u8> {
+/// Returns files with every kind of content.
+fn image() -> Image {
     let disk = SimDisk::default();
-    let mut store = Store::open_on(disk.clone(), Path::new("disk"), &forgetful()).expect("empty");
-    while store.applied_index() < LAST {
-        let next = store.applied_index() + 50;
-        apply_until(&mut store, next).expect("the disk works");
-        store.flush().expect("the disk works");
-    }
-    drop(store);
-    disk.after_power_loss(|| true)
+    Stepped::open(&disk, &forgetful()).unwrap().run_until(LAST).unwrap();
+    disk.content()
 }
 
-fn open(image: Vec<u8>) -> Result<Store, StoreError> {
-    let disk = SimDisk::with_content(image);
-    let opened =
-        catch_unwind(AssertUnwindSafe(|| Store::open_on(disk, Path::new("disk"), &forgetful())));
-    opened.expect("damage is no reason to panic")
+fn open(image: Image) -> Result<Store, StoreError> {
+    Store::open_on(SimDisk::with_content(image), &forgetful())
 }
 
-/// Checks that the damage is reported, or that the store still equals `expected`.
-fn assert_noticed_or_harmless(damaged: Vec<u8>, expected: &Store, what: &str) -> bool {
-    match open(damaged) {
-        Ok(store) => {
-            assert_eq!(store.digest(), expected.digest(), "{what}");
-            let everything = Range::prefix(b"");
-            assert_eq!(store.range(&everything), expected.range(&everything), "{what}");
-            false
-        }
-        Err(error) => {
-            let sentence = error.to_string();
-            assert!(sentence.contains("the state file disk"), "{what}: {sentence}");
-            true
-        }
-    }
-}
-
-#[test]
-fn flipped_bits_are_detected_unless_they_are_in_unused_space() {
-    let image = image();
-    let expected = reference(&forgetful(), LAST);
-    assert_same(&open(image.clone()).expect("it is whole"), &expected);
-    let used: Vec<_> =
-        (0..image.len()).step_by(4096).filter(|page| image[*page..][..4096] != [0; 4096]).collect();
-    let mut dice = Dice(3);
-    let mut noticed = 0;
-    for page in used {
-        for _ in 0..12 {
-            let within = usize::try_from(dice.roll(4096)).expect("small");
-            // The first bytes of a page describe its layout, so damage there is the most dangerous.
-            let within = if dice.roll(2) == 0 { within % 24 } else { within };
-            let mut damaged = image.clone();
-            damaged[page + within] ^= 1 << dice.roll(8);
-            let what = format!("a bit of byte {within} of the page at {page}");
-            noticed += usize::from(assert_noticed_or_harmless(damaged, &expected, &what));
-        }
-    }
-    assert!(noticed > 100, "only {noticed} were noticed");
-}
-
-#[test]
-fn zeroed_lost_and_swapped_pages_are_detected_unless_they_are_unused() {
-    let image = image();
-    let expected = reference(&forgetful(), LAST);
-    let pages = image.len() / 4096;
-    let mut dice = Dice(4);
-    for page in 0..pages.min(120) {
-        let place = page * 4096..(page + 1) * 4096;
-        let mut zeroed = image.clone();
-        zeroed[place.clone()].fill(0);
-        assert_noticed_or_harmless(zeroed, &expected, &format!("page {page} zeroed"));
-        let mut swapped = image.clone();
-        let other = usize::try_from(dice.roll(pages as u64)).expect("small") * 4096;
-        swapped.copy_within(other..other + 4096, place.start);
-        assert_noticed_or_harmless(swapped, &expected, &format!("page {page} overwritten"));
-    }
-}
-
-#[test]
-fn truncated_and_foreign_files_are_refused() {
-    let image = image();
-    for length in [1, 100, 320, 4096, 5000, image.len() / 2, image.len() - 1] {
-        let error = open(image[..length].to_vec()).expect_err("something is missing");
-        assert!(matches!(error, StoreError::Damaged { .. }), "{length} bytes: {error}");
-    }
-    let error = open(vec![0x55; 100_000]).expect_err("that is no store");
-    assert!(error.to_string().contains("damaged"), "{error}");
-
-    let dir = tempfile::tempdir().expect("a directory for tests");
-    let path = dir.path().join("store.redb");
-    std::fs::write(&path, b"").expect("a file");
-    let error = Store::open(&path, &Options::default()).expect_err("an empty file");
-    assert!(error.to_string().contains("it is empty"), "{error}");
-    let error = Store::open(dir.path(), &Options::default()).expect_err("a directory");
-    assert!(error.to_string().contains(&*dir.path().to_string_lossy()), "{error}");
-}
-
-#[test]
-fn a_value_damaged_while_the_store_is_open_is_not_returned() {
-    let disk = SimDisk::default();
-    let options = Options { cache_bytes: 0, ..Options::default() };
-    let mut store = Store::open_on(disk.clone(), Path::new("disk"), &options).expect("empty");
-    // More than the cache of the database holds.
-    let value = [0x5a; 6_000];
-    for index in 1..=3_000_u64 {
-        let put = encode(&Command::Put(Put::new(&index.to_be_bytes(), &value)));
-        store.apply(entry(index), &put).expect("the disk works");
-    }
-    store.flush().expect("the disk works");
-    store.skip(entry(3_001)).expect("the disk works");
-    disk.rot(|page| page[2000..2100] == value[..100]);
-    let mut bad = 0;
-    for index in 1..=3_000_u64 {
-        match store.range(&Range::key(index.to_be_bytes().as_slice())) {
-            Ok(reply) => assert_eq!(*reply.kvs[0].value, value),
-            Err(RpcError::Internal { reason }) => {
-                assert!(reason.contains("is damaged"), "{reason}");
-                bad += 1;
+/// Checks that the damage is reported, or that every revision reads as in `expected`.
+fn is_noticed(store: Result<Store, StoreError>, expected: &Store, what: &str) -> bool {
+    let read_all = |store: Store| {
+        assert_eq!(store.digest(), expected.digest(), "{what}");
+        assert_eq!(store.clock(), expected.clock(), "{what}");
+        for revision in [store.compacted_revision(), store.revision()] {
+            let everything = at(Range::prefix(b""), revision.get());
+            match store.range(&everything) {
+                Err(RpcError::Internal { .. }) => assert!(store.check().is_err(), "{what}"),
+                answer => assert_eq!(answer, expected.range(&everything), "{what}"),
             }
-            Err(error) => panic!("another error: {error}"),
         }
-    }
-    assert!(bad > 1_000, "only {bad} were noticed");
-    assert!(store.check().is_err(), "nothing goes on from here");
-    assert!(store.skip(entry(3_002)).is_err());
+        store.check()
+    };
+    let Err(error) = store.and_then(read_all) else { return false };
+    assert!(matches!(error, StoreError::Damaged { .. }), "{what}: {error}");
+    assert!(error.to_string().contains("the state file disk/state."), "{what}: {error}");
+    true
 }
 
-/// The database checks its pages only once. A page that was damaged later could cause a panic of
-/// the node, without any message about the disk.
 #[test]
-fn a_page_damaged_while_the_store_is_open_causes_an_error_if_it_is_needed() {
-    let options = Options { cache_bytes: 0, page_cache_bytes: 0, ..forgetful() };
-    let image = image();
-    let end = LAST + 100;
-    let (before, after) = (reference(&forgetful(), LAST), reference(&forgetful(), end));
-    let everything = Range::prefix(b"");
-    let (mut noticed, mut dice) = (0, Dice(7));
-    for page in 0..image.len() / 4096 {
-        // At a random place, and at the start, where the kind and the size of the contents are.
-        for place in [0, 2, 9, usize::try_from(dice.roll(4096)).expect("small")] {
-            let what = format!("byte {place} of page {page}");
-            let disk = SimDisk::with_content(image.clone());
-            let store = Store::open_on(disk.clone(), Path::new("disk"), &options);
-            let mut store = store.expect("nothing is bad yet");
-            disk.flip(page * 4096 + place);
-            let answer = store.range(&everything);
-            match &answer {
-                Err(RpcError::Internal { reason }) => {
-                    assert!(reason.contains("damaged"), "{reason}");
-                }
-                answer => assert_eq!(*answer, before.range(&everything), "{what}"),
+fn every_flipped_byte_of_the_manifest_is_detected() {
+    let (image, expected) = (image(), reference(&forgetful(), LAST));
+    assert_same(&open(image.clone()).unwrap(), &expected);
+    for offset in (0..200).chain((200..image[MANIFEST_FILE].len()).step_by(7)) {
+        let mut damaged = image.clone();
+        damaged.get_mut(MANIFEST_FILE).unwrap()[offset] ^= 1 << (offset % 8);
+        // That byte only asks for a check of all values.
+        let what = format!("byte {offset}");
+        assert_eq!(is_noticed(open(damaged), &expected, &what), offset != 30, "{what}");
+    }
+}
+
+#[test]
+fn flipped_zeroed_and_misplaced_bytes_of_segments_are_detected_unless_they_are_garbage() {
+    let (image, expected) = (image(), reference(&forgetful(), LAST));
+    let (mut dice, mut noticed) = (Dice(3), 0);
+    for (name, bytes) in image.iter().filter(|(name, _)| *name != MANIFEST_FILE) {
+        let mut offset = || usize::try_from(dice.roll(bytes.len() as u64)).unwrap();
+        for turn in 0..60 {
+            let (mut damaged, at, other) = (image.clone(), offset(), offset());
+            let (file, count) = (damaged.get_mut(name).unwrap(), bytes.len() - at.max(other));
+            match turn % 3 {
+                0 => file[at] ^= 1 << (turn % 8),
+                1 => file[at..][..count.min(512)].fill(0),
+                _ => file.copy_within(other..other + count.min(512), at),
             }
-            let outcome = apply_until(&mut store, end).and_then(|()| store.flush());
-            match outcome {
-                Err(error) => assert!(error.to_string().contains("damaged"), "{what}: {error}"),
-                Ok(_) => assert!(answer.is_ok(), "nothing goes on after an error"),
-            }
-            if store.check().is_ok() {
-                match store.range(&everything) {
-                    Err(error) => assert!(error.to_string().contains("damaged"), "{error}"),
-                    answer => assert_eq!(answer, after.range(&everything), "{what}"),
-                }
-            }
-            noticed += usize::from(store.check().is_err());
+            noticed += usize::from(is_noticed(open(damaged), &expected, &format!("{name} {at}")));
         }
     }
-    assert!(noticed > 100, "only {noticed} were noticed");
+    assert!(noticed > 60, "only {noticed} were noticed");
+}
+
+#[test]
+fn truncated_missing_and_swapped_files_are_refused() {
+    let image = image();
+    let refused = |change: &dyn Fn(&mut Image), what: &str| {
+        let mut damaged = image.clone();
+        change(&mut damaged);
+        let disk = SimDisk::with_content(damaged.clone());
+        let error = Store::open_on(disk.clone(), &forgetful()).expect_err(what);
+        assert!(matches!(error, StoreError::Damaged { .. }), "{what}: {error}");
+        assert!(disk.content() == damaged, "{what}: the files were changed");
+    };
+    let segments: Vec<_> = image.keys().filter(|name| *name != MANIFEST_FILE).collect();
+    for (name, bytes) in &image {
+        for length in [0, 1, bytes.len() / 2, bytes.len() - 1] {
+            let what = format!("{length} bytes of {name}");
+            refused(&|image| image.get_mut(name).unwrap().truncate(length), &what);
+        }
+        for other in segments.iter().filter(|other| **other != name) {
+            let swap =
+                |damaged: &mut Image| _ = damaged.insert(name.clone(), image[*other].clone());
+            refused(&swap, &format!("{other} as {name}"));
+        }
+    }
+    for name in segments {
+        refused(&|image| _ = image.remove(name), name);
+    }
+}
+
+/// Returns a disk with 100 large values, and the name of a segment that has its key list.
+fn large_values() -> (SimDisk, String) {
+    let (disk, options) = (SimDisk::default(), Options { segment_bytes: 50_000, ..unscrubbed() });
+    let mut node = Stepped::open(&disk, &options).unwrap();
+    (0..100).for_each(|key| node.put(key, 6_000));
+    drop(node);
+    let name = disk.list().unwrap().into_iter().find(|name| name.contains("-000001.")).unwrap();
+    (disk, name)
+}
+
+#[test]
+fn a_value_damaged_while_the_store_is_open_stops_every_kind_of_read() {
+    let reads: [fn(&Store) -> bool; 3] = [
+        |store| matches!(store.range(&Range::key(numbered(0))), Err(RpcError::Internal { .. })),
+        |store| {
+            let feed = store.feed().unwrap();
+            matches!(feed.read(feed.after(Revision::FRESH).unwrap(), 1), Err(FeedError::Failed(_)))
+        },
+        |store| {
+            let mut snapshot = store.snapshot().unwrap();
+            (0..2).any(|_| snapshot.next_piece().is_err())
+        },
+    ];
+    for fails in reads {
+        let (disk, name) = large_values();
+        let mut store = Store::open_on(disk.clone(), &unscrubbed()).unwrap();
+        disk.flip(&name, 3_000);
+        assert_eq!(store.range(&Range::key(numbered(1))).unwrap().kvs[0].value.len(), 6_000);
+        assert!(fails(&store));
+        assert!(store.skip(entry(101)).is_err(), "nothing goes on from here");
+    }
+}
+
+/// Waits until the store has failed by itself.
+fn failure(store: &Store) -> StoreError {
+    loop {
+        match store.check() {
+            Ok(()) => std::thread::sleep(Duration::from_millis(5)),
+            Err(error) => return error,
+        }
+    }
+}
+
+#[test]
+fn the_scrub_finds_damage_that_nobody_reads_and_the_next_start_remembers_it() {
+    for place in ["a value", "a key list", "the manifest"] {
+        let (disk, segment) = large_values();
+        let (name, offset) = match place {
+            "a value" => (&*segment, 3_000),
+            "a key list" => (&*segment, disk.content()[&segment].len() - 2),
+            _ => (MANIFEST_FILE, 50),
+        };
+        let options = Options { scrub_bytes_per_second: 4 << 30, ..Options::default() };
+        let store = Store::open_on(disk.clone(), &options).unwrap();
+        disk.flip(name, offset);
+        let error = failure(&store).to_string();
+        assert!(error.contains(&format!("{name} is damaged")), "{place}: {error}");
+        drop(store);
+        let error = Store::open_on(disk.clone(), &unscrubbed()).expect_err(place).to_string();
+        assert!(error.contains(&format!("{name} is damaged")), "{place}: {error}");
+
+        // If the disk returns the right bytes again, one start checks everything, and the next not.
+        disk.flip(name, offset);
+        let read_by_start = || {
+            let before = disk.read_bytes();
+            Store::open_on(disk.clone(), &unscrubbed()).unwrap();
+            disk.read_bytes() - before
+        };
+        assert!(read_by_start() > 600_000 && read_by_start() < 60_000, "{place}");
+    }
+}
+
+#[test]
+fn a_segment_that_is_removed_while_the_store_is_open_is_noticed() {
+    let (disk, name) = large_values();
+    let store = Store::open_on(disk.clone(), &Options::default()).unwrap();
+    disk.remove(&name).unwrap();
+    assert!(matches!(failure(&store), StoreError::Removed { file } if file.ends_with(name)));
 }

@@ -179,7 +179,7 @@ fn rule_20_every_change_is_reported_after_restarts_too() {
 
 #[test]
 fn a_search_misses_nothing_while_its_keys_are_put_and_deleted() {
-    let store = Store::open_on(SimDisk::default(), "state".as_ref(), &Options::default());
+    let store = Store::open_on(SimDisk::default(), &Options::default());
     let (mut store, mut naive) = (store.expect("it is empty"), Naive::default());
     let mut apply = |store: &mut Store| {
         let index = store.applied_index() + 1;
@@ -201,10 +201,10 @@ fn a_search_misses_nothing_while_its_keys_are_put_and_deleted() {
 }
 
 #[test]
-fn a_change_that_is_read_alone_and_its_previous_pair_cost_one_block_each() {
+fn a_change_that_is_read_alone_and_its_previous_pair_cost_their_size() {
     let (disk, value) = (SimDisk::default(), "v".repeat(1_000));
-    let options = Options { cache_bytes: 0, page_cache_bytes: 0, ..Options::default() };
-    let store = Store::open_on(disk.clone(), "state".as_ref(), &options);
+    let options = Options { cache_bytes: 0, scrub_bytes_per_second: 0, ..Options::default() };
+    let store = Store::open_on(disk.clone(), &options);
     let mut replica = Fed { store: store.expect("it is empty") };
     for number in 0..4_000 {
         let key = if number % 1_000 == 500 { "key/010".to_owned() } else { format!("a/{number}") };
@@ -218,9 +218,9 @@ fn a_change_that_is_read_alone_and_its_previous_pair_cost_one_block_each() {
     search.advance(&replica.store, 100);
     assert!(search.is_complete());
     assert_eq!(read_only(&feed, search, from, until, 1 << 20).len(), 4);
-    // Four changes and three previous pairs: a block of 16 KiB each, and the pages that lead to it.
+    // Four changes and three previous pairs.
     let read_bytes = disk.read_bytes() - before_bytes;
-    assert!(read_bytes <= 7 * (28 << 10), "{read_bytes} bytes of 4 MB");
+    assert!(read_bytes <= 7 * 1_040, "{read_bytes} bytes of 4 MB");
 }
 
 /// The changes of one revision may be more than a reader takes at a time. It learns that the
@@ -256,7 +256,7 @@ fn rule_20_a_large_revision_is_read_in_parts_and_in_the_order_of_its_operations(
 /// Revisions 2 and 3 put `a` and `b`, and revision 4 deletes both. Values are only in the file.
 fn two_puts_and_a_delete() -> (Fed, Feed) {
     let options = Options { cache_bytes: 0, ..Options::default() };
-    let store = Store::open_on(SimDisk::default(), "state".as_ref(), &options);
+    let store = Store::open_on(SimDisk::default(), &options);
     let mut replica = Fed { store: store.expect("it is empty") };
     replica.put("a", "1");
     replica.put("b", "2");

@@ -1,54 +1,19 @@
-//! Tests a full disk: the store waits for space for the state file, and continues to answer.
+//! Tests a full disk: the store waits for space, and continues to answer.
 
-use std::collections::BTreeSet;
-use std::io;
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kv_proto::{Command, Put, Range};
+use kv_proto::{Command, Compact, Delete, FEATURE_LEVEL, Put, Range};
 use kv_store::{Options, Store, StoreError};
 
-use crate::support::sim_disk::{Dice, SimDisk, Watch, Watched};
-use crate::support::workload::{apply_until, assert_same, forgetful, reference};
+use crate::support::sim_disk::{Dice, SimDisk, left_by};
+use crate::support::workload::{
+    Stepped, apply_until, assert_same, forgetful, raise, reference, unscrubbed,
+};
 use crate::support::{encode, entry};
 
-/// Smallest amount of space that common file systems add to a file.
-const BLOCK_BYTES: u64 = 4096;
-
-/// A disk that can be full. Like a real one, it extends a file without allocating blocks, and
-/// refuses the write that needs a block.
-type SmallDisk = Watched<Room>;
-
-#[derive(Clone, Debug, Default)]
-struct Room {
-    blocks: Arc<Mutex<BTreeSet<u64>>>,
-    is_full: Arc<AtomicBool>,
-}
-
-impl SmallDisk {
-    fn set_full(&self, is_full: bool) {
-        self.watch.is_full.store(is_full, Ordering::SeqCst);
-    }
-
-    fn open(&self, options: &Options) -> Store {
-        Store::open_on(self.clone(), Path::new("disk"), options).expect("it opens")
-    }
-}
-
-impl Watch for Room {
-    fn before_write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut blocks = self.blocks.lock().expect("nobody panicked");
-        for block in offset / BLOCK_BYTES..(offset + data.len() as u64).div_ceil(BLOCK_BYTES) {
-            if !blocks.contains(&block) && self.is_full.load(Ordering::SeqCst) {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-            blocks.insert(block);
-        }
-        Ok(())
-    }
+fn open(disk: &SimDisk, options: &Options) -> Store {
+    Store::open_on(disk.clone(), options).expect("it opens")
 }
 
 fn put(index: u64) -> Vec<u8> {
@@ -84,16 +49,16 @@ fn fill(store: &mut Store, heard: &Receiver<bool>) -> u64 {
 
 #[test]
 fn reads_and_writes_continue_on_a_full_disk_and_everything_is_saved_later() {
-    let disk = SmallDisk::default();
+    let disk = SimDisk::default();
     // Keeps almost nothing in memory.
     let options = Options { cache_bytes: 0, max_unwritten_bytes: 64 << 20, ..Options::default() };
-    let mut store = disk.open(&options);
+    let mut store = open(&disk, &options);
     for index in 1..=100 {
         store.apply(entry(index), &put(index)).expect("applied");
     }
     store.flush().expect("written");
     let heard = listen(&store);
-    disk.set_full(true);
+    disk.set_room(Some(0));
     let last = fill(&mut store, &heard);
     // Values in the file, and values that are not written yet.
     for index in 1..=last {
@@ -104,11 +69,11 @@ fn reads_and_writes_continue_on_a_full_disk_and_everything_is_saved_later() {
     store.apply(entry(last + 1), &put(last + 1)).expect("applied");
     assert!(store.durable().index < last);
     store.check().expect("nothing has failed");
-    disk.set_full(false);
+    disk.set_room(None);
     assert!(!hear(&heard), "it goes on");
     assert_eq!(store.flush().expect("written").index, last + 1);
     drop(store);
-    assert_eq!(disk.open(&options).applied_index(), last + 1);
+    assert_eq!(open(&disk, &options).applied_index(), last + 1);
 }
 
 /// The disks of a busy cluster with large values filled up. The entries in progress exceeded the
@@ -116,11 +81,11 @@ fn reads_and_writes_continue_on_a_full_disk_and_everything_is_saved_later() {
 /// waited, too.
 #[test]
 fn entries_in_progress_when_the_disk_fills_up_are_applied_and_readable() {
-    let disk = SmallDisk::default();
+    let disk = SimDisk::default();
     let options = Options { cache_bytes: 0, max_unwritten_bytes: 256 << 10, ..Options::default() };
-    let mut store = disk.open(&options);
+    let mut store = open(&disk, &options);
     let heard = listen(&store);
-    disk.set_full(true);
+    disk.set_room(Some(0));
     let (last, (done, is_done)) = (400, channel());
     std::thread::spawn(move || {
         for index in 1..=last {
@@ -133,74 +98,96 @@ fn entries_in_progress_when_the_disk_fills_up_are_applied_and_readable() {
     assert!(hear(&heard), "there is no room");
     let reply = store.range(&Range::key(format!("key/{last:05}").as_bytes())).expect("answered");
     assert_eq!(reply.kvs[0].value.len(), 4000);
-    disk.set_full(false);
+    disk.set_room(None);
     assert!(!hear(&heard), "it goes on");
     assert_eq!(store.flush().expect("written").index, last);
 }
 
 #[test]
 fn a_store_closed_on_a_full_disk_keeps_its_durable_state_and_replays_the_log() {
-    let options = forgetful();
-    let disk = SmallDisk::default();
-    let mut store = disk.open(&options);
+    // No garbage is collected, which would make room.
+    let options = Options { segment_bytes: 1 << 30, ..forgetful() };
+    let disk = SimDisk::default();
+    let mut store = open(&disk, &options);
     apply_until(&mut store, 300).expect("applied");
     let durable = store.flush().expect("written").index;
     let heard = listen(&store);
-    disk.set_full(true);
-    let mut last = durable;
-    while heard.try_recv().is_err() {
-        last += 60;
-        apply_until(&mut store, last).expect("applied");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    disk.set_room(Some(0));
+    let last = durable + 60;
+    apply_until(&mut store, last).expect("applied");
+    assert!(hear(&heard), "there is no room");
     drop(store);
-    disk.set_full(false);
-    let mut store = disk.open(&options);
+    disk.set_room(None);
+    let mut store = open(&disk, &options);
     assert!((durable..last).contains(&store.applied_index()));
     apply_until(&mut store, last).expect("applied");
     assert_same(&store, &reference(&options, last));
 }
 
-/// Fills the disk between batches, and frees space again. Returns the index that was certainly
-/// durable.
-fn live(disk: &SmallDisk, options: &Options) -> (u64, Result<(), StoreError>) {
+/// Leaves little room now and then. Returns the index that was reported as durable.
+fn live(disk: &SimDisk) -> (u64, Result<(), StoreError>) {
     let mut durable = 0;
     let mut run = || {
-        let mut store = Store::open_on(disk.clone(), Path::new("disk"), options)?;
-        for (last, is_full) in [(120, false), (240, true), (300, false)] {
-            disk.set_full(is_full);
-            apply_until(&mut store, last)?;
-            if !is_full {
-                durable = store.flush()?.index;
-            }
+        let mut node = Stepped::open(disk, &forgetful())?;
+        let rooms = [None, None, Some(0), Some(300), Some(30_000), None, Some(9_000), Some(45_000)];
+        for room in rooms.into_iter().chain([None]) {
+            disk.set_room(room);
+            node.run_until(node.store.applied_index() + 60)?;
+            durable = node.store.durable().index;
         }
         Ok(())
     };
     let outcome = run();
-    disk.set_full(false);
     (durable, outcome)
 }
 
 #[test]
 fn the_power_may_fail_while_the_disk_is_full_and_afterwards() {
-    let options = forgetful();
-    let whole = SmallDisk::default();
-    let (durable, outcome) = live(&whole, &options);
-    assert_eq!((durable, outcome.is_ok()), (300, true));
+    let references: Vec<_> = (0..=9).map(|batch| reference(&forgetful(), 60 * batch)).collect();
+    let whole = SimDisk::default();
+    let (durable, outcome) = live(&whole);
+    assert_eq!((durable, outcome.is_ok()), (540, true));
     let mut dice = Dice(3);
-    for step in 0..whole.disk.steps() {
-        let disk = SmallDisk::default();
-        disk.disk.fail_power_at(step);
-        let (durable, _) = live(&disk, &options);
-        let image = disk.disk.after_power_loss(|| dice.roll(2) == 0);
-        let left = SimDisk::with_content(image);
-        match Store::open_on(left, Path::new("disk"), &options) {
-            Ok(store) => {
-                assert!(store.applied_index() >= durable, "at step {step}");
-                assert_same(&store, &reference(&options, store.applied_index()));
-            }
-            Err(error) => assert_eq!(durable, 0, "at step {step}: {error}"),
+    for step in 0..whole.steps() {
+        let disk = SimDisk::default();
+        disk.fail_power_at(step);
+        let (durable, _) = live(&disk);
+        for image in left_by(&disk, &mut dice) {
+            let store = open(&SimDisk::with_content(image), &forgetful());
+            assert!(store.applied_index() >= durable, "at step {step}");
+            assert_same(&store, &references[usize::try_from(store.applied_index() / 60).unwrap()]);
         }
+    }
+}
+
+/// With small values, the deletions do not fit into the reserve. They need no space once they are
+/// compacted too.
+#[test]
+fn a_deletion_and_a_compaction_free_a_disk_that_the_store_has_filled() {
+    for (value_bytes, puts_per_batch) in [(4_000, 5), (0, 200)] {
+        let (disk, options) =
+            (SimDisk::default(), Options { segment_bytes: 20_000, ..unscrubbed() });
+        disk.set_capacity(500_000);
+        let mut node = Stepped::open(&disk, &options).unwrap();
+        node.apply(&raise(FEATURE_LEVEL));
+        let (heard, mut keys) = (listen(&node.store), 0..);
+        while heard.try_recv().is_err() {
+            keys.by_ref().take(puts_per_batch).for_each(|key| node.put(key, value_bytes));
+            node.step().unwrap();
+        }
+        assert_eq!(node.store.durable(), node.store.position(), "the warning comes in time");
+        assert!(disk.used_bytes() > 380_000, "and not too early");
+        node.apply(&encode(&Command::Delete(Delete { key: b"k", range_end: b"l", prev: false })));
+        node.step().unwrap();
+        assert_eq!(node.store.durable() == node.store.position(), value_bytes > 0);
+        node.put(0, 0);
+        node.apply(&encode(&Command::Compact(Compact::Keep(0))));
+        node.store.sweep_compacted();
+        node.store.sweep(usize::MAX).unwrap();
+        (0..20).for_each(|_| node.step().unwrap());
+        assert_eq!((heard.try_recv(), node.store.durable()), (Ok(false), node.store.position()));
+        assert!(disk.used_bytes() < 60_000, "{} bytes", disk.used_bytes());
+        assert_same(&open(&SimDisk::with_content(disk.content()), &options), &node.store);
     }
 }
 
@@ -208,25 +195,25 @@ fn the_power_may_fail_while_the_disk_is_full_and_afterwards() {
 /// answered no other request, and the node could not stop.
 #[test]
 fn waiting_for_a_snapshot_has_a_time_limit() {
-    let disk = SmallDisk::default();
+    let disk = SimDisk::default();
     let options = Options { max_unwritten_bytes: 64 << 20, ..Options::default() };
-    let mut store = disk.open(&options);
+    let mut store = open(&disk, &options);
     let heard = listen(&store);
-    disk.set_full(true);
+    disk.set_room(Some(0));
     let last = fill(&mut store, &heard);
     let snapshots = store.snapshots().expect("it has a file");
     let taken = snapshots.take_within(Duration::from_millis(20)).expect("nothing has failed");
     assert!(taken.is_none(), "there is no room for what it has to show");
-    disk.set_full(false);
+    disk.set_room(None);
     let taken = snapshots.take_within(Duration::MAX).expect("nothing has failed");
     assert!(taken.expect("there is room now").position().index >= last);
 }
 
 #[test]
 fn creating_a_store_on_a_full_disk_fails_at_once() {
-    let disk = SmallDisk::default();
-    disk.set_full(true);
-    let refused = Store::open_on(disk, Path::new("disk"), &Options::default());
+    let disk = SimDisk::default();
+    disk.set_room(Some(0));
+    let refused = Store::open_on(disk, &Options::default());
     let said = refused.expect_err("there is no room for it").to_string();
     assert!(said.contains("disk"), "{said}");
 }

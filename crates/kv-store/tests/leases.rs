@@ -188,7 +188,7 @@ fn rule_29_a_tick_ends_a_whole_lease_and_no_further_one_after_very_many_keys() {
 #[test]
 fn leases_survive_restarts_and_go_into_snapshots() {
     let dir = tempfile::tempdir().expect("a directory for tests");
-    let path = dir.path().join("state.redb");
+    let path = dir.path().join("state");
     let ids: Vec<_> = (1..=1000).map(LeaseId::new).collect();
     let mut in_memory = Store::new(Options::default().limits);
     for round in 0..6_u64 {
@@ -211,9 +211,9 @@ fn leases_survive_restarts_and_go_into_snapshots() {
         store.flush().expect("the disk works");
     }
     let store = Store::open(&path, &Options::default()).expect("it opens");
-    let other = dir.path().join("other.redb");
+    let other = dir.path().join("other");
     let mut restore = Restore::begin(&other).expect("the disk works");
-    let mut snapshot = store.snapshot().expect("the disk works").expect("it has a file");
+    let mut snapshot = store.snapshot().expect("it has a file");
     while let Some(piece) = snapshot.next_piece().expect("the disk works") {
         restore.take(&piece).expect("it is whole");
     }
@@ -225,7 +225,7 @@ fn leases_survive_restarts_and_go_into_snapshots() {
 #[test]
 fn the_leases_of_a_restored_cluster_live_for_their_whole_time_again() {
     let dir = tempfile::tempdir().expect("a directory for tests");
-    let path = dir.path().join("state.redb");
+    let path = dir.path().join("state");
     let mut store = Store::open(&path, &Options::default()).expect("it opens");
     let grant = LeaseCommand::Grant { id: Some(LeaseId::new(1)), ttl_millis: TTL };
     for command in [lease_command(grant), tick(999)] {

@@ -456,7 +456,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// A store made of a snapshot of `store`, beside it.
 fn copy(store: &Store, path: &Path, options: &Options) -> Store {
     store.flush().expect("the disk works");
-    let mut snapshot = store.snapshot().expect("the disk works").expect("it has a file");
+    let mut snapshot = store.snapshot().expect("it has a file");
     let mut restore = Restore::begin(path).expect("the disk works");
     while let Some(piece) = snapshot.next_piece().expect("the disk works") {
         restore.take(&piece).expect("it is whole");

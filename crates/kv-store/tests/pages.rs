@@ -1,7 +1,6 @@
 //! Long lists in pages and in slices, at one revision, while keys come and go.
 
 use std::cmp::Reverse;
-use std::path::Path;
 
 use kv_proto::{
     Command, Compact, Direction, FEATURE_LEVEL, Filters, KeyValue, Limits, Range, RangeReply,
@@ -57,7 +56,7 @@ const MAX_SLICE_KEYS: u64 = 7_000;
 /// Returns a store with its values on disk, and all of its pairs.
 fn filled(keys: usize, limits: Limits) -> (Fed, Vec<KeyValue>) {
     let options = Options { limits, cache_bytes: 0, ..Options::default() };
-    let store = Store::open_on(SimDisk::default(), Path::new("state"), &options).unwrap();
+    let store = Store::open_on(SimDisk::default(), &options).unwrap();
     let mut fed = Fed { store };
     fed.raise_feature_level(FEATURE_LEVEL);
     for number in (0..keys).map(|number| number * 7_919 % keys) {

@@ -46,7 +46,7 @@ fn a_compacted_revision_stays_for_pinned_reads_until_its_last_pin_is_dropped() {
     drop(second);
     fed.put("e", "any entry removes versions");
     assert!(matches!(read_pinned(&fed, &old), Err(RpcError::Compacted { .. })));
-    assert_eq!(fed.store.stats().superseded_versions, 1, "that of the last revision");
+    assert_eq!(fed.store.stats().superseded_versions, 0);
 }
 
 #[test]

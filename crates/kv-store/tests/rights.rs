@@ -276,7 +276,7 @@ fn users_and_granters_survive_a_snapshot_and_a_backup_has_no_token_key() {
         .unwrap();
     store.flush().unwrap();
     for (name, key) in [("node", Some(KEY.into())), ("backup", None)] {
-        let mut snapshot = store.snapshot().unwrap().unwrap();
+        let mut snapshot = store.snapshot().unwrap();
         if key.is_none() {
             snapshot.remove_secrets();
         }

@@ -6,12 +6,12 @@ use kv_store::snapshot::{Restore, SnapshotError, Verifier, verify};
 use kv_store::{Options, Retention, Store};
 use tempfile::TempDir;
 
-use crate::support::sim_disk::{Dice, SimDisk};
-use crate::support::workload::{apply_until, assert_same, forgetful, reference};
+use crate::support::sim_disk::{Dice, SimDisk, left_by};
+use crate::support::workload::{Stepped, apply_until, assert_same, forgetful, reference};
 
 fn place() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().expect("a directory for tests");
-    let path = dir.path().join("state.redb");
+    let path = dir.path().join("state");
     (dir, path)
 }
 
@@ -24,7 +24,7 @@ fn store(path: &Path, options: &Options, last: u64) -> Store {
 }
 
 fn pieces(store: &Store) -> Vec<Vec<u8>> {
-    let mut snapshot = store.snapshot().expect("the disk works").expect("it has a file");
+    let mut snapshot = store.snapshot().expect("it has a file");
     let mut pieces = Vec::new();
     while let Some(piece) = snapshot.next_piece().expect("the disk works") {
         pieces.push(piece);
@@ -64,7 +64,7 @@ fn a_snapshot_is_not_changed_by_later_writes_and_garbage_collection() {
     let retention = Retention { revisions: 2_000, history_bytes: u64::MAX };
     let options = Options { retention, ..forgetful() };
     let mut original = store(&path, &options, 5_000);
-    let mut snapshot = original.snapshot().expect("the disk works").expect("it has a file");
+    let mut snapshot = original.snapshot().expect("it has a file");
     let mut pieces = Vec::new();
     while let Some(piece) = snapshot.next_piece().expect("the disk works") {
         pieces.push(piece);
@@ -85,7 +85,7 @@ fn an_interrupted_transfer_continues_where_it_stopped() {
     let keep_all = Options { retention: Retention::default(), ..Options::default() };
     let original = store(&path, &keep_all, 9_000);
     let (_other_dir, other_path) = place();
-    let mut snapshot = original.snapshot().expect("the disk works").expect("it has a file");
+    let mut snapshot = original.snapshot().expect("it has a file");
     let mut restore = Restore::begin(&other_path).expect("the disk works");
     let mut dice = Dice(5);
     while let Some(piece) = snapshot.next_piece().expect("the disk works") {
@@ -134,39 +134,35 @@ fn a_store_continues_until_it_is_replaced() {
     assert_same(&Store::open(&other_path, &forgetful()).expect("it opens"), &original);
 }
 
-/// A received file gets the name of the state file after it is reported as finished. By then it is
-/// durable, or a failure was reported. An unfinished file never gets that name.
 #[test]
-fn after_a_failure_at_any_step_a_finished_restore_is_durable_and_complete() {
+fn after_a_failure_at_any_step_the_old_or_the_new_state_is_complete() {
     let (_dir, path) = place();
-    let original = store(&path, &forgetful(), 3_000);
-    let sent = pieces(&original);
-    let take_in = |disk: &SimDisk| {
-        let mut restore = Restore::begin_on(disk.clone(), Path::new("draft"))?;
+    let original = store(&path, &forgetful(), 1_000);
+    let (sent, old) = (pieces(&original), SimDisk::default());
+    apply_until(&mut Store::open_on(old.clone(), &forgetful()).expect("empty"), 200).unwrap();
+    let (before, mut dice) = (reference(&forgetful(), 200), Dice(8));
+    let install = |disk: &SimDisk| -> Result<(), SnapshotError> {
+        let mut restore = Restore::begin_on(disk.clone())?;
         sent.iter().try_for_each(|piece| restore.take(piece))?;
-        restore.finish().map(drop)
+        restore.finish()?.put_in_place()?;
+        Ok(Stepped::open(disk, &forgetful()).map(drop)?)
     };
-    let whole = SimDisk::default();
-    take_in(&whole).expect("the disk works");
-    let mut finished = 0;
+    let whole = SimDisk::with_content(old.content());
+    install(&whole).expect("the disk works");
     for step in 0..=whole.steps() {
         for fail in [SimDisk::fail_power_at, SimDisk::fail_once_at] {
-            let disk = SimDisk::default();
+            let disk = SimDisk::with_content(old.content());
             fail(&disk, step);
-            if take_in(&disk).is_err() {
-                continue;
-            }
-            finished += 1;
-            for keeps in [false, true] {
-                let image = disk.after_power_loss(|| keeps);
+            let is_done = install(&disk).is_ok();
+            for image in left_by(&disk, &mut dice) {
                 let left = SimDisk::with_content(image);
-                let left = Store::open_on(left, Path::new("draft"), &forgetful());
-                assert_same(&left.expect("it was told as finished"), &original);
+                kv_store::snapshot::remove_partial(left.clone()).expect("the disk works");
+                let left = Store::open_on(left, &forgetful()).expect("it opens");
+                let is_new = is_done || left.applied_index() > 200;
+                assert_same(&left, if is_new { &original } else { &before });
             }
         }
     }
-    let steps = whole.steps();
-    assert!((2..steps).contains(&finished), "{finished} of twice {steps} were finished");
 }
 
 #[test]
@@ -234,7 +230,11 @@ fn wrong_pieces_are_refused_and_the_right_one_is_still_accepted() {
 fn restore_fails(pieces: &[Vec<u8>]) -> bool {
     let (dir, path) = place();
     let failed = restore(&path, pieces).is_err();
-    assert!(!failed || !path.exists(), "something was put in place in {}", dir.path().display());
+    assert!(
+        !failed || !path.join(kv_store::MANIFEST_FILE).exists(),
+        "something was put in place in {}",
+        dir.path().display()
+    );
     failed
 }
 
@@ -259,7 +259,7 @@ fn a_file_of_pieces_is_verified_without_a_store() {
 
 #[test]
 fn a_store_in_memory_has_no_snapshot() {
-    assert!(Store::new(Options::default().limits).snapshot().expect("no disk").is_none());
+    assert!(Store::new(Options::default().limits).snapshot().is_none());
 }
 
 /// A snapshot once contained only the durable part of the store, which can be half a second old. A
@@ -271,7 +271,9 @@ fn a_snapshot_contains_everything_applied_before_its_handle_was_created() {
     for last in [10, 500, 501, 2_000] {
         apply_until(&mut original, last).expect("the disk works");
         let door = original.snapshots().expect("it has a file");
-        let taken = std::thread::spawn(move || door.take().expect("the disk works"));
+        let taken = std::thread::spawn(move || {
+            door.take_within(std::time::Duration::MAX).unwrap().unwrap()
+        });
         let mut snapshot = taken.join().expect("it does not panic");
         assert!(snapshot.position().index >= last);
         let mut verifier = Verifier::default();

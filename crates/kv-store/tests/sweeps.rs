@@ -2,8 +2,6 @@
 //!
 //! `SWEEP_CASES` sets the number of generated logs.
 
-use std::path::Path;
-
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
     ClusterCommand, Command, Compact, Compare, Delete, Direction, Event, FEATURE_LEVEL,
@@ -27,7 +25,7 @@ struct Twins {
 }
 
 fn open(disk: &SimDisk, options: &Options) -> Store {
-    Store::open_on(disk.clone(), Path::new("state"), options).unwrap()
+    Store::open_on(disk.clone(), options).unwrap()
 }
 
 fn uncached() -> Options {
@@ -302,7 +300,7 @@ fn the_entry_of_a_large_deletion_leaves_all_keys_to_the_sweep() {
         assert_eq!(twins.deferring.feed().unwrap().end().revision, revision);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
-        let mut snapshot = twins.deferring.snapshot().unwrap().unwrap();
+        let mut snapshot = twins.deferring.snapshot().unwrap();
         let mut restore = Restore::begin(&path).unwrap();
         while let Some(piece) = snapshot.next_piece().unwrap() {
             restore.take(&piece).unwrap();
@@ -325,16 +323,16 @@ fn the_entry_of_a_large_deletion_leaves_all_keys_to_the_sweep() {
 }
 
 #[test]
-fn writes_that_outrun_a_sweep_wait_for_it_before_they_take_too_much_memory() {
+fn writes_that_outrun_a_sweep_share_its_work_and_end_it_within_the_memory_limit() {
     let options = Options { max_unwritten_bytes: 100_000, ..uncached() };
     let mut twins = Twins::new(FEATURE_LEVEL, &options);
     twins.fill(10);
     twins.apply(encode(&Command::Delete(delete_all())));
-    for number in 1..=5 {
-        assert_eq!(twins.deferring.stats().superseded_versions, 0);
+    let put = |number| {
         twins.apply(encode(&Command::Put(Put::new(&name(number), &vec![1; 90_000]))));
-    }
-    assert_eq!(twins.deferring.stats().superseded_versions, 10);
+        twins.deferring.stats().superseded_versions
+    };
+    assert_eq!((1..=5).map(put).collect::<Vec<_>>(), [2, 4, 6, 8, 10]);
     twins.finish();
 }
 
@@ -350,4 +348,27 @@ fn a_deletion_with_too_many_previous_pairs_is_rejected_by_their_number() {
         let error = fed.try_delete(Delete { prev: true, ..delete_all() }).unwrap_err();
         assert_eq!(error == LimitKind::DeletedPairs.exceeded(6, 5), level == FEATURE_LEVEL);
     }
+}
+
+#[test]
+fn during_a_sweep_a_compaction_ends_watches_and_an_excess_of_the_quota() {
+    let mut twins = Twins::new(FEATURE_LEVEL, &uncached());
+    twins.fill(100);
+    twins.apply(encode(&Command::Delete(delete_all())));
+    twins.apply(encode(&Command::Compact(Compact::Keep(0))));
+    assert!(twins.deferring.has_sweeping());
+    for store in [&twins.deferring, &twins.immediate] {
+        assert!(store.feed().unwrap().after(kv_proto::Revision::FRESH).is_err());
+        assert_eq!(store.due_alarm(1_000, 1, false), None);
+    }
+}
+
+#[test]
+fn a_backup_does_not_wait_for_a_deletion_that_a_closed_store_has_not_swept() {
+    let mut twins = Twins::new(FEATURE_LEVEL, &uncached());
+    twins.fill(100);
+    twins.apply(encode(&Command::Delete(delete_all())));
+    let snapshots = twins.deferring.snapshots().unwrap();
+    drop(twins);
+    assert!(snapshots.take_within(std::time::Duration::MAX).unwrap().is_none());
 }

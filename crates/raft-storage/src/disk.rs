@@ -89,6 +89,12 @@ pub trait Disk: Clone + Debug + Send + 'static {
     /// still be on the same medium.
     fn unique_number(&self) -> u64;
 
+    /// Returns the space that this user can still fill. The default implementation, for disks that
+    /// cannot tell, returns `None`.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the path of a file, for messages.
     fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.directory())
@@ -128,6 +134,16 @@ pub trait DiskFile: Debug + Send + 'static {
     /// of the sectors may then have been written, but nothing else has changed. Or any other I/O
     /// error.
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()>;
+
+    /// Truncates the file, or extends it with zeros. The log never does, so the default
+    /// implementation only returns an error.
+    ///
+    /// # Errors
+    ///
+    /// If an I/O error occurs.
+    fn set_size(&self, _size_bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Preallocates this many bytes, if the file system can do so without writing them. A later
     /// write may still fail.

@@ -163,6 +163,13 @@ impl Disk for FileDisk {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn free_bytes(&self) -> Option<u64> {
+        // Some file systems report no size at all.
+        let disk = rustix::fs::statvfs(&*self.directory).ok().filter(|disk| disk.f_blocks > 0)?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
     fn unique_number(&self) -> u64 {
         // The standard library seeds it from the operating system.
         RandomState::new().build_hasher().finish()
@@ -180,6 +187,10 @@ impl DiskFile for File {
 
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()> {
         self.write_all_at(bytes, offset_bytes)
+    }
+
+    fn set_size(&self, size_bytes: u64) -> io::Result<()> {
+        self.set_len(size_bytes)
     }
 
     #[cfg(target_os = "linux")]

@@ -126,7 +126,7 @@ struct Home {
 impl Home {
     fn new() -> Self {
         let directory = tempfile::tempdir().expect("a directory for a store");
-        let path = directory.path().join("state.redb");
+        let path = directory.path().join("state");
         let store = Store::open(&path, &Options::default()).expect("an empty directory");
         Self { store, _directory: directory }
     }

@@ -24,7 +24,8 @@ const ARROWS: [(&str, &[&str]); 26] = [
     ),
     ("raft-node-sim", &["raft-core", "raft-storage", "raft-node"]),
     ("kv-proto", &["wire"]),
-    ("kv-store", &["kv-proto", "durable-fs"]),
+    // The store shares the abstraction of a disk with the log.
+    ("kv-store", &["kv-proto", "raft-storage"]),
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
     ("kv-doctor", &["kv-client", "flags"]),
     ("kv-console", &["kv-proto", "kv-store", "kv-client", "kv-doctor", "raft-core", "raft-node"]),

@@ -124,6 +124,20 @@ impl Fleet {
         self.wait_until_caught_up(id)
     }
 
+    /// Stops this node cleanly, converts its state back, and starts it with an earlier release.
+    ///
+    /// # Errors
+    ///
+    /// As [`replace`](Self::replace), or if the state cannot be converted.
+    pub(super) fn downgrade(&mut self, id: u16, new: &Path, old: &Path) -> Result<(), Failure> {
+        self.stop(id)?;
+        let member = self.members.iter().find(|member| member.id == id);
+        let member = member.ok_or_else(|| Failure::new(format!("there is no node {id}")))?;
+        let dir = self.spec(member).data_dir;
+        crate::workspace::succeed(std::process::Command::new(new).arg("downgrade").arg(dir))?;
+        self.replace(id, old)
+    }
+
     /// Stops this node cleanly, and starts it again with these flags. Does not wait for it.
     ///
     /// # Errors

@@ -75,6 +75,10 @@ impl Torture {
         }
         // The leader is upgraded last, so that an old leader has to work with new followers.
         let last = self.fleet.leader()?;
+        let first = last % 3 + 1;
+        self.upgrade_node(first, new)?;
+        self.while_writing(|torture| torture.fleet.downgrade(first, new, old))?;
+        println!("n{first} runs the released version again; {}: all there", self.tally());
         for id in (1..=3).filter(|id| *id != last) {
             self.upgrade_node(id, new)?;
             if old_level > 0 {

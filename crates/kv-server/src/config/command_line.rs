@@ -105,6 +105,16 @@ pub enum Command {
     /// ('kv-server snapshot verify') with the one shown here. Afterwards, start the node with its
     /// usual flags.
     Recover(RecoverOptions),
+    /// Prepare a stopped node for an earlier release
+    ///
+    /// This release converts the state in a data directory when it first starts there. The command
+    /// converts it back, so that version 0.1.1 and earlier can open it. That is possible until the
+    /// last member has been upgraded, and needs free space for a copy of the state.
+    Downgrade {
+        /// The data directory of the node
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
     /// Give the user root a new random password, and print it
     ///
     /// Use this when you are locked out. Run it on the machine of any running node, as a user who

@@ -26,7 +26,7 @@ pub(crate) use node_id::host_name;
 pub use options::NodeOptions;
 pub use origins::Origins;
 pub use settings::Settings;
-pub(crate) use settings::{JOINED_FILE, MemberSettings, STATE_FILE, SettingsError};
+pub(crate) use settings::{JOINED_FILE, MemberSettings, SettingsError, state_file};
 pub use timing::{Timing, TimingMode};
 pub use tls::ClientPortTls;
 pub(crate) use tls::{Automatic, CREDENTIALS_DIR, NODE_HOST, TLS_DIR, automatic_files};

@@ -3,12 +3,13 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use addresses::{Address, AddressError};
 use flags::Size;
 use kv_proto::ClusterSettings;
+use kv_store::{MANIFEST_FILE, released};
 use raft_core::ClusterConfig;
 use raft_node::replica::LogRetention;
 
@@ -75,8 +76,10 @@ pub struct Settings {
     pub snapshot_rate: Option<NonZeroU64>,
 }
 
-/// The file in the data directory that holds the state.
-pub(crate) const STATE_FILE: &str = "state.redb";
+/// Returns the file that stands for the state in a data directory, whether it exists or not.
+pub(crate) fn state_file(dir: &Path) -> PathBuf {
+    dir.join(if released::is_in(dir) { released::FILE } else { MANIFEST_FILE })
+}
 
 /// The file in the data directory of a node that joined a running cluster.
 pub(crate) const JOINED_FILE: &str = "joined";
@@ -125,7 +128,7 @@ impl Settings {
 
     /// Returns the path of the state file.
     pub(crate) fn state_file(&self) -> PathBuf {
-        self.data_dir.join(STATE_FILE)
+        state_file(&self.data_dir)
     }
 }
 

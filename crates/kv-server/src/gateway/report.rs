@@ -26,7 +26,6 @@ use crate::watches::Watches;
 #[derive(Debug)]
 pub(crate) struct Reporter {
     pub(crate) data_dir: PathBuf,
-    pub(crate) state_file: PathBuf,
     pub(crate) meters: Meters,
     pub(crate) clients: Arc<ClientCounters>,
     pub(crate) bounds: Bounds,
@@ -49,7 +48,6 @@ impl Reporter {
                 ..LogReport::default()
             },
             store: StoreReport {
-                size_bytes: fs::metadata(&self.state_file).map_or(0, |file| file.len()),
                 quota_bytes: Some(self.bounds.settings.get(Setting::Quota))
                     .filter(|bytes| *bytes < u64::MAX),
                 free_bytes: self.free_bytes(),
@@ -151,8 +149,8 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         history_bytes: stats.superseded_bytes,
         history_memory_bytes: store.history_memory_bytes(),
         history_seconds: history.as_secs(),
-        // The file is written in the background, but no client expects it to be the smaller.
-        size_bytes: report.store.size_bytes.max(in_use_bytes),
+        // The files are written in the background, but no client expects them to be the smaller.
+        size_bytes: store.size_on_disk().max(in_use_bytes),
         in_use_bytes,
         revision: store.revision().get(),
         compacted_revision: store.compacted_revision().get(),

@@ -17,17 +17,25 @@ pub(super) fn move_all(
     to: &Path,
     selected: impl Fn(&str) -> bool,
 ) -> Result<(), OfflineError> {
-    let failed = |error| OfflineError::io("read the directory", from, error);
-    for item in fs::read_dir(from).map_err(failed)? {
-        let item = item.map_err(failed)?;
-        let is_file = item.file_type().map_err(failed)?.is_file();
-        let name = item.file_name();
-        if is_file && name.to_str().is_some_and(&selected) {
-            rename(&item.path(), &to.join(name))?;
-        }
+    for name in names(from, selected)? {
+        rename(&from.join(&name), &to.join(&name))?;
     }
     sync(to)?;
     sync(from)
+}
+
+/// Returns the names of the files in `dir` that are `selected`, without directories.
+fn names(dir: &Path, selected: impl Fn(&str) -> bool) -> Result<Vec<OsString>, OfflineError> {
+    let failed = |error| OfflineError::io("read the directory", dir, error);
+    let mut names = Vec::new();
+    for item in fs::read_dir(dir).map_err(failed)? {
+        let item = item.map_err(failed)?;
+        let name = item.file_name();
+        if item.file_type().map_err(failed)?.is_file() && name.to_str().is_some_and(&selected) {
+            names.push(name);
+        }
+    }
+    Ok(names)
 }
 
 /// Moves the complete files of a node from `partial` into `dir`, and removes `partial`. The `meta`
@@ -51,14 +59,19 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), OfflineError> {
     fs::rename(from, to).map_err(|error| OfflineError::io(&what, to, error))
 }
 
-/// Copies a file durably. Does nothing if it does not exist.
-pub(super) fn copy(from: &Path, to: &Path) -> Result<(), OfflineError> {
-    let what = format!("copy {} to", from.display());
-    let copied = match fs::copy(from, to) {
-        Err(error) if error.kind() == ErrorKind::NotFound && !from.exists() => return Ok(()),
-        copied => copied.and_then(|_| File::open(to)?.sync_all()),
-    };
-    copied.map_err(|error| OfflineError::io(&what, to, error))
+/// Copies the files of `from` whose name is `selected` into `to`, and syncs their contents.
+pub(super) fn copy_all(
+    from: &Path,
+    to: &Path,
+    selected: impl Fn(&str) -> bool,
+) -> Result<(), OfflineError> {
+    for name in names(from, selected)? {
+        let (from, to) = (from.join(&name), to.join(&name));
+        let copied = fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all());
+        let what = format!("copy {} to", from.display());
+        copied.map_err(|error| OfflineError::io(&what, &to, error))?;
+    }
+    Ok(())
 }
 
 /// Removes a directory with its content, if it exists.

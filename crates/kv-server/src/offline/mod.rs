@@ -3,12 +3,14 @@
 //! Reading order: [`log`] and [`snapshot`] only read. `bootstrap` creates the log for a node that
 //! starts with a state; [`restore`] uses it with a backup, and [`recover`] with the data of a
 //! surviving node. `etcd` does the same with etcd's files, when a node starts on them.
+//! [`downgrade`] prepares a directory for an earlier release.
 //! [`reset_root`] is the one command for a running node.
 //!
 //! Each returns an error of one sentence, which the program prints before it exits
 //! with code 1.
 
 mod bootstrap;
+pub mod downgrade;
 pub(crate) mod etcd;
 mod files;
 pub mod log;

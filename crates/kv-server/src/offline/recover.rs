@@ -16,7 +16,7 @@
 use std::io::{BufRead, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use kv_store::{Position as StorePosition, Retention, Store, Timeline};
+use kv_store::{Position as StorePosition, Retention, Store, Timeline, released};
 use raft_core::{Index, Payload};
 use raft_storage::{
     Disk, FileDisk, LOCK_FILE, Log, LogIdentity, META_FILE, OpenError, Options, Recovered, Verified,
@@ -24,8 +24,7 @@ use raft_storage::{
 
 use super::bootstrap::{ClusterOrigin, record_bump};
 use super::{OfflineError, files};
-use crate::config::STATE_FILE;
-use crate::config::{Members, RecoverOptions};
+use crate::config::{Members, RecoverOptions, state_file};
 use crate::log_messages;
 use crate::secure::copy_keyring;
 use crate::timeline::{self, Bump};
@@ -123,10 +122,13 @@ impl<'a> Survivor<'a> {
             Options::new(identity.node_id, identity.cluster_id, identity.description.clone());
         options.background = false;
         let (log, recovered) = Log::open(disk, &options)?;
-        let state = dir.join(STATE_FILE);
+        let state = state_file(dir);
         let is_there = state.try_exists().map_err(|e| OfflineError::io("find", &state, e))?;
-        let stored = if is_there {
-            Store::open(&state, &store_options())?.position()
+        let stored = if state.ends_with(released::FILE) {
+            // Opening it would convert it, before the operator has confirmed anything.
+            released::position(dir)?
+        } else if is_there {
+            Store::open(dir, &store_options())?.position()
         } else {
             StorePosition::default()
         };
@@ -190,9 +192,8 @@ impl<'a> Survivor<'a> {
         let partial = self.dir.join(PARTIAL);
         files::remove(&partial)?;
         FileDisk::create(&partial)?;
-        let state = partial.join(STATE_FILE);
-        files::copy(&self.dir.join(STATE_FILE), &state)?;
-        let mut store = Store::open(&state, &store_options())?;
+        files::copy_all(self.dir, &partial, kv_store::is_state_file)?;
+        let mut store = Store::open(&partial, &store_options())?;
         self.apply_rest(&mut store)?;
         let members = self.new_members(&store)?;
         let bump = bump_revision.map(Bump::By).or_else(|| match store.cluster().timeline {
@@ -290,7 +291,7 @@ fn recoveries(dir: &Path) -> usize {
 }
 
 /// Locks the directory against other processes.
-fn lock(dir: &Path) -> Result<impl Sized + use<>, OfflineError> {
+pub(super) fn lock(dir: &Path) -> Result<impl Sized + use<>, OfflineError> {
     let disk = FileDisk::existing(dir)?;
     disk.lock(LOCK_FILE).map_err(|error| match error.kind() {
         ErrorKind::WouldBlock => OpenError::Locked { directory: dir.display().to_string() }.into(),

@@ -17,7 +17,6 @@ use raft_storage::FileDisk;
 
 use super::bootstrap::{ClusterOrigin, record_bump};
 use super::{OfflineError, files, snapshot};
-use crate::config::STATE_FILE;
 use crate::config::{MemberSettings, RestoreOptions};
 use crate::timeline::Bump;
 
@@ -105,7 +104,7 @@ fn refuse_used(dir: &Path) -> Result<(), OfflineError> {
 }
 
 fn restore_state(file: &Path, dir: &Path) -> Result<(), OfflineError> {
-    let begun = Restore::begin(&dir.join(STATE_FILE));
+    let begun = Restore::begin(dir);
     let mut restore = begun.map_err(|source| snapshot::at(file, 0, source))?;
     restore.begin_cluster();
     let size_bytes = snapshot::for_each_piece(file, |piece| restore.take(piece))?;

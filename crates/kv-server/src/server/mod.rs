@@ -189,7 +189,6 @@ impl Server {
         let calls = connect_nodes(identity, &engine, &clients, &http);
         let reporter = Reporter {
             data_dir: settings.data_dir.clone(),
-            state_file: settings.state_file(),
             meters: engine.meters().clone(),
             clients: Arc::clone(clients.counters()),
             bounds,
@@ -418,7 +417,7 @@ fn start_recorder(settings: &Settings, events: Sender<Event>) -> io::Result<Reco
 
 fn state_file(settings: &Settings) -> StateFile {
     StateFile {
-        path: settings.state_file(),
+        dir: settings.data_dir.clone(),
         options: store_options(settings),
         bootstrap_members: settings.bootstrap_members(),
         started_with: settings.members.clone(),

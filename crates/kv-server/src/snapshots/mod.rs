@@ -14,17 +14,18 @@ use kv_store::snapshot::{self, Restore, Restored, remove_partial};
 use kv_store::{Position as StorePosition, Store, StoreError};
 use raft_core::{ClusterConfig, Index, Position, SendSnapshot, Snapshot, Term};
 use raft_node::{SnapshotError, SnapshotFiles};
+use raft_storage::FileDisk;
 
 use crate::config::Members;
 
 pub use members::{read_members, write_members};
 pub use outbound::{OutboundSnapshots, Pieces};
 
-/// The file of the store, beside which snapshots of other nodes arrive.
+/// The files of the store, beside which snapshots of other nodes arrive.
 #[derive(Clone, Debug)]
 pub struct StateFile {
-    /// Its path.
-    pub path: PathBuf,
+    /// Their directory.
+    pub dir: PathBuf,
     /// The options for opening the store in it.
     pub options: kv_store::Options,
     /// The members of the cluster while the state has none.
@@ -42,10 +43,10 @@ impl StateFile {
     /// should end.
     pub(crate) fn install(&self, store: &mut Store, received: Received) -> Result<(), StoreError> {
         let Received { restored, members } = received;
-        // The old store may still write, but only to its own file, which is replaced below.
+        // This waits for its writer, which must not touch the manifest of the new state.
         drop(std::mem::replace(store, Store::new(self.options.limits)));
         restored.put_in_place()?;
-        *store = Store::open(&self.path, &self.options)?;
+        *store = Store::open(&self.dir, &self.options)?;
         // The sender may know the members from its start. A node that joined later does not.
         if store.members().is_empty() && self.bootstrap_members.voters.is_empty() {
             store.adopt_members(&write_members(&members))?;
@@ -66,7 +67,7 @@ impl SnapshotFiles for StateFile {
     type Complete = Received;
 
     fn begin(&self) -> Result<Box<Restore>, SnapshotError> {
-        Ok(Box::new(Restore::begin(&self.path).map_err(why)?))
+        Ok(Box::new(Restore::begin(&self.dir).map_err(why)?))
     }
 
     fn take(&self, partial: &mut Box<Restore>, piece: &[u8]) -> Result<u64, SnapshotError> {
@@ -86,7 +87,8 @@ impl SnapshotFiles for StateFile {
     }
 
     fn remove_partial(&self) -> Result<(), String> {
-        remove_partial(&self.path).map_err(|error| error.to_string())
+        let disk = FileDisk::existing(&self.dir).map_err(|error| error.to_string())?;
+        remove_partial(disk).map_err(|error| error.to_string())
     }
 }
 
@@ -108,8 +110,7 @@ pub fn offer(
     store: &Store,
     bootstrap_members: &ClusterConfig,
 ) -> Result<(Snapshot, snapshot::Snapshot), String> {
-    let content = store.snapshot().map_err(|error| error.to_string())?;
-    let content = content.ok_or("the state is in memory only")?;
+    let content = store.snapshot().ok_or("the state is in memory only")?;
     let at = position(content.position());
     if at.index < request.at_least {
         let needed = request.at_least;

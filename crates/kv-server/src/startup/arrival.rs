@@ -34,7 +34,7 @@ use super::by_address::{self, Found};
 use super::contact::View;
 use super::{join, rejoin, takeover};
 use crate::cluster::own_address::{is_anywhere, local_ip};
-use crate::config::{JOINED_FILE, Members, NodeOptions, STATE_FILE, Settings};
+use crate::config::{JOINED_FILE, Members, NodeOptions, Settings, state_file};
 use crate::output::stdio;
 use crate::secure::{self, Prepared};
 
@@ -57,7 +57,7 @@ pub fn arrive(mut options: NodeOptions) -> Result<NodeOptions, ArrivalError> {
     }
     let superseded = Superseded::find(&dir)?;
     if let Some(superseded) = &superseded
-        && !superseded.discard_unless_written(&dir.join(STATE_FILE), is_of_client)?
+        && !superseded.discard_unless_written(&state_file(&dir), is_of_client)?
     {
         return Err(second_cluster(&dir, superseded).into());
     }

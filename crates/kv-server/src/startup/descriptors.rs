@@ -15,6 +15,10 @@ const INCLUDED_THREADS: usize = 4;
 /// Reserved for each further one: its event queues, and connections that forward requests.
 const RESERVED_PER_THREAD: usize = 12;
 
+/// Reserved for the segments of a large state, as far as the limit is above the usual one.
+const RESERVED_FOR_STATE: u64 = 1024;
+const USUAL_LIMIT: u64 = 1024;
+
 /// The number of clients that are accepted however low the limit is.
 const MIN_CLIENTS: usize = 16;
 
@@ -40,7 +44,8 @@ pub(crate) fn raise_limit() -> Option<u64> {
 /// Returns the number of clients to accept with a limit of open files: `wanted`, if possible.
 pub(crate) fn max_clients(limit: Option<u64>, wanted: usize, threads: usize) -> usize {
     let Some(limit) = limit else { return wanted };
-    let left = usize::try_from(limit.saturating_sub(RESERVED)).unwrap_or(usize::MAX);
+    let reserved = RESERVED + RESERVED_FOR_STATE.min(limit.saturating_sub(USUAL_LIMIT) / 2);
+    let left = usize::try_from(limit.saturating_sub(reserved)).unwrap_or(usize::MAX);
     let left = left.saturating_sub(RESERVED_PER_THREAD * threads.saturating_sub(INCLUDED_THREADS));
     wanted.min(left.max(MIN_CLIENTS))
 }
@@ -55,6 +60,7 @@ mod tests {
         assert_eq!(max_clients(Some(1 << 20), 1000, 2), 1000);
         assert_eq!(max_clients(Some(1024), 1000, 2), 768);
         assert_eq!(max_clients(Some(1024), 1000, 32), 432);
+        assert_eq!(max_clients(Some(4096), 10_000, 2), 2816);
         assert_eq!(max_clients(Some(200), 1000, 2), MIN_CLIENTS);
     }
 }

@@ -3,9 +3,10 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use kv_store::snapshot::remove_partial;
-use kv_store::{Retention, Store, StoreError};
+use kv_store::{Retention, Store, StoreError, released};
 use log::{error, info};
 use raft_core::{Boot, ClusterConfig, Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
@@ -20,6 +21,9 @@ use crate::offline;
 use crate::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
 use crate::snapshots::{position, read_members};
 use crate::timeline::begin_timeline;
+
+/// The time between two log lines about the progress of a conversion.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The restored parts of a node.
 pub(crate) struct Recovery {
@@ -72,7 +76,7 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     let mut config = Config::new(NodeId::new(settings.node_id));
     settings.timing.apply_to(&mut config);
     config.seed = seed(NodeId::new(settings.node_id));
-    let store = open_store(settings, &recovered)?;
+    let store = open_store(settings, &disk, &recovered)?;
     let boot =
         boot(&settings.bootstrap_members(), &recovered, &store).map_err(StartError::Members)?;
     let raft = Raft::restore(config.clone(), boot, Time::ZERO)?;
@@ -146,25 +150,49 @@ fn cluster_id(members: &Members, disk: &FileDisk) -> Result<u64, StartError> {
 
 /// Opens the store, and removes an incomplete snapshot that a crash has left. The log must continue
 /// where the state ends: if it begins later, entries between them are missing.
-fn open_store(settings: &Settings, recovered: &Recovered) -> Result<Store, StartError> {
+fn open_store(
+    settings: &Settings,
+    disk: &FileDisk,
+    recovered: &Recovered,
+) -> Result<Store, StartError> {
     let file = settings.state_file();
-    remove_partial(&file)?;
+    remove_partial(disk.clone())?;
     let log_start = recovered.start.index.get();
     let is_there = file.try_exists().map_err(StartError::Io)?;
     if log_start > 0 && !is_there {
         return Err(StartError::StateMissing { file, log_start });
     }
-    let store = Store::open(&file, &store_options(settings)).map_err(|error| match error {
+    let converted = if file.ends_with(released::FILE) { convert(settings) } else { Ok(()) };
+    let options = kv_store::Options { log_start, ..store_options(settings) };
+    let store = converted.and_then(|()| Store::open(&settings.data_dir, &options));
+    let store = store.map_err(|error| match error {
         StoreError::Damaged { file, what } if log_start > 0 => {
             StartError::StateDamaged { file, what, log_start }
         }
         other => other.into(),
     })?;
-    let state_end = store.applied_index();
-    if state_end < log_start {
-        return Err(StartError::StateTooOld { file, state_end, log_start });
-    }
+    released::fence(&settings.data_dir)?;
     Ok(store)
+}
+
+/// Converts the state of an earlier release, and logs the progress.
+fn convert(settings: &Settings) -> Result<(), StoreError> {
+    let (dir, begun) = (&settings.data_dir, Instant::now());
+    info!("converting {} to this release's format", settings.state_file().display());
+    let mut logged_at = begun;
+    released::convert(dir, |percent| {
+        if logged_at.elapsed() >= PROGRESS_INTERVAL {
+            logged_at = Instant::now();
+            info!("converting the state: {percent} % done");
+        }
+    })?;
+    info!(
+        "converted the state in {:.1} s. To go back to the earlier release, stop this node and run \
+         'kv-server downgrade {}'",
+        begun.elapsed().as_secs_f64(),
+        dir.display()
+    );
+    Ok(())
 }
 
 /// Returns the initial state of the core, from a log, a store, and the members with which the

@@ -73,15 +73,6 @@ pub enum StartError {
         /// The log begins after this index.
         log_start: u64,
     },
-    /// The state file ends before the log begins.
-    StateTooOld {
-        /// The state file.
-        file: PathBuf,
-        /// The last index in the state.
-        state_end: u64,
-        /// The log begins after this index.
-        log_start: u64,
-    },
     /// The node cannot rejoin its cluster.
     Rejoin(RejoinError),
     /// The members of the cluster in the state cannot be decoded.
@@ -194,6 +185,7 @@ impl fmt::Display for StartError {
                  whom it voted for. {REPLACE}"
             ),
             Self::Repair(error) => error.fmt(f),
+            Self::Store(error @ StoreError::TooOld { .. }) => write!(f, "{error}. {REPLACE}"),
             Self::Store(error) => error.fmt(f),
             Self::StateDamaged { file, what, log_start } => {
                 let wrong = format!("{} is damaged ({what})", file.display());
@@ -202,12 +194,6 @@ impl fmt::Display for StartError {
             Self::StateMissing { file, log_start } => {
                 write_no_state(f, &format!("{} is missing", file.display()), *log_start)
             }
-            Self::StateTooOld { file, state_end, log_start } => write!(
-                f,
-                "the state file {} ends at index {state_end}, and the log begins after index \
-                 {log_start}: the file is an older copy. {REPLACE}",
-                file.display()
-            ),
             Self::Rejoin(error) => error.fmt(f),
             Self::Members(why) => {
                 write!(f, "{why}; move the state file aside, or use the release that wrote it")

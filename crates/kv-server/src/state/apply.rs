@@ -3,7 +3,6 @@
 
 use std::io;
 use std::num::NonZeroU64;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -38,7 +37,6 @@ use crate::state::history_reach::HistoryReach;
 use crate::state::reads::{Keys, ReadRequest, Reads};
 use crate::state::revision_times::RevisionTimes;
 use crate::state::state_machine::{StateMachine, version};
-use crate::state::watched_file::WatchedFile;
 use crate::watches::WatchThread;
 
 /// The most answers that are collected before they are sent.
@@ -50,6 +48,9 @@ const BYTES_PER_BATCH: usize = 1 << 20;
 /// The time between two checks whether there is too much history.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The time after which an idle thread checks the store.
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// A deletion of more keys is swept in the background, this many at a time. That takes about a
 /// millisecond.
 const SWEPT_KEYS: usize = 1024;
@@ -59,7 +60,6 @@ const SWEPT_KEYS: usize = 1024;
 pub struct KvBackend {
     state_machine: StateMachine,
     file: StateFile,
-    watched: WatchedFile,
     replies: Replies,
     batch: Vec<Reply>,
     reads: Reads,
@@ -136,10 +136,9 @@ impl KvBackend {
         events: Sender<Event>,
         outbound: OutboundSnapshots,
     ) -> io::Result<Self> {
-        let data_dir = file.path.parent().map(Path::to_owned).unwrap_or_default();
+        let data_dir = file.dir.clone();
         let mut backend = Self {
             peers: Peers::new(identity.node_id, file.started_with.clone(), events.clone()),
-            watched: WatchedFile::new(file.path.clone()),
             file,
             reads: Reads::start(replies.clone(), clock)?,
             audit: AuditThread::start(replies.audit.clone(), &data_dir, identity.node_id)?,
@@ -435,6 +434,7 @@ impl KvBackend {
         }
         self.history_checked_at = Instant::now();
         self.report_quota(true);
+        self.state_machine.store_mut().sweep_compacted();
         let store = self.state_machine.store();
         self.history_reach.note(Instant::now(), store.revision(), store.compacted_revision());
         if let Some(oldest) = store.excess() {
@@ -449,9 +449,6 @@ impl KvBackend {
     fn check_state(&mut self) -> Result<(), Problem> {
         self.state_machine.store().check().map_err(|error| failed(&error))?;
         self.report_due_commands();
-        if self.watched.is_missing() {
-            return Err(Problem::FileMissing(self.watched.path().display().to_string()));
-        }
         Ok(())
     }
 
@@ -614,7 +611,7 @@ impl Backend for KvBackend {
     }
 
     fn next_check_in(&self) -> Duration {
-        self.work_due_in().unwrap_or_else(|| self.watched.next_check_in())
+        self.work_due_in().unwrap_or(IDLE_INTERVAL)
     }
 
     fn check(&mut self) -> Result<(), Problem> {
@@ -654,7 +651,6 @@ impl Backend for KvBackend {
         self.publish();
         // The members of the snapshot may be others.
         self.known_changes = u64::MAX;
-        self.watched = WatchedFile::new(self.file.path.clone());
         self.watches.iter().for_each(|watches| watches.replaced(self.state_machine.store()));
         Ok(())
     }
@@ -691,5 +687,8 @@ fn proto_stage(stage: &Stage) -> kv_proto::admin::Stage {
 /// The store has failed. Its memory may hold a half-applied entry, so the node must not answer from
 /// it. Nothing is lost, because the log has all entries.
 fn failed(error: &StoreError) -> Problem {
-    Problem::StateFailed(error.to_string())
+    match error {
+        StoreError::Removed { file } => Problem::FileMissing(file.display().to_string()),
+        other => Problem::StateFailed(other.to_string()),
+    }
 }

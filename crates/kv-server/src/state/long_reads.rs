@@ -13,6 +13,7 @@ use kv_proto::{Header, RpcError};
 use kv_store::{Pin, Scan, ScanStep, Store};
 use raft_core::Time;
 
+use crate::replica::Deadline;
 use crate::replica::read_error;
 use crate::state::readers::Readers;
 use crate::state::reads::ReadRequest;
@@ -100,7 +101,15 @@ impl LongReads {
             read.error = in_time.and_then(|()| store.advance(&mut read.scan)).err();
         }
         match read.scan.next_step() {
-            ScanStep::Advance if read.error.is_none() => self.due.push_back((request, read)),
+            ScanStep::Advance if read.error.is_none() => {
+                let Deadline { asked_at, expires_at } = request.deadline;
+                // With strict turns, many reads would all run out of time together.
+                if now.since(asked_at) >= expires_at.since(asked_at) / 4 {
+                    self.due.push_front((request, read));
+                } else {
+                    self.due.push_back((request, read));
+                }
+            }
             ScanStep::Load if read.error.is_none() => {
                 self.loading += 1;
                 readers.load((request, read), self.loaded.0.clone());

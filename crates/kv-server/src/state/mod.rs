@@ -17,4 +17,3 @@ mod readers;
 mod reads;
 mod revision_times;
 pub(crate) mod state_machine;
-mod watched_file;

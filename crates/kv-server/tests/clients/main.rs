@@ -269,7 +269,7 @@ fn an_expired_read_is_not_carried_out() {
     let (_network, outbound) = outbound();
     let (header, clock, replies) = (Header::default(), Clock::start(), clients.replies());
     let file = StateFile {
-        path: "nowhere".into(),
+        dir: "nowhere".into(),
         options: kv_store::Options::default(),
         bootstrap_members: ClusterConfig::of_voters([NodeId::new(1)]),
         started_with: "127.0.0.1:1".parse().unwrap(),

@@ -32,7 +32,7 @@ fn a_node_serves_with_a_file_and_variables() {
     let (mut node, line) = ready(&mut command);
     assert!(line.contains(bind) && line.contains(client_bind), "{line}");
     assert_eq!(terminate(&mut node, "-TERM").code(), Some(0));
-    assert!(folder.path().join("data/state.redb").exists());
+    assert!(folder.path().join("data/state.manifest").exists());
 }
 
 #[test]

@@ -133,15 +133,14 @@ fn a_node_with_a_damaged_state_and_a_compacted_log_advises_to_rejoin() {
     let victim = cluster.leader();
     wait_for("the log to be cut", || is_log_cut(&cluster, victim).then_some(()));
     cluster.stop(victim);
-    let state = cluster.data(victim).join("state.redb");
+    let state = state_segments(&cluster.data(victim)).pop().unwrap();
     let mut bytes = fs::read(&state).unwrap();
-    // Damages every page of the database except the first.
     bytes.iter_mut().skip(4096 + 100).step_by(4096).for_each(|byte| *byte ^= 1);
     fs::write(&state, bytes).unwrap();
     let (code, said) = refused(&mut cluster.command(victim));
     assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("state.redb is damaged") && said.contains("--rejoin"), "{said}");
-    assert!(!said.contains("move it away"), "{said}");
+    assert!(said.contains(".seg is damaged") && said.contains("--rejoin"), "{said}");
+    assert!(!said.contains("away and restart"), "{said}");
 
     fs::rename(cluster.data(victim), cluster.folder().join("aside")).unwrap();
     cluster.restart_with(victim, &["--rejoin"]);
@@ -154,9 +153,14 @@ fn a_missing_state_is_created_again_from_a_complete_log() {
     let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, WRITES);
     cluster.stop(1);
-    fs::remove_file(cluster.data(1).join("state.redb")).unwrap();
+    fs::remove_file(cluster.data(1).join("state.manifest")).unwrap();
     cluster.restart(1);
     assert_all_there(&cluster, WRITES);
+}
+
+/// Returns the segment files of the state in a data directory, in the order of their names.
+pub(crate) fn state_segments(dir: &Path) -> Vec<PathBuf> {
+    content(dir).into_keys().filter(|path| path.extension().is_some_and(|it| it == "seg")).collect()
 }
 
 /// Returns every file of a directory with its content.

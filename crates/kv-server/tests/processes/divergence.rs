@@ -12,7 +12,7 @@ use crate::stranger::Stranger;
 
 /// Applies a write that is in no log to the state of a stopped node.
 fn falsify(cluster: &Cluster, id: usize) {
-    let path = cluster.data(id).join("state.redb");
+    let path = cluster.data(id);
     let mut store = Store::open(&path, &kv_store::Options::default()).unwrap();
     let Position { term, index } = store.position();
     let mut bytes = Vec::new();

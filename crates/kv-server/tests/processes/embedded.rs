@@ -68,9 +68,9 @@ fn a_directory_keeps_its_keys_and_users_and_has_one_store_at_a_time() {
 #[test]
 fn a_store_that_fails_reports_why_and_the_process_continues() {
     let store = Embedded::temporary().unwrap();
-    fs::remove_file(store.data_dir().join("state.redb")).unwrap();
+    fs::remove_file(store.data_dir().join("state.manifest")).unwrap();
     let failure = wait_for("the failure", || store.failure());
-    assert!(failure.to_string().contains("state.redb"), "{failure}");
+    assert!(failure.to_string().contains("state.manifest"), "{failure}");
     let kv = store.kv().and_options(kv_client::Options { timeout: Duration::from_millis(100) });
     assert!(kv.put("late", "").unwrap_err().is_temporary());
     assert_eq!(store.stop(), Err(failure));

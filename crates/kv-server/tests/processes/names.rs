@@ -105,7 +105,7 @@ fn every_file_name_is_durable_before_a_new_node_is_ready() {
     let calls = calls(&told);
     let ready = find(&calls, "line that says ready", |call| call.line.contains("ready: raft"));
     let (given, mut unsynced) = names(&calls[..ready], cluster.folder());
-    for file in ["meta", "witness", "00000001.log", "state.redb"] {
+    for file in ["meta", "witness", "00000001.log", "state.manifest"] {
         assert!(given.contains(&data.join(file)), "{file} was made before: {given:?}");
     }
     assert!(given.contains(&data), "{given:?}");
@@ -132,7 +132,7 @@ fn a_snapshot_is_durable_before_its_rename_and_its_name_before_it_is_reported() 
     cluster.stop(3);
 
     let calls = calls(&told);
-    let (draft, state) = (data.join("state.redb.snapshot"), data.join("state.redb"));
+    let (draft, state) = (data.join("state.draft"), data.join("state.manifest"));
     let renamed = find(&calls, "renaming of the draft", |call| {
         call.name.starts_with("rename") && call.paths == [draft.clone(), state.clone()]
     });

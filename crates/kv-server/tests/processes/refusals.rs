@@ -179,7 +179,8 @@ fn a_damaged_log_is_refused_with_the_command_to_examine_it_and_unchanged() {
 #[test]
 fn a_damaged_state_file_is_refused_and_can_be_created_again_from_the_log() {
     let used = Used::new();
-    used.spoil("state.redb", |bytes| {
+    let segment = crate::damage::state_segments(&used.data()).remove(0);
+    used.spoil(segment.file_name().unwrap().to_str().unwrap(), |bytes| {
         let copies: Vec<_> =
             (0..bytes.len()).filter(|place| bytes[*place..].starts_with(b"value")).collect();
         assert!(!copies.is_empty(), "the value is in the file");
@@ -188,11 +189,14 @@ fn a_damaged_state_file_is_refused_and_can_be_created_again_from_the_log() {
         }
     });
     let said = used.refusal();
-    assert!(said.contains("state.redb is damaged"), "{said}");
-    assert!(said.contains("move it away and restart"), "{said}");
+    assert!(said.contains(".seg is damaged"), "{said}");
+    assert!(said.contains("move all files state.* away and restart"), "{said}");
 
-    let state = used.data().join("state.redb");
-    fs::rename(&state, state.with_extension("damaged")).unwrap();
+    for file in fs::read_dir(used.data()).unwrap().map(Result::unwrap) {
+        if file.file_name().to_str().unwrap().starts_with("state.") {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
     used.serve(|client| {
         let found = client.get(b"key").unwrap().reply.expect("the log had it");
         assert_eq!(*found.value, *b"value");

@@ -184,8 +184,9 @@ fn directories_and_a_backup_of_feature_level_3_open_completely() {
 
     // Without its state, a node applies the whole log again, rejected writes included. It must
     // arrive at the digest that the release has computed on the other nodes.
+    assert!(old.said(3).contains("converted the state"), "{}", old.said(3));
     old.kill(3);
-    fs::remove_file(old.folder().join("n3/state.redb")).unwrap();
+    fs::remove_file(old.folder().join("n3/state.manifest")).unwrap();
     start_as_released(&mut old, 3);
     wait_for_equal_states(&old);
 

@@ -16,7 +16,9 @@ fn a_node_whose_files_are_removed_stops_and_names_the_file() {
         scope.spawn(|| stops_after("", |dir| fs::rename(dir, dir.with_extension("old")).unwrap()));
         scope.spawn(|| stops_after(".log", remove_segments));
         scope.spawn(|| {
-            stops_after("state.redb", |dir| fs::remove_file(dir.join("state.redb")).unwrap());
+            stops_after("state.manifest", |dir| {
+                fs::remove_file(dir.join("state.manifest")).unwrap();
+            });
         });
     });
 }

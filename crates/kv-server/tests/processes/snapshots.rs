@@ -140,7 +140,7 @@ pub(crate) fn first_log_file(data: &Path) -> u32 {
 }
 
 pub(crate) fn is_receiving(cluster: &Cluster, id: usize) -> bool {
-    cluster.data(id).join("state.redb.snapshot").exists()
+    cluster.data(id).join("state.draft").exists()
 }
 
 pub(crate) fn installs(cluster: &Cluster, id: usize) -> usize {
@@ -351,10 +351,12 @@ fn a_node_continues_from_a_state_that_was_replaced_right_before_a_crash() {
     let leader = cluster.leader();
     put_many(&cluster, MANY, MANY + 10);
     cluster.stop(leader);
-    let state = cluster.data(behind).join("state.redb");
-    fs::copy(cluster.data(leader).join("state.redb"), &state).unwrap();
+    let segments = crate::damage::state_segments(&cluster.data(leader));
+    for file in segments.into_iter().chain([cluster.data(leader).join("state.manifest")]) {
+        fs::copy(&file, cluster.data(behind).join(file.file_name().unwrap())).unwrap();
+    }
     // The incomplete file of another snapshot is removed.
-    let draft = cluster.data(behind).join("state.redb.snapshot");
+    let draft = cluster.data(behind).join("state.draft");
     fs::write(&draft, "half of a snapshot").unwrap();
     cluster.restart(behind);
     assert!(!draft.exists());
@@ -371,7 +373,7 @@ fn a_node_never_starts_with_a_missing_or_old_state_and_a_compacted_log() {
     let leader = cluster.leader();
     let victim = leader % 3 + 1;
     cluster.stop(victim);
-    let state = cluster.data(victim).join("state.redb");
+    let state = cluster.data(victim).join("state.manifest");
     let old = fs::read(&state).unwrap();
     cluster.restart(victim);
     put_many(&cluster, 10, MANY);
@@ -382,7 +384,7 @@ fn a_node_never_starts_with_a_missing_or_old_state_and_a_compacted_log() {
     fs::remove_file(&state).unwrap();
     let (code, said) = refused(&mut cluster.command(victim));
     assert_eq!(code, Some(1), "{said}");
-    let named = said.contains("state.redb is missing") && said.contains("--rejoin");
+    let named = said.contains("state.manifest is missing") && said.contains("--rejoin");
     assert!(named, "{said}");
     assert!(!state.exists(), "nothing was changed");
 

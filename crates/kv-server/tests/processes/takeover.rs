@@ -109,7 +109,7 @@ fn a_survivor_takes_over_alone_with_force_new_cluster() {
     install(&site, 'b', "b");
     // An interrupted conversion starts over.
     fs::create_dir(site.data('b').join("converting")).unwrap();
-    for file in ["converting/state.redb", "state.redb"] {
+    for file in ["converting/state.manifest", "state.manifest"] {
         fs::write(site.data('b').join(file), "half").unwrap();
     }
     for (flags, last) in [(&["--force-new-cluster"][..], "write"), (&[], "later")] {

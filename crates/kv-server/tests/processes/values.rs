@@ -123,14 +123,13 @@ fn reads_of_values_on_disk_are_correct_while_all_values_are_overwritten() {
 #[test]
 fn a_node_that_finds_a_damaged_value_stops_with_the_reason() {
     let mut cluster = with_values_on_disk();
-    let path = cluster.data(1).join("state.redb");
-    let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
-    let length = file.metadata().unwrap().len();
-    // The beginning of the database is not damaged, because the node has read it already.
-    for at in (1 << 20..length).step_by(4 << 10) {
-        let mut byte = [0];
-        file.read_exact_at(&mut byte, at).unwrap();
-        file.write_all_at(&[!byte[0]], at).unwrap();
+    for path in crate::damage::state_segments(&cluster.data(1)) {
+        let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
+        for at in (0..file.metadata().unwrap().len()).step_by(4 << 10) {
+            let mut byte = [0];
+            file.read_exact_at(&mut byte, at).unwrap();
+            file.write_all_at(&[!byte[0]], at).unwrap();
+        }
     }
     let mut client = cluster.client_with_timeout(Duration::from_millis(500));
     let unread = (0..KEYS).find(|number| {

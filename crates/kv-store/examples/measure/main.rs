@@ -51,16 +51,16 @@ fn main() {
     let place = arguments.next().unwrap_or_else(|| "memory".into());
     let what = arguments.next();
     let count = arguments.next().and_then(|count| count.parse().ok());
-    let path = (place != "memory").then(|| PathBuf::from(place).join("measure.redb"));
+    let path = (place != "memory").then(|| PathBuf::from(place).join("measure"));
     let path = path.as_deref();
     if path.is_some_and(Path::exists) {
-        return eprintln!("measure.redb is there already: name a directory without it");
+        return eprintln!("measure is there already: name a directory without it");
     }
     let keys = count.unwrap_or(1_000_000);
     match (what.as_deref(), path) {
         (None, Some(path)) => {
             measure(Some(path), "random", keys, scatter);
-            let _ = std::fs::remove_file(path);
+            let _ = std::fs::remove_dir_all(path);
             stalls::measure(path, STALLS_TIME);
         }
         (Some("random") | None, path) => measure(path, "random", keys, scatter),
@@ -74,7 +74,7 @@ fn main() {
         (Some(other), _) => eprintln!("{other} is not measured here: see what is above"),
     }
     if let Some(path) = path {
-        let _ = std::fs::remove_file(path);
+        let _ = std::fs::remove_dir_all(path);
     }
 }
 
@@ -203,7 +203,7 @@ fn sort_by_value(store: &Store, end: Vec<u8>) {
 
 /// Sends the store to another file as a snapshot, and removes that.
 fn copy(store: &Store, path: &Path) {
-    let mut snapshot = store.snapshot().expect("the disk works").expect("it has a file");
+    let mut snapshot = store.snapshot().expect("it has a file");
     let mut restore = Restore::begin(path).expect("the disk works");
     let (mut bytes, mut out, mut taken_in) = (0, Duration::ZERO, Duration::ZERO);
     loop {
@@ -219,11 +219,11 @@ fn copy(store: &Store, path: &Path) {
     restore.finish().and_then(|done| Ok(done.put_in_place()?)).expect("it is whole");
     taken_in += started.elapsed();
     let packed = bytes / 1_000_000;
-    let unpacked = std::fs::metadata(path).map_or(0, |file| file.len()) / 1_000_000;
+    let unpacked = meter::allocated_bytes(path) / 1_000_000;
     let (out, taken_in) = (out.as_secs_f64(), taken_in.as_secs_f64());
     println!(
         "  snapshot         {packed} MB for a file of {unpacked} MB; {out:.2} s to make, \
          {taken_in:.2} s to take in"
     );
-    let _ = std::fs::remove_file(path);
+    let _ = std::fs::remove_dir_all(path);
 }

@@ -17,7 +17,7 @@ const TICK: Duration = Duration::from_millis(1);
 /// What counts as a stall.
 const STALL: Duration = Duration::from_millis(50);
 
-/// Measures it in a file at `path`, twice for `time`: alone, and while snapshots are made.
+/// Measures it in the directory `path`, twice for `time`: alone, and while snapshots are made.
 pub(crate) fn measure(path: &Path, time: Duration) {
     let mut store = open(Some(path));
     put_all(&mut store, KEYS, scatter);
@@ -31,7 +31,8 @@ pub(crate) fn measure(path: &Path, time: Duration) {
         let sender = scope.spawn(|| {
             let mut made = 0_u32;
             while !is_over.load(Ordering::Relaxed) {
-                let mut snapshot = snapshots.take().expect("the disk works");
+                let taken = snapshots.take_within(Duration::MAX).expect("the disk works");
+                let mut snapshot = taken.expect("the store is open");
                 while !is_over.load(Ordering::Relaxed) {
                     let piece = snapshot.next_piece().expect("the disk works");
                     if piece.is_none() {

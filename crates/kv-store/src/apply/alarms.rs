@@ -38,7 +38,11 @@ impl Store {
         if self.alarms.has(kind) {
             self.alarms.clearing().filter(|_| !exceeds(quota_bytes - quota_bytes / MARGIN_DIVISOR))
         } else {
-            exceeds(quota_bytes).then_some(AlarmCommand::Raise { kind, member, clears_itself })
+            // The keys of a compacted deletion count until they are swept.
+            let shrinks =
+                self.index.oldest_unswept().is_some_and(|at| at <= self.links.compacted());
+            let raise = AlarmCommand::Raise { kind, member, clears_itself };
+            (!shrinks && exceeds(quota_bytes)).then_some(raise)
         }
     }
 

@@ -36,7 +36,13 @@ pub(crate) struct Part {
 }
 
 impl RecordSink for Part {
-    fn take(&mut self, state: &State, seq: u64, record: &Record<'_>) -> Result<(), &'static str> {
+    fn take(
+        &mut self,
+        state: &State,
+        seq: u64,
+        record: &Record<'_>,
+        value_bytes: u32,
+    ) -> Result<(), &'static str> {
         if record.modified <= Revision::FRESH || record.modified > state.checkpoint.revision {
             return Err("has a revision that the state does not have");
         }
@@ -45,7 +51,7 @@ impl RecordSink for Part {
         }
         self.has_leases |= record.put.is_some_and(|put| put.lease.is_some());
         self.keys.push(record.key.into());
-        let latest = Some(Version::of(record, seq));
+        let latest = Some(Version::with_length(record, seq, value_bytes));
         self.histories.push(History { latest, chain: Chain::default() });
         self.puts.push(record.put.is_some());
         Ok(())
@@ -117,8 +123,8 @@ pub(crate) fn build(
             (if exists { &mut live } else { &mut deleted }).push(key, id);
         }
         let Some((key, id)) = next else { break };
-        builder.add_key(id)?;
-        last = Some((key, id, true));
+        builder.add_key(id, &key, checkpoint.compacted)?;
+        last = Some((key, id, builder.puts[id.place()]));
     }
     // A stable sort makes use of the order within the parts.
     recent.sort_by_key(|(seq, _)| *seq);
@@ -159,12 +165,25 @@ impl Builder {
     }
 
     /// The first version of a key.
-    fn add_key(&mut self, id: KeyId) -> Result<(), (u64, &'static str)> {
+    fn add_key(
+        &mut self,
+        id: KeyId,
+        key: &Key,
+        compacted: Revision,
+    ) -> Result<(), (u64, &'static str)> {
         if self.puts[id.place()] {
             return Ok(());
         }
-        let seq = self.histories[id.place()].latest.as_ref().map_or(0, |version| version.seq);
-        Err((seq, "deletes a key that does not exist"))
+        let Some(Version { seq, modified, .. }) = self.histories[id.place()].latest else {
+            return Ok(());
+        };
+        if modified > compacted {
+            return Err((seq, "deletes a key that does not exist"));
+        }
+        // The version that it has deleted was released (`Links::release`).
+        self.deletions.push((seq, key.clone()));
+        self.successors.push(Successor { seq, revision: modified, previous: Previous::NONE, id });
+        Ok(())
     }
 
     /// A later version of the key whose place is `home`; it stands at `id`, which is not needed.

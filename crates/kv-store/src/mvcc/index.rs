@@ -374,7 +374,7 @@ mod tests {
             self.links.compact(oldest);
             let mut garbage = Vec::new();
             while let Some(old) = self.links.pop(Retention::ALL, oldest) {
-                garbage.push(old.seq);
+                garbage.extend(old.seq);
                 if let Some(deletion) = old.deletion {
                     garbage.push(deletion.seq);
                     self.index.forget(&deletion);

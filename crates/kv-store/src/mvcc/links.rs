@@ -76,6 +76,8 @@ pub(crate) struct Links {
     first: u64,
     /// The links at the start of the first chunk that are removed.
     removed: usize,
+    /// The links before this record have [released](Self::release) their versions.
+    released: u64,
     /// The records that are deletions, in their order.
     deletions: VecDeque<Deletion>,
     /// The number of reserved links that are not filled, and the deletions behind the first.
@@ -169,14 +171,12 @@ pub(crate) struct Chain {
     skip: u32,
 }
 
-/// A version that ended with a later put or with a deletion of its key.
+/// Records that no read can need any more.
 #[derive(Debug)]
 pub(crate) struct Superseded {
-    /// The number of its record.
-    pub(crate) seq: u64,
-    /// The size of the key and the value.
-    pub(crate) size_bytes: u64,
-    /// The deletion that ended it, if it was one. It is removed together with the version.
+    /// That of a version which ended with a later put or with a deletion of its key.
+    pub(crate) seq: Option<u64>,
+    /// Such a deletion. It is removed together with the version, or after it.
     pub(crate) deletion: Option<Deletion>,
 }
 
@@ -208,6 +208,7 @@ impl Links {
             chunks: VecDeque::new(),
             first: next,
             removed: 0,
+            released: next,
             deletions: VecDeque::new(),
             unfilled: 0,
             later_deletions: VecDeque::new(),
@@ -441,6 +442,45 @@ impl Links {
         None
     }
 
+    /// Removes the next version that the oldest readable revision has superseded. The links of that
+    /// revision stay, because a watch may begin there. Call this when [`pop`](Self::pop) has
+    /// nothing left.
+    ///
+    /// Otherwise a deletion and a compaction to its revision would free no space.
+    pub(crate) fn release(&mut self) -> Option<Superseded> {
+        while let Some(link) = self.next_to_release() {
+            self.released = link.seq + 1;
+            if let Some(seq) = self.take_version(link) {
+                return Some(Superseded { seq: Some(seq), deletion: None });
+            }
+        }
+        None
+    }
+
+    fn next_to_release(&self) -> Option<Link> {
+        self.get(self.released.max(self.front())).filter(|link| link.revision <= self.removable())
+    }
+
+    /// Returns whether [`pop`](Self::pop) has work left, or [`release`](Self::release) if it is
+    /// used.
+    pub(crate) fn has_removable(&self, releases: bool) -> bool {
+        self.get(self.front()).is_some_and(|link| link.revision < self.removable())
+            || releases && self.next_to_release().is_some()
+    }
+
+    /// Detaches the version that a link has superseded, and returns the number of its record.
+    fn take_version(&mut self, link: Link) -> Option<u64> {
+        self.intact = self.intact.max(link.revision);
+        let OldVersion { seq, size_bytes } = link.superseded()?;
+        let (chunk, at) = self.place(link.seq);
+        chunk.links[at].superseded_bytes = NOTHING;
+        chunk.superseded -= 1;
+        chunk.superseded_bytes -= u64::from(size_bytes);
+        self.superseded -= 1;
+        self.superseded_bytes -= u64::from(size_bytes);
+        Some(seq)
+    }
+
     /// The number of the first record whose link is not removed.
     fn front(&self) -> u64 {
         self.first + self.removed as u64
@@ -457,26 +497,17 @@ impl Links {
     /// Removes the first link, and returns the version that it superseded.
     fn remove_front(&mut self) -> Option<Superseded> {
         let seq = self.front();
-        let link = self.get(seq)?;
-        let old = link.superseded();
-        self.intact = self.intact.max(link.revision);
+        let old = self.take_version(self.get(seq)?);
         self.far.remove(&seq);
-        let chunk = self.chunks.front_mut()?;
         self.removed += 1;
-        chunk.superseded -= u64::from(old.is_some());
-        chunk.superseded_bytes -= old.map_or(0, |old| old.size_bytes.into());
         if self.removed == CHUNK_LINKS {
             self.chunks.pop_front();
             (self.first, self.removed) = (seq + 1, 0);
         }
-        let OldVersion { seq: old, size_bytes } = old?;
-        let size_bytes = u64::from(size_bytes);
-        self.superseded -= 1;
-        self.superseded_bytes -= size_bytes;
         let deletion = self.deletions.pop_front_if(|deletion| deletion.seq == seq);
         let key_bytes = deletion.as_ref().map_or(0, |deletion| deletion.key.as_slice().len());
         self.deleted_bytes -= key_bytes as u64;
-        Some(Superseded { seq: old, size_bytes, deletion })
+        (old.is_some() || deletion.is_some()).then_some(Superseded { seq: old, deletion })
     }
 
     /// The number of versions that can be removed, but are not yet.
@@ -653,8 +684,7 @@ mod tests {
         let mut last = 0;
         for left in (0..overdue).rev() {
             let old = links.pop(Retention::ALL, current).expect("it is overdue");
-            assert!(old.deletion.is_none_or(|deletion| deletion.seq > old.seq));
-            assert_eq!(old.size_bytes, 6);
+            assert!(old.deletion.is_none_or(|deletion| Some(deletion.seq) > old.seq));
             assert_eq!((links.overdue(), links.superseded()), (left, all - overdue + left));
             last = links.first + links.removed as u64;
         }
@@ -672,7 +702,7 @@ mod tests {
         assert_eq!(links.version_at(seq, Revision::new(8)), Some(old));
         links.compact(Revision::new(10));
         let removed = links.pop(Retention::ALL, Revision::new(10)).map(|old| old.seq);
-        assert_eq!((removed, links.far.len()), (Some(3), 0));
+        assert_eq!((removed, links.far.len()), (Some(Some(3)), 0));
     }
 
     #[test]
@@ -685,7 +715,7 @@ mod tests {
         links.push(timeline.next(), previous(1, true), None, &mut chain);
         assert_eq!(links.version_at(2, timeline).map(|old| old.seq), Some(1));
         let current = timeline.next();
-        assert_eq!(links.pop(Retention::ALL, current).map(|old| old.seq), Some(0));
+        assert_eq!(links.pop(Retention::ALL, current).and_then(|old| old.seq), Some(0));
         assert!(links.pop(Retention::ALL, current).is_none(), "the other one can be read");
     }
 

@@ -78,6 +78,11 @@ impl Sweep {
 }
 
 impl Index {
+    /// Returns the revision of the oldest deletion that is not swept.
+    pub(crate) fn oldest_unswept(&self) -> Option<Revision> {
+        self.sweeps.front().map(|sweep| sweep.revision)
+    }
+
     /// Returns whether a deletion is not swept completely.
     #[inline]
     pub(crate) fn is_sweeping(&self) -> bool {

@@ -74,13 +74,19 @@ pub(crate) struct LiveVersion {
 impl Version {
     /// Returns the version that the record `seq` stands for.
     pub(crate) fn of(record: &Record<'_>, seq: u64) -> Self {
+        // Requests are shorter than 4 GiB, and so are values.
+        let value_bytes = record.put.map_or(0, |put| put.value.len());
+        Self::with_length(record, seq, u32::try_from(value_bytes).unwrap_or(u32::MAX))
+    }
+
+    /// The same for a record whose value is left out.
+    pub(crate) fn with_length(record: &Record<'_>, seq: u64, value_bytes: u32) -> Self {
         let state = record.put.map_or(VersionState::Deleted, |put| {
             VersionState::Live(LiveVersion {
                 created: put.created,
                 version: put.version,
                 lease: put.lease,
-                // Requests are shorter than 4 GiB, and so are values.
-                value_bytes: u32::try_from(put.value.len()).unwrap_or(u32::MAX),
+                value_bytes,
             })
         });
         Self { modified: record.modified, seq, state }

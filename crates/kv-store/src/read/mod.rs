@@ -153,7 +153,7 @@ impl Store {
                 return Ok(Begun::Found(counted(count)));
             }
             let found = found.filter(|found| filters.admit(found.live.created, found.modified));
-            return page().fill(count, found.into_iter()).map(Begun::Found);
+            return Ok(Begun::Found(page().fill(count, found.into_iter())));
         }
         let is_current = revision == self.revision && !self.index.has_attached(span);
         let count = is_current.then(|| self.index.count(span) as u64);
@@ -161,10 +161,10 @@ impl Store {
         let found = match (count, options.direction) {
             (Some(count), _) if options.count_only => counted(count),
             (Some(count), Direction::Ascending) if is_plain => {
-                page().fill(count, self.index.live(span))?
+                page().fill(count, self.index.live(span))
             }
             (Some(count), Direction::Descending) if is_plain => {
-                let mut found = page().fill(count, self.index.live(span).rev())?;
+                let mut found = page().fill(count, self.index.live(span).rev());
                 found.reply.next_key = None;
                 found
             }

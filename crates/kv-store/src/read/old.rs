@@ -36,13 +36,13 @@ impl Store {
             let mut page = Page::new(limits, self.values.reader());
             for next in found() {
                 if !page.admits(next.size_bytes(limits.keys_only)) {
-                    return page.finish(self.count_at(span, revision), Some(next.key()));
+                    return Ok(page.finish(self.count_at(span, revision), Some(next.key())));
                 }
                 charge(&next)?;
                 page.push_at(&next);
             }
             let count = page.len() as u64;
-            return page.finish(count, None);
+            return Ok(page.finish(count, None));
         }
 
         let needs_values = options.sort_by == SortBy::Value;
@@ -64,6 +64,6 @@ impl Store {
         let (sort_by, direction) = (options.sort_by, options.direction);
         let selection = Selection { filters: *filters, sort_by, direction, limits, unread };
         let count = page.len() as u64;
-        Ok(page.finish(count, None)?.select(selection))
+        Ok(page.finish(count, None).select(selection))
     }
 }

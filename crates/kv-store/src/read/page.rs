@@ -3,7 +3,6 @@
 use kv_proto::{Bytes, KeyValue, RangeReply};
 
 use super::pending::{Missing, PageLimits, Part, PendingRange, Unread};
-use crate::error::Failure;
 use crate::mvcc::live_key::{KeyAt, LiveKey};
 use crate::value_log::StoredPut;
 use crate::value_log::values::Reader;
@@ -32,18 +31,14 @@ impl<'v> Page<'v> {
         mut self,
         count: u64,
         mut found: impl Iterator<Item = LiveKey<'a>>,
-    ) -> Result<PendingRange, Failure> {
+    ) -> PendingRange {
         let left_out = found.find(|next| !self.take(next));
         self.finish(count, left_out.map(|found| found.key))
     }
 
     /// Ends the page before the key `left_out`, if there is a further one. The whole range has
     /// `count` keys.
-    pub(crate) fn finish(
-        self,
-        count: u64,
-        left_out: Option<&[u8]>,
-    ) -> Result<PendingRange, Failure> {
+    pub(crate) fn finish(self, count: u64, left_out: Option<&[u8]>) -> PendingRange {
         let reply = RangeReply {
             count,
             kvs: self.kvs,
@@ -51,9 +46,9 @@ impl<'v> Page<'v> {
             next_key: left_out.map(Bytes::from),
         };
         let is_whole = self.missing.is_empty() && !self.has_unread;
-        let file = if is_whole { None } else { self.values.open_file()? };
+        let file = if is_whole { None } else { self.values.open_file() };
         let (size_bytes, missing) = (self.bytes, self.missing);
-        Ok(PendingRange { reply, size_bytes, missing, file, selection: None })
+        PendingRange { reply, size_bytes, missing, file, selection: None }
     }
 
     /// The number of pairs.

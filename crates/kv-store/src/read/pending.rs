@@ -17,8 +17,7 @@ const FEW: usize = 32;
 /// that it reads.
 ///
 /// It can be completed on any thread, while the store applies further entries, and after the store
-/// was dropped. While it exists, the state file stays open, and cannot reuse the space of its old
-/// pages.
+/// was dropped. While it exists, the disk does not get back the space of segments that are removed.
 #[derive(Debug)]
 #[must_use]
 pub struct PendingRange {
@@ -148,10 +147,13 @@ fn read(
 ) -> Result<(), StoreError> {
     // Without a file, nothing is missing.
     let Some(file) = file else { return Ok(()) };
-    // In the order of the file, so that a block with several of the records is read once.
+    // In the order of the file, so that neighbours are read together.
     missing.sort_unstable_by_key(|missing| missing.seq);
     let are_few = missing.len() <= FEW;
-    for Missing { at, seq, part } in missing {
+    for (done, &Missing { at, seq, part }) in missing.iter().enumerate() {
+        if missing.get(done + 1).is_some_and(|next| next.seq == seq + 1) {
+            file.expect(missing[done..].iter().map(|missing| missing.seq))?;
+        }
         let kv = &mut kvs[at];
         match part {
             Part::Value if are_few => kv.value = file.read_and_keep(seq)?,

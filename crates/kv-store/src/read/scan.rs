@@ -155,8 +155,7 @@ impl Store {
             }
             !fits
         });
-        let found = page.finish(scan.count, left_out.map(|found| found.key()));
-        let mut found = found.map_err(Failure::of_read)?;
+        let mut found = page.finish(scan.count, left_out.map(|found| found.key()));
         found.reply.next_key.take_if(|_| !scan.options.is_by_key_ascending());
         Ok(found)
     }
@@ -196,7 +195,7 @@ impl Scan {
     pub fn load(&mut self) -> Result<(), StoreError> {
         let (mut file, by_value) = (self.file.take(), self.options.sort_by == SortBy::Value);
         let mut unjudged = std::mem::take(&mut self.unjudged);
-        // In the order of the file, so that a block with several of the records is read once.
+        // In the order of the file, so that the kernel reads ahead.
         unjudged.sort_unstable_by_key(|candidate| candidate.seq);
         for mut candidate in unjudged {
             if let Some(file) = &mut file
@@ -246,7 +245,7 @@ impl Scan {
             }
         }
         if !self.unjudged.is_empty() {
-            self.file = values.open_file()?;
+            self.file = values.open_file();
         }
         Ok(())
     }

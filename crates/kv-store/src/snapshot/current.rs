@@ -5,10 +5,9 @@ use std::hash::{BuildHasher, RandomState};
 
 use kv_proto::{KeyValue, LeaseId, Revision};
 
-use super::piece::{Piece, take_record};
+use super::piece::{Piece, rows};
 use super::source::Snapshot;
 use crate::auth::Auth;
-use crate::codec::Cursor;
 use crate::error::StoreError;
 use crate::tables::journal::LoadedJournal;
 use crate::value_log::{Position, Record, StoredPut};
@@ -101,11 +100,6 @@ impl Current {
             Ok(pairs)
         })
     }
-}
-
-fn rows(chunk: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    let mut cursor = Cursor(chunk);
-    std::iter::from_fn(move || take_record(&mut cursor))
 }
 
 fn decode<'a>(snapshot: &Snapshot, seq: u64, bytes: &'a [u8]) -> Result<Record<'a>, StoreError> {

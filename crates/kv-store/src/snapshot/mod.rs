@@ -5,18 +5,18 @@
 //!   Snapshot: header, chunk 1, chunk 2, ..., end      one moment, while the store goes on
 //!      |  each piece by itself over a network, or all of them in a file
 //!      v
-//!   Restore: checks each piece, writes a new file, and replaces the old one at the end
+//!   Restore: checks each piece, writes a new state, and replaces the old one at the end
 //! ```
 //!
 //! `piece` is the format, `source` makes the pieces, `checker` checks them, and `restore` builds a
-//! state file from them. `current` has the keys of a snapshot without their history.
+//! state from them. `current` has the keys of a snapshot without their history.
 //!
 //! # Invariants
 //!
 //! 1. All pieces of a [`Snapshot`] show the same moment. A piece that is made again is the same.
 //! 2. A piece that was changed, cut, swapped or left out is detected when it arrives, or at the end
 //!    at the latest. No file is replaced before the end.
-//! 3. After a power failure, the state file is either the old or the new one, complete.
+//! 3. After a power failure, the state is either the old or the new one, complete.
 //! 4. No length is trusted before it was checked: a piece takes at most [`MAX_PIECE_BYTES`] of
 //!    memory, and as much again after decompression.
 
@@ -36,11 +36,11 @@ use kv_proto::FEATURE_LEVEL;
 pub use checker::{Summary, Verifier, verify};
 pub use current::Current;
 pub use piece::{MAX_PIECE_BYTES, is_snapshot, read_piece};
+pub(crate) use piece::{Piece, rows};
 pub use restore::{Restore, Restored, remove_partial};
 pub use source::{Snapshot, Snapshots};
 
 use crate::error::StoreError;
-use crate::value_log::is_full;
 
 /// Why a snapshot is refused.
 #[derive(Debug)]
@@ -88,10 +88,9 @@ pub enum SnapshotError {
 
 impl From<StoreError> for SnapshotError {
     fn from(error: StoreError) -> Self {
+        let is_full = error.is_full();
         match error {
-            StoreError::System { file, source } if is_full(&source) => {
-                Self::NoRoom { file, source }
-            }
+            StoreError::System { file, source } if is_full => Self::NoRoom { file, source },
             other => Self::Store(other),
         }
     }

@@ -105,6 +105,12 @@ pub(crate) fn take_record<'a>(chunk: &mut Cursor<'a>) -> Option<(u64, &'a [u8])>
     Some((chunk.number()?, chunk.bytes()?))
 }
 
+/// Returns the records of a valid chunk, or the rows of a piece of the journal.
+pub(crate) fn rows(chunk: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    let mut cursor = Cursor(chunk);
+    std::iter::from_fn(move || take_record(&mut cursor))
+}
+
 impl Piece {
     /// Encodes the piece, with its number.
     pub(crate) fn encode(&self, number: u64) -> Vec<u8> {

@@ -1,34 +1,30 @@
 //! Takes snapshots of a store.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kv_proto::Revision;
 use kv_proto::keyring::Keyring;
-use redb::{ReadOnlyTable, ReadableTableMetadata};
 
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
 use crate::auth::{Auth, Table};
 use crate::error::StoreError;
 use crate::tables::revision_time::RevisionTime;
 use crate::tables::{AUTH, KEYRING, MEMBERS, REVISION_TIME, TOKEN_KEY};
-use crate::value_log::{
-    Block, FileView, GarbageBitmap, GarbageBitmaps, Position, Queue, RECORDS, SEGMENT_RECORDS,
-    State, StateFile, ValueLog, bad_block, journal_row,
-};
+use crate::value_log::{JournalPlace, Position, Run, Sources, State, View, scan};
 
 /// Takes snapshots of a store on any thread, without delaying the store.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
-    file: Arc<StateFile>,
-    queue: Arc<Queue>,
+    sources: Arc<Sources>,
     /// The least position of the snapshots.
     position: Position,
 }
 
 impl Snapshots {
-    pub(crate) fn new(disk: &ValueLog, position: Position) -> Self {
-        Self { file: disk.shared_file(), queue: disk.shared_queue(), position }
+    pub(crate) fn new(sources: &Arc<Sources>, position: Position) -> Self {
+        Self { sources: Arc::clone(sources), position }
     }
 
     /// The least position of the log that a snapshot is taken at: that of the store when it
@@ -37,46 +33,29 @@ impl Snapshots {
         self.position
     }
 
-    /// Waits until the state file holds everything up to [`position`](Self::position), and takes a
-    /// snapshot. On a full disk, this waits for space.
+    /// Waits until the files hold everything up to [`position`](Self::position), and takes a
+    /// snapshot. Returns `None` after `timeout`, as on a full disk, or if the store is closed
+    /// before.
     ///
     /// # Errors
     ///
-    /// If the state file failed, now or before.
-    pub fn take(&self) -> Result<Snapshot, StoreError> {
-        self.queue.wait_for(self.position.index, None)?;
-        Snapshot::new(Arc::clone(&self.file))
-    }
-
-    /// As [`take`](Self::take), but returns `None` after `timeout`.
-    ///
-    /// # Errors
-    ///
-    /// As [`take`](Self::take).
+    /// If the files have failed, now or before.
     pub fn take_within(&self, timeout: Duration) -> Result<Option<Snapshot>, StoreError> {
         // A timeout beyond the range of the clock never ends.
         let deadline = Instant::now().checked_add(timeout);
-        if !self.queue.wait_for(self.position.index, deadline)? {
-            return Ok(None);
-        }
-        Snapshot::new(Arc::clone(&self.file)).map(Some)
+        let is_durable = self.sources.queue.wait_for(self.position.index, deadline)?;
+        Ok(is_durable.then(|| Snapshot::new(&self.sources)))
     }
 }
 
 /// A store at one moment, in pieces. The store can go on, and the pieces can be made on any thread.
 ///
-/// While it exists, the state file cannot reuse the space of pages that it shows, and grows with
-/// every overwritten one.
+/// While it exists, the disk does not get back the space of segments that are removed.
 #[derive(Debug)]
 pub struct Snapshot {
-    file: Arc<StateFile>,
-    view: FileView,
+    sources: Arc<Sources>,
+    view: Arc<View>,
     state: State,
-    table: ReadOnlyTable<u64, &'static [u8]>,
-    /// The journal of the timed tables, unless it is empty.
-    journal: Option<ReadOnlyTable<u64, &'static [u8]>>,
-    /// The garbage of the lists. That of the bitmaps is read for each segment.
-    listed: GarbageBitmaps,
     /// The start of each chunk that was made, and of the next one.
     starts: Vec<Start>,
     /// The number of the next piece.
@@ -92,36 +71,27 @@ struct Start {
 }
 
 impl Start {
-    const FIRST: Self = Self { rest: Rest::Records { seq: 0, block: 0 }, before: Content::NONE };
+    const FIRST: Self = Self { rest: Rest::Records(0), before: Content::NONE };
 }
 
 /// What is left to be sent.
 #[derive(Clone, Copy, Debug)]
 enum Rest {
-    /// Records, from `seq` on, which is in this block; and the journal.
-    Records {
-        seq: u64,
-        block: u64,
-    },
-    /// The rows of the journal, from this one on.
-    Journal(u64),
+    /// The records from this number on, and the journal.
+    Records(u64),
+    /// The rows of the journal from this one on.
+    Journal(JournalPlace),
     Nothing,
 }
 
 impl Snapshot {
-    pub(crate) fn new(file: Arc<StateFile>) -> Result<Self, StoreError> {
-        let view = file.view()?;
-        let no_state = || file.damaged("it has no state row");
-        let state = file.state(&view)?.ok_or_else(no_state)?;
-        let table = file.table(&view, RECORDS)?;
-        let listed = file.listed(&view)?;
-        let journal = file.journal_table(&view)?;
-        let is_empty = |table: &ReadOnlyTable<u64, &[u8]>| table.is_empty();
-        let journal = match journal.as_ref().map(is_empty).transpose() {
-            Ok(is_empty) => journal.filter(|_| is_empty == Some(false)),
-            Err(error) => return Err(file.fault(error)),
-        };
-        Ok(Self { file, view, state, table, journal, listed, starts: vec![Start::FIRST], next: 0 })
+    pub(crate) fn new(sources: &Arc<Sources>) -> Self {
+        let (sources, view) = (Arc::clone(sources), sources.view());
+        Self { sources, state: view.state.clone(), view, starts: vec![Start::FIRST], next: 0 }
+    }
+
+    pub(crate) fn state(&self) -> &State {
+        &self.state
     }
 
     /// The position of the log that it was taken at.
@@ -134,11 +104,11 @@ impl Snapshot {
     }
 
     pub(super) fn damaged(&self, what: &str) -> StoreError {
-        self.file.damaged(what)
+        self.view.manifest.file.damaged(what)
     }
 
     /// Makes all pieces after the header, without encoding them. Stops after an error.
-    pub(super) fn plain_pieces(&self) -> impl Iterator<Item = Result<Piece, StoreError>> {
+    pub(crate) fn plain_pieces(&self) -> impl Iterator<Item = Result<Piece, StoreError>> {
         let mut next = Some(Start::FIRST);
         std::iter::from_fn(move || {
             Some(self.piece_at(next.take()?).map(|(piece, after)| {
@@ -187,7 +157,7 @@ impl Snapshot {
         let made = usize::try_from(self.next.saturating_sub(1)).unwrap_or(usize::MAX);
         let done = self.starts.get(made).or(self.starts.last());
         let done = done.map_or(0, |start| match start.rest {
-            Rest::Records { seq, .. } => seq.min(total),
+            Rest::Records(seq) => seq.min(total),
             Rest::Journal(_) | Rest::Nothing => total,
         });
         (done, total)
@@ -238,74 +208,46 @@ impl Snapshot {
     }
 
     /// Makes the piece at `start`, and returns the start of the next one, if it is not the last.
-    fn piece_at(&self, mut start: Start) -> Result<(Piece, Option<Start>), StoreError> {
-        if let Rest::Records { seq, block } = start.rest {
-            let (records, after) = self.fill(start, seq, block)?;
-            if !records.is_empty() {
-                return Ok((Piece::Chunk(records), Some(after)));
+    fn piece_at(&self, start: Start) -> Result<(Piece, Option<Start>), StoreError> {
+        let (mut next, mut chunk) = (start, Vec::new());
+        while !matches!(next.rest, Rest::Nothing) {
+            let is_journal = matches!(next.rest, Rest::Journal(_));
+            // Damage must stop this node, or it would fail every node that needs a snapshot.
+            self.fill(&mut next, &mut chunk).map_err(|error| self.sources.fail(error))?;
+            if !chunk.is_empty() {
+                let piece = if is_journal { Piece::Journal(chunk) } else { Piece::Chunk(chunk) };
+                return Ok((piece, Some(next)));
             }
-            start = after;
         }
-        match start.rest {
-            Rest::Journal(first) => {
-                let (rows, after) = self.fill_journal(start, first)?;
-                Ok((Piece::Journal(rows), Some(after)))
-            }
-            _ => Ok((Piece::End(start.before.totals()), None)),
-        }
+        Ok((Piece::End(next.before.totals()), None))
     }
 
-    /// Makes the chunk of records from `seq` on, and returns the start of the next one.
-    fn fill(&self, start: Start, from: u64, block: u64) -> Result<(Vec<u8>, Start), StoreError> {
-        let file = &self.file;
-        let (mut chunk, mut before) = (Vec::new(), start.before);
-        let mut bitmap: Option<(u64, GarbageBitmap)> = None;
-        let rows = self.table.range(block..).map_err(|error| file.fault(error))?;
-        for row in rows {
-            let (first, row) = row.map_err(|error| file.fault(error))?;
-            let first = first.value();
-            let block = Block::check(first, row.value());
-            let block = block.ok_or_else(|| file.damaged(bad_block(first)))?;
-            let segment = first / SEGMENT_RECORDS;
-            if bitmap.is_none_or(|(known, _)| known != segment) {
-                let mut all = file.bitmap(&self.view, segment)?;
-                all.add(&self.listed.of(segment));
-                bitmap = Some((segment, all));
-            }
-            let is_garbage = |seq| bitmap.is_some_and(|(_, bitmap)| bitmap.is_garbage(seq));
-            for (seq, record) in block.iter().filter(|(seq, _)| *seq >= from) {
+    /// Fills a chunk with the records or the rows at `next`, and advances that.
+    fn fill(&self, next: &mut Start, chunk: &mut Vec<u8>) -> Result<(), StoreError> {
+        let Start { rest, before } = next;
+        if let Rest::Journal(from) = *rest {
+            let stopped = self.view.manifest.for_each_row(from, |number, row| {
                 if chunk.len() >= CHUNK_BYTES {
-                    let rest = Rest::Records { seq, block: first };
-                    return Ok((chunk, Start { rest, before }));
+                    return Ok(ControlFlow::Break(()));
                 }
-                if !is_garbage(seq) {
-                    put_record(seq, record, &mut chunk);
-                    before.add_record(seq, record);
-                }
-            }
-        }
-        let rest = if self.journal.is_some() { Rest::Journal(0) } else { Rest::Nothing };
-        Ok((chunk, Start { rest, before }))
-    }
-
-    /// The same for rows of the journal, of which there is at least one.
-    fn fill_journal(&self, start: Start, from: u64) -> Result<(Vec<u8>, Start), StoreError> {
-        let file = &self.file;
-        let (mut chunk, mut before) = (Vec::new(), start.before);
-        if let Some(journal) = &self.journal {
-            for row in journal.range(from..).map_err(|error| file.fault(error))? {
-                let (number, row) = row.map_err(|error| file.fault(error))?;
-                let number = number.value();
-                if chunk.len() >= CHUNK_BYTES {
-                    return Ok((chunk, Start { rest: Rest::Journal(number), before }));
-                }
-                let changes = journal_row::decode(number, row.value());
-                let changes = changes.ok_or_else(|| file.damaged(journal_row::bad_row(number)))?;
-                put_record(number, changes, &mut chunk);
+                put_record(number, row, chunk);
                 before.journal.number(number);
-                before.journal.bytes(changes);
+                before.journal.bytes(row);
+                Ok(ControlFlow::Continue(()))
+            })?;
+            *rest = stopped.map_or(Rest::Nothing, Rest::Journal);
+        }
+        let mut run = Run::default();
+        while let Rest::Records(from) = *rest
+            && chunk.len() < CHUNK_BYTES
+        {
+            let after = scan(&self.view.segments, from, &mut run)?;
+            *rest = after.map_or(Rest::Journal(JournalPlace::FIRST), Rest::Records);
+            for (seq, record) in run.iter() {
+                put_record(seq, record, chunk);
+                before.add_record(seq, record);
             }
         }
-        Ok((chunk, Start { rest: Rest::Nothing, before }))
+        Ok(())
     }
 }

@@ -81,6 +81,11 @@ pub(crate) const REVISION_TIME: TableId = TableId(64);
 pub(crate) struct Tables(Arc<BTreeMap<TableId, Vec<u8>>>);
 
 impl Tables {
+    /// The size of their contents.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.0.values().map(|bytes| bytes.len() as u64).sum()
+    }
+
     /// Only the members, from a format without other tables.
     pub(crate) fn of_members(bytes: &[u8]) -> Self {
         let mut tables = Self::default();

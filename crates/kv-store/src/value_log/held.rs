@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use super::file::record::Record;
 use super::lineage::Lineage;
 use super::queue::{Changes, add_journal};
 use super::recent::Chunk;
+use super::record::Record;
 use crate::tables::journal::JournalRow;
 
 /// The records of later entries are kept together up to this size.
@@ -27,6 +27,8 @@ pub(super) struct Held {
     open: u64,
     /// The size of what the entries have added, without the deletions that were made later.
     entry_bytes: usize,
+    /// That size at the end of the last entry.
+    paced_bytes: usize,
 }
 
 impl Changes {
@@ -52,8 +54,9 @@ impl Changes {
         self.jump(end, next);
     }
 
-    /// Ends an entry whose records end before `next_seq`. Returns the size of the held entries.
-    pub(super) fn hold_entry(&mut self, next_seq: u64) -> usize {
+    /// Ends an entry whose records end before `next_seq`. Returns how many of the `missing` records
+    /// must be made now, so that none is left when the held entries reach `max_bytes`.
+    pub(super) fn hold_entry(&mut self, next_seq: u64, missing: u64, max_bytes: usize) -> u64 {
         if self.records.memory_bytes() >= PIECE_BYTES {
             self.hold_records(next_seq, next_seq);
         }
@@ -63,7 +66,9 @@ impl Changes {
             add_journal(&mut held.journal, &self.journal);
             self.journal.clear();
         }
-        held.entry_bytes
+        let before = std::mem::replace(&mut held.paced_bytes, held.entry_bytes);
+        let (added, room) = (held.entry_bytes - before, max_bytes.saturating_sub(before));
+        if added >= room { missing } else { missing * added as u64 / room as u64 }
     }
 
     /// Returns the record `seq` if it is held.

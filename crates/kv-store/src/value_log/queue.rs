@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use kv_proto::{Bytes, Revision};
 
-use super::Bounds;
-use super::file::checkpoint::{Checkpoint, Position};
-use super::file::record::Record;
+use super::checkpoint::{Checkpoint, Position};
 use super::held::Held;
 use super::lineage::Lineage;
 use super::recent::{Chunk, Recent};
+use super::record::Record;
 use super::steps::Steps;
 use crate::error::StoreError;
+use crate::store::Options;
 use crate::tables::Tables;
 use crate::tables::cluster::ImportState;
 use crate::tables::journal::JournalRow;
@@ -56,8 +56,8 @@ pub(crate) struct Changes {
     /// The revision of each of them, and the number of the record that it superseded. The records
     /// of an import have different revisions.
     pub(crate) superseded: Vec<(Revision, Option<u64>)>,
-    /// The number and the weight of each record that became garbage. It may be one of this entry.
-    pub(crate) garbage: Vec<(u64, u64)>,
+    /// The number of each record that became garbage. It may be one of this entry.
+    pub(crate) garbage: Vec<u64>,
     /// All tables, if one of them changed.
     pub(crate) tables: Option<Tables>,
     /// The changes of the timed tables.
@@ -72,11 +72,19 @@ pub(crate) struct Batch {
     /// The records, with consecutive numbers.
     pub(crate) records: Vec<Arc<Chunk>>,
     /// As in [`Changes`].
-    pub(crate) garbage: Vec<(u64, u64)>,
+    pub(crate) garbage: Vec<u64>,
     pub(crate) tables: Option<Tables>,
     pub(crate) journal: Vec<JournalRow>,
     /// The state after the last entry.
     pub(crate) checkpoint: Checkpoint,
+}
+
+/// How long the writer waits before its next turn.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Wait {
+    /// Until a batch is due, but not longer than this.
+    ForBatch(Duration),
+    Exactly(Duration),
 }
 
 /// Shared by the two threads.
@@ -91,22 +99,25 @@ pub(crate) struct Queue {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Inner {
     recent: Recent,
     lineage: Lineage,
     /// The state after the last entry.
     applied: Checkpoint,
-    /// The revision after the last entry that is or was [held](super::held).
-    held_revision: Revision,
+    /// The state after the last entry that is or was [held](super::held).
+    held: Checkpoint,
     /// By how much the memory limit is raised, until the records before a number are durable.
     allowance: (usize, u64),
     import: ImportState,
     /// The waiting changes besides the records.
-    garbage: Vec<(u64, u64)>,
+    garbage: Vec<u64>,
     tables: Option<Tables>,
     journal: Vec<JournalRow>,
     /// The state after the last waiting entry; `None` if there is none.
     checkpoint: Option<Checkpoint>,
+    /// When they are written at the latest, once the writer has seen them.
+    due_at: Option<Instant>,
     /// The size of the waiting changes.
     waiting_bytes: usize,
     waiting_records: usize,
@@ -119,23 +130,26 @@ struct Inner {
     /// Whether the writer waits for disk space.
     has_no_room: bool,
     is_closing: bool,
+    /// Whether the writer has ended.
+    is_closed: bool,
     failure: Option<StoreError>,
 }
 
 impl Queue {
     /// An empty queue for a file that holds everything up to `durable`.
-    pub(crate) fn new(durable: Checkpoint, bounds: Bounds, steps: Option<Steps>) -> Self {
+    pub(crate) fn new(durable: Checkpoint, options: &Options, steps: Option<Steps>) -> Self {
         let inner = Inner {
-            recent: Recent::new(durable.next_seq, bounds.cache_bytes),
+            recent: Recent::new(durable.next_seq, options.cache_bytes),
             lineage: Lineage::default(),
             applied: durable,
-            held_revision: Revision::ZERO,
+            held: durable,
             allowance: (0, 0),
             import: ImportState::NotBegun,
             garbage: Vec::new(),
             tables: None,
             journal: Vec::new(),
             checkpoint: None,
+            due_at: None,
             waiting_bytes: 0,
             waiting_records: 0,
             writing_bytes: 0,
@@ -143,10 +157,11 @@ impl Queue {
             is_urgent: false,
             has_no_room: false,
             is_closing: false,
+            is_closed: false,
             failure: None,
         };
         let (to_writer, to_store) = (Condvar::new(), Condvar::new());
-        let max_unwritten_bytes = bounds.max_unwritten_bytes;
+        let max_unwritten_bytes = options.max_unwritten_bytes;
         Self { inner: Mutex::new(inner), to_writer, to_store, max_unwritten_bytes, steps }
     }
 
@@ -201,24 +216,31 @@ impl Queue {
         self.max_unwritten_bytes.saturating_mul(factor).saturating_add(inner.allowance.0)
     }
 
-    /// Notes the revision after an entry that is held. Returns the limit for the size of all such
+    /// Notes the state after an entry that is held. Returns the limit for the size of all such
     /// entries.
-    pub(super) fn note_held(&self, revision: Revision) -> Result<usize, StoreError> {
+    pub(super) fn note_held(&self, checkpoint: Checkpoint) -> Result<usize, StoreError> {
         let mut inner = self.lock();
-        inner.held_revision = revision;
+        inner.held = checkpoint;
         inner.outcome().map(|_| self.max_unwritten_bytes.saturating_mul(HELD_FACTOR))
     }
 
     /// Returns the revision of the store, which may be held.
     pub(crate) fn revision(&self) -> Revision {
         let inner = self.lock();
-        inner.applied.revision.max(inner.held_revision)
+        inner.applied.revision.max(inner.held.revision)
+    }
+
+    /// The same for its compacted revision.
+    pub(crate) fn compacted(&self) -> Revision {
+        let inner = self.lock();
+        inner.applied.compacted.max(inner.held.compacted)
     }
 
     /// Sets whether the writer waits for disk space.
     pub(crate) fn set_has_no_room(&self, has_no_room: bool) {
-        self.lock().has_no_room = has_no_room;
-        self.to_store.notify_all();
+        if std::mem::replace(&mut self.lock().has_no_room, has_no_room) != has_no_room {
+            self.to_store.notify_all();
+        }
     }
 
     /// Sets the limit for written values. They leave memory with the next entry, as always.
@@ -241,7 +263,7 @@ impl Queue {
     }
 
     /// Waits until the file holds the log up to `index`. Returns `false` if it does not by
-    /// `deadline`.
+    /// `deadline`, or when the store is closed.
     pub(crate) fn wait_for(
         &self,
         index: u64,
@@ -250,10 +272,9 @@ impl Queue {
         let mut inner = self.lock();
         while inner.failure.is_none() && inner.durable.position.index < index {
             let rest = deadline.map(|at| at.saturating_duration_since(Instant::now()));
-            if rest.is_some_and(|rest| rest.is_zero()) {
+            if inner.is_closed || rest.is_some_and(|rest| rest.is_zero()) {
                 return Ok(false);
             }
-            // This ends even if the store is dropped meanwhile: it writes everything first.
             inner = self.wait_for_disk(inner, rest);
         }
         inner.outcome().map(|_| true)
@@ -286,14 +307,11 @@ impl Queue {
         self.lock().durable.position
     }
 
-    /// Sets the lineage of the records in the file.
-    pub(crate) fn set_lineage(&self, lineage: Lineage) {
-        self.lock().lineage = lineage;
-    }
-
-    /// Sets the tables that are in the file.
-    pub(crate) fn set_loaded_tables(&self, tables: &Tables) {
-        self.lock().follow_import(tables);
+    /// Sets the tables that are in the files, and the lineage of their records.
+    pub(super) fn set_loaded(&self, tables: &Tables, lineage: Lineage) {
+        let mut inner = self.lock();
+        inner.follow_import(tables);
+        inner.lineage = lineage;
     }
 
     /// Returns how far an import is after the last entry.
@@ -307,7 +325,11 @@ impl Queue {
     }
 
     /// Passes a record to `read`, if it is in memory.
-    pub(crate) fn with_record<T>(&self, seq: u64, read: impl Fn(&Record<'_>) -> T) -> Option<T> {
+    pub(crate) fn with_record<T>(
+        &self,
+        seq: u64,
+        read: impl FnOnce(&Record<'_>) -> T,
+    ) -> Option<T> {
         self.lock().recent.record(seq).map(|record| read(&record))
     }
 
@@ -317,51 +339,50 @@ impl Queue {
         read(&inner.lineage, &inner.applied)
     }
 
-    /// Takes all waiting changes, after a pause for more to come. Returns `None` when the store is
-    /// closing and nothing is left.
-    pub(crate) fn take(&self) -> Option<Batch> {
-        let mut inner = match &self.steps {
-            Some(steps) => self.wait_for_step(steps),
-            None => self.wait_for_batch(),
+    /// Returns the next batch if one is due, and whether it is the last. The changes since a
+    /// `blocked` batch, which could not be written, are added to that.
+    pub(super) fn take(&self, wait: Wait, blocked: Option<Batch>) -> (Option<Batch>, bool) {
+        let (mut inner, is_due) = match &self.steps {
+            Some(steps) => {
+                steps.pause();
+                (self.lock(), true)
+            }
+            None => self.wait(wait),
         };
-        let checkpoint = inner.checkpoint.take()?;
-        inner.is_urgent = false;
+        let Some(checkpoint) = inner.checkpoint.take_if(|_| is_due || blocked.is_some()) else {
+            return (blocked, inner.is_closing);
+        };
+        (inner.is_urgent, inner.due_at, inner.waiting_records) = (false, None, 0);
         // At least one byte: `flush` takes 0 for no batch under way.
-        inner.writing_bytes = std::mem::take(&mut inner.waiting_bytes).max(1);
-        inner.waiting_records = 0;
-        let records = inner.recent.take_new();
-        let (garbage, tables) = (std::mem::take(&mut inner.garbage), inner.tables.take());
-        let journal = std::mem::take(&mut inner.journal);
-        Some(Batch { records, garbage, tables, journal, checkpoint })
+        inner.writing_bytes += std::mem::take(&mut inner.waiting_bytes).max(1);
+        let (records, garbage) = (inner.recent.take_new(), std::mem::take(&mut inner.garbage));
+        let (tables, journal) = (inner.tables.take(), std::mem::take(&mut inner.journal));
+        let batch = Batch { records, garbage, tables, journal, checkpoint };
+        let is_closing = inner.is_closing;
+        drop(inner);
+        (Some(if let Some(blocked) = blocked { blocked.and(batch) } else { batch }), is_closing)
     }
 
-    /// Waits for a simulated step that finds something to write.
-    fn wait_for_step(&self, steps: &Steps) -> MutexGuard<'_, Inner> {
-        loop {
-            steps.pause();
-            let inner = self.lock();
-            if inner.checkpoint.is_some() || inner.is_closing {
-                return inner;
+    /// Waits as asked, or until the store is closing. Returns whether a batch is due.
+    fn wait(&self, wait: Wait) -> (MutexGuard<'_, Inner>, bool) {
+        let (Wait::ForBatch(timeout) | Wait::Exactly(timeout)) = wait;
+        let (deadline, mut inner) = (Instant::now() + timeout, self.lock());
+        while !inner.is_closing {
+            let (now, mut until) = (Instant::now(), deadline);
+            if inner.checkpoint.is_some() && matches!(wait, Wait::ForBatch(_)) {
+                let due_at = *inner.due_at.get_or_insert(now + PAUSE);
+                if inner.is_due() || due_at <= now {
+                    break;
+                }
+                until = until.min(due_at);
             }
-        }
-    }
-
-    /// Waits until there are changes, and then for more of them.
-    fn wait_for_batch(&self) -> MutexGuard<'_, Inner> {
-        let mut inner = self.lock();
-        while inner.checkpoint.is_none() && !inner.is_closing {
-            inner = self.to_writer.wait(inner).unwrap_or_else(PoisonError::into_inner);
-        }
-        let deadline = Instant::now() + PAUSE;
-        while !inner.is_due() {
-            let rest = deadline.saturating_duration_since(Instant::now());
-            if rest.is_zero() {
-                break;
+            if until <= now {
+                return (inner, false);
             }
-            let waited = self.to_writer.wait_timeout(inner, rest);
+            let waited = self.to_writer.wait_timeout(inner, until - now);
             inner = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        inner
+        (inner, true)
     }
 
     /// Records that the batch is durable.
@@ -375,9 +396,16 @@ impl Queue {
         self.to_store.notify_all();
     }
 
-    /// Records an error. Only the first one is reported: the others follow from it.
-    pub(crate) fn fail(&self, error: StoreError) {
-        self.lock().failure.get_or_insert(error);
+    /// Records an error, and returns the first one: the others follow from it.
+    pub(super) fn fail(&self, error: StoreError) -> StoreError {
+        let first = self.lock().failure.get_or_insert(error).clone();
+        self.to_store.notify_all();
+        first
+    }
+
+    /// Records that the writer has ended. Entries that were [held](super::held) are never written.
+    pub(super) fn set_closed(&self) {
+        self.lock().is_closed = true;
         self.to_store.notify_all();
     }
 
@@ -397,6 +425,15 @@ pub(super) fn add_journal(rows: &mut Vec<JournalRow>, changes: &JournalRow) {
             row.ends_rewrite |= changes.ends_rewrite;
         }
         _ => rows.push(changes.clone()),
+    }
+}
+
+impl Batch {
+    fn and(mut self, mut later: Self) -> Self {
+        self.records.append(&mut later.records);
+        self.garbage.append(&mut later.garbage);
+        self.journal.append(&mut later.journal);
+        Self { tables: later.tables.or(self.tables), checkpoint: later.checkpoint, ..self }
     }
 }
 
@@ -451,7 +488,7 @@ impl Inner {
     /// Whether to write at once instead of waiting for more changes.
     fn is_due(&self) -> bool {
         let is_much = self.waiting_bytes >= BATCH_BYTES || self.waiting_records >= BATCH_RECORDS;
-        self.is_closing || self.is_urgent || is_much
+        self.is_urgent || is_much
     }
 
     fn outcome(&self) -> Result<Checkpoint, StoreError> {
@@ -461,7 +498,7 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::record::{PutRecord, Record};
+    use super::super::record::{PutRecord, Record};
     use super::*;
 
     fn checkpoint(next_seq: u64) -> Checkpoint {
@@ -482,11 +519,11 @@ mod tests {
     /// was written. That view does not have the value, so it must still be in memory.
     #[test]
     fn what_was_written_stays_in_memory_until_the_next_entry() {
-        let bounds = Bounds { cache_bytes: 0, read_cache_bytes: 0, max_unwritten_bytes: 1 << 20 };
-        let queue = Queue::new(checkpoint(0), bounds, None);
+        let options = Options { cache_bytes: 0, ..Options::default() };
+        let queue = Queue::new(checkpoint(0), &options, None);
         add(&queue, 0);
         queue.lock().is_urgent = true;
-        let batch = queue.take().expect("something waits");
+        let batch = queue.take(Wait::ForBatch(Duration::ZERO), None).0.expect("something waits");
         queue.written(batch.checkpoint);
         assert_eq!(queue.durable().index, 1);
         assert!(queue.recent(0).is_some(), "a read may be in progress");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kv_proto::Bytes;
 
-use super::file::record::Record;
+use super::record::Record;
 
 /// A chunk is frozen at this size.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -20,76 +20,63 @@ pub(crate) struct Chunk {
     /// The number of the first record.
     first: u64,
     bytes: Vec<u8>,
-    slots: Vec<Slot>,
-}
-
-/// A record in a chunk.
-#[derive(Clone, Copy, Debug)]
-struct Slot {
-    /// The end of its bytes. They start at the end of the record before.
-    end: usize,
-    weight: u64,
+    /// The end of each record. It starts at the end of the one before.
+    ends: Vec<usize>,
 }
 
 impl Chunk {
     /// An empty chunk for records from `first` on.
     fn new(first: u64) -> Self {
         let records = CHUNK_BYTES / 256;
-        let (bytes, slots) = (Vec::with_capacity(CHUNK_BYTES), Vec::with_capacity(records));
-        Self { first, bytes, slots }
+        let (bytes, ends) = (Vec::with_capacity(CHUNK_BYTES), Vec::with_capacity(records));
+        Self { first, bytes, ends }
     }
 
     /// Adds the next record.
     pub(crate) fn push(&mut self, record: &Record<'_>) {
         record.encode(&mut self.bytes);
-        self.slots.push(Slot { end: self.bytes.len(), weight: record.weight() });
+        self.ends.push(self.bytes.len());
     }
 
     /// Adds the records of another chunk, whose numbers follow.
     fn append(&mut self, other: &Self) {
         let before = self.bytes.len();
         self.bytes.extend_from_slice(&other.bytes);
-        let moved = |slot: &Slot| Slot { end: before + slot.end, ..*slot };
-        self.slots.extend(other.slots.iter().map(moved));
+        self.ends.extend(other.ends.iter().map(|end| before + end));
     }
 
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
-        self.slots.clear();
+        self.ends.clear();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
+        self.ends.is_empty()
     }
 
     /// The number of records.
     pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+        self.ends.len()
     }
 
     /// The number after that of the last record.
     fn end(&self) -> u64 {
-        self.first + self.slots.len() as u64
-    }
-
-    /// The records in order, with their weights.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], u64)> {
-        (0..self.slots.len()).map(|at| (self.record(at), self.slots[at].weight))
+        self.first + self.ends.len() as u64
     }
 
     fn record(&self, at: usize) -> &[u8] {
-        let start = at.checked_sub(1).map_or(0, |before| self.slots[before].end);
-        &self.bytes[start..self.slots[at].end]
+        let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.bytes[start..self.ends[at]]
     }
 
     /// The records in order, with their numbers.
     pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        (self.first..).zip((0..self.slots.len()).map(|at| self.record(at)))
+        (self.first..).zip((0..self.ends.len()).map(|at| self.record(at)))
     }
 
     /// Returns the record at this index.
     pub(super) fn nth(&self, at: u64) -> Option<Record<'_>> {
-        let at = usize::try_from(at).ok().filter(|at| *at < self.slots.len())?;
+        let at = usize::try_from(at).ok().filter(|at| *at < self.ends.len())?;
         Record::decode(self.record(at))
     }
 
@@ -101,31 +88,30 @@ impl Chunk {
     /// Returns a copy of the records from number `seq` on.
     fn since(&self, seq: u64) -> Self {
         let skipped = usize::try_from(seq.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        let skipped = skipped.min(self.slots.len());
-        let start = skipped.checked_sub(1).map_or(0, |last| self.slots[last].end);
-        let moved = |slot: &Slot| Slot { end: slot.end - start, ..*slot };
+        let skipped = skipped.min(self.ends.len());
+        let start = skipped.checked_sub(1).map_or(0, |last| self.ends[last]);
         Self {
             first: self.first + skipped as u64,
             bytes: self.bytes[start..].to_vec(),
-            slots: self.slots[skipped..].iter().map(moved).collect(),
+            ends: self.ends[skipped..].iter().map(|end| end - start).collect(),
         }
     }
 
     /// The memory of the records.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes.len() + self.slots.len() * size_of::<Slot>()
+        self.bytes.len() + self.ends.len() * size_of::<usize>()
     }
 
     /// The memory of the chunk, including unused capacity.
     fn held_bytes(&self) -> usize {
-        let slot_bytes = self.slots.capacity() * size_of::<Slot>();
-        size_of::<Self>() + self.bytes.capacity() + slot_bytes
+        let end_bytes = self.ends.capacity() * size_of::<usize>();
+        size_of::<Self>() + self.bytes.capacity() + end_bytes
     }
 
     /// Frees the unused capacity.
     fn shrink(&mut self) {
         self.bytes.shrink_to_fit();
-        self.slots.shrink_to_fit();
+        self.ends.shrink_to_fit();
     }
 }
 
@@ -244,7 +230,7 @@ impl Recent {
 mod tests {
     use kv_proto::Revision;
 
-    use super::super::file::record::PutRecord;
+    use super::super::record::PutRecord;
     use super::*;
 
     /// Adds a put of this many bytes at each of these numbers.
@@ -288,7 +274,7 @@ mod tests {
             assert_eq!(recent.take_new().len(), 1);
             recent.evict(seq + 1);
         }
-        let capacity = |chunk: &Arc<Chunk>| chunk.bytes.capacity() + 16 * chunk.slots.capacity();
+        let capacity = |chunk: &Arc<Chunk>| chunk.bytes.capacity() + 16 * chunk.ends.capacity();
         let taken_bytes = recent.frozen.iter().map(capacity).sum::<usize>();
         assert!(taken_bytes <= bound_bytes, "{taken_bytes} bytes");
         assert!(recent.frozen.len() > 100, "there is room for many small ones");
@@ -300,7 +286,7 @@ mod tests {
         let mut written = 0;
         for step in 1..10 {
             add(&mut recent, written..written + step, 10_000);
-            let records: usize = recent.take_new().iter().map(|chunk| chunk.iter().count()).sum();
+            let records: usize = recent.take_new().iter().map(|chunk| chunk.len()).sum();
             assert_eq!(records as u64, step);
             written += step;
             assert_eq!(recent.get(written - 1).map(|value| value.len()), Some(10_000));

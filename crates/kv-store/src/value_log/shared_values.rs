@@ -30,6 +30,15 @@ impl SharedValues {
         values.by_record.get(&seq)?.upgrade()
     }
 
+    /// Returns the copy of a value that a reply holds already, or else this one.
+    pub(crate) fn share(&self, seq: u64, value: Bytes) -> Bytes {
+        let shared = (value.len() >= LARGE_BYTES).then(|| self.get(seq)).flatten();
+        shared.unwrap_or_else(|| {
+            self.insert(seq, &value);
+            value
+        })
+    }
+
     /// Adds a value that a reply is about to hold.
     pub(crate) fn insert(&self, seq: u64, value: &Bytes) {
         if value.len() < LARGE_BYTES {

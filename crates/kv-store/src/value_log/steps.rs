@@ -1,12 +1,11 @@
 //! Moves the writer step by step, for a simulator in which nothing may happen by itself.
 //!
-//! The writer thread waits in two places: for more changes, and for disk space. Normally a clock
-//! ends both. A store that was [opened in steps](crate::Store::open_in_steps) uses no clock:
+//! Normally a clock tells the writer thread when to continue. A store that was
+//! [opened in steps](crate::Store::open_in_steps) uses no clock:
 //!
-//! 1. The writer is paused in one of the two places, or has ended, except during [`Steps::step`].
-//!    So two threads never run at the same time, and the result depends only on the order of calls.
-//! 2. A step leads from one place to the next: it writes all waiting changes, or tries again on a
-//!    full disk.
+//! 1. The writer is paused, or has ended, except during [`Steps::step`]. So two threads never run
+//!    at the same time, and the result depends only on the order of calls.
+//! 2. A step writes all waiting changes, or tries to on a full disk, and collects some garbage.
 
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

@@ -28,11 +28,11 @@ impl Values {
         }
     }
 
-    /// Marks the record `seq` as garbage. `weight` must be that of the record.
-    pub(crate) fn discard(&mut self, seq: u64, weight: u64) {
+    /// Marks the record `seq` as garbage.
+    pub(crate) fn discard(&mut self, seq: u64) {
         match self {
             Self::Memory(values) => _ = values.remove(&seq),
-            Self::Disk(disk) => disk.discard(seq, weight),
+            Self::Disk(disk) => disk.discard(seq),
         }
     }
 
@@ -125,7 +125,7 @@ impl Reader<'_> {
         }
         let mut file = self.file.borrow_mut();
         if file.is_none() {
-            *file = self.open_file()?;
+            *file = self.open_file();
         }
         // Without a file, all values are in memory.
         file.as_mut().map_or_else(|| Ok(Bytes::default()), |file| file.read(seq))
@@ -133,10 +133,10 @@ impl Reader<'_> {
 
     /// Returns a reader for values that were not in memory, for any thread and any time. `None`
     /// without a file.
-    pub(crate) fn open_file(&self) -> Result<Option<Box<super::Reader>>, StoreError> {
+    pub(crate) fn open_file(&self) -> Option<Box<super::Reader>> {
         match self.values {
-            Values::Memory(_) => Ok(None),
-            Values::Disk(disk) => disk.reader().map(|reader| Some(Box::new(reader))),
+            Values::Memory(_) => None,
+            Values::Disk(disk) => Some(Box::new(super::Reader::new(&disk.sources))),
         }
     }
 }

@@ -23,7 +23,7 @@ fn strings() -> Vec<Vec<u8>> {
 /// Returns a snapshot of a store with this number of keys, as one string.
 fn snapshot(keys: u64) -> Vec<u8> {
     let dir = tempfile::tempdir().expect("a directory for tests");
-    let path = dir.path().join("state.redb");
+    let path = dir.path().join("state");
     let mut store = Store::open(&path, &Options::default()).expect("it opens");
     let mut apply = |index, command: Command<'_>| {
         let mut bytes = Vec::new();
@@ -35,7 +35,7 @@ fn snapshot(keys: u64) -> Vec<u8> {
     }
     apply(keys + 1, Command::Delete(Delete::key(b"key 1")));
     store.flush().expect("the disk works");
-    let mut snapshot = store.snapshot().expect("the disk works").expect("it has a file");
+    let mut snapshot = store.snapshot().expect("it has a file");
     let mut string = Vec::new();
     while let Some(piece) = snapshot.next_piece().expect("the disk works") {
         let content = &piece[8..];

@@ -8,7 +8,6 @@ mod naive;
 mod steps;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use kv_proto::{
     ClusterCommand, Command, Compact, Event, EventKind, FEATURE_LEVEL, Import, ImportedChange,
@@ -79,9 +78,10 @@ struct Run {
 }
 
 fn open(disk: &SimDisk) -> (Store, Steps) {
-    let options = Options { cache_bytes: 0, read_cache_bytes: 0, ..Options::default() };
+    let options =
+        Options { cache_bytes: 0, read_cache_bytes: 0, segment_bytes: 200, ..Options::default() };
     let writer = Steps::default();
-    let store = Store::open_in_steps(disk.clone(), Path::new("state"), &options, &writer);
+    let store = Store::open_in_steps(disk.clone(), &options, &writer);
     (store.expect("the file is sound"), writer)
 }
 
@@ -213,7 +213,14 @@ impl Run {
             let kind = if pair.is_some() { EventKind::Put } else { EventKind::Delete };
             Event::new(kind, pair.clone().unwrap_or(deleted), keys.get(key, revision - 1))
         });
-        assert_eq!(found.expect("it is not compacted"), events.collect::<Vec<_>>());
+        let (found, mut events) = (found.expect("it is not compacted"), events.collect::<Vec<_>>());
+        // The pairs before the compacted revision are removed sooner or later.
+        for (found, event) in found.iter().zip(&mut events) {
+            if found.kv.mod_revision == compacted && found.prev.is_none() {
+                event.prev = None;
+            }
+        }
+        assert_eq!(found, events);
     }
 
     fn check_everything(&self) {
@@ -229,13 +236,15 @@ impl Run {
     }
 
     fn install_snapshot(&mut self) {
-        let mut snapshot = self.store.snapshot().expect("the disk works").expect("it has a file");
+        let mut snapshot = self.store.snapshot().expect("it has a file");
         let disk = SimDisk::default();
-        let mut restore = Restore::begin_on(disk.clone(), Path::new("state")).expect("it has room");
+        let mut restore = Restore::begin_on(disk.clone()).expect("it has room");
         while let Some(piece) = snapshot.next_piece().expect("the disk works") {
             restore.take(&piece).expect("it is whole");
         }
-        assert_eq!(restore.finish().expect("it is whole").position(), self.store.durable());
+        let restored = restore.finish().expect("it is whole");
+        assert_eq!(restored.position(), self.store.durable());
+        restored.put_in_place().expect("the disk works");
         self.restart_on(disk);
     }
 

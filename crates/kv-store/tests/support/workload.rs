@@ -6,15 +6,21 @@ use kv_proto::{
     ClusterCommand, Command, Delete, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, Put, Range,
     Write, WriteId,
 };
-use kv_store::{Options, Retention, Store, StoreError};
+use kv_store::{Options, Retention, Steps, Store, StoreError};
 
-use super::sim_disk::Dice;
+use super::sim_disk::{Dice, SimDisk};
 use super::{at, enclose, encode, entry};
 
 /// A store that forgets quickly, so that cleaning has something to do.
 pub(crate) fn forgetful() -> Options {
     let retention = Retention { revisions: 20, history_bytes: u64::MAX };
-    Options { retention, cache_bytes: 2_000, read_cache_bytes: 20_000, ..Options::default() }
+    let (cache_bytes, read_cache_bytes, segment_bytes) = (2_000, 20_000, 16_000);
+    Options { retention, cache_bytes, read_cache_bytes, segment_bytes, ..unscrubbed() }
+}
+
+/// A store that reads only what it is asked for.
+pub(crate) fn unscrubbed() -> Options {
+    Options { scrub_bytes_per_second: 0, ..Options::default() }
 }
 
 /// The first index at which the log may have a lease.
@@ -91,6 +97,58 @@ pub(crate) fn apply_until(store: &mut Store, last: u64) -> Result<(), StoreError
         }
     }
     Ok(())
+}
+
+/// A store whose writer runs only when the test says so.
+pub(crate) struct Stepped {
+    pub(crate) store: Store,
+    steps: Steps,
+}
+
+impl Stepped {
+    pub(crate) fn open(disk: &SimDisk, options: &Options) -> Result<Self, StoreError> {
+        let (steps, options) =
+            (Steps::default(), Options { max_unwritten_bytes: usize::MAX, ..*options });
+        Ok(Self { store: Store::open_in_steps(disk.clone(), &options, &steps)?, steps })
+    }
+
+    /// Lets the writer write a batch, and collect some garbage.
+    pub(crate) fn step(&self) -> Result<(), StoreError> {
+        self.steps.step();
+        self.store.check()
+    }
+
+    /// Applies the log of [`command`]s up to `last`, with a step after every 60 entries.
+    pub(crate) fn run_until(&mut self, last: u64) -> Result<(), StoreError> {
+        while self.store.applied_index() < last {
+            let next = self.store.applied_index() + 60;
+            apply_until(&mut self.store, next.min(last))?;
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Applies a command that must succeed.
+    pub(crate) fn apply(&mut self, command: &[u8]) {
+        let applied = self.store.apply(entry(self.store.applied_index() + 1), command);
+        applied.expect("the disk works").result.expect("the command is valid");
+    }
+
+    pub(crate) fn put(&mut self, key: u64, value_bytes: usize) {
+        self.apply(&encode(&Command::Put(Put::new(&numbered(key), &vec![7; value_bytes]))));
+    }
+}
+
+/// A key of 20 bytes.
+pub(crate) fn numbered(key: u64) -> Vec<u8> {
+    format!("key/{key:016}").into_bytes()
+}
+
+/// The command that raises the feature level.
+pub(crate) fn raise(level: u32) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    ClusterCommand::RaiseFeatureLevel(level).encode(&mut bytes).expect("it is short");
+    bytes
 }
 
 /// The state at `index`, made in memory.

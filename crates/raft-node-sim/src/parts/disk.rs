@@ -57,6 +57,8 @@ struct File {
     past: BTreeMap<usize, [u8; SECTOR_BYTES]>,
     /// The blocks that it was given, where they are counted.
     blocks: BTreeSet<usize>,
+    /// Has a clone for each handle.
+    handles: Arc<()>,
 }
 
 impl File {
@@ -160,9 +162,10 @@ impl State {
         if self.blocks.is_some() && self.past_names.is_empty() {
             let named: BTreeSet<usize> = self.names.values().copied().collect();
             let files = self.files.iter_mut().enumerate();
-            files.filter(|(file, _)| !named.contains(file)).for_each(|(_, file)| {
+            let closed = files.filter(|(_, file)| Arc::strong_count(&file.handles) == 1);
+            for (_, file) in closed.filter(|(file, _)| !named.contains(file)) {
                 *file = File::default();
-            });
+            }
         }
     }
 
@@ -339,8 +342,9 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, name: &str, _: Access) -> io::Result<SimFile> {
-        let file = self.state().find(name)?;
-        Ok(SimFile { disk: self.clone(), file })
+        let state = self.state();
+        let file = state.find(name)?;
+        Ok(SimFile { disk: self.clone(), file, _handle: Arc::clone(&state.files[file].handles) })
     }
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
@@ -348,7 +352,7 @@ impl Disk for SimDisk {
         let file = state.files.len();
         state.files.push(File::default());
         state.change_names(&[(name, Some(file))])?;
-        Ok(SimFile { disk: self.clone(), file })
+        Ok(SimFile { disk: self.clone(), file, _handle: Arc::clone(&state.files[file].handles) })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -393,6 +397,8 @@ impl Disk for SimDisk {
 pub struct SimFile {
     disk: SimDisk,
     file: usize,
+    /// Keeps a removed file readable.
+    _handle: Arc<()>,
 }
 
 impl SimFile {
@@ -437,6 +443,10 @@ impl DiskFile for SimFile {
             state.written.push((self.file, sectors));
         }
         told(is_told)
+    }
+
+    fn set_size(&self, size_bytes: u64) -> io::Result<()> {
+        self.set_len(size_bytes)
     }
 
     fn allocate(&self, size_bytes: u64) -> io::Result<()> {

@@ -40,7 +40,7 @@ pub const BUGS: [(&str, &str, Finder); 23] = [
         "second-snapshot",
         Test("raft", "nothing_moves_while"),
     ),
-    ("#20271: a page of the database is broken", "page-trusted", Test("store", "a_page_damaged")),
+    ("#20271: a page of the database is broken", "frame-trusted", Test("store", "value_damaged")),
     ("#15247: a stuck old leader revokes all leases", "stuck-leader-counts", Servers),
     (
         "#14571: members differ on permissions",

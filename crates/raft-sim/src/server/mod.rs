@@ -60,7 +60,6 @@ mod recovery;
 mod schedule;
 mod sessions;
 mod snapshots;
-mod state_file;
 mod threads;
 mod watchers;
 mod workload;

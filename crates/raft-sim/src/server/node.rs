@@ -1,7 +1,6 @@
 //! A node: its disk, and the process on it while there is one. How that starts and ends.
 
 use std::collections::VecDeque;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
@@ -10,7 +9,8 @@ use kv_server::testing::{
     ApplyWork, ClusterCommands, Deadline, Event, KvApplication, MemberAddresses, Members,
     PendingRead, Replica, StateMachine, SteppedWatches, boot, version,
 };
-use kv_store::{Clock, Options, Retention, Steps, Store, StoreError};
+use kv_store::snapshot::remove_partial;
+use kv_store::{Clock, MANIFEST_FILE, Options, Retention, Steps, Store, StoreError};
 use raft_core::{ClusterConfig, Config, NodeId, Raft, Time};
 use raft_node::Reports;
 use raft_storage::{Disk, Log, LogQueue, LogWork, OpenError, Room};
@@ -19,15 +19,9 @@ use super::driver_mutations::DriverMutation;
 use super::plan::Plan;
 use super::schedule::Step;
 use super::snapshots::SnapshotReceiver;
-use super::state_file::StateFile;
 use crate::disk::SimDisk;
 use crate::rng::Rng;
 use crate::violation::Violation;
-
-/// The file of the state, and how it is called until it is whole, or is that of a snapshot.
-pub(super) const STATE: &str = "state.redb";
-const NEW_STATE: &str = "state.redb.new";
-pub(super) const DRAFT: &str = "state.redb.snapshot";
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,9 +180,7 @@ impl Node {
     /// Starts a process with what the disk holds.
     pub(super) fn start(&mut self, plan: &Plan, now: Time) -> Result<(), Refusal> {
         self.disk.restart();
-        if has(&self.disk, DRAFT)? {
-            self.disk.remove(DRAFT)?;
-        }
+        remove_partial(self.disk.clone())?;
         let options = raft_storage::Options {
             segment_bytes: plan.sizes.segment_bytes,
             reserve_bytes: plan.sizes.reserve_bytes,
@@ -203,7 +195,7 @@ impl Node {
         if let Some(damage) = recovered.damage {
             return Err(broken(damage.to_string()));
         }
-        if recovered.start.index.get() > 0 && !has(&self.disk, STATE)? {
+        if recovered.start.index.get() > 0 && !has(&self.disk, MANIFEST_FILE)? {
             return Err(broken("its state is gone".to_owned()));
         }
         let (store, steps) = open_store(&self.disk, plan)?;
@@ -301,6 +293,9 @@ pub(super) fn store_options(plan: &Plan) -> Options {
         retention,
         max_unwritten_bytes: usize::MAX,
         cache_bytes: 1 << 10,
+        // So that garbage is collected, and the manifest is replaced.
+        segment_bytes: 4 << 10,
+        scrub_bytes_per_second: 0,
         // Every other cluster keeps what was read.
         read_cache_bytes: if plan.seed.is_multiple_of(2) { 4 << 10 } else { 0 },
         ..Options::default()
@@ -309,16 +304,8 @@ pub(super) fn store_options(plan: &Plan) -> Options {
 
 /// Opens the state, or makes an empty one: whole, or not at all.
 pub(super) fn open_store(disk: &SimDisk, plan: &Plan) -> Result<(Store, Steps), Refusal> {
-    let options = store_options(plan);
-    if !has(disk, STATE)? {
-        let file = StateFile(disk.create(NEW_STATE)?);
-        drop(Store::open_on(file, Path::new(NEW_STATE), &options)?);
-        disk.rename(NEW_STATE, STATE)?;
-        disk.sync_directory()?;
-    }
-    let file = StateFile(disk.open(STATE, raft_storage::Access::Write)?);
     let steps = Steps::default();
-    Ok((Store::open_in_steps(file, Path::new(STATE), &options, &steps)?, steps))
+    Ok((Store::open_in_steps(disk.clone(), &store_options(plan), &steps)?, steps))
 }
 
 /// What a store says of its room.

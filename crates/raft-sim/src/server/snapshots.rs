@@ -1,25 +1,19 @@
 //! Snapshots on their way: what the real server has a sending thread, a connection and a receiving
 //! thread for. What they carry, and how it is put together and checked, is the real thing.
 
-use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kv_server::testing::{Event, check_arrival, offer, position, write_members};
-use kv_store::Store;
 use kv_store::snapshot::{Restore, Restored, SnapshotError};
+use kv_store::{Options, Store};
 use raft_core::{ClusterConfig, Message, NodeId, Position, SendSnapshot, Snapshot, Term, Time};
 use raft_node::SnapshotBackoff;
-use raft_storage::{Access, Disk};
 
 use super::driver_mutations::DriverMutation;
 use super::faults::FaultEnd;
-use super::node::{
-    DRAFT, End, Refusal, STATE, bootstrap_members, listen, no_store, open_store, store_options,
-};
+use super::node::{End, Refusal, bootstrap_members, listen, no_store, open_store, store_options};
 use super::plan::Plan;
 use super::schedule::ScheduledEvent;
-use super::state_file::StateFile;
 use super::world::World;
 use crate::disk::SimDisk;
 use crate::node::seat;
@@ -160,8 +154,7 @@ impl World {
         let Some(process) = &mut receiver.process else { return Err(Refused::Unwanted) };
         if !std::mem::replace(&mut transfer.has_begun, true) {
             process.snapshot_receiver.begin(number, transfer.message.term, now, || {
-                let file = StateFile(receiver.disk.create(DRAFT).map_err(no_room)?);
-                Restore::begin_on(file, Path::new(STATE))
+                Restore::begin_on(receiver.disk.clone())
             })?;
         }
         let restore = process.snapshot_receiver.restore(number).ok_or(Refused::Unwanted)?;
@@ -240,14 +233,18 @@ impl World {
         if !plan.has(DriverMutation::InstallForgotten) {
             let replaced = process.machine.replace(|store| {
                 drop(std::mem::replace(store, no_store()));
-                disk.rename(DRAFT, STATE)?;
-                if !plan.has(DriverMutation::InstallUnsynced) {
-                    disk.sync_directory()?;
+                let is_unsynced = plan.has(DriverMutation::InstallUnsynced);
+                if is_unsynced {
+                    disk.omit_syncs(false, true);
                 }
+                restored.put_in_place()?;
                 if !is_founder {
                     adopt_members(&disk, plan, &snapshot.cluster)?;
                 }
                 let (new, steps) = open_store(&disk, plan)?;
+                if is_unsynced {
+                    disk.omit_syncs(false, false);
+                }
                 let state_room = listen(&new);
                 *store = new;
                 Ok::<_, Refusal>((state_room, steps))
@@ -379,23 +376,20 @@ impl SnapshotReceiver {
     }
 }
 
-fn no_room(error: std::io::Error) -> SnapshotError {
-    SnapshotError::NoRoom { file: DRAFT.into(), source: Arc::new(error) }
-}
-
 /// Puts the members into a state that has none: its sender knew them from its start. The real
 /// server waits for the disk here, so this does not go in steps, and there is room.
 fn adopt_members(disk: &SimDisk, plan: &Plan, members: &ClusterConfig) -> Result<(), Refusal> {
-    let file = StateFile(disk.open(STATE, Access::Write)?);
-    let mut store = Store::open_on(file, Path::new(STATE), &store_options(plan))?;
-    if store.members().is_empty() {
-        disk.set_room(None);
-        store.adopt_members(&write_members(members))?;
+    if !open_store(disk, plan)?.0.members().is_empty() {
+        return Ok(());
     }
+    disk.set_room(None);
+    // This writer runs by itself, so it must have no garbage to collect at its own pace.
+    let options = Options { segment_bytes: u64::MAX / 4, ..store_options(plan) };
+    Store::open_on(disk.clone(), &options)?.adopt_members(&write_members(members))?;
     Ok(())
 }
 
 /// Removes what is left of a draft, if anything is.
 fn remove_draft(disk: &SimDisk) {
-    let _ = disk.remove(DRAFT);
+    let _ = kv_store::snapshot::remove_partial(disk.clone());
 }

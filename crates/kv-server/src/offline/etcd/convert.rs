@@ -19,7 +19,7 @@ use raft_core::NodeId;
 use raft_storage::FileDisk;
 
 use super::{Database, explain, first_address, raft_address};
-use crate::config::{Members, STATE_FILE};
+use crate::config::Members;
 use crate::offline::bootstrap::ClusterOrigin;
 use crate::offline::{OfflineError, files};
 use crate::snapshots::write_members;
@@ -53,7 +53,7 @@ pub(crate) fn convert(
         // The directory itself stays, because it marks the files that have moved up already.
         files::remove_files(&partial)?;
         FileDisk::create(&partial)?;
-        let store = Store::open(&partial.join(STATE_FILE), &kv_store::Options::default())?;
+        let store = Store::open(&partial, &kv_store::Options::default())?;
         store.on_full_disk(|is_full| {
             if is_full {
                 error!("the disk is full: the takeover continues when you free some space");

@@ -33,6 +33,11 @@ impl Links {
         }
     }
 
+    /// The number of reserved links that are not filled.
+    pub(crate) fn unfilled(&self) -> u64 {
+        self.unfilled
+    }
+
     /// Fills in the first reserved link: the record `seq` deletes `key`. `chain` belongs to the
     /// key.
     pub(crate) fn fill(&mut self, seq: u64, previous: Previous, key: Key, chain: &mut Chain) {
@@ -90,7 +95,7 @@ impl Links {
     }
 
     /// Returns the chunk of a link that is not removed, and its index there.
-    fn place(&mut self, seq: u64) -> (&mut Chunk, usize) {
+    pub(super) fn place(&mut self, seq: u64) -> (&mut Chunk, usize) {
         let at = usize::try_from(seq - self.first).unwrap_or(usize::MAX);
         (&mut self.chunks[at / CHUNK_LINKS], at % CHUNK_LINKS)
     }

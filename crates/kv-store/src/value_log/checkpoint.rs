@@ -1,12 +1,15 @@
 //! The state row: the position of the log that the file is at, and everything besides the records.
 
+use std::path::Path;
+
 use kv_proto::Revision;
 
 use crate::codec::Cursor;
+use crate::error::StoreError;
 use crate::tables::{MEMBERS, Tables};
 
 /// The newest format of the row that this release reads. Since format 3 it has all tables.
-pub(crate) const FORMAT: u16 = 3;
+const FORMAT: u16 = 3;
 
 /// The format of a state file whose only table is that of the members. Releases of feature level 0
 /// read it.
@@ -50,6 +53,16 @@ pub(crate) struct State {
 pub(crate) enum BadState {
     Damaged,
     TooNew(u16),
+}
+
+impl BadState {
+    /// Returns the error for such a row in this file.
+    pub(crate) fn in_file(self, file: &Path) -> StoreError {
+        match self {
+            Self::Damaged => StoreError::damaged(file, "its state row does not match its checksum"),
+            Self::TooNew(found) => StoreError::TooNew { file: file.into(), found, known: FORMAT },
+        }
+    }
 }
 
 impl State {

@@ -88,11 +88,6 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The approximate size in the file.
-    pub(crate) fn weight(&self) -> u64 {
-        weight((self.key.len() + self.put.map_or(0, |put| put.value.len())) as u64)
-    }
-
     /// Decodes a record that takes up all of `bytes`.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut cursor = Cursor(bytes);
@@ -115,15 +110,6 @@ impl<'a> Record<'a> {
         };
         Some(Self { modified, sub, key, put })
     }
-}
-
-/// The approximate size of a record in the file, given the size of its key and value.
-///
-/// Garbage collection measures garbage by it. It need not be exact, but it must be the same when
-/// the record is written and when it becomes garbage.
-pub(crate) const fn weight(size_bytes: u64) -> u64 {
-    const USUAL_OVERHEAD_BYTES: u64 = 18;
-    size_bytes + USUAL_OVERHEAD_BYTES
 }
 
 #[cfg(test)]

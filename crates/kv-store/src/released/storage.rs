@@ -1,0 +1,121 @@
+//! Files as the database wants them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use redb::StorageBackend;
+
+use crate::value_log::{StateFile, in_memory};
+
+const PAGE_BYTES: u64 = 4096;
+
+/// A file that the database writes.
+#[derive(Debug)]
+pub(super) struct Writable(pub(super) StateFile);
+
+impl StorageBackend for Writable {
+    fn len(&self) -> io::Result<u64> {
+        self.0.file.size_bytes()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.file.read_at(out, offset)
+    }
+
+    fn set_len(&self, size_bytes: u64) -> io::Result<()> {
+        self.0.file.set_size(size_bytes)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.file.sync()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.file.write_at(data, offset)
+    }
+}
+
+/// A file that is only read. The database commits once when it checks a file, and those few writes
+/// stay in memory.
+#[derive(Debug)]
+pub(super) struct Unchanged {
+    file: StateFile,
+    changes: Mutex<Changes>,
+}
+
+#[derive(Debug)]
+struct Changes {
+    size_bytes: u64,
+    /// The part of the file that was never cut off. Behind it are zeros.
+    stored_bytes: u64,
+    /// The written pages, by their offsets.
+    pages: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Unchanged {
+    pub(super) fn new(file: StateFile, size_bytes: u64) -> Self {
+        // A power failure while the file grew may have left a part of a page. The database does not
+        // rely on it, but would take it for damage.
+        let partial_bytes = if size_bytes < PAGE_BYTES { 0 } else { size_bytes % PAGE_BYTES };
+        let (size_bytes, pages) = (size_bytes - partial_bytes, BTreeMap::new());
+        Self { file, changes: Mutex::new(Changes { size_bytes, stored_bytes: size_bytes, pages }) }
+    }
+
+    fn changes(&self) -> MutexGuard<'_, Changes> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn read_changed(&self, changes: &Changes, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let stored = in_memory(changes.stored_bytes.saturating_sub(offset)).min(out.len());
+        if stored > 0 {
+            self.file.file.read_at(&mut out[..stored], offset)?;
+        }
+        out[stored..].fill(0);
+        let end = offset + out.len() as u64;
+        for (start, page) in changes.pages.range(offset - offset % PAGE_BYTES..end) {
+            let (from, to) = (offset.max(*start), end.min(start + PAGE_BYTES));
+            let part = &page[in_memory(from - start)..in_memory(to - start)];
+            out[in_memory(from - offset)..][..part.len()].copy_from_slice(part);
+        }
+        Ok(())
+    }
+}
+
+impl StorageBackend for Unchanged {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.changes().size_bytes)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let changes = self.changes();
+        if offset.saturating_add(out.len() as u64) > changes.size_bytes {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.read_changed(&changes, offset, out)
+    }
+
+    fn set_len(&self, size_bytes: u64) -> io::Result<()> {
+        let mut changes = self.changes();
+        changes.size_bytes = size_bytes;
+        changes.stored_bytes = changes.stored_bytes.min(size_bytes);
+        changes.pages.split_off(&size_bytes);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let mut changes = self.changes();
+        let (start, end) = (offset - offset % PAGE_BYTES, offset + data.len() as u64);
+        let mut pages = vec![0; in_memory(end.next_multiple_of(PAGE_BYTES) - start)];
+        self.read_changed(&changes, start, &mut pages)?;
+        pages[in_memory(offset - start)..][..data.len()].copy_from_slice(data);
+        let starts = (start..).step_by(in_memory(PAGE_BYTES));
+        changes.pages.extend(starts.zip(pages.chunks(in_memory(PAGE_BYTES)).map(<[u8]>::to_vec)));
+        changes.size_bytes = changes.size_bytes.max(end);
+        Ok(())
+    }
+}

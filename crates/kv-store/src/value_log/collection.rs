@@ -1,0 +1,120 @@
+//! Garbage collection: copies the live records of some segments into a new one.
+//!
+//! A record is garbage when no read can need it any more. A segment that has nothing else is simply
+//! removed. The others are collected as late as possible, the emptiest first: the longer a segment
+//! waits, the fewer of its records are left to copy.
+//!
+//! The new segment takes the place of neighbours, so all records stay in the order of their
+//! numbers. Watches and snapshots need that order, and it keeps old records, which are likely to
+//! stay, apart from new ones.
+
+use std::ops::Range;
+
+use super::segment::{FRAMES_PER_LIST, Run, Segment, SegmentWriter};
+use super::segments::{Segments, scan};
+use crate::error::StoreError;
+
+/// The space that is tolerated besides the live records, as a fraction of their size. With keys
+/// that are overwritten at random, each record is then copied about once.
+const WASTE_PER_LIVE: (u64, u64) = (2, 5);
+
+/// A segment is worth a collection if this part of it is garbage; the second if space is short.
+const WORTHWHILE_PART: (u64, u64) = (8, 32);
+
+/// Neighbours below this part of a full segment are collected too. That limits the number of files.
+const SMALL_PART: u64 = 4;
+
+/// A collection that is under way. It advances between batches, so that none of them waits long.
+#[derive(Debug)]
+pub(super) struct Collection {
+    /// The numbers of the records of the old segments.
+    seqs: Range<u64>,
+    /// The number of the next record to copy.
+    next: u64,
+    pub(super) output: SegmentWriter,
+}
+
+impl Collection {
+    /// Begins a collection if one is due, and fits into `free_bytes`.
+    pub(super) fn begin(
+        segments: &mut Segments,
+        free_bytes: u64,
+        is_short: bool,
+    ) -> Result<Option<Self>, StoreError> {
+        let Some(seqs) = select(segments, free_bytes, is_short) else { return Ok(None) };
+        Ok(Some(Self { output: segments.create(seqs.start)?, next: seqs.start, seqs }))
+    }
+
+    /// Copies records, and subtracts their size from `budget_bytes`. Returns whether it has copied
+    /// the last one.
+    pub(super) fn advance(
+        &mut self,
+        segments: &Segments,
+        budget_bytes: &mut u64,
+    ) -> Result<bool, StoreError> {
+        let (inputs, mut run) = (&segments.sealed[self.inputs(segments)], Run::default());
+        while *budget_bytes > 0 {
+            let Some(next) = scan(inputs, self.next, &mut run)? else { return Ok(true) };
+            run.iter().try_for_each(|(seq, record)| self.output.push(seq, record))?;
+            (self.next, *budget_bytes) = (next, budget_bytes.saturating_sub(run.size_bytes()));
+        }
+        // One large sync at the end would delay those of the Raft log.
+        self.output.sync().map(|()| false)
+    }
+
+    /// Replaces the old segments by the new one. Returns its records that have become garbage since
+    /// they were copied.
+    pub(super) fn finish(self, segments: &mut Segments) -> Result<Vec<u64>, StoreError> {
+        let inputs = self.inputs(segments);
+        let mut output = self.output.seal()?;
+        // An old segment may be gone already, so its marks cannot tell.
+        let live = segments.sealed[inputs.clone()].iter().flat_map(|input| input.numbers(false));
+        let (mut live, mut garbage) = (live.peekable(), output.numbers(false));
+        garbage.retain(|seq| live.next_if_eq(seq).is_none());
+        output.discard(&garbage);
+        drop(live);
+        segments.sealed.splice(inputs, Some(output).filter(|output| output.live_bytes() > 0));
+        Ok(garbage)
+    }
+
+    /// The indexes of the old segments.
+    fn inputs(&self, segments: &Segments) -> Range<usize> {
+        let before = |seq| segments.sealed.partition_point(|segment| segment.extent.first < seq);
+        before(self.seqs.start)..before(self.seqs.end)
+    }
+}
+
+/// Returns the numbers of the records to collect next.
+fn select(segments: &Segments, free_bytes: u64, is_short: bool) -> Option<Range<u64>> {
+    let (live_bytes, (waste, live)) = (segments.live_bytes(), WASTE_PER_LIVE);
+    let allowed_bytes = live_bytes + live_bytes / live * waste + segments.min_bytes;
+    if segments.size_bytes() <= allowed_bytes && !is_short {
+        return None;
+    }
+    let part = if is_short { WORTHWHILE_PART.1 } else { WORTHWHILE_PART.0 };
+    let fits = |bytes: u64| bytes + bytes / FRAMES_PER_LIST < free_bytes;
+    let sealed = &segments.sealed;
+    let (at, emptiest) = sealed
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| it.garbage_bytes * part >= it.extent.frame_bytes && fits(it.live_bytes()))
+        .max_by_key(|(_, it)| (it.garbage_bytes << 10) / it.extent.frame_bytes.max(1))?;
+
+    let (mut seqs, mut bytes) = (emptiest.extent.first..emptiest.end, emptiest.live_bytes());
+    let full_bytes = segments.full_bytes();
+    let mut join = |other: &&Segment| {
+        let wider = seqs.start.min(other.extent.first)..seqs.end.max(other.end);
+        let joined_bytes = bytes + other.live_bytes();
+        let joins = other.live_bytes() < full_bytes / SMALL_PART
+            && joined_bytes <= full_bytes
+            && fits(joined_bytes)
+            && u32::try_from(wider.end - wider.start).is_ok();
+        if joins {
+            (seqs, bytes) = (wider, joined_bytes);
+        }
+        joins
+    };
+    sealed[..at].iter().rev().take_while(&mut join).for_each(drop);
+    sealed[at + 1..].iter().take_while(&mut join).for_each(drop);
+    Some(seqs)
+}

@@ -1,0 +1,269 @@
+//! The files of a state: their names, and errors that name them.
+
+use std::fmt::Debug;
+use std::io::{self, BufReader, Read};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raft_storage::{Access, Disk, DiskFile, FileDisk};
+
+use crate::error::StoreError;
+
+/// The file that lists all other files of a state. A directory without it has no state.
+pub const MANIFEST_FILE: &str = "state.manifest";
+
+/// The manifest of a state that is being built, from a snapshot for example.
+pub const DRAFT_FILE: &str = "state.draft";
+
+/// The next manifest while it is written.
+pub(super) const NEW_MANIFEST_FILE: &str = "state.manifest.new";
+
+/// The start of the name of every file of a state.
+const PREFIX: &str = "state.";
+
+/// Returns whether a file with this name belongs to a state.
+pub fn is_state_file(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
+
+/// Returns the name of a segment. The random id of its manifest keeps the files of two states
+/// apart, while one replaces the other.
+pub(super) fn segment_name(id: u32, number: u64) -> String {
+    format!("{PREFIX}{id:08x}-{number:06}.seg")
+}
+
+fn parse_segment_name(name: &str) -> Option<(u32, u64)> {
+    let (id, number) = name.strip_prefix(PREFIX)?.strip_suffix(".seg")?.split_once('-')?;
+    let (id, number) = (u32::from_str_radix(id, 16).ok()?, number.parse().ok()?);
+    (segment_name(id, number) == name).then_some((id, number))
+}
+
+/// A [`Disk`] that can hold a state: several threads read its files at the same time.
+pub trait StateDisk: Disk<File: Sync> + Sync {}
+
+impl<D: Disk<File: Sync> + Sync> StateDisk for D {}
+
+/// A [`StateDisk`] without its type, which would otherwise spread to the store and its users.
+trait AnyDisk: Debug + Send + Sync {
+    fn path_of(&self, name: &str) -> PathBuf;
+    fn names(&self) -> io::Result<Vec<String>>;
+    fn open_file(&self, name: &str, access: Access) -> io::Result<Box<dyn DiskFile + Sync>>;
+    fn create_file(&self, name: &str) -> io::Result<Box<dyn DiskFile + Sync>>;
+    fn rename_file(&self, from: &str, to: &str) -> io::Result<()>;
+    fn remove_file(&self, name: &str) -> io::Result<()>;
+    fn sync(&self) -> io::Result<()>;
+    fn random(&self) -> u64;
+    fn free(&self) -> Option<u64>;
+}
+
+impl<D: StateDisk> AnyDisk for D {
+    fn path_of(&self, name: &str) -> PathBuf {
+        self.path(name).into()
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.list()
+    }
+
+    fn open_file(&self, name: &str, access: Access) -> io::Result<Box<dyn DiskFile + Sync>> {
+        Ok(Box::new(self.open(name, access)?))
+    }
+
+    fn create_file(&self, name: &str) -> io::Result<Box<dyn DiskFile + Sync>> {
+        Ok(Box::new(self.create(name)?))
+    }
+
+    fn rename_file(&self, from: &str, to: &str) -> io::Result<()> {
+        self.rename(from, to)
+    }
+
+    fn remove_file(&self, name: &str) -> io::Result<()> {
+        self.remove(name)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.sync_directory()
+    }
+
+    fn random(&self) -> u64 {
+        self.unique_number()
+    }
+
+    fn free(&self) -> Option<u64> {
+        self.free_bytes()
+    }
+}
+
+/// Opens the directory of a state. Creates it if necessary.
+pub(crate) fn directory(path: &Path) -> Result<FileDisk, StoreError> {
+    FileDisk::create(path).map_err(|error| StoreError::system(path, io::Error::other(error)))
+}
+
+/// Keeps other stores out of a directory until the result is dropped. The directory itself is
+/// locked, because no file of a state keeps its name for ever.
+pub(crate) fn lock(path: &Path) -> Result<std::fs::File, StoreError> {
+    let directory = std::fs::File::open(path).map_err(|error| StoreError::system(path, error))?;
+    match directory.try_lock() {
+        Ok(()) => Ok(directory),
+        Err(std::fs::TryLockError::WouldBlock) => Err(StoreError::InUse { dir: path.to_owned() }),
+        Err(std::fs::TryLockError::Error(error)) => Err(StoreError::system(path, error)),
+    }
+}
+
+/// The directory of a state.
+#[derive(Clone, Debug)]
+pub(crate) struct Files(Arc<dyn AnyDisk>);
+
+impl Files {
+    pub(crate) fn new(disk: impl StateDisk) -> Self {
+        Self(Arc::new(disk))
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.0.path_of(name)
+    }
+
+    fn fault(&self, name: &str, error: io::Error) -> StoreError {
+        StoreError::system(&self.path(name), error)
+    }
+
+    pub(super) fn names(&self) -> Result<Vec<String>, StoreError> {
+        self.0.names().map_err(|error| self.fault(MANIFEST_FILE, error))
+    }
+
+    pub(crate) fn has(&self, name: &str) -> Result<bool, StoreError> {
+        Ok(self.names()?.iter().any(|found| found == name))
+    }
+
+    /// Opens a file that must exist.
+    pub(crate) fn open(&self, name: &str, access: Access) -> Result<StateFile, StoreError> {
+        let path = self.path(name);
+        match self.0.open_file(name, access) {
+            Ok(file) => Ok(StateFile { path, file }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(StoreError::damaged(&path, "it is missing"))
+            }
+            Err(error) => Err(self.fault(name, error)),
+        }
+    }
+
+    pub(crate) fn create(&self, name: &str) -> Result<StateFile, StoreError> {
+        let file = self.0.create_file(name).map_err(|error| self.fault(name, error))?;
+        Ok(StateFile { path: self.path(name), file })
+    }
+
+    /// Renames a file atomically. The new name is durable when this returns.
+    pub(crate) fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        self.0.rename_file(from, to).map_err(|error| self.fault(from, error))?;
+        self.sync().map_err(StoreError::into_final)
+    }
+
+    /// Removes a file if it exists. A power failure may undo that until the next
+    /// [`sync`](Self::sync).
+    pub(crate) fn remove(&self, name: &str) -> Result<(), StoreError> {
+        match self.0.remove_file(name) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.fault(name, error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the segments that `is_unused` selects by their id and number.
+    pub(crate) fn remove_segments(
+        &self,
+        is_unused: impl Fn(u32, u64) -> bool,
+    ) -> Result<(), StoreError> {
+        let mut names = self.names()?;
+        names.retain(|name| parse_segment_name(name).is_some_and(|(id, at)| is_unused(id, at)));
+        names.iter().try_for_each(|name| self.remove(name))
+    }
+
+    /// Makes all names durable.
+    pub(crate) fn sync(&self) -> Result<(), StoreError> {
+        self.0.sync().map_err(|error| self.fault(MANIFEST_FILE, error))
+    }
+
+    /// Returns an id for a new manifest that no segment in the directory has.
+    pub(super) fn unused_id(&self) -> Result<u32, StoreError> {
+        let names = self.names()?;
+        let [a, b, c, d, ..] = self.0.random().to_le_bytes();
+        let mut id = u32::from_le_bytes([a, b, c, d]);
+        while names.iter().filter_map(|name| parse_segment_name(name)).any(|(used, _)| used == id) {
+            id = id.wrapping_add(1);
+        }
+        Ok(id)
+    }
+
+    /// Returns the free space, or `u64::MAX` if the disk does not report it.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.0.free().unwrap_or(u64::MAX)
+    }
+}
+
+/// An open file of a state. It can still be read after it was removed.
+#[derive(Debug)]
+pub(crate) struct StateFile {
+    pub(crate) path: PathBuf,
+    pub(crate) file: Box<dyn DiskFile + Sync>,
+}
+
+impl StateFile {
+    pub(crate) fn damaged(&self, what: impl Into<String>) -> StoreError {
+        StoreError::damaged(&self.path, what)
+    }
+
+    pub(crate) fn fault(&self, error: io::Error) -> StoreError {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => self.damaged("it is truncated"),
+            _ => StoreError::system(&self.path, error),
+        }
+    }
+
+    pub(crate) fn size_bytes(&self) -> Result<u64, StoreError> {
+        self.file.size_bytes().map_err(|error| self.fault(error))
+    }
+
+    pub(super) fn read(&self, bytes: &mut [u8], offset: u64) -> Result<(), StoreError> {
+        self.file.read_at(bytes, offset).map_err(|error| self.fault(error))
+    }
+
+    /// Returns a buffered reader for a part of the file.
+    pub(super) fn stream(&self, part: Range<u64>) -> impl Read {
+        BufReader::with_capacity(64 << 10, Stream { file: &*self.file, part })
+    }
+
+    pub(super) fn write(&self, bytes: &[u8], offset: u64) -> Result<(), StoreError> {
+        self.file.write_at(bytes, offset).map_err(|error| self.fault(error))
+    }
+
+    /// Drops everything behind the first `size_bytes`, if there is anything.
+    pub(super) fn truncate(&self, size_bytes: u64) -> Result<(), StoreError> {
+        if self.size_bytes()? <= size_bytes {
+            return Ok(());
+        }
+        self.file.set_size(size_bytes).map_err(|error| self.fault(error))
+    }
+
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        self.file.sync().map_err(|error| self.fault(error))
+    }
+}
+
+struct Stream<'a> {
+    file: &'a dyn DiskFile,
+    part: Range<u64>,
+}
+
+impl Read for Stream<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let count = out.len().min(in_memory(self.part.end - self.part.start));
+        self.file.read_at(&mut out[..count], self.part.start)?;
+        self.part.start += count as u64;
+        Ok(count)
+    }
+}
+
+/// Converts a size in a file to one in memory.
+pub(crate) fn in_memory(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,115 @@
+//! [`Scrub`]: reads the whole state slowly, again and again, to find damage before a client does.
+//!
+//! A start reads no values. Without a scrub, a value that nobody asks for could be damaged on one
+//! node after the other, until no copy is left.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+
+use super::files::{Files, MANIFEST_FILE, segment_name};
+use super::manifest::JournalPlace;
+use super::segment::Run;
+use super::segments::scan;
+use super::view::View;
+use crate::error::StoreError;
+
+/// The amount that one step reads. All times below are given as bytes at the rate of the scrub.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// The time before the first pass. A node has better uses for its disk while it starts.
+const DELAY_BYTES: u64 = 16 << 20;
+
+/// The pause after a pass is this many times as long as the pass, and at least `PAUSE_BYTES`.
+const PAUSE_PER_PASS: u64 = 10;
+const PAUSE_BYTES: u64 = 256 << 20;
+
+/// The time between two checks that all files are still in the directory.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The progress of the scrub.
+#[derive(Debug)]
+pub(super) struct Scrub {
+    bytes_per_second: u64,
+    /// The number of the next record to check.
+    next: u64,
+    /// How much this pass has read.
+    read_bytes: u64,
+    step_at: Instant,
+    check_at: Instant,
+}
+
+impl Scrub {
+    /// Returns `None` if the rate is 0.
+    pub(super) fn new(bytes_per_second: u64) -> Option<Self> {
+        let now = Instant::now();
+        let (step_at, check_at) = (now, now + CHECK_INTERVAL);
+        let mut scrub = Self { bytes_per_second, next: 0, read_bytes: 0, step_at, check_at };
+        (bytes_per_second > 0).then(|| {
+            scrub.pause(DELAY_BYTES);
+            scrub
+        })
+    }
+
+    fn pause(&mut self, bytes: u64) {
+        let millis = bytes.saturating_mul(1000) / self.bytes_per_second;
+        self.step_at = Instant::now() + Duration::from_millis(millis);
+    }
+
+    pub(super) fn due_in(&self) -> Duration {
+        self.step_at.min(self.check_at).saturating_duration_since(Instant::now())
+    }
+
+    /// Does what is due. `view` must be the current one.
+    pub(super) fn advance(&mut self, files: &Files, view: &View) -> Result<(), StoreError> {
+        let now = Instant::now();
+        if now >= self.check_at {
+            self.check_at = now + CHECK_INTERVAL;
+            check_names(files, view)?;
+        }
+        if now >= self.step_at { self.step(view) } else { Ok(()) }
+    }
+
+    fn step(&mut self, view: &View) -> Result<(), StoreError> {
+        let (mut run, mut bytes) = (Run::default(), 0);
+        let segments = &view.segments;
+        while bytes < STEP_BYTES {
+            let Some(segment) = segments.get(segments.partition_point(|it| it.end <= self.next))
+            else {
+                return self.end_pass(view);
+            };
+            if let Some(next) = scan(std::slice::from_ref(segment), self.next, &mut run)? {
+                bytes += run.size_bytes();
+                self.next = next;
+            } else {
+                self.next = segment.end;
+            }
+            if self.next == segment.end && segment.extent.list_bytes > 0 {
+                bytes += segment.key_list()?.len() as u64;
+            }
+        }
+        self.read_bytes += bytes;
+        self.pause(bytes);
+        Ok(())
+    }
+
+    fn end_pass(&mut self, view: &View) -> Result<(), StoreError> {
+        // This reads and checks every commit.
+        view.manifest.for_each_row(JournalPlace::FIRST, |_, _| Ok(ControlFlow::Continue(())))?;
+        self.pause(PAUSE_BYTES.max(PAUSE_PER_PASS * self.read_bytes));
+        (self.next, self.read_bytes) = (0, 0);
+        Ok(())
+    }
+}
+
+/// A removed file can still be read and written, but it is lost when the process ends.
+fn check_names(files: &Files, view: &View) -> Result<(), StoreError> {
+    // An error does not mean that a file is gone. The process may be out of descriptors.
+    let Ok(names) = files.names() else { return Ok(()) };
+    let names: BTreeSet<String> = names.into_iter().collect();
+    let segments = view.segments.iter().map(|it| segment_name(view.manifest.id, it.extent.number));
+    match std::iter::once(MANIFEST_FILE.to_owned()).chain(segments).find(|it| !names.contains(it)) {
+        Some(name) => Err(StoreError::Removed { file: files.path(&name) }),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,494 @@
+//! A segment: a file with records in the order of their numbers, and a list of their keys.
+//!
+//! ```text
+//!   | frame | frame | frame | ... | key list |        frame: checksum, number, length, record
+//! ```
+//!
+//! A read takes only the frames that it needs, and a start takes only the key list. If the list
+//! would be large beside the frames, or the segment is still growing, the file has none. A start
+//! then derives it from the frames.
+
+use std::ops::Range;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use super::files::{StateFile, in_memory};
+use super::record::Record;
+use crate::codec::{Cursor, number_bytes, put_bytes, put_number};
+use crate::error::StoreError;
+
+const CHECKSUM_BYTES: usize = 4;
+
+/// The size of the reads and writes that go through a whole segment.
+const STREAM_BYTES: usize = 1 << 20;
+
+/// A scan skips garbage of this size. Reading less costs less than another system call.
+const SKIPPED_BYTES: u32 = 16 << 10;
+
+/// The key list is stored if the frames are at least this many times as large.
+pub(crate) const FRAMES_PER_LIST: u64 = 8;
+
+/// A segment as the manifest describes it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Extent {
+    /// The number in the name of the file.
+    pub(super) number: u64,
+    /// No record of it has a lower number, and no record of an earlier segment has this one.
+    pub(super) first: u64,
+    pub(super) frame_bytes: u64,
+    /// 0 if the key list is not stored.
+    pub(super) list_bytes: u64,
+    /// That of the key list, stored or not. It shows that no frame is missing or foreign.
+    pub(super) checksum: u32,
+}
+
+/// Where a record is. Memory has one of these for every record.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    /// Its number, counted from [`Extent::first`].
+    seq: u32,
+    /// The end of its frame, which starts at the end of the one before.
+    end: u32,
+}
+
+/// A segment at one moment. Clones are cheap, and do not see later records or garbage.
+#[derive(Clone, Debug)]
+pub(crate) struct Segment {
+    pub(super) extent: Extent,
+    pub(super) file: Arc<StateFile>,
+    /// Only grows, so all clones share it. The first `records` places belong to this one.
+    places: Arc<RwLock<Vec<Place>>>,
+    records: usize,
+    /// The number after that of the last record.
+    pub(super) end: u64,
+    /// One bit for each place, set for garbage. Missing words are zero.
+    garbage: Arc<Vec<u64>>,
+    pub(super) garbage_records: u64,
+    pub(super) garbage_bytes: u64,
+}
+
+/// Records that were read together, and have matched their checksums.
+#[derive(Debug, Default)]
+pub(crate) struct Run {
+    bytes: Vec<u8>,
+    /// In the order of their numbers.
+    records: Vec<(u64, Range<usize>)>,
+}
+
+impl Run {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.records.iter().map(|(seq, bytes)| (*seq, &self.bytes[bytes.clone()]))
+    }
+
+    pub(crate) fn get(&self, seq: u64) -> Option<&[u8]> {
+        let at = self.records.binary_search_by_key(&seq, |(seq, _)| *seq).ok()?;
+        Some(&self.bytes[self.records[at].1.clone()])
+    }
+
+    /// The number after that of the last record, if there is one.
+    pub(crate) fn end(&self) -> Option<u64> {
+        self.records.last().map(|(seq, _)| seq + 1)
+    }
+
+    /// The size of the records.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.records.iter().map(|(_, bytes)| bytes.len() as u64).sum()
+    }
+
+    /// Adds a record from elsewhere, whose number is higher than all others.
+    pub(crate) fn push(&mut self, seq: u64, record: &Record<'_>) -> usize {
+        let start = self.bytes.len();
+        record.encode(&mut self.bytes);
+        self.records.push((seq, start..self.bytes.len()));
+        self.bytes.len() - start
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.records.clear();
+    }
+}
+
+impl Segment {
+    fn new(file: StateFile, extent: Extent) -> Self {
+        Self {
+            extent,
+            file: Arc::new(file),
+            places: Arc::default(),
+            records: 0,
+            end: extent.first,
+            garbage: Arc::default(),
+            garbage_records: 0,
+            garbage_bytes: 0,
+        }
+    }
+
+    /// Opens a segment, and passes each record that is not in `garbage` to `take`: its number, the
+    /// record without its value, and the length of that. Also returns the key list.
+    pub(super) fn load(
+        file: StateFile,
+        extent: Extent,
+        garbage: &[u64],
+        mut take: impl FnMut(u64, &Record<'_>, u32) -> Result<(), &'static str>,
+    ) -> Result<(Self, Vec<u8>), StoreError> {
+        let mut segment = Self::new(file, extent);
+        let list = segment.key_list()?;
+        let (mut places, mut end, mut cursor) = (Vec::new(), 0, Cursor(&list));
+        let mut later_garbage = &garbage[garbage.partition_point(|seq| *seq < extent.first)..];
+        while !cursor.is_empty() {
+            let entry = KeyList::take(&mut cursor, segment.end).and_then(|(seq, head, value)| {
+                end += frame_bytes(seq, head.len() as u64 + u64::from(value));
+                Some((seq, Record::decode(head)?, value, segment.place(seq, end)?))
+            });
+            let invalid = || segment.file.damaged("its key list is invalid");
+            let (seq, record, value_bytes, place) = entry.ok_or_else(invalid)?;
+            while later_garbage.first().is_some_and(|garbage| *garbage < seq) {
+                later_garbage = &later_garbage[1..];
+            }
+            if later_garbage.first() != Some(&seq) {
+                let taken = take(seq, &record, value_bytes);
+                taken.map_err(|why| segment.file.damaged(format!("record {seq} {why}")))?;
+            }
+            places.push(place);
+            segment.end = seq + 1;
+        }
+        if end != extent.frame_bytes {
+            return Err(segment.file.damaged("its key list does not match its size"));
+        }
+        places.shrink_to_fit();
+        (segment.records, segment.places) = (places.len(), Arc::new(RwLock::new(places)));
+        segment.discard(garbage);
+        Ok((segment, list))
+    }
+
+    /// Reads or derives the key list, and checks it.
+    pub(super) fn key_list(&self) -> Result<Vec<u8>, StoreError> {
+        let mut list = vec![0; in_memory(self.extent.list_bytes)];
+        if list.is_empty() {
+            list = self.derive_key_list()?;
+        } else {
+            self.file.read(&mut list, self.extent.frame_bytes)?;
+        }
+        if crc32c::crc32c(&list) != self.extent.checksum {
+            return Err(self.file.damaged("its keys do not match their checksum"));
+        }
+        Ok(list)
+    }
+
+    fn derive_key_list(&self) -> Result<Vec<u8>, StoreError> {
+        let mut list = KeyList { bytes: Vec::new(), next_seq: self.extent.first };
+        let (mut buffer, mut offset) = (Vec::new(), 0);
+        while offset < self.extent.frame_bytes {
+            // The buffer still has the start of a frame that the last read has cut.
+            let kept = buffer.len();
+            let count = STREAM_BYTES.min(in_memory(self.extent.frame_bytes - offset));
+            buffer.resize(kept + count, 0);
+            self.file.read(&mut buffer[kept..], offset)?;
+            offset += count as u64;
+            let mut rest = buffer.as_slice();
+            while let Some((frame, behind)) = Frame::split(rest) {
+                if !frame.is_intact || list.push(frame.seq, frame.record).is_none() {
+                    return Err(self.bad_frame(offset - rest.len() as u64));
+                }
+                rest = behind;
+            }
+            buffer.drain(..buffer.len() - rest.len());
+        }
+        Ok(list.bytes)
+    }
+
+    fn bad_frame(&self, offset: u64) -> StoreError {
+        self.file.damaged(format!("the record at byte {offset} does not match its checksum"))
+    }
+
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.extent.frame_bytes + self.extent.list_bytes
+    }
+
+    /// The size of the frames that are not garbage.
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.extent.frame_bytes - self.garbage_bytes
+    }
+
+    /// The place of a record whose frame ends at `end`, if a segment can hold that.
+    fn place(&self, seq: u64, end: u64) -> Option<Place> {
+        let seq = u32::try_from(seq.checked_sub(self.extent.first)?).ok()?;
+        Some(Place { seq, end: u32::try_from(end).ok()? })
+    }
+
+    fn places(&self) -> Places<'_> {
+        let all = self.places.read().unwrap_or_else(PoisonError::into_inner);
+        Places { all, records: self.records, first: self.extent.first }
+    }
+
+    fn is_garbage_at(&self, at: usize) -> bool {
+        self.garbage.get(at / 64).is_some_and(|word| word >> (at % 64) & 1 == 1)
+    }
+
+    /// Returns the numbers of the records that are garbage, or of the others.
+    pub(super) fn numbers(&self, of_garbage: bool) -> Vec<u64> {
+        let places = self.places();
+        let selected = (0..self.records).filter(|at| self.is_garbage_at(*at) == of_garbage);
+        selected.map(|at| places.seq(at)).collect()
+    }
+
+    /// Marks records as garbage. The numbers must ascend. Those of no record here are ignored.
+    pub(super) fn discard(&mut self, seqs: &[u64]) {
+        let seqs = &seqs[seqs.partition_point(|seq| *seq < self.extent.first)..];
+        let seqs = &seqs[..seqs.partition_point(|seq| *seq < self.end)];
+        if seqs.is_empty() {
+            return;
+        }
+        let all = self.places.read().unwrap_or_else(PoisonError::into_inner);
+        let places = Places { all, records: self.records, first: self.extent.first };
+        let garbage = Arc::make_mut(&mut self.garbage);
+        garbage.resize(self.records.div_ceil(64), 0);
+        for &seq in seqs {
+            let at = places.first_from(seq);
+            if places.seq(at) == seq && garbage[at / 64] >> (at % 64) & 1 == 0 {
+                garbage[at / 64] |= 1 << (at % 64);
+                self.garbage_records += 1;
+                self.garbage_bytes += places.frame(at).len() as u64;
+            }
+        }
+    }
+
+    /// Reads the first of these records, and the next ones while they are its neighbours, up to
+    /// about `max_bytes`. The run is empty if the segment lacks the first.
+    pub(super) fn read(
+        &self,
+        seqs: impl Iterator<Item = u64>,
+        max_bytes: usize,
+        run: &mut Run,
+    ) -> Result<(), StoreError> {
+        let (places, mut seqs) = (self.places(), seqs.peekable());
+        let from = seqs.peek().map_or(self.records, |seq| places.first_from(*seq));
+        let found = (from..self.records).zip(seqs).take_while(|(at, seq)| places.seq(*at) == *seq);
+        places.plan(found.map(|(at, _)| at), max_bytes, run);
+        // The writer must not wait for this read.
+        drop(places);
+        self.fetch(run)
+    }
+
+    /// Reads the next live records from the number `from` on, up to about `max_bytes`. The run is
+    /// empty if there are none.
+    pub(super) fn read_live(
+        &self,
+        from: u64,
+        max_bytes: usize,
+        run: &mut Run,
+    ) -> Result<(), StoreError> {
+        let places = self.places();
+        let live = (places.first_from(from)..self.records).filter(|at| !self.is_garbage_at(*at));
+        places.plan(live, max_bytes, run);
+        drop(places);
+        self.fetch(run)
+    }
+
+    /// Reads the frames of a [plan](Places::plan) with one system call, and checks them.
+    fn fetch(&self, run: &mut Run) -> Result<(), StoreError> {
+        // After an error, the run is empty.
+        let mut records = std::mem::take(&mut run.records);
+        let start = records.first().map_or(0, |(_, frame)| frame.start);
+        let size = records.last().map_or(0, |(_, frame)| frame.end) - start;
+        if run.bytes.len() < size {
+            run.bytes.resize(size, 0);
+        }
+        if size > 0 {
+            self.file.read(&mut run.bytes[..size], start as u64)?;
+        }
+        for (seq, bytes) in &mut records {
+            let end = bytes.end - start;
+            match Frame::split(&run.bytes[bytes.start - start..end]) {
+                Some((frame, [])) if frame.is_intact && frame.seq == *seq => {
+                    *bytes = end - frame.record.len()..end;
+                }
+                _ => return Err(self.bad_frame(bytes.start as u64)),
+            }
+        }
+        run.records = records;
+        Ok(())
+    }
+}
+
+/// The places of a segment, while they are locked.
+struct Places<'a> {
+    all: RwLockReadGuard<'a, Vec<Place>>,
+    records: usize,
+    first: u64,
+}
+
+impl Places<'_> {
+    fn seq(&self, at: usize) -> u64 {
+        self.first + u64::from(self.all[at].seq)
+    }
+
+    fn frame(&self, at: usize) -> Range<usize> {
+        let start = at.checked_sub(1).map_or(0, |before| self.all[before].end);
+        start as usize..self.all[at].end as usize
+    }
+
+    /// Returns the index of the first record with this number or a higher one.
+    fn first_from(&self, seq: u64) -> usize {
+        let distance = seq.saturating_sub(self.first);
+        // Until a segment is collected, its numbers have no gaps, and this is the index.
+        let highest = in_memory(distance).min(self.records);
+        if highest < self.records && self.seq(highest) == seq {
+            return highest;
+        }
+        self.all[..highest].partition_point(|place| u64::from(place.seq) < distance)
+    }
+
+    /// Fills `run` with the offsets of the first of these frames, as many as one read should take.
+    fn plan(&self, wanted: impl Iterator<Item = usize>, max_bytes: usize, run: &mut Run) {
+        run.clear();
+        for at in wanted {
+            let frame = self.frame(at);
+            if let (Some((_, first)), Some((_, last))) = (run.records.first(), run.records.last())
+                && (last.end - first.start >= max_bytes
+                    || frame.start - last.end >= SKIPPED_BYTES as usize)
+            {
+                return;
+            }
+            run.records.push((self.seq(at), frame));
+        }
+    }
+}
+
+struct Frame<'a> {
+    seq: u64,
+    record: &'a [u8],
+    is_intact: bool,
+}
+
+impl<'a> Frame<'a> {
+    /// Returns the first frame and the bytes behind it, or `None` if it is incomplete.
+    fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (stored, covered) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
+        let mut cursor = Cursor(covered);
+        let (seq, record) = (cursor.number()?, cursor.bytes()?);
+        let covered = &covered[..covered.len() - cursor.0.len()];
+        let is_intact = crc32c::crc32c(covered) == u32::from_le_bytes(*stored);
+        Some((Self { seq, record, is_intact }, cursor.0))
+    }
+
+    fn append(seq: u64, record: &[u8], out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&[0; CHECKSUM_BYTES]);
+        put_number(seq, out);
+        put_bytes(record, out);
+        let (stored, covered) = out[start..].split_at_mut(CHECKSUM_BYTES);
+        stored.copy_from_slice(&crc32c::crc32c(covered).to_le_bytes());
+    }
+}
+
+/// The size of the frame of a record.
+pub(crate) fn frame_bytes(seq: u64, record_bytes: u64) -> u64 {
+    CHECKSUM_BYTES as u64 + number_bytes(seq) + number_bytes(record_bytes) + record_bytes
+}
+
+/// The records of a segment without their values.
+#[derive(Debug)]
+struct KeyList {
+    bytes: Vec<u8>,
+    next_seq: u64,
+}
+
+impl KeyList {
+    /// Returns `None` if the record is out of order, or cannot be decoded.
+    fn push(&mut self, seq: u64, record: &[u8]) -> Option<()> {
+        let value_bytes = Record::decode(record)?.put.map_or(0, |put| put.value.len());
+        put_number(seq.checked_sub(self.next_seq)?, &mut self.bytes);
+        put_number(value_bytes as u64, &mut self.bytes);
+        put_bytes(&record[..record.len() - value_bytes], &mut self.bytes);
+        self.next_seq = seq.checked_add(1)?;
+        Some(())
+    }
+
+    /// Removes the first entry: a number, a record without its value, and the length of that.
+    fn take<'a>(list: &mut Cursor<'a>, next_seq: u64) -> Option<(u64, &'a [u8], u32)> {
+        let seq = next_seq.checked_add(list.number()?).filter(|seq| *seq < u64::MAX)?;
+        let value_bytes = list.number_u32()?;
+        Some((seq, list.bytes()?, value_bytes))
+    }
+}
+
+/// Appends records to a segment. After an error, it must be dropped.
+#[derive(Debug)]
+pub(super) struct SegmentWriter {
+    /// Has the records up to the last write.
+    pub(super) segment: Segment,
+    list: KeyList,
+    /// The part of the list that the checksum of the segment covers.
+    covered_bytes: usize,
+    /// The frames since the last write, and their places.
+    frames: Vec<u8>,
+    places: Vec<Place>,
+    is_synced: bool,
+}
+
+impl SegmentWriter {
+    /// Begins an empty segment, for records from the number `first` on.
+    pub(super) fn new(file: StateFile, number: u64, first: u64) -> Self {
+        Self::resume(Segment::new(file, Extent { number, first, ..Extent::default() }), Vec::new())
+    }
+
+    /// Continues a segment whose key list is not stored.
+    pub(super) fn resume(segment: Segment, list: Vec<u8>) -> Self {
+        let (covered_bytes, list) = (list.len(), KeyList { bytes: list, next_seq: segment.end });
+        let (frames, places) = (Vec::new(), Vec::new());
+        Self { segment, list, covered_bytes, frames, places, is_synced: true }
+    }
+
+    /// The size of all frames, written or not.
+    pub(super) fn frame_bytes(&self) -> u64 {
+        self.segment.extent.frame_bytes + self.frames.len() as u64
+    }
+
+    /// Returns whether a record with this number is close enough to the first.
+    pub(super) fn reaches(&self, seq: u64) -> bool {
+        self.segment.place(seq, 0).is_some()
+    }
+
+    /// Adds a record, whose number must be higher than all others.
+    pub(super) fn push(&mut self, seq: u64, record: &[u8]) -> Result<(), StoreError> {
+        Frame::append(seq, record, &mut self.frames);
+        let place = self.list.push(seq, record).and(self.segment.place(seq, self.frame_bytes()));
+        let invalid = || self.segment.file.damaged(format!("record {seq} is invalid"));
+        self.places.push(place.ok_or_else(invalid)?);
+        if self.frames.len() >= STREAM_BYTES { self.write() } else { Ok(()) }
+    }
+
+    fn write(&mut self) -> Result<(), StoreError> {
+        if self.frames.is_empty() {
+            return Ok(());
+        }
+        let segment = &mut self.segment;
+        segment.file.write(&self.frames, segment.extent.frame_bytes)?;
+        segment.extent.frame_bytes += self.frames.len() as u64;
+        let listed = &self.list.bytes[self.covered_bytes..];
+        segment.extent.checksum = crc32c::crc32c_append(segment.extent.checksum, listed);
+        (segment.records, segment.end) = (segment.records + self.places.len(), self.list.next_seq);
+        segment.places.write().unwrap_or_else(PoisonError::into_inner).append(&mut self.places);
+        (self.covered_bytes, self.is_synced) = (self.list.bytes.len(), false);
+        self.frames.clear();
+        Ok(())
+    }
+
+    /// Makes all records durable.
+    pub(super) fn sync(&mut self) -> Result<(), StoreError> {
+        self.write()?;
+        if std::mem::replace(&mut self.is_synced, true) { Ok(()) } else { self.segment.file.sync() }
+    }
+
+    /// Ends the segment, and makes it durable.
+    pub(super) fn seal(mut self) -> Result<Segment, StoreError> {
+        self.write()?;
+        let (extent, list_bytes) = (&mut self.segment.extent, self.list.bytes.len() as u64);
+        if (1..=extent.frame_bytes / FRAMES_PER_LIST).contains(&list_bytes) {
+            self.segment.file.write(&self.list.bytes, extent.frame_bytes)?;
+            (extent.list_bytes, self.is_synced) = (list_bytes, false);
+        }
+        self.sync()?;
+        self.segment.places.write().unwrap_or_else(PoisonError::into_inner).shrink_to_fit();
+        Ok(self.segment)
+    }
+}

@@ -1,0 +1,48 @@
+//! [`View`]: the state as one commit has left it.
+
+use super::checkpoint::State;
+use super::manifest::Manifest;
+use super::segment::{Run, Segment};
+use super::segments::scan;
+use crate::error::StoreError;
+
+/// The files of a state at one moment, whatever is written since. While it exists, the disk does
+/// not get back the space of its segments that are removed meanwhile.
+#[derive(Debug)]
+pub(crate) struct View {
+    pub(crate) state: State,
+    pub(crate) manifest: Manifest,
+    /// In the order of their records.
+    pub(crate) segments: Vec<Segment>,
+}
+
+impl View {
+    /// Reads the first of these records, and the next ones while they are its neighbours, up to
+    /// about `max_bytes`. The run is empty if the first one was removed as garbage.
+    pub(crate) fn read(
+        &self,
+        seqs: impl Iterator<Item = u64>,
+        max_bytes: usize,
+        run: &mut Run,
+    ) -> Result<(), StoreError> {
+        run.clear();
+        let mut seqs = seqs.peekable();
+        let Some(&first) = seqs.peek() else { return Ok(()) };
+        let at = self.segments.partition_point(|segment| segment.end <= first);
+        self.segments.get(at).map_or(Ok(()), |segment| segment.read(seqs, max_bytes, run))
+    }
+
+    /// Reads and checks every live record.
+    pub(super) fn verify(&self) -> Result<(), StoreError> {
+        let (mut next, mut run) = (Some(0), Run::default());
+        while let Some(from) = next {
+            next = scan(&self.segments, from, &mut run)?;
+        }
+        Ok(())
+    }
+
+    /// The size of all files.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.manifest.size_bytes + self.segments.iter().map(Segment::size_bytes).sum::<u64>()
+    }
+}

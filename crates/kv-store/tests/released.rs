@@ -1,0 +1,108 @@
+//! Tests the conversion of the state of earlier releases, and the way back. The tests of the server
+//! do the same with files that those releases have written.
+
+use kv_store::released::{self, downgrade_on};
+use kv_store::{MANIFEST_FILE, Store, StoreError};
+
+use crate::support::sim_disk::{Dice, Image, SimDisk, left_by};
+use crate::support::workload::{Stepped, assert_same, forgetful, raise, reference};
+
+const LAST: u64 = 600;
+
+fn current() -> Image {
+    let disk = SimDisk::default();
+    Stepped::open(&disk, &forgetful()).unwrap().run_until(LAST).unwrap();
+    disk.content()
+}
+
+fn database() -> Image {
+    let disk = SimDisk::with_content(current());
+    assert!(downgrade_on(disk.clone()).unwrap());
+    assert!(!downgrade_on(disk.clone()).unwrap(), "there is nothing left to do");
+    assert!(disk.content().keys().eq([released::FILE]));
+    disk.content()
+}
+
+fn open(disk: &SimDisk) -> Result<Store, StoreError> {
+    Stepped::open(disk, &forgetful()).map(|node| node.store)
+}
+
+#[test]
+fn power_may_fail_at_every_step_of_a_conversion_in_either_direction() {
+    let (expected, mut dice) = (reference(&forgetful(), LAST), Dice(1));
+    let converted = SimDisk::with_content(database());
+    open(&converted).unwrap();
+    let forwards: fn(&SimDisk) -> bool = |disk| open(disk).is_ok();
+    let directions =
+        [(database(), forwards), (converted.content(), |disk| downgrade_on(disk.clone()).is_ok())];
+    for (before, convert) in directions {
+        let whole = SimDisk::with_content(before.clone());
+        assert!(convert(&whole));
+        for step in 0..=whole.steps() {
+            let disk = SimDisk::with_content(before.clone());
+            disk.fail_power_at(step);
+            let is_done = convert(&disk);
+            for image in left_by(&disk, &mut dice) {
+                let is_kept = image.get(released::FILE) == whole.content().get(released::FILE);
+                assert!(is_kept || !is_done, "step {step}: a finished conversion was undone");
+                assert_same(&open(&SimDisk::with_content(image)).unwrap(), &expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_converted_store_continues_and_is_not_converted_again() {
+    let disk = SimDisk::with_content(database());
+    Stepped::open(&disk, &forgetful()).unwrap().run_until(2 * LAST).unwrap();
+    assert!(disk.content().contains_key(released::FILE), "the fence");
+    assert_same(&open(&disk).unwrap(), &reference(&forgetful(), 2 * LAST));
+}
+
+#[test]
+fn without_space_nothing_changes_and_the_error_names_an_amount_that_is_enough() {
+    let before = database();
+    for tells_free_space in [true, false] {
+        let disk = SimDisk::with_content(before.clone());
+        let leave = |bytes| {
+            if tells_free_space {
+                disk.set_capacity(disk.used_bytes() + bytes);
+            } else {
+                disk.set_room(Some(bytes));
+            }
+        };
+        leave(10_000);
+        let Err(StoreError::NoRoomToConvert { needed_bytes, .. }) = open(&disk) else { panic!() };
+        assert!(disk.content() == before);
+        leave(needed_bytes.try_into().unwrap());
+        assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
+    }
+}
+
+#[test]
+fn a_damaged_database_is_refused_and_stays_as_it_is() {
+    let (before, expected, mut noticed) = (database(), reference(&forgetful(), LAST), 0);
+    let pages = before[released::FILE].chunks(4096).enumerate();
+    for (page, _) in pages.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0)).take(30) {
+        let disk = SimDisk::with_content(before.clone());
+        disk.flip(released::FILE, page * 4096 + page % 3 * 9);
+        let damaged = disk.content();
+        match open(&disk) {
+            Ok(store) => assert_same(&store, &expected),
+            Err(error) => {
+                assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+                assert!(disk.content() == damaged);
+                noticed += 1;
+            }
+        }
+    }
+    assert!(noticed > 5, "{noticed}");
+}
+
+#[test]
+fn there_is_no_way_back_from_a_higher_feature_level() {
+    let disk = SimDisk::with_content(current());
+    Stepped::open(&disk, &forgetful()).unwrap().apply(&raise(released::FEATURE_LEVEL + 1));
+    assert!(matches!(downgrade_on(disk.clone()), Err(StoreError::CannotDowngrade(4))));
+    assert!(disk.content().contains_key(MANIFEST_FILE));
+}
