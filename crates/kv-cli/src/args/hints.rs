@@ -22,7 +22,7 @@ const OTHER_NAMES: [(&str, &[&str]); 8] = [
 
 /// Commands and flags of `etcdctl` that have no direct equivalent, with what to do instead.
 const OF_ETCDCTL: [(&str, &str); 14] = [
-    ("defrag", "there is nothing to defragment: compacted space is reused"),
+    ("defrag", "there is nothing to defragment: a compaction frees the disk space"),
     ("alarm", "'status' shows alarms, and 'etcdctl alarm disarm' ends one"),
     ("endpoint", "'status' and 'doctor' check all nodes, and compare their states"),
     ("version", "use --version, or 'status' for the servers"),

@@ -71,7 +71,7 @@ impl<N: Node> Etcd<N> {
         })
     }
 
-    /// The store reuses the space of compacted versions, and the quota does not count it.
+    /// The store frees the space of compacted versions by itself, and the quota does not count it.
     pub(super) async fn defragment(&self, _: DefragmentRequest) -> Result<DefragmentResponse> {
         self.node.report().await?;
         Ok(DefragmentResponse::default())
