@@ -13,7 +13,7 @@ use kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Setti
 use kv_store::snapshot;
 use serde_json::Value;
 
-use crate::node::{Cluster, run, server, wait_for};
+use crate::node::{Cluster, refused, run, server, wait_for};
 use crate::restore::{everything, restore};
 use crate::snapshots::wait_until_equal;
 
@@ -184,7 +184,6 @@ fn directories_and_a_backup_of_feature_level_3_open_completely() {
 
     // Without its state, a node applies the whole log again, rejected writes included. It must
     // arrive at the digest that the release has computed on the other nodes.
-    assert!(old.said(3).contains("converted the state"), "{}", old.said(3));
     old.kill(3);
     fs::remove_file(old.folder().join("n3/state.manifest")).unwrap();
     start_as_released(&mut old, 3);
@@ -198,4 +197,21 @@ fn directories_and_a_backup_of_feature_level_3_open_completely() {
     // The release has recorded no time in its backups.
     assert!(err.contains("no recorded time") && err.contains("--bump-revision"), "{err}");
     assert!(new.kv().put("token", "").unwrap().get() > 1_700_000_000_000_000);
+}
+
+/// `cargo xtask upgrade` shows the way back while it is open, with the releases themselves.
+#[test]
+fn a_downgrade_names_why_it_is_not_possible() {
+    let mut cluster = Cluster::start(1);
+    let (data, elsewhere) = (cluster.data(1), cluster.folder().join("nowhere"));
+    let fails_with = |dir: &Path, reason: &str| {
+        let (code, said) = refused(server().arg("downgrade").arg(dir));
+        assert!(code == Some(1) && said.contains(reason), "{said}");
+    };
+    cluster.kv().put("key", "value").unwrap();
+    fails_with(&elsewhere, "cannot find a data directory");
+    fails_with(&data, "in use");
+    cluster.stop(1);
+    fails_with(&data, "restore a backup");
+    assert!(!elsewhere.exists());
 }

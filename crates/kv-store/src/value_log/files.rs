@@ -149,7 +149,11 @@ impl Files {
     }
 
     pub(crate) fn create(&self, name: &str) -> Result<StateFile, StoreError> {
-        let file = self.0.create_file(name).map_err(|error| self.fault(name, error))?;
+        let file = self.0.create_file(name).map_err(|error| match error.kind() {
+            // The whole directory is gone.
+            io::ErrorKind::NotFound => StoreError::Removed { file: self.path(MANIFEST_FILE) },
+            _ => self.fault(name, error),
+        })?;
         Ok(StateFile { path: self.path(name), file })
     }
 
