@@ -12,7 +12,8 @@ use crate::node::Cluster;
 #[test]
 fn a_node_whose_files_are_removed_stops_and_names_the_file() {
     thread::scope(|scope| {
-        scope.spawn(|| stops_after("", |dir| fs::remove_dir_all(dir).unwrap()));
+        // The node may create a file meanwhile.
+        scope.spawn(|| stops_after("", |dir| while fs::remove_dir_all(dir).is_err() {}));
         scope.spawn(|| stops_after("", |dir| fs::rename(dir, dir.with_extension("old")).unwrap()));
         scope.spawn(|| stops_after(".log", remove_segments));
         scope.spawn(|| {

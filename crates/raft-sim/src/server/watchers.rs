@@ -214,7 +214,7 @@ impl Watcher {
         let mut missing = self.missing(ledger).cloned();
         events.iter().try_for_each(|event| {
             let mut due = missing.next();
-            let is_compacted = event.kv.mod_revision < ledger.copy().compacted_revision();
+            let is_compacted = event.kv.mod_revision <= ledger.copy().compacted_revision();
             if let Some(due) = &mut due
                 && (!self.watch.options.prev || is_compacted && event.prev.is_none())
             {
