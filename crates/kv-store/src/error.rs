@@ -47,6 +47,11 @@ pub enum StoreError {
         /// The free space that is enough.
         needed_bytes: u64,
     },
+    /// The state of an earlier release is older than the one beside it.
+    Outdated {
+        /// The file of that state.
+        file: PathBuf,
+    },
     /// Earlier releases do not know this feature level, so the state is not
     /// [downgraded](crate::released::downgrade).
     CannotDowngrade(u32),
@@ -134,6 +139,12 @@ impl fmt::Display for StoreError {
                  much, or start the previous release again; nothing was changed",
                 file.display(),
                 needed_bytes.div_ceil(1 << 20)
+            ),
+            Self::Outdated { file } => write!(
+                f,
+                "{} is older than the other state files beside it: move it away; nothing was \
+                 changed",
+                file.display()
             ),
             Self::CannotDowngrade(level) => write!(
                 f,

@@ -125,7 +125,7 @@ impl Feed {
     /// [`FeedError::Compacted`] if later changes were discarded.
     pub fn after(&self, revision: Revision) -> Result<FeedPosition, FeedError> {
         // During a sweep, the changes are still there. But the answer must not depend on its pace.
-        let compacted = self.0.queue.compacted();
+        let compacted = self.0.queue.oldest_changes(true);
         self.with_lineage(|lineage, applied| {
             let compacted = compacted.max(applied.compacted);
             if revision.next() < compacted {
@@ -155,7 +155,7 @@ impl Feed {
         }
         // The view is opened first. What it lacks was compacted before, and the check notices that.
         let reader = Reader::new(&self.0);
-        let compacted = self.compacted();
+        let compacted = self.0.queue.oldest_changes(false);
         if from.revision.next() < compacted {
             return Err(FeedError::Compacted(compacted));
         }
@@ -182,7 +182,7 @@ impl Feed {
         max_bytes: usize,
     ) -> Result<Changes, FeedError> {
         // Also if no number is left: the search has missed what was compacted before it ended.
-        let compacted = self.compacted();
+        let compacted = self.0.queue.oldest_changes(false);
         if from.revision.next() < compacted {
             return Err(FeedError::Compacted(compacted));
         }

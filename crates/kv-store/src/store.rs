@@ -16,6 +16,7 @@ use crate::apply::{LeaseCounts, first_key_of_transaction};
 use crate::auth::{Auth, SharedAuth};
 use crate::changed_keys::ChangedKeys;
 use crate::changes::DIGESTED_CHANGES;
+use crate::codec::put_number;
 use crate::digest::Digest;
 use crate::error::{Failure, StoreError};
 use crate::feed::Feed;
@@ -34,7 +35,9 @@ use crate::tables::cluster::ClusterState;
 use crate::tables::cluster::Timeline;
 use crate::tables::journal::Journal;
 use crate::tables::timed::{TableChange, TimedTables};
-use crate::tables::{ALARMS, CLUSTER, MEMBER_RECORDS, MEMBERS, SETTINGS, TableId, Tables};
+use crate::tables::{
+    ALARMS, CLUSTER, INCOMPLETE_REVISION, MEMBER_RECORDS, MEMBERS, SETTINGS, TableId, Tables,
+};
 use crate::value_log::values::Values;
 use crate::value_log::{
     self, Checkpoint, Draft, Files, MANIFEST_FILE, MIN_SEGMENT_BYTES, Position, State, StateDisk,
@@ -601,7 +604,7 @@ impl Store {
         self.disk().map_or(0, |disk| disk.sources.view().size_bytes())
     }
 
-    fn disk(&self) -> Option<&ValueLog> {
+    pub(crate) fn disk(&self) -> Option<&ValueLog> {
         if let Values::Disk(disk) = &self.values { Some(disk) } else { None }
     }
 
@@ -762,7 +765,20 @@ impl Store {
             if let Some(deletion) = &old.deletion {
                 self.values.discard(deletion.seq);
                 self.index.forget(deletion);
+                if self.links.removes_oldest {
+                    self.note_incomplete(self.links.intact());
+                }
             }
+        }
+    }
+
+    /// Keeps watches from beginning at a revision that has lost a deletion.
+    #[cold]
+    fn note_incomplete(&mut self, revision: Revision) {
+        if self.tables.incomplete_revision() < revision {
+            let mut bytes = Vec::new();
+            put_number(revision.get(), &mut bytes);
+            self.set_table(INCOMPLETE_REVISION, bytes);
         }
     }
 

@@ -183,3 +183,36 @@ fn a_segment_that_is_removed_while_the_store_is_open_is_noticed() {
     disk.remove(&name).unwrap();
     assert!(matches!(failure(&store), StoreError::Removed { file } if file.ends_with(name)));
 }
+
+#[test]
+fn a_manifest_that_is_replaced_by_its_copy_is_noticed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (manifest, copy) = (dir.path().join(MANIFEST_FILE), dir.path().join("copy"));
+    let store = Store::open(dir.path(), &Options::default()).unwrap();
+    std::fs::copy(&manifest, &copy).unwrap();
+    std::fs::rename(copy, &manifest).unwrap();
+    assert!(matches!(failure(&store), StoreError::Removed { file } if file == manifest));
+}
+
+#[test]
+fn the_scrub_finds_damaged_garbage_that_the_next_start_would_read() {
+    let (disk, options) = (SimDisk::default(), Options { segment_bytes: 1 << 20, ..forgetful() });
+    let mut node = Stepped::open(&disk, &options).unwrap();
+    node.put(0, 100);
+    node.step().unwrap();
+    (0..30).for_each(|_| node.put(0, 100));
+    drop(node);
+    let options = Options { scrub_bytes_per_second: 4 << 30, ..options };
+    let store = Store::open_on(disk.clone(), &options).unwrap();
+    disk.flip(&disk.list().unwrap()[0], 80);
+    assert!(matches!(failure(&store), StoreError::Damaged { .. }));
+}
+
+#[test]
+fn a_leftover_draft_of_the_current_state_takes_nothing_with_it() {
+    let mut image = image();
+    image.insert(kv_store::DRAFT_FILE.into(), image[MANIFEST_FILE].clone());
+    let disk = SimDisk::with_content(image);
+    kv_store::snapshot::remove_partial(disk.clone()).unwrap();
+    assert_same(&open(disk.content()).unwrap(), &reference(&forgetful(), LAST));
+}

@@ -4,7 +4,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use kv_proto::{Command, Compact, Delete, FEATURE_LEVEL, Put, Range};
-use kv_store::{Options, Store, StoreError};
+use kv_store::{FeedError, Options, Store, StoreError};
 
 use crate::support::sim_disk::{Dice, SimDisk, left_by};
 use crate::support::workload::{
@@ -180,15 +180,63 @@ fn a_deletion_and_a_compaction_free_a_disk_that_the_store_has_filled() {
         node.apply(&encode(&Command::Delete(Delete { key: b"k", range_end: b"l", prev: false })));
         node.step().unwrap();
         assert_eq!(node.store.durable() == node.store.position(), value_bytes > 0);
-        node.put(0, 0);
         node.apply(&encode(&Command::Compact(Compact::Keep(0))));
         node.store.sweep_compacted();
         node.store.sweep(usize::MAX).unwrap();
         (0..20).for_each(|_| node.step().unwrap());
         assert_eq!((heard.try_recv(), node.store.durable()), (Ok(false), node.store.position()));
         assert!(disk.used_bytes() < 60_000, "{} bytes", disk.used_bytes());
-        assert_same(&open(&SimDisk::with_content(disk.content()), &options), &node.store);
+        let again = open(&SimDisk::with_content(disk.content()), &options);
+        assert_same(&again, &node.store);
+        // A watch must learn that the deletions are gone.
+        for store in [&again, &node.store] {
+            let (feed, revision) = (store.feed().unwrap(), store.revision());
+            let refused = feed.after(kv_proto::Revision::new(revision.get() - 1));
+            assert!(matches!(refused, Err(FeedError::Compacted(it)) if it == revision.next()));
+            assert!(feed.after(revision).is_ok());
+        }
     }
+}
+
+/// Returns a store of which a third is garbage, and which has not collected any of it.
+fn with_garbage(disk: &SimDisk) -> Stepped {
+    let mut node = Stepped::open(disk, &Options { segment_bytes: 40_000, ..forgetful() }).unwrap();
+    (0..100).for_each(|key| node.put(key, 4_000));
+    node.step().unwrap();
+    (0..100).step_by(3).chain([0; 20]).for_each(|key| node.put(key, 4_000));
+    node.step().unwrap();
+    node
+}
+
+#[test]
+fn no_garbage_is_collected_into_the_reserve_while_a_backup_holds_it() {
+    let disk = SimDisk::default();
+    let mut node = with_garbage(&disk);
+    let backup = node.store.snapshot();
+    node.put(0, 0);
+    node.step().unwrap();
+    let before = disk.used_bytes();
+    disk.set_capacity(before + 60_000);
+    (0..10).for_each(|_| node.step().unwrap());
+    assert_eq!(disk.used_bytes(), before);
+    drop(backup);
+    (0..10).for_each(|_| node.step().unwrap());
+    assert!(disk.used_bytes() < before - 40_000);
+}
+
+/// Only a rejected write reveals a quota.
+#[test]
+fn collections_that_fail_do_not_make_each_batch_a_file() {
+    let disk = SimDisk::default();
+    let mut node = with_garbage(&disk);
+    (1..100).step_by(3).chain([0; 20]).for_each(|key| node.put(key, 0));
+    disk.set_room(Some(9_000));
+    let before = disk.content().len();
+    for _ in 0..20 {
+        node.put(0, 0);
+        node.step().unwrap();
+    }
+    assert!(disk.content().len() <= before + 1);
 }
 
 /// A backup of a store on a full disk once waited until there was space. Meanwhile, its thread

@@ -106,3 +106,22 @@ fn there_is_no_way_back_from_a_higher_feature_level() {
     assert!(matches!(downgrade_on(disk.clone()), Err(StoreError::CannotDowngrade(4))));
     assert!(disk.content().contains_key(MANIFEST_FILE));
 }
+
+#[test]
+fn an_old_copy_of_the_database_does_not_replace_a_newer_state() {
+    let disk = SimDisk::with_content(database());
+    Stepped::open(&disk, &forgetful()).unwrap().run_until(LAST + 1).unwrap();
+    let mixed: Image = disk.content().into_iter().chain(database()).collect();
+    let disk = SimDisk::with_content(mixed.clone());
+    assert!(matches!(open(&disk), Err(StoreError::Outdated { .. })));
+    assert!(matches!(downgrade_on(disk.clone()), Err(StoreError::Outdated { .. })));
+    assert!(disk.content() == mixed);
+}
+
+#[test]
+fn a_damaged_fence_does_not_stop_the_store() {
+    let disk = SimDisk::with_content(database());
+    open(&disk).unwrap();
+    disk.flip(released::FILE, 2);
+    assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
+}

@@ -145,6 +145,12 @@ pub trait DiskFile: Debug + Send + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Returns true if the file has no name any more. The default implementation, for disks that
+    /// cannot check, returns false.
+    fn is_removed(&self) -> bool {
+        false
+    }
+
     /// Preallocates this many bytes, if the file system can do so without writing them. A later
     /// write may still fail.
     ///

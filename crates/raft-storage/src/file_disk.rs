@@ -189,6 +189,10 @@ impl DiskFile for File {
         self.write_all_at(bytes, offset_bytes)
     }
 
+    fn is_removed(&self) -> bool {
+        self.metadata().is_ok_and(|file| file.nlink() == 0)
+    }
+
     fn set_size(&self, size_bytes: u64) -> io::Result<()> {
         self.set_len(size_bytes)
     }

@@ -128,7 +128,8 @@ impl<'a> Survivor<'a> {
             // Opening it would convert it, before the operator has confirmed anything.
             released::position(dir)?
         } else if is_there {
-            Store::open(dir, &store_options())?.position()
+            let log_start = recovered.start.index.get();
+            Store::open(dir, &kv_store::Options { log_start, ..store_options() })?.position()
         } else {
             StorePosition::default()
         };

@@ -196,7 +196,7 @@ impl fmt::Display for StartError {
             }
             Self::Rejoin(error) => error.fmt(f),
             Self::Members(why) => {
-                write!(f, "{why}; move the state file aside, or use the release that wrote it")
+                write!(f, "{why}; move all files state.* aside, or use the release that wrote it")
             }
             Self::Boot(error) => error.fmt(f),
             Self::Network(NetworkError::PeersOfAnother { file }) => write_other_log(f, file),

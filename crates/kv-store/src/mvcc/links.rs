@@ -92,6 +92,8 @@ pub(crate) struct Links {
     superseded_bytes: u64,
     /// The [memory](Self::memory_bytes) above which there is an [excess](Self::excess).
     pub(crate) max_memory_bytes: u64,
+    /// Whether the links of the oldest readable revision are removed too, with its deletions.
+    pub(crate) removes_oldest: bool,
 }
 
 #[derive(Debug)]
@@ -217,6 +219,7 @@ impl Links {
             superseded: 0,
             superseded_bytes: 0,
             max_memory_bytes: u64::MAX,
+            removes_oldest: false,
         }
     }
 
@@ -242,6 +245,10 @@ impl Links {
     /// The revision below which links can be removed.
     fn removable(&self) -> Revision {
         self.pinned.map_or(self.compacted, |pinned| pinned.min(self.compacted))
+    }
+
+    fn is_removable(&self, link: Link) -> bool {
+        link.revision < self.removable() || self.removes_oldest && link.revision == self.removable()
     }
 
     /// The number of the next record.
@@ -434,7 +441,7 @@ impl Links {
         {
             self.compact(oldest.next());
         }
-        while self.get(self.front())?.revision < self.removable() {
+        while self.is_removable(self.get(self.front())?) {
             if let Some(superseded) = self.remove_front() {
                 return Some(superseded);
             }
@@ -464,7 +471,7 @@ impl Links {
     /// Returns whether [`pop`](Self::pop) has work left, or [`release`](Self::release) if it is
     /// used.
     pub(crate) fn has_removable(&self, releases: bool) -> bool {
-        self.get(self.front()).is_some_and(|link| link.revision < self.removable())
+        self.get(self.front()).is_some_and(|link| self.is_removable(link))
             || releases && self.next_to_release().is_some()
     }
 

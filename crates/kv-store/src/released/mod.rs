@@ -1,7 +1,7 @@
 //! The state of releases up to 0.1.1, which is one `redb` database: how it becomes today's files,
 //! and the way back.
 //!
-//! If a directory has that database, it is the state, whatever else is there. So a conversion in
+//! If a directory has that database, it is the state, also beside a manifest. So a conversion in
 //! either direction takes effect with a single change of the directory, and a crash leaves one
 //! complete state.
 //!
@@ -25,7 +25,7 @@ use crate::error::StoreError;
 use crate::store::{Options, Store};
 use crate::value_log::{
     Draft, FRAMES_PER_LIST, Files, MANIFEST_FILE, Position, StateDisk, StateFile, directory,
-    frame_bytes, lock,
+    frame_bytes, lock, stored_index,
 };
 
 /// The name of the database.
@@ -84,8 +84,20 @@ fn has_database(files: &Files) -> Result<bool, StoreError> {
     }
     match Database::open(files) {
         Err(StoreError::TooNew { found: FENCE_FORMAT, .. }) => Ok(false),
+        // Most likely a fence. If not, the manifest is older, and the log must still reach it.
+        Err(StoreError::Damaged { .. }) if files.has(MANIFEST_FILE)? => Ok(false),
         opened => opened.map(|_| true),
     }
+}
+
+/// Opens the database, unless today's files are ahead of it. No interrupted conversion leaves that,
+/// but somebody who puts an old copy back does.
+fn open_unless_outdated(files: &Files) -> Result<Database, StoreError> {
+    let database = Database::open(files)?;
+    if stored_index(files) > Some(database.state.checkpoint.position.index) {
+        return Err(StoreError::Outdated { file: files.path(FILE) });
+    }
+    Ok(database)
 }
 
 /// Keeps earlier releases from starting in `dir`, which must have a store that is open. On a full
@@ -140,7 +152,7 @@ pub(crate) fn convert_files(files: &Files, progress: impl FnMut(u64)) -> Result<
     if !has_database(files)? {
         return Ok(());
     }
-    let database = Database::open(files)?;
+    let database = open_unless_outdated(files)?;
     // Whatever an interrupted attempt has left would take the space of this one.
     Draft::remove(files)?;
     remove_current(files)?;
@@ -231,6 +243,8 @@ pub fn downgrade_on(disk: impl StateDisk) -> Result<bool, StoreError> {
         if let Some(snapshot) = snapshot {
             put_in_place(&files, |file| write::write(&snapshot, file))?;
         }
+    } else if files.has(MANIFEST_FILE)? {
+        open_unless_outdated(&files)?;
     }
     // An earlier attempt may have been killed before its rename was durable.
     files.sync()?;

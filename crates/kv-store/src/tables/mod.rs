@@ -29,6 +29,8 @@ use std::sync::Arc;
 
 use cluster::{ClusterState, Timeline};
 
+use kv_proto::Revision;
+
 use crate::codec::{Cursor, put_bytes, put_number};
 
 pub(crate) mod cluster;
@@ -73,6 +75,10 @@ pub(crate) const PROFILES: TableId = TableId(7);
 /// See [`Alarms`](kv_proto::Alarms).
 pub(crate) const ALARMS: TableId = TableId(8);
 
+/// See [`Tables::incomplete_revision`]. Each replica decides it by itself, so it is no part of the
+/// digest.
+pub(crate) const INCOMPLETE_REVISION: TableId = TableId(9);
+
 /// See [`revision_time`].
 pub(crate) const REVISION_TIME: TableId = TableId(64);
 
@@ -81,6 +87,11 @@ pub(crate) const REVISION_TIME: TableId = TableId(64);
 pub(crate) struct Tables(Arc<BTreeMap<TableId, Vec<u8>>>);
 
 impl Tables {
+    /// The revision of which some deletions were removed for want of space; 0 if there is none.
+    pub(crate) fn incomplete_revision(&self) -> Revision {
+        Revision::new(Cursor(self.get(INCOMPLETE_REVISION)).number().unwrap_or(0))
+    }
+
     /// The size of their contents.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.0.values().map(|bytes| bytes.len() as u64).sum()

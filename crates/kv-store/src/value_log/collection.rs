@@ -9,6 +9,7 @@
 //! stay, apart from new ones.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::segment::{FRAMES_PER_LIST, Run, Segment, SegmentWriter};
 use super::segments::{Segments, scan};
@@ -93,11 +94,14 @@ fn select(segments: &Segments, free_bytes: u64, is_short: bool) -> Option<Range<
     }
     let part = if is_short { WORTHWHILE_PART.1 } else { WORTHWHILE_PART.0 };
     let fits = |bytes: u64| bytes + bytes / FRAMES_PER_LIST < free_bytes;
+    // The writer and its view hold each file. While a backup holds it too, it frees no space.
+    let frees = |segment: &Segment| !is_short || Arc::strong_count(&segment.file) <= 2;
     let sealed = &segments.sealed;
     let (at, emptiest) = sealed
         .iter()
         .enumerate()
         .filter(|(_, it)| it.garbage_bytes * part >= it.extent.frame_bytes && fits(it.live_bytes()))
+        .filter(|(_, it)| frees(it))
         .max_by_key(|(_, it)| (it.garbage_bytes << 10) / it.extent.frame_bytes.max(1))?;
 
     let (mut seqs, mut bytes) = (emptiest.extent.first..emptiest.end, emptiest.live_bytes());

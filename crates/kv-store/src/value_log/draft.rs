@@ -42,7 +42,11 @@ impl Draft {
             return Ok(());
         }
         // Without its id, the segments stay until a store is opened.
-        if let Ok(draft) = Manifest::read_id(&files.open(DRAFT_FILE, Access::Read)?) {
+        let id_in = |name| Manifest::read_id(&files.open(name, Access::Read)?);
+        // A copy of the directory may have a draft both before and after it was put in place.
+        if let Some(draft) =
+            id_in(DRAFT_FILE).ok().filter(|id| id_in(MANIFEST_FILE).ok() != Some(*id))
+        {
             files.remove_segments(|id, _| id == draft)?;
         }
         files.remove(DRAFT_FILE)

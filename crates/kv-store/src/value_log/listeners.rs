@@ -32,6 +32,10 @@ impl Listeners {
         self.lock().of_commits.push(Box::new(listener));
     }
 
+    pub(crate) fn is_short(&self) -> bool {
+        self.lock().is_short
+    }
+
     pub(super) fn set_short(&self, is_short: bool) {
         let mut inner = self.lock();
         if std::mem::replace(&mut inner.is_short, is_short) != is_short {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use raft_storage::Access;
 
 use super::checkpoint::State;
-use super::files::{Files, segment_name};
+use super::files::{Files, MANIFEST_FILE, segment_name};
 use super::manifest::{JournalPlace, Manifest};
 use super::record::Record;
 use super::segment::{Extent, Segment};
@@ -98,6 +98,12 @@ pub(crate) fn load<T: RecordSink>(
     let (tail_list, was_suspect) =
         (first.tail_list.take().or(second.tail_list), contents.is_suspect);
     Ok((Loaded { view, journal, journal_rows, tail_list, was_suspect }, [first.sink, second.sink]))
+}
+
+/// Returns the log index of the state in a directory, if it has a manifest that can be read.
+pub(crate) fn stored_index(files: &Files) -> Option<u64> {
+    let (_, contents) = Manifest::open(files, MANIFEST_FILE).ok()?;
+    Some(contents.state?.checkpoint.position.index)
 }
 
 /// The work that the threads share.

@@ -83,7 +83,7 @@ pub use self::steps::Steps;
 pub(crate) use self::checkpoint::{BadState, Checkpoint, State};
 pub(crate) use self::draft::Draft;
 pub(crate) use self::files::{Files, StateFile, directory, in_memory, lock};
-pub(crate) use self::load::{Loaded, RecordSink, load};
+pub(crate) use self::load::{Loaded, RecordSink, load, stored_index};
 pub(crate) use self::manifest::JournalPlace;
 pub(crate) use self::reader::{Reader, Sources};
 pub(crate) use self::recent::Chunk;

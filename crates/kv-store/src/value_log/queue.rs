@@ -110,6 +110,8 @@ struct Inner {
     /// By how much the memory limit is raised, until the records before a number are durable.
     allowance: (usize, u64),
     import: ImportState,
+    /// The oldest revision of which no deletion was dropped for want of space.
+    complete: Revision,
     /// The waiting changes besides the records.
     garbage: Vec<u64>,
     tables: Option<Tables>,
@@ -145,6 +147,7 @@ impl Queue {
             held: durable,
             allowance: (0, 0),
             import: ImportState::NotBegun,
+            complete: Revision::ZERO,
             garbage: Vec::new(),
             tables: None,
             journal: Vec::new(),
@@ -194,7 +197,7 @@ impl Queue {
         changes.records.clear();
         inner.garbage.append(&mut changes.garbage);
         if let Some(tables) = changes.tables.take() {
-            inner.follow_import(&tables);
+            inner.follow(&tables);
             inner.tables = Some(tables);
         }
         if !changes.journal.bytes.is_empty() {
@@ -230,10 +233,12 @@ impl Queue {
         inner.applied.revision.max(inner.held.revision)
     }
 
-    /// The same for its compacted revision.
-    pub(crate) fn compacted(&self) -> Revision {
+    /// Returns the oldest revision of which all changes can be read. With `of_store`, compactions
+    /// that are held count too.
+    pub(crate) fn oldest_changes(&self, of_store: bool) -> Revision {
         let inner = self.lock();
-        inner.applied.compacted.max(inner.held.compacted)
+        let held = if of_store { inner.held.compacted } else { Revision::ZERO };
+        inner.applied.compacted.max(held).max(inner.complete)
     }
 
     /// Sets whether the writer waits for disk space.
@@ -310,7 +315,7 @@ impl Queue {
     /// Sets the tables that are in the files, and the lineage of their records.
     pub(super) fn set_loaded(&self, tables: &Tables, lineage: Lineage) {
         let mut inner = self.lock();
-        inner.follow_import(tables);
+        inner.follow(tables);
         inner.lineage = lineage;
     }
 
@@ -456,7 +461,8 @@ impl Inner {
     }
 
     #[cold]
-    fn follow_import(&mut self, tables: &Tables) {
+    fn follow(&mut self, tables: &Tables) {
+        self.complete = tables.incomplete_revision().next();
         if tables.cluster().is_some_and(|cluster| cluster.is_importing) {
             self.import = ImportState::UnderWay;
         } else if self.import == ImportState::UnderWay {

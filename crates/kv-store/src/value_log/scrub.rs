@@ -33,6 +33,8 @@ pub(super) struct Scrub {
     bytes_per_second: u64,
     /// The number of the next record to check.
     next: u64,
+    /// The number at which this pass ends. New records may come faster than it reads.
+    end: Option<u64>,
     /// How much this pass has read.
     read_bytes: u64,
     step_at: Instant,
@@ -44,7 +46,8 @@ impl Scrub {
     pub(super) fn new(bytes_per_second: u64) -> Option<Self> {
         let now = Instant::now();
         let (step_at, check_at) = (now, now + CHECK_INTERVAL);
-        let mut scrub = Self { bytes_per_second, next: 0, read_bytes: 0, step_at, check_at };
+        let mut scrub =
+            Self { bytes_per_second, next: 0, end: None, read_bytes: 0, step_at, check_at };
         (bytes_per_second > 0).then(|| {
             scrub.pause(DELAY_BYTES);
             scrub
@@ -72,19 +75,22 @@ impl Scrub {
 
     fn step(&mut self, view: &View) -> Result<(), StoreError> {
         let (mut run, mut bytes) = (Run::default(), 0);
-        let segments = &view.segments;
+        let end = *self.end.get_or_insert(view.state.checkpoint.next_seq);
         while bytes < STEP_BYTES {
-            let Some(segment) = segments.get(segments.partition_point(|it| it.end <= self.next))
-            else {
+            let at = view.segments.partition_point(|it| it.end <= self.next);
+            let Some(segment) = view.segments.get(at).filter(|_| self.next < end) else {
                 return self.end_pass(view);
             };
-            if let Some(next) = scan(std::slice::from_ref(segment), self.next, &mut run)? {
+            // Without a key list, a start needs the garbage too.
+            let is_listed = segment.extent.list_bytes > 0;
+            let needed = if is_listed { segment.clone() } else { segment.with_garbage() };
+            if let Some(next) = scan(&[needed], self.next, &mut run)? {
                 bytes += run.size_bytes();
                 self.next = next;
             } else {
                 self.next = segment.end;
             }
-            if self.next == segment.end && segment.extent.list_bytes > 0 {
+            if self.next == segment.end && is_listed {
                 bytes += segment.key_list()?.len() as u64;
             }
         }
@@ -97,14 +103,18 @@ impl Scrub {
         // This reads and checks every commit.
         view.manifest.for_each_row(JournalPlace::FIRST, |_, _| Ok(ControlFlow::Continue(())))?;
         self.pause(PAUSE_BYTES.max(PAUSE_PER_PASS * self.read_bytes));
-        (self.next, self.read_bytes) = (0, 0);
+        (self.next, self.end, self.read_bytes) = (0, None, 0);
         Ok(())
     }
 }
 
-/// A removed file can still be read and written, but it is lost when the process ends.
+/// A removed or replaced file can still be read and written, but it is lost when the process ends.
 fn check_names(files: &Files, view: &View) -> Result<(), StoreError> {
-    // An error does not mean that a file is gone. The process may be out of descriptors.
+    let segments = view.segments.iter().map(|segment| &segment.file);
+    if let Some(gone) = segments.chain([&view.manifest.file]).find(|it| it.file.is_removed()) {
+        return Err(StoreError::Removed { file: gone.path.clone() });
+    }
+    // A file may also have been moved. An error does not say so: descriptors may be short.
     let Ok(names) = files.names() else { return Ok(()) };
     let names: BTreeSet<String> = names.into_iter().collect();
     let segments = view.segments.iter().map(|it| segment_name(view.manifest.id, it.extent.number));

@@ -208,6 +208,11 @@ impl Segment {
         self.extent.frame_bytes - self.garbage_bytes
     }
 
+    /// Returns a clone in which no record is garbage.
+    pub(super) fn with_garbage(&self) -> Self {
+        Self { garbage: Arc::default(), garbage_records: 0, garbage_bytes: 0, ..self.clone() }
+    }
+
     /// The place of a record whose frame ends at `end`, if a segment can hold that.
     fn place(&self, seq: u64, end: u64) -> Option<Place> {
         let seq = u32::try_from(seq.checked_sub(self.extent.first)?).ok()?;
@@ -441,6 +446,11 @@ impl SegmentWriter {
     /// The size of all frames, written or not.
     pub(super) fn frame_bytes(&self) -> u64 {
         self.segment.extent.frame_bytes + self.frames.len() as u64
+    }
+
+    /// Returns whether nothing was added since this clone of the segment was made.
+    pub(super) fn is_still(&self, earlier: &Segment) -> bool {
+        self.segment.extent == earlier.extent && self.list.bytes.len() == self.covered_bytes
     }
 
     /// Returns whether a record with this number is close enough to the first.

@@ -115,8 +115,14 @@ impl Segments {
 
     /// Returns to these segments after a failed write, and frees the space that it took in them.
     pub(super) fn roll_back(&mut self, committed: &[Segment]) -> Result<(), StoreError> {
-        // The tail is not continued: it shares the places of the failed records with its clones.
-        (self.sealed, self.tail) = (committed.to_vec(), None);
+        self.sealed = committed.to_vec();
+        // A tail that has failed records cannot be continued: its clones share their places.
+        self.tail.take_if(|tail| committed.last().is_none_or(|last| !tail.is_still(last)));
+        if let Some(tail) = &mut self.tail
+            && let Some(last) = self.sealed.pop()
+        {
+            tail.segment = last;
+        }
         committed.last().map_or(Ok(()), |last| last.file.truncate(last.size_bytes()))
     }
 }

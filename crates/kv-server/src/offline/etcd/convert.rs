@@ -56,7 +56,9 @@ pub(crate) fn convert(
         let store = Store::open(&partial, &kv_store::Options::default())?;
         store.on_full_disk(|is_full| {
             if is_full {
-                error!("the disk is full: the takeover continues when you free some space");
+                error!(
+                    "the disk is almost full: free some space, or the takeover may have to wait"
+                );
             }
         });
         let mut state = State { store };
