@@ -198,6 +198,12 @@ impl LogIndex {
         Some((slot, end))
     }
 
+    /// Returns the place and the last index of every record with entries, in order.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (Place, Index)> {
+        let ends = self.slots.iter().skip(1).map(|next| next.first.prev());
+        self.slots.iter().map(|slot| slot.place).zip(ends.chain([self.last.index]))
+    }
+
     /// Notes that a segment begins here.
     pub(crate) fn begin_segment(&mut self, segment: u32) {
         self.segment_starts.push(SegmentStart { segment, last: self.last });

@@ -260,6 +260,19 @@ impl<D: Disk> Log<D> {
         self.stop_on_error(missing.map_or(Ok(()), Err))
     }
 
+    /// Returns the last index and the approximate size in bytes of every record with entries, in
+    /// order. A record counts until the next one, or the end of its segment. It reads no data.
+    pub fn record_sizes(&self) -> impl Iterator<Item = (Index, u64)> {
+        let writer = self.writer.as_ref().ok();
+        let end = writer.map(|writer| Place::new(writer.segment.number, writer.next));
+        let segment_sectors = writer.map_or(0, |writer| writer.segment.sectors);
+        let next_places = self.index.records().skip(1).map(|(place, _)| place).chain(end);
+        self.index.records().zip(next_places).map(move |((place, last), next)| {
+            let until = if next.segment == place.segment { next.sector } else { segment_sectors };
+            (last, offset_bytes(until.saturating_sub(place.sector)))
+        })
+    }
+
     /// Returns the position before the first entry.
     pub fn start(&self) -> Position {
         self.index.start()

@@ -199,6 +199,20 @@ fn the_power_may_go_at_every_change_on_a_full_disk() {
     }
 }
 
+/// A node that starts on a full disk needs them to decide how much of its log to give up.
+#[test]
+fn the_sizes_of_the_records_are_known_after_a_restart() {
+    let (disk, options) = (SimDisk::new(), options(8));
+    let (mut log, _) = open(&disk, &options);
+    log.append(&(1..=5).map(small).collect::<Vec<_>>()).expect("written");
+    // Three sectors, which no longer fit into the first segment.
+    log.append(&[write(1, 5, vec![filler(1, 6, 600), filler(1, 7, 600)])]).expect("written");
+    drop(log);
+    let (log, _) = open(&disk, &options);
+    let sectors = log.record_sizes().map(|(last, bytes)| (last.get(), bytes / SECTOR as u64));
+    assert_eq!(sectors.collect::<Vec<_>>(), [(1, 1), (2, 1), (3, 1), (4, 1), (5, 3), (7, 3)]);
+}
+
 #[test]
 fn a_changed_reserve_is_created_again() {
     let (disk, options) = (SimDisk::new(), reserving());
