@@ -21,6 +21,10 @@ use crate::snapshots::SnapshotReceiver;
 /// How many more entries must be durable in the state before the loop is notified again.
 const STORED_STEP: u64 = 1024;
 
+/// The size of applied entries after which the loop is notified of fewer. Otherwise large entries
+/// would leave a gigabyte in the log, and a follower with a full disk without budget.
+const STORED_STEP_BYTES: u64 = 1 << 20;
+
 /// How long the thread must be idle before the loop is notified of fewer.
 const STORED_PAUSE: Duration = Duration::from_millis(500);
 
@@ -64,6 +68,7 @@ impl<B: Backend> Applier<B> {
             surroundings,
             unreported: None,
             applied_bytes: Arc::clone(&applied_bytes),
+            bytes_when_reported: 0,
             snapshot_requests: Vec::new(),
         };
         let thread =
@@ -99,6 +104,8 @@ struct Worker<B: Backend> {
     /// The last applied entry, if the network does not know it yet.
     unreported: Option<Position>,
     applied_bytes: Arc<AtomicU64>,
+    /// `applied_bytes` when the loop was last told what is stored.
+    bytes_when_reported: u64,
     /// The requests for which the backend is preparing a snapshot.
     snapshot_requests: Vec<SendSnapshot>,
 }
@@ -136,7 +143,9 @@ impl<B: Backend> Worker<B> {
                 }
             }
             self.flush()?;
-            self.report_stored(if self.backend.is_storing() { STORED_STEP } else { 1 });
+            let bytes = self.applied_bytes.load(Ordering::Relaxed) - self.bytes_when_reported;
+            let may_wait = self.backend.is_storing() && bytes < STORED_STEP_BYTES;
+            self.report_stored(if may_wait { STORED_STEP } else { 1 });
         }
         Ok(())
     }
@@ -177,6 +186,7 @@ impl<B: Backend> Worker<B> {
 
     fn report_stored(&mut self, step: u64) {
         if let Some(stored) = self.reports.newly_stored(self.backend.stored(), step) {
+            self.bytes_when_reported = self.applied_bytes.load(Ordering::Relaxed);
             self.notify(Event::Stored(stored));
         }
     }

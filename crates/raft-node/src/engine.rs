@@ -203,7 +203,9 @@ impl<B: Backend> Engine<B> {
         inbox: Inbox<B::Application>,
         backend: impl FnOnce(SnapshotSender, Arc<SyncTimes>) -> io::Result<B>,
     ) -> Result<Self, raft_net_tcp::StartError> {
-        let Parts { replica, clock, log, peers, cluster, snapshot_files, fail, problems } = parts;
+        let Parts { mut replica, clock, log, peers, cluster, snapshot_files, fail, problems } =
+            parts;
+        replica.note_records(log.record_sizes());
         let problems = problems.for_new_node();
         let thread = |source| raft_net_tcp::StartError::Thread { source };
         // Threads that submit requests have their own senders. The inbox ends with the last one.

@@ -60,7 +60,7 @@ pub use raft_net_tcp::Security;
 #[cfg(feature = "tls")]
 pub use raft_net_tcp::tls;
 pub use rejoin::{Rejoin, RejoinError};
-pub use replica::{Application, ClusterVersion, RequestError};
+pub use replica::{Application, ClusterVersion, CommandClass, RequestError};
 pub use reports::Reports;
 pub use runtime::Runtime;
 pub use settings::Settings;

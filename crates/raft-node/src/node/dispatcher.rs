@@ -396,7 +396,7 @@ fn verdict(response: Response) -> Option<Verdict> {
     };
     Some(match why {
         RequestError::Busy | RequestError::Rejected(Rejection::Busy) => Verdict::Busy,
-        RequestError::NoSpace => Verdict::NoSpace,
+        RequestError::NoSpace | RequestError::PeerHasNoSpace(_) => Verdict::NoSpace,
         RequestError::Rejected(Rejection::TooLarge { size_bytes, limit_bytes }) => {
             Verdict::TooLarge { size_bytes: size_bytes as u64, limit_bytes: limit_bytes as u64 }
         }

@@ -85,6 +85,18 @@ pub trait Application: Debug + Send + 'static {
         None
     }
 
+    /// Called in place of [`due_command`](Self::due_command) while full disks reject ordinary
+    /// commands. The command is dropped if it is [ordinary](Self::classify), or does not fit.
+    fn due_command_when_full(&mut self, _now: Time, _members: &ClusterConfig) -> Option<Command> {
+        None
+    }
+
+    /// Returns whether a command is still accepted on a full disk. All nodes should agree on that:
+    /// a command that the followers reject delays all later ones.
+    fn classify(&self, _command: &[u8]) -> CommandClass {
+        CommandClass::Ordinary
+    }
+
     /// Returns a command for the leader to propose just before it tries to transfer leadership, so
     /// that its successor has it. Not called while the disk is full. The outcome is not reported.
     fn command_before_transfer(&mut self, _now: Time) -> Option<Command> {
@@ -102,6 +114,19 @@ pub trait Application: Debug + Send + 'static {
     fn must_transfer_leadership(&mut self, _now: Time) -> bool {
         false
     }
+}
+
+/// How a command is treated on a full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CommandClass {
+    /// It is rejected.
+    Ordinary,
+    /// It removes data, and may use the space that is reserved for that.
+    Deletion,
+    /// It is small and rare, and needed to regain space, such as a compaction. A part of the
+    /// reserved space is kept for it, however many deletions precede it.
+    Maintenance,
 }
 
 /// What all members of a cluster must agree on to work together.
@@ -127,6 +152,8 @@ pub enum RequestError {
     Busy,
     /// This node's disk is full.
     NoSpace,
+    /// This follower's disk is full, and the other voters with free space are not a majority.
+    PeerHasNoSpace(NodeId),
     /// The node is shutting down.
     ShuttingDown,
     /// Removing this member would leave the running voters without a quorum.
@@ -196,6 +223,9 @@ impl fmt::Display for RequestError {
             Self::Rejected(why) => write!(f, "refused: {why}"),
             Self::Busy => write!(f, "too many pending requests: try again"),
             Self::NoSpace => write!(f, "this node's disk is full"),
+            Self::PeerHasNoSpace(peer) => {
+                write!(f, "the disk of {peer} is full, and no majority has free space")
+            }
             Self::ShuttingDown => write!(f, "the node is shutting down"),
             Self::NoMajority { without, others: 0, .. } => {
                 write!(f, "{without} is the only voter: a cluster needs at least one")

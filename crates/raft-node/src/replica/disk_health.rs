@@ -3,10 +3,11 @@
 //! A node with a full or slow disk is still a useful follower: it votes, serves reads, and takes
 //! part in everything that needs no disk. So it neither stops nor blocks the cluster:
 //!
-//! 1. A leader with a full disk rejects client writes. The error says so, and nothing is changed.
+//! 1. A leader with a full disk rejects client writes, except those that free space (`full_disk`).
+//!    The error says so, and nothing is changed.
 //! 2. A leader with a full disk transfers leadership: it tries each voter in turn, with backoff
 //!    between rounds. It also declines requests to take over. So leadership moves to a node with
-//!    free space, and stays where it is if there is none.
+//!    free space, and stays where it is if no majority has any.
 //! 3. If the log is nearly out of space, or the state file is, the node drops commands from the
 //!    leader, and the entries after them, as if the network had lost them. It accepts only as many
 //!    as `FullDiskBudget` allows: the remaining space is reserved for votes, and for the entries
@@ -21,11 +22,11 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
-use raft_core::{Body, Message, NodeId, PersistId, Status, Term, Time, Write};
+use raft_core::{Body, Index, Message, NodeId, PersistId, Status, Term, Time, Write};
 use raft_storage::Room;
 
-use super::full_disk_budget::{DiskShortage, FullDiskBudget};
-use super::successor;
+use super::full_disk_budget::{Account, Classify, DiskShortage, FullDiskBudget};
+use super::{CommandClass, successor};
 
 /// The first and the longest pause between two rounds of attempts to transfer leadership.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
@@ -64,8 +65,7 @@ pub(crate) struct DiskHealth {
     next_warning: Time,
     transfer: TransferAttempts,
     /// What the node accepts with a full disk, and what is left of that.
-    full_budget: FullDiskBudget,
-    budget: FullDiskBudget,
+    account: Account,
 }
 
 /// The attempts of a leader with a full disk to transfer its leadership.
@@ -103,8 +103,8 @@ impl fmt::Display for DiskNotice {
         match self {
             Self::Full => write!(
                 f,
-                "has no space left on its disk: it rejects writes until some is freed; reads \
-                 continue"
+                "has no space left on its disk: it shortens its log, and rejects writes that add \
+                 data until some is freed; reads continue"
             ),
             Self::HasRoom => write!(f, "has space on its disk again, and accepts writes"),
             Self::TransfersLeadership(target) => {
@@ -137,8 +137,7 @@ impl DiskHealth {
             declines_until: Time::ZERO,
             next_warning: Time::ZERO,
             transfer: TransferAttempts::default(),
-            full_budget: budget,
-            budget,
+            account: Account::new(budget),
         }
     }
 
@@ -185,7 +184,7 @@ impl DiskHealth {
             (false, true) => Some(DiskNotice::Full),
             (true, false) => {
                 // The budget is per period without space: the next one starts with all of it.
-                self.budget = self.full_budget;
+                self.account.reset();
                 Some(DiskNotice::HasRoom)
             }
             _ => None,
@@ -193,11 +192,26 @@ impl DiskHealth {
     }
 
     /// Notes a write that is submitted to the log in this term.
-    pub(crate) fn on_persist(&mut self, now: Time, write: &Write, term: Term) {
+    pub(crate) fn on_persist(&mut self, now: Time, write: &Write, term: Term, class: Classify<'_>) {
         self.under_way.push_back((write.id, now));
         if let Some(shortage) = self.shortage() {
-            self.budget.spend(&write.entries, term, shortage);
+            self.account.spend(&write.entries, (term, shortage), class);
         }
+    }
+
+    /// Notes that the state up to this index is durable.
+    pub(crate) fn on_stored(&mut self, upto: Index) {
+        self.account.on_stored(upto, self.shortage());
+    }
+
+    /// Returns true if this node, as the leader, can append an entry of this size and class.
+    pub(crate) fn has_budget_for(&self, bytes: usize, class: CommandClass) -> bool {
+        self.shortage().is_none_or(|shortage| self.account.fits(bytes, class, shortage))
+    }
+
+    /// Returns the free space for the log.
+    pub(crate) fn log_room(&self) -> Room {
+        self.log_room
     }
 
     /// Notes that all writes up to this one are durable.
@@ -226,10 +240,10 @@ impl DiskHealth {
     }
 
     /// Returns the part of a message that the node accepts, or `None` to drop the message (rule 3).
-    pub(crate) fn admit(&self, mut message: Message) -> Option<Message> {
+    pub(crate) fn admit(&self, mut message: Message, classify: Classify<'_>) -> Option<Message> {
         match (&mut message.body, self.shortage()) {
             (Body::Append { entries, .. }, Some(shortage)) if !entries.is_empty() => {
-                let count = self.budget.count(entries, message.term, shortage);
+                let count = self.account.count(entries, (message.term, shortage), classify);
                 // A shorter message is valid: the leader sends the other entries again. If none is
                 // left, the message counts as lost; heartbeats still show that this node is there.
                 *entries = entries.slice(0..count);

@@ -4,21 +4,36 @@
 //! accepts commands within a budget, so that it stays useful to the next leader:
 //!
 //! 1. If only the state file has no space, the log still has some. The node holds such commands in
-//!    memory, so their size is limited to half of the unwritten data at which a store blocks
-//!    applying, and with it all reads.
+//!    memory until the state includes them durably, so their size is limited to half of the
+//!    unwritten data at which a store blocks applying, and with it all reads. A state that reports
+//!    a full disk early, and continues to write, returns this budget as it does.
 //! 2. Commands of earlier terms have a second budget that does not depend on the free space. A new
 //!    leader with such commands can confirm reads only after a majority has stored them.
-//! 3. A command uses up budget when it is written, and only once. Entries that are retransmitted
+//! 3. Commands that free space have a last, small budget that no other command can use. Deletions
+//!    get only half of it, so that the compaction after them always fits. The rest of the log's
+//!    space is left for votes.
+//! 4. A command uses up budget when it is written, and only once. Entries that are retransmitted
 //!    because the disk is slow, or that do not fit into the log, use up nothing.
-//! 4. The first rejected entry ends the accepted part of a message, because a log has no gaps.
+//! 5. The first rejected entry ends the accepted part of a message, because a log has no gaps.
 
-use raft_core::{Entries, Entry, Payload, Term};
+use std::collections::VecDeque;
+
+use raft_core::{Entries, Entry, Index, Payload, Term};
+
+use super::CommandClass;
 
 /// The budget while only the state file has no space: 8 MiB.
 const HELD_BYTES: usize = 8 << 20;
 
 /// The additional budget for commands of earlier terms: 2 MiB.
 const EARLIER_BYTES: usize = 2 << 20;
+
+/// The last budget is this fraction of the held one: 256 KiB. A restart renews it, so it must be
+/// far below the space for votes.
+const LAST_DIVISOR: usize = 32;
+
+/// The minimum size of a write to the log.
+const SECTOR_BYTES: usize = 512;
 
 /// The part of the disk that has no space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,40 +59,135 @@ impl Default for FullDiskBudget {
     }
 }
 
-impl FullDiskBudget {
+/// The use that a node has made of its [`FullDiskBudget`].
+#[derive(Debug)]
+pub(crate) struct Account {
+    budget: FullDiskBudget,
+    balance: Balance,
+    /// The entries that have used the held budget and are not stored yet, with their sizes.
+    held: VecDeque<(Index, usize)>,
+}
+
+/// The bytes that are left of each budget.
+#[derive(Clone, Copy, Debug)]
+struct Balance {
+    held: usize,
+    earlier: usize,
+    last: usize,
+    /// The part of `last` that deletions cannot use.
+    for_maintenance: usize,
+}
+
+/// Returns the class of a command.
+pub(crate) type Classify<'a> = &'a dyn Fn(&[u8]) -> CommandClass;
+
+impl Account {
+    pub(crate) fn new(budget: FullDiskBudget) -> Self {
+        let (held, earlier) = (budget.held_bytes, budget.earlier_bytes);
+        let last = held / LAST_DIVISOR;
+        let balance = Balance { held, earlier, last, for_maintenance: last / 2 };
+        Self { budget, balance, held: VecDeque::new() }
+    }
+
+    /// Restores the whole budget.
+    pub(crate) fn reset(&mut self) {
+        *self = Self::new(self.budget);
+    }
+
     /// Returns the number of entries to accept from a message of this term.
-    pub(crate) fn count(mut self, entries: &Entries, term: Term, shortage: DiskShortage) -> usize {
-        entries.iter().take_while(|entry| self.try_spend(entry, term, shortage)).count()
+    pub(crate) fn count(
+        &self,
+        entries: &Entries,
+        (term, shortage): (Term, DiskShortage),
+        classify: Classify<'_>,
+    ) -> usize {
+        let mut balance = self.balance;
+        entries.iter().take_while(|it| balance.try_spend(it, term, shortage, classify)).count()
+    }
+
+    /// Returns true if a leader can append an entry of this size and class.
+    pub(crate) fn fits(&self, bytes: usize, class: CommandClass, shortage: DiskShortage) -> bool {
+        let mut balance = self.balance;
+        balance.try_hold(bytes, shortage) || balance.try_spend_last(bytes, class)
     }
 
     /// Subtracts entries that are written in this term.
-    pub(crate) fn spend(&mut self, entries: &Entries, term: Term, shortage: DiskShortage) {
+    pub(crate) fn spend(
+        &mut self,
+        entries: &Entries,
+        (term, shortage): (Term, DiskShortage),
+        classify: Classify<'_>,
+    ) {
         for entry in entries.iter() {
+            // An entry that is replaced will never be stored.
+            while let Some((_, bytes)) = self.held.pop_back_if(|(at, _)| *at >= entry.at.index) {
+                self.balance.held += bytes;
+            }
+            let before = self.balance.held;
             // An entry beyond the budget was already under way when the disk became full.
-            self.try_spend(entry, term, shortage);
+            self.balance.try_spend(entry, term, shortage, classify);
+            if self.balance.held < before {
+                self.held.push_back((entry.at.index, before - self.balance.held));
+            }
         }
     }
 
-    /// Subtracts an entry from the budget. Returns false, and subtracts nothing, if it does not
-    /// fit.
-    fn try_spend(&mut self, entry: &Entry, term: Term, shortage: DiskShortage) -> bool {
-        // A leader needs its noop and changes of the members, and they are small.
-        let Payload::Command(_) = entry.payload else { return true };
-        let fits = |left_bytes: &mut usize| {
-            let rest_bytes = left_bytes.checked_sub(entry.size_bytes());
-            *left_bytes = rest_bytes.unwrap_or(*left_bytes);
-            rest_bytes.is_some()
-        };
-        // A command of an earlier term uses the general budget first, so that its own one is left
-        // for the time when the log has no space either.
-        shortage == DiskShortage::StateFile && fits(&mut self.held_bytes)
-            || entry.at.term < term && fits(&mut self.earlier_bytes)
+    /// Notes that the state up to this index is durable.
+    pub(crate) fn on_stored(&mut self, upto: Index, shortage: Option<DiskShortage>) {
+        while let Some((_, bytes)) = self.held.pop_front_if(|(at, _)| *at <= upto) {
+            self.balance.held += bytes;
+        }
+        // That frees memory, but not the log's reserve.
+        if shortage != Some(DiskShortage::Log) {
+            self.balance.last = self.budget.held_bytes / LAST_DIVISOR;
+        }
     }
+}
+
+impl Balance {
+    /// Subtracts an entry. Returns false, and subtracts nothing, if it does not fit.
+    fn try_spend(
+        &mut self,
+        entry: &Entry,
+        term: Term,
+        shortage: DiskShortage,
+        classify: Classify<'_>,
+    ) -> bool {
+        // A leader needs its noop and changes of the members, and they are small.
+        let Payload::Command(command) = &entry.payload else { return true };
+        let bytes = entry.size_bytes();
+        // The budgets for special commands come last, so that they are left for the time when the
+        // log has no space either.
+        self.try_hold(bytes, shortage)
+            || entry.at.term < term && try_subtract(&mut self.earlier, bytes, 0)
+            || self.try_spend_last(bytes, classify(command))
+    }
+
+    fn try_hold(&mut self, bytes: usize, shortage: DiskShortage) -> bool {
+        shortage == DiskShortage::StateFile && try_subtract(&mut self.held, bytes, 0)
+    }
+
+    fn try_spend_last(&mut self, bytes: usize, class: CommandClass) -> bool {
+        let floor = match class {
+            CommandClass::Ordinary => return false,
+            CommandClass::Deletion => self.for_maintenance,
+            CommandClass::Maintenance => 0,
+        };
+        // These commands are small, so most of the space that they take is padding.
+        try_subtract(&mut self.last, bytes + SECTOR_BYTES, floor)
+    }
+}
+
+/// Subtracts `bytes` if at least `floor` remains.
+fn try_subtract(left: &mut usize, bytes: usize, floor: usize) -> bool {
+    let rest = left.checked_sub(bytes).filter(|rest| *rest >= floor);
+    *left = rest.unwrap_or(*left);
+    rest.is_some()
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Index, Position};
+    use raft_core::Position;
 
     use super::*;
 
@@ -90,28 +200,44 @@ mod tests {
         (1..=count).map(command).collect::<Vec<_>>().into()
     }
 
+    const STATE: (Term, DiskShortage) = (Term::new(3), DiskShortage::StateFile);
+    const LOG: (Term, DiskShortage) = (Term::new(3), DiskShortage::Log);
+
+    fn ordinary(_: &[u8]) -> CommandClass {
+        CommandClass::Ordinary
+    }
+
     #[test]
     fn only_written_entries_use_up_the_budget() {
-        let (mut budget, term) = (FullDiskBudget::default(), Term::new(3));
+        let mut account = Account::new(FullDiskBudget::default());
         for _ in 0..2 {
-            assert_eq!(budget.count(&commands(3, 20), term, DiskShortage::StateFile), 8);
-            assert_eq!(budget.count(&commands(2, 20), term, DiskShortage::StateFile), 10);
-            assert_eq!(budget.count(&commands(3, 20), term, DiskShortage::Log), 0);
-            assert_eq!(budget.count(&commands(2, 20), term, DiskShortage::Log), 2);
+            assert_eq!(account.count(&commands(3, 20), STATE, &ordinary), 8);
+            assert_eq!(account.count(&commands(2, 20), STATE, &ordinary), 10);
+            assert_eq!(account.count(&commands(3, 20), LOG, &ordinary), 0);
+            assert_eq!(account.count(&commands(2, 20), LOG, &ordinary), 2);
         }
-        budget.spend(&commands(3, 20), term, DiskShortage::StateFile);
-        assert_eq!(budget.count(&commands(3, 20), term, DiskShortage::StateFile), 0);
-        assert_eq!(budget.count(&commands(2, 20), term, DiskShortage::StateFile), 2);
-        budget.spend(&commands(2, 1), term, DiskShortage::Log);
-        assert_eq!(budget.count(&commands(2, 20), term, DiskShortage::StateFile), 1);
+        account.spend(&commands(3, 20), STATE, &ordinary);
+        assert_eq!(account.count(&commands(3, 20), STATE, &ordinary), 0);
+        assert_eq!(account.count(&commands(2, 20), STATE, &ordinary), 2);
+        account.spend(&commands(2, 21).slice(20..21), LOG, &ordinary);
+        assert_eq!(account.count(&commands(2, 20), STATE, &ordinary), 1);
+    }
+
+    #[test]
+    fn entries_that_are_stored_or_replaced_return_their_budget() {
+        let mut account = Account::new(FullDiskBudget::default());
+        account.spend(&commands(3, 8), STATE, &ordinary);
+        account.on_stored(Index::new(3), Some(DiskShortage::StateFile));
+        assert_eq!(account.count(&commands(3, 20), STATE, &ordinary), 3);
+        account.spend(&commands(3, 6).slice(5..6), STATE, &ordinary);
+        assert_eq!(account.count(&commands(3, 20), STATE, &ordinary), 5);
     }
 
     #[test]
     fn other_entries_are_accepted_up_to_the_first_refused_command() {
         let mut entries = commands(3, 2).to_vec();
         entries[0].payload = Payload::Noop;
-        let entries = Entries::from(entries);
-        let taken = FullDiskBudget::default().count(&entries, Term::new(3), DiskShortage::Log);
-        assert_eq!(taken, 1);
+        let account = Account::new(FullDiskBudget::default());
+        assert_eq!(account.count(&entries.into(), LOG, &ordinary), 1);
     }
 }

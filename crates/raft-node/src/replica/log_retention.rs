@@ -4,6 +4,15 @@
 use std::collections::VecDeque;
 
 use raft_core::{Entries, Index, Input, Status, Time};
+use raft_storage::Room;
+
+/// The log that a node with a full disk keeps in any case. Not zero: a follower that lacked a single
+/// entry would need a snapshot, and the disks of peers are often full at the same time.
+const FULL_TAIL_BYTES: u64 = 4 << 20;
+
+/// The log that a leader with a full disk keeps for a connected follower. The first of several equal
+/// disks to become full leaves its node behind by up to about two segments.
+const FULL_BACKLOG_BYTES: u64 = 32 << 20;
 
 /// How many entries are kept although the durable state already includes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,11 +32,21 @@ impl Default for LogRetention {
 }
 
 impl LogRetention {
-    /// Returns the input for the core when the state up to `stored` is durable. A follower counts
-    /// as connected if it was heard from since `heard_since`.
+    /// Returns the retention on a full disk, and the maximum size of the entries that are always
+    /// kept.
+    pub(super) fn on_full_disk(self, room: Room) -> (Self, u64) {
+        // A log that is almost out of space needs its previous segment back to continue.
+        let limit = if room == Room::Scarce { FULL_TAIL_BYTES } else { FULL_BACKLOG_BYTES };
+        (Self { bytes: self.bytes.min(limit), ..self }, self.bytes.min(FULL_TAIL_BYTES))
+    }
+
+    /// Returns the input for the core when the state up to `stored` is durable. The entries that
+    /// are always kept take at most `tail_bytes`. A follower counts as connected if it was heard
+    /// from since `heard_since`.
     pub(crate) fn compact(
         &self,
         stored: Index,
+        tail_bytes: u64,
         size: &LogSize,
         status: &Status,
         heard_since: Time,
@@ -38,7 +57,8 @@ impl LogRetention {
         // Keep the log for the slowest connected follower, but not beyond the size limit, and never
         // remove an entry that is not in the durable state.
         let upto = stored.min(slowest.max(within_bytes));
-        let keep = self.entries.min(status.commit.get().saturating_sub(within_bytes.get()));
+        let tail = status.commit.get().saturating_sub(size.start_of_last(tail_bytes).get());
+        let keep = self.entries.min(tail);
         Input::Compact { upto, keep }
     }
 }
@@ -49,8 +69,8 @@ pub(super) const STEP_BYTES: u64 = 1 << 20;
 /// The most samples: enough for 64 GiB of entries.
 const MAX_SAMPLES: usize = 1 << 16;
 
-/// The approximate size of the log behind each index. Entries from before the start of this process
-/// count as empty, so rather too much is kept than too little.
+/// The approximate size of the log behind each index. Entries that were not added count as empty,
+/// so rather too much is kept than too little.
 #[derive(Debug, Default)]
 pub(crate) struct LogSize {
     written_bytes: u64,
@@ -61,23 +81,29 @@ pub(crate) struct LogSize {
 impl LogSize {
     /// Adds entries that are written.
     pub(crate) fn add(&mut self, entries: &Entries) {
-        let Some(last) = entries.last_position() else { return };
+        if let Some(last) = entries.last_position() {
+            self.add_bytes(last.index, entries.size_bytes() as u64);
+        }
+    }
+
+    /// Adds entries of this size, up to the index `last`.
+    pub(super) fn add_bytes(&mut self, last: Index, bytes: u64) {
         // Entries that replace others are counted too: the files still hold both.
-        self.written_bytes += entries.size_bytes() as u64;
+        self.written_bytes += bytes;
         // A new leader may have replaced the end of the log: samples behind it are outdated.
-        while self.samples.back().is_some_and(|(index, _)| *index >= last.index) {
+        while self.samples.back().is_some_and(|(index, _)| *index >= last) {
             self.samples.pop_back();
         }
         let sampled = self.samples.back().map_or(0, |(_, bytes)| *bytes);
         if self.written_bytes - sampled >= STEP_BYTES {
-            self.samples.push_back((last.index, self.written_bytes));
+            self.samples.push_back((last, self.written_bytes));
         }
         if self.samples.len() > MAX_SAMPLES {
             self.samples.pop_front();
         }
     }
 
-    /// Returns the size of all entries that this process has written.
+    /// Returns the size of all entries that were added.
     pub(super) fn written_bytes(&self) -> u64 {
         self.written_bytes
     }

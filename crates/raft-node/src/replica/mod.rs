@@ -21,7 +21,8 @@
 //! 6. A leader transfers leadership before it stops, if there is another voter.
 //!
 //! [`disk_health`] describes what changes with a full or a slow disk, `apply_backlog` with a slow
-//! state machine, and `step_aside` on a node that should not lead.
+//! state machine, and `step_aside` on a node that should not lead. `full_disk` has the way out of a
+//! full disk.
 //!
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
 //! requests, and `member_change` membership changes; `transfer` transfers leadership; `application`
@@ -34,7 +35,9 @@ pub mod disk_health;
 mod event;
 mod first_election;
 mod first_read;
+mod full_disk;
 pub mod full_disk_budget;
+mod full_peers;
 pub mod log_retention;
 mod member_change;
 mod pending;
@@ -52,7 +55,7 @@ use raft_core::{
     NodeId, Payload, Position, Raft, ReadPurpose, RoleChange, RoleKind, SendSnapshot, Ticket, Time,
 };
 
-pub use application::{Application, ClusterVersion, RequestError};
+pub use application::{Application, ClusterVersion, CommandClass, RequestError};
 use apply_backlog::ApplyBacklog;
 pub use apply_backlog::ApplyLimits;
 pub(crate) use catch_up::Pace;
@@ -63,6 +66,7 @@ pub use event::{ApplyWork, Call, Deadline, Effect, Event, NodeStatus, PendingQue
 use first_election::FirstElection;
 use first_read::FirstRead;
 pub use full_disk_budget::FullDiskBudget;
+use full_peers::FullPeers;
 pub use log_retention::LogRetention;
 use log_retention::LogSize;
 pub use member_change::{MemberChange, check_majority_without, replacement};
@@ -132,6 +136,9 @@ pub struct Replica<A: Application> {
     traces: Traces<A::Waiter, A::Query>,
     slow_writes: SlowWrites,
     disk: DiskHealth,
+    full_peers: FullPeers,
+    /// When the log is compacted next while the disk is full.
+    next_compaction: Time,
     /// `None` after the first event of an election.
     first_election: Option<FirstElection>,
     /// The leader whose log conflicts with committed entries.
@@ -175,6 +182,8 @@ impl<A: Application> Replica<A> {
             traces: Traces::new(election_timeout_max),
             slow_writes: SlowWrites::new(election_timeout_max),
             disk: DiskHealth::new(election_timeout_max, FullDiskBudget::default()),
+            full_peers: FullPeers::new(election_timeout_max),
+            next_compaction: Time::ZERO,
             first_election: None,
             contradicted_by: None,
             actions: Vec::new(),
@@ -198,9 +207,14 @@ impl<A: Application> Replica<A> {
         self.disk = DiskHealth::new(self.election_timeout_max, budget);
     }
 
+    /// Notes the records that the log had at startup: the last index and the size of each.
+    pub(crate) fn note_records(&mut self, records: impl Iterator<Item = (Index, u64)>) {
+        records.for_each(|(last, bytes)| self.log_size.add_bytes(last, bytes));
+    }
+
     /// Returns the deadline for the next [`Event::Wake`].
     pub fn deadline(&self) -> Time {
-        let transfer = self.disk.deadline(self.is_active_leader());
+        let transfer = self.disk.deadline(self.may_transfer_for_space());
         let election = self.first_election.as_ref().and_then(FirstElection::deadline);
         let own = [self.pending.next_check(), self.stop_by, transfer, election];
         own.into_iter().flatten().fold(self.raft.deadline(), Time::min)
@@ -218,8 +232,12 @@ impl<A: Application> Replica<A> {
             Event::Message(message) if self.declines(now, &message) => {
                 self.decline_transfer(&message, effects);
             }
+            Event::Message(message) if FullPeers::is_report(&message) && self.was_leader => {
+                self.full_peers.on_report(now, &message, &self.raft);
+            }
             Event::Message(message) => {
-                if let Some(message) = self.disk.admit(message) {
+                let classify = |command: &[u8]| self.application.classify(command);
+                if let Some(message) = self.disk.admit(message, &classify) {
                     self.step(now, Input::Message(message), effects);
                 }
             }
@@ -253,6 +271,7 @@ impl<A: Application> Replica<A> {
             Event::LogRead(read) => self.step(now, Input::LogRead(read), effects),
             Event::Stored(upto) => {
                 self.stored = upto;
+                self.disk.on_stored(upto);
                 self.compact(now, effects);
             }
             Event::SnapshotSent { to, arrived } => self.on_snapshot_sent(now, to, arrived, effects),
@@ -274,6 +293,9 @@ impl<A: Application> Replica<A> {
     /// Ends an iteration: proposes the collected writes, transfers leadership if this node should
     /// not lead, and checks whether a stopping server is done.
     pub fn end_iteration(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
+        if self.disk.is_full() || self.full_peers.is_active() {
+            self.review_full_disks(now, effects);
+        }
         self.propose(now, effects);
         if self.is_active_leader()
             && let Some(change) = self.application.due_change(now, self.raft.cluster())
@@ -286,7 +308,7 @@ impl<A: Application> Replica<A> {
             self.step_aside(now, effects);
         }
         if let Some(target) =
-            self.disk.transfer_target(now, self.is_active_leader(), || self.raft.status())
+            self.disk.transfer_target(now, self.may_transfer_for_space(), || self.raft.status())
         {
             effects.push(Effect::Disk(DiskNotice::TransfersLeadership(target)));
             self.step(now, Input::TransferLeadership(TRANSFER_OF_FULL, target), effects);
@@ -325,9 +347,11 @@ impl<A: Application> Replica<A> {
     fn add_own_commands(&mut self, now: Time) {
         // These commands wait while writes are refused. But writes that were accepted earlier in
         // this iteration may depend on them.
-        let refuses_writes = self.stop_by.is_some() || self.disk.is_full();
-        if !self.was_leader || refuses_writes && self.proposals.is_empty() {
+        if !self.was_leader || self.stop_by.is_some() && self.proposals.is_empty() {
             return;
+        }
+        if self.lacks_space() && self.proposals.is_empty() {
+            return self.add_own_commands_without_space(now);
         }
         while let Some(command) = self.application.due_command(now, self.raft.cluster()) {
             self.proposals.insert(0, (OWN_COMMAND, command));
@@ -354,6 +378,11 @@ impl<A: Application> Replica<A> {
     /// Returns true if the node leads and is not stopping.
     fn is_active_leader(&self) -> bool {
         self.was_leader && self.stop_by.is_none()
+    }
+
+    /// Returns true if this node leads, and a successor with free space could accept writes.
+    fn may_transfer_for_space(&self) -> bool {
+        self.is_active_leader() && self.full_peers.blocker().is_none()
     }
 
     /// Answers all waiting requests, whose outcome this node will not learn.
@@ -438,7 +467,8 @@ impl<A: Application> Replica<A> {
             match action {
                 Action::Send(message) => effects.push(Effect::Send(message)),
                 Action::Persist(write) => {
-                    self.disk.on_persist(now, &write, self.raft.term());
+                    let classify = |command: &[u8]| self.application.classify(command);
+                    self.disk.on_persist(now, &write, self.raft.term(), &classify);
                     self.log_size.add(&write.entries);
                     self.is_blank = self.is_blank
                         && write.reset.is_none()
@@ -466,7 +496,11 @@ impl<A: Application> Replica<A> {
                 Action::RoleChanged(change) => self.on_role_changed(now, change, effects),
                 // The applied entry tells the application.
                 Action::ConfigChanged(_) => {}
-                Action::Compact(upto) => effects.push(Effect::Compact(upto)),
+                Action::Compact(upto) => {
+                    effects.push(Effect::Compact(upto));
+                    // Otherwise the log would keep the segments for reuse.
+                    effects.extend(self.disk.is_full().then_some(Effect::FreeLogRoom));
+                }
                 Action::SendSnapshot(request) => self.send_snapshot(now, request, effects),
                 Action::InstallSnapshot(snapshot) => {
                     self.installs = true;
@@ -496,19 +530,27 @@ impl<A: Application> Replica<A> {
         // at zero, so this is also correct right after the start.
         let recently = Time::ZERO + now.since(Time::ZERO + self.election_timeout_max);
         let upto = self.catch_up.keep_after().map_or(self.stored, |kept| kept.min(self.stored));
-        let input = self.retention().compact(upto, &self.log_size, &self.raft.status(), recently);
+        let (retention, tail_bytes) = self.retention();
+        let status = self.raft.status();
+        let input = retention.compact(upto, tail_bytes, &self.log_size, &status, recently);
         self.step(now, input, effects);
         if self.application.needs_snapshots() {
             self.step(now, Input::Compact { upto: upto.min(Index::new(1)), keep: 0 }, effects);
         }
     }
 
-    fn retention(&self) -> LogRetention {
-        self.application.log_retention().unwrap_or(self.keep)
+    /// Returns the retention in force, and the maximum size of the entries that are always kept.
+    fn retention(&self) -> (LogRetention, u64) {
+        let usual = self.application.log_retention().unwrap_or(self.keep);
+        if self.disk.is_full() {
+            usual.on_full_disk(self.disk.log_room())
+        } else {
+            (usual, usual.bytes)
+        }
     }
 
     fn budget(&self) -> Budget {
-        Budget { retention: self.retention(), is_disk_full: self.disk.is_full() }
+        Budget { retention: self.retention().0, is_disk_full: self.disk.is_full() }
     }
 
     #[cold]

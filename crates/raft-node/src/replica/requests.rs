@@ -44,8 +44,8 @@ impl<A: Application> Replica<A> {
         match call {
             // Only a leader answers that its disk is full. On a follower, the core refuses the
             // write because another node leads.
-            Call::Write(_) if self.was_leader && self.disk.is_full() => {
-                self.fail(waiter, RequestError::NoSpace, effects);
+            Call::Write(command) if self.was_leader && self.lacks_space() => {
+                self.on_write_without_space(now, (waiter, timeout), command, effects);
             }
             Call::Write(_) if self.was_leader && self.backlog.is_overloaded() => {
                 self.fail(waiter, RequestError::Busy, effects);
@@ -100,8 +100,8 @@ impl<A: Application> Replica<A> {
         (command, query): (Command, A::Query),
         effects: &mut Vec<Effect<A>>,
     ) {
-        if self.was_leader && self.disk.is_full() {
-            return self.fail(waiter, RequestError::NoSpace, effects);
+        if self.was_leader && self.lacks_space() {
+            return self.fail(waiter, self.no_space(), effects);
         }
         if self.traces.is_full() {
             return self.fail(waiter, RequestError::Busy, effects);
