@@ -77,7 +77,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
-          description: Free some space. The node continues by itself.
+          description: Delete keys and compact, or free some space. The node continues by itself.
       - alert: QuorateDiskFillingUp
         expr: predict_linear(kv_disk_free_bytes[1h], 4 * 3600) < 0
         for: 30m

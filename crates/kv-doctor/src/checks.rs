@@ -123,8 +123,8 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
             )),
             DiskState::Full => findings.push(Finding::new(
                 id,
-                "the disk is full, so writes are rejected",
-                "free some disk space; the node resumes automatically",
+                "the disk is full, so writes that add data are rejected",
+                "delete keys and compact, or free some disk space; the node resumes automatically",
             )),
         }
         if let Some(difference) = &row.difference {

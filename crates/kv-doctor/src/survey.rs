@@ -188,7 +188,7 @@ fn full_disks(cluster: &ClusterStatus) -> Option<Finding> {
         Finding::critical(
             None,
             "writes fail because the leader or a majority of nodes is out of disk space",
-            "free disk space: writes resume automatically",
+            "delete keys and compact, or free disk space: writes resume automatically",
         )
     })
 }

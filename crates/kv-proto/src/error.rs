@@ -299,8 +299,8 @@ impl fmt::Display for RpcError {
             ),
             Self::NoSpace { node } => write!(
                 f,
-                "the disk of node {node} is full: writes resume when you free some space; reads \
-                 still work"
+                "the disk of node {node} is full: delete keys and run 'kv-cli compact --keep 0', \
+                 or free some space; reads still work, and writes resume automatically"
             ),
             Self::LimitExceeded { limit, actual, maximum } => {
                 let (quantity, remedy, setting) = limit.describe();

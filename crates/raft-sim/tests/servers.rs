@@ -19,7 +19,7 @@ fn found(mistake: Mistake, seeds: u64) -> &'static str {
 }
 
 /// What has to be reached by a few seeds: a simulation that does not get there proves nothing.
-const WANTED: [&str; 49] = [
+const WANTED: [&str; 50] = [
     "answers not waited for",
     "answers with events",
     "answers with progress",
@@ -27,6 +27,7 @@ const WANTED: [&str; 49] = [
     "applied writes repeated after their time",
     "applied writes repeated in time",
     "changes of members accepted",
+    "commands proposed without room",
     "disks filled",
     "disks slowed",
     "elections won",

@@ -166,8 +166,8 @@ fn trouble(disk: DiskState) -> Option<&'static str> {
         DiskState::Fine => None,
         DiskState::Slow => Some("is slow: a write took longer than the election timeout"),
         DiskState::Full => Some(
-            "is full: the node rejects writes until space is freed, and leads only if no other \
-             node can",
+            "is full: the node rejects writes that add data until space is freed, and leads only \
+             if no other node can",
         ),
     }
 }

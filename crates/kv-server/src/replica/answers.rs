@@ -16,6 +16,7 @@ pub(super) fn explain(own: NodeId, addresses: &MemberAddresses, why: RequestErro
         RequestError::Elsewhere(leader) => not_leader(addresses, leader),
         RequestError::Busy => RpcError::Busy,
         RequestError::NoSpace => RpcError::NoSpace { node: own.get() },
+        RequestError::PeerHasNoSpace(peer) => RpcError::NoSpace { node: peer.get() },
         RequestError::ShuttingDown => RpcError::ShuttingDown,
         RequestError::Overwritten => RpcError::Overwritten,
         RequestError::LeadershipLost => RpcError::LeadershipLost,

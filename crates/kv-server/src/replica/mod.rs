@@ -8,11 +8,12 @@
 //! answers that are not results; `divergence` restricts a node with a corrupt state;
 //! `cluster_commands` raises the feature level; `members` changes the members, and
 //! `member_addresses` knows where they are; `ticks` counts the time that ends leases, and
-//! `lease_commands` completes their grants.
+//! `lease_commands` completes their grants; `full_disk` says which commands a full disk accepts.
 
 mod answers;
 mod cluster_commands;
 mod divergence;
+mod full_disk;
 mod lease_commands;
 mod member_addresses;
 mod members;
@@ -34,7 +35,7 @@ use raft_core::{
     ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleKind, Time,
 };
 use raft_node::replica::{LogRetention, NodeStatus, Stage};
-use raft_node::{Application, ClusterVersion, RequestError};
+use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
 
 pub use answers::read_error;
 pub use cluster_commands::ClusterCommands;
@@ -182,6 +183,43 @@ impl KvApplication {
         };
         // Every client retries this one.
         if self.commands.as_ref().is_some_and(may_rise) { Err(RpcError::NoLeader) } else { Ok(()) }
+    }
+
+    /// Returns the next command that this leader proposes by itself, beginning with `tick`.
+    #[inline]
+    fn own_command(
+        &mut self,
+        now: Time,
+        members: &ClusterConfig,
+        tick: Option<ClusterCommand>,
+    ) -> Option<Command> {
+        let commands = self.commands.as_mut()?;
+        let command = tick.or_else(|| commands.due(now, members)).or_else(|| {
+            let command = members::replaced(&self.records, members)?;
+            commands.may_repeat(now).then_some(command)
+        });
+        let key =
+            || Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(self.token_key.take()?)));
+        let alarm = || self.alarm.take().map(ClusterCommand::Alarm);
+        let mut bytes = Vec::new();
+        // A client could request some of the same commands.
+        let node =
+            if self.feature_level >= AUTH_LEVEL { Principal::Node } else { Principal::Anonymous };
+        if let Some(command) = command.or_else(key).or_else(alarm) {
+            if matches!(
+                command,
+                ClusterCommand::Members(_) | ClusterCommand::Auth(_) | ClusterCommand::Alarm(_)
+            ) {
+                node.enclose(&mut bytes);
+            }
+            command.encode(&mut bytes).ok()?;
+        } else {
+            // If this command is lost, the store will report the excess again.
+            let compact = Compact::Revision(self.excess.take()?);
+            node.enclose(&mut bytes);
+            kv_proto::Command::Compact(compact).encode(&mut bytes).ok()?;
+        }
+        Some(bytes.into())
     }
 
     /// Checks a write that needs a feature level, and completes it.
@@ -400,33 +438,19 @@ impl Application for KvApplication {
     }
 
     fn due_command(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
-        let commands = self.commands.as_mut()?;
-        let command = self.ticks.due(now).or_else(|| commands.due(now, members)).or_else(|| {
-            let command = members::replaced(&self.records, members)?;
-            commands.may_repeat(now).then_some(command)
-        });
-        let key =
-            || Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(self.token_key.take()?)));
-        let alarm = || self.alarm.take().map(ClusterCommand::Alarm);
-        let mut bytes = Vec::new();
-        // A client could request some of the same commands.
-        let node =
-            if self.feature_level >= AUTH_LEVEL { Principal::Node } else { Principal::Anonymous };
-        if let Some(command) = command.or_else(key).or_else(alarm) {
-            if matches!(
-                command,
-                ClusterCommand::Members(_) | ClusterCommand::Auth(_) | ClusterCommand::Alarm(_)
-            ) {
-                node.enclose(&mut bytes);
-            }
-            command.encode(&mut bytes).ok()?;
-        } else {
-            // If this command is lost, the store will report the excess again.
-            let compact = Compact::Revision(self.excess.take()?);
-            node.enclose(&mut bytes);
-            kv_proto::Command::Compact(compact).encode(&mut bytes).ok()?;
-        }
-        Some(bytes.into())
+        self.commands.as_ref()?;
+        let tick = self.ticks.due(now);
+        self.own_command(now, members, tick)
+    }
+
+    fn due_command_when_full(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
+        // Renewals are rejected, so no time may pass for the leases.
+        self.ticks.pause();
+        self.own_command(now, members, None)
+    }
+
+    fn classify(&self, command: &[u8]) -> CommandClass {
+        full_disk::classify(command)
     }
 
     fn command_before_transfer(&mut self, now: Time) -> Option<Command> {

@@ -12,9 +12,10 @@
 //!    know the time since the last tick, so frequent leader changes would keep leases alive.
 //!
 //! A tick adds the time that this leader has counted since its last one, or since its term began. A
-//! pause of the process counts for little, because clients could renew nothing meanwhile. So the
-//! clock never runs ahead of real time, whichever nodes lead, and no lease ends early. A tick that
-//! a change of leader loses only makes leases live longer.
+//! pause of the process counts for little, because clients could renew nothing meanwhile, and a
+//! full disk stops the count for the same reason. So the clock never runs ahead of real time,
+//! whichever nodes lead, and no lease ends early. A tick that a change of leader loses only makes
+//! leases live longer.
 
 use std::time::Duration;
 
@@ -123,6 +124,11 @@ impl Ticks {
             return None;
         }
         Some(self.take(now))
+    }
+
+    /// Notes an iteration in which renewals are rejected. The time around it does not count.
+    pub(super) fn pause(&mut self) {
+        self.last_iteration = None;
     }
 
     /// Returns a tick with all time counted so far, for a leader that is about to step down.

@@ -2,18 +2,24 @@
 //! system in memory. Without the permission to mount one, these tests print that and pass.
 
 use std::fs;
-use std::io::{ErrorKind, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kv_proto::{DiskState, Outcome};
+use kv_client::{Client, Kv};
+use kv_gateway::etcd::messages::CompactionRequest;
+use kv_proto::auth::{AuthCommand, ROOT};
+use kv_proto::{DiskState, Outcome, Setting};
 
 use crate::crashes::{assert_all_there, put_all, put_surely};
+use crate::etcd::client::Client as EtcdClient;
+use crate::etcd::json::ask_with;
 use crate::node::{Cluster, TIMEOUT, wait_for};
 use crate::snapshots::{
     MANY, SHORT_LOG, assert_there, installs, is_log_cut, is_receiving, put_many, wait_until_equal,
 };
+use crate::users::{add_users, code, config, endpoints, token};
 
 /// Space for the initial files of the log, 48 MiB, and some more.
 const DISK_MEGABYTES: usize = 64;
@@ -231,6 +237,59 @@ fn leadership_moves_to_a_node_with_free_space() {
         (cluster.applied(full)? == cluster.applied(leader)?).then_some(())
     });
     assert_all_there(&cluster, 20);
+    cluster.kill_all();
+}
+
+/// Puts junk until the cluster has rejected it for a while. The first rejections end when the nodes
+/// have given up their logs.
+fn fill_with_junk(cluster: &Cluster) {
+    let mut brief = config(ROOT);
+    brief.timeout = BRIEFLY;
+    let mut client = Client::with_config(endpoints(cluster, 3), brief).unwrap();
+    // The store compresses values.
+    let mut value = vec![0; 256 << 10];
+    fs::File::open("/dev/urandom").unwrap().read_exact(&mut value).unwrap();
+    let is_full = |number: usize| {
+        let put = client.put(format!("junk/{number}").as_bytes(), &value);
+        put.is_err_and(|error| error.to_string().contains("is full: delete keys"))
+    };
+    assert!((0..4 * DISK_MEGABYTES).any(is_full), "the disks never were full");
+}
+
+#[test]
+fn a_cluster_that_is_full_of_its_own_data_gets_out_by_deleting_it_also_after_a_restart() {
+    let Some(OnSmallDisks { cluster, disks: _disks }) = start(3, &FLAGS) else { return };
+    let (mut cluster, mut root) = add_users(cluster, 3);
+    root.change_auth(AuthCommand::Enable).unwrap();
+    root.put(b"kept", b"value").unwrap();
+    fill_with_junk(&cluster);
+    cluster.kill_all();
+    cluster.start_all();
+
+    let kv = Kv::with_config(endpoints(&cluster, 3), config(ROOT)).unwrap();
+    let setting = [(Setting::LogKeepEntries, Some(1000))].into_iter().collect();
+    kv.with(|client| client.change_settings(setting)).unwrap();
+    assert!(kv.delete("junk/0").unwrap());
+    let address = cluster.client_address(1);
+    let mut etcd = EtcdClient::connect(&address).unwrap();
+    let token = token(&mut etcd, ROOT);
+    // From "junk/" to "junk0".
+    let range = r#"{"key":"anVuay8=","range_end":"anVuazA="}"#;
+    let header = format!("Authorization: {token}\r\n");
+    let (status, body) = ask_with(&address, "/v3/kv/deleterange", &header, range);
+    assert_eq!(status, 200, "{body}");
+    let revision = kv.revision().unwrap().get().try_into().unwrap();
+    let compaction = CompactionRequest { revision, physical: true };
+    assert_eq!(code(&mut etcd, "/etcdserverpb.KV/Compact", Some(&token), &compaction), 0);
+
+    wait_for("writes to resume", || kv.put("after", "value").ok());
+    for id in 1..=3 {
+        wait_for("every node to have space", || {
+            let status = root.status(&cluster.client_address(id)).ok()?;
+            (status.reply.node.disk == DiskState::Fine).then_some(())
+        });
+    }
+    assert_eq!(kv.count("").unwrap(), 2);
     cluster.kill_all();
 }
 

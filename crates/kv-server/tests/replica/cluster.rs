@@ -128,9 +128,7 @@ impl Cluster {
 
     /// Changes leases for a client that ignores the answer, without ending the iteration.
     pub(crate) fn change_leases_later(&mut self, node: u64, request: u64, command: LeaseCommand) {
-        let (write, mut bytes, mut command) = (Write::Lease(command), Vec::new(), Vec::new());
-        write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
-        self.request(node, request, TIMEOUT, Call::Write(command.into()));
+        self.request(node, request, TIMEOUT, Call::Write(enclose(&Write::Lease(command)).into()));
     }
 
     /// Sends a log command, and delivers what follows from it.
@@ -151,6 +149,10 @@ impl Cluster {
     pub(crate) fn trace_later(&mut self, node: u64, request: u64) {
         let call = Call::Trace(encode("traced", ""), Query::Trace(Index::ZERO, Vec::new()));
         self.request(node, request, TIMEOUT, call);
+    }
+
+    pub(crate) fn store(&self, node: u64) -> &Store {
+        &self.nodes[&node].store
     }
 
     /// Returns the clock of this node's store.
@@ -539,6 +541,20 @@ fn application(id: u64, members: &Members) -> KvApplication {
 fn members(size: u64) -> Members {
     let list: Vec<String> = (1..=size).map(|id| format!("{id}=node-{id}:8080")).collect();
     list.join(",").parse().unwrap()
+}
+
+/// Returns the log command of a write.
+pub(crate) fn enclose(write: &Write<'_>) -> Vec<u8> {
+    let (mut bytes, mut command) = (Vec::new(), Vec::new());
+    write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
+    command
+}
+
+/// Returns the log command of an operator or a leader.
+pub(crate) fn enclose_own(command: &ClusterCommand) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    command.encode(&mut bytes).unwrap();
+    bytes
 }
 
 fn encode(key: &str, value: &str) -> raft_core::Command {

@@ -59,8 +59,7 @@ fn with_all_disks_full_writes_are_refused_reads_continue_and_leadership_stays() 
         assert_eq!(cluster.found(1, 200 + round), Some(b"value".to_vec()));
     }
     assert_eq!((cluster.leader(), cluster.term(1)), (Some(1), term), "nobody took over");
-    let asked = cluster.take_notices(1).len();
-    assert!(asked < 20, "it asked {asked} times, with pauses that grow");
+    assert_eq!(cluster.take_notices(1), [DiskNotice::Full], "a transfer would not help");
 }
 
 #[test]
@@ -70,10 +69,11 @@ fn writes_continue_when_a_disk_has_space_again() {
         cluster.set_room(node, Room::Low);
     }
     cluster.pass(Duration::from_secs(5));
+    cluster.set_room(2, Room::Ample);
     cluster.set_room(3, Room::Ample);
-    assert_eq!(cluster.wait_for_other_leader(1), 3);
-    cluster.put(3, 1, "key", "value");
-    cluster.answer(3, 1).expect("the others use what they have left");
+    let leader = cluster.wait_for_other_leader(1);
+    cluster.put(leader, 1, "key", "value");
+    cluster.answer(leader, 1).expect("a majority has space");
     cluster.set_room(1, Room::Ample);
     assert_eq!(cluster.take_notices(1).last(), Some(&DiskNotice::HasRoom));
     assert_eq!(disk_of(&mut cluster, 1, 2), DiskState::Fine);
@@ -177,10 +177,12 @@ fn a_few_commands_of_an_earlier_term_are_accepted_so_that_a_new_leader_serves_re
     let mut cluster = Cluster::with_leader(1);
     cluster.put(1, 1, "key", "value");
     cluster.pass(Duration::from_millis(200));
+    cluster.lose_entries(true);
+    cluster.put(1, 2, "key", "other");
     for node in [2, 3] {
         cluster.set_room(node, Room::Scarce);
     }
-    cluster.put(1, 2, "key", "other");
+    cluster.lose_entries(false);
     cluster.set_room(1, Room::Low);
     // The leader is disconnected for a while. Another node could lead, but the same one is elected
     // again.

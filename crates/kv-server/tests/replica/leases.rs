@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use kv_proto::{LeaseCommand, LeaseId};
+use kv_proto::admin::Alarm;
+use kv_proto::{AlarmCommand, ClusterCommand, LeaseCommand, LeaseId, RpcError};
 use kv_server::testing::Event;
 use raft_storage::Room;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, enclose_own};
 
 const LEASE: LeaseId = LeaseId::new(7);
 
@@ -54,6 +55,46 @@ fn no_time_passes_for_a_lease_while_full_disks_refuse_its_renewals() {
         }
         cluster.pass(Duration::from_millis(wait_millis));
         assert_eq!(cluster.clock(1).next_end.is_some(), lives, "after {wait_millis} ms");
+    }
+}
+
+#[test]
+fn no_time_passes_for_a_lease_while_only_the_disks_of_the_followers_are_full() {
+    let mut cluster = near_the_end_of_a_lease();
+    for node in [2, 3] {
+        cluster.set_state_waits(node, true);
+    }
+    cluster.change_leases_later(1, 2, LeaseCommand::Renew { ids: vec![LEASE] });
+    assert_eq!(cluster.error(1, 2), RpcError::NoSpace { node: 2 });
+    cluster.pass(Duration::from_mins(1));
+    assert!(cluster.clock(1).next_end.is_some());
+}
+
+/// A disk at its limit is full again and again, with a moment of free space in between.
+#[test]
+fn short_periods_with_a_full_disk_do_not_count_for_a_lease_either() {
+    let mut cluster = near_the_end_of_a_lease();
+    for is_full in [true, false].repeat(50) {
+        for node in [2, 3, 1] {
+            cluster.set_state_waits(node, is_full);
+        }
+        cluster.pass(Duration::from_millis(if is_full { 200 } else { 1 }));
+    }
+    assert!(cluster.clock(1).next_end.is_some());
+}
+
+#[test]
+fn leases_are_renewed_and_expire_under_the_alarm_of_the_quota() {
+    let mut cluster = near_the_end_of_a_lease();
+    let raise = AlarmCommand::Raise { kind: Alarm::NoSpace, member: 1, clears_itself: true };
+    cluster.write(1, 2, enclose_own(&ClusterCommand::Alarm(raise)));
+    cluster.put(1, 3, "key", "value");
+    assert_eq!(cluster.error(1, 3), RpcError::Alarm(Alarm::NoSpace));
+    cluster.change_leases_later(1, 4, LeaseCommand::Renew { ids: vec![LEASE] });
+    cluster.turn(1);
+    for (wait_seconds, lives) in [(9, true), (2, false)] {
+        cluster.pass(Duration::from_secs(wait_seconds));
+        assert_eq!(cluster.clock(1).next_end.is_some(), lives);
     }
 }
 

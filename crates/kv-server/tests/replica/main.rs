@@ -3,6 +3,7 @@
 
 mod cluster;
 mod disk;
+mod freeing;
 mod leases;
 mod starting;
 mod transfer;

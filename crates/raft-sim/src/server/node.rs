@@ -104,7 +104,8 @@ pub(super) struct Pause {
 pub(super) struct Known {
     is_log_scarce: bool,
     state_waits: bool,
-    pub(super) taken_bytes: usize,
+    /// The index and the size of each command that it has taken, and not stored yet.
+    pub(super) taken: Vec<(raft_core::Index, usize)>,
 }
 
 impl Known {
@@ -112,6 +113,8 @@ impl Known {
         match event {
             Event::LogRoom(room) => self.is_log_scarce = *room == Room::Scarce,
             Event::StateRoom(waits) => self.state_waits = *waits,
+            // A stored command takes no memory any more, but still takes the log's reserve.
+            Event::Stored(upto) if !self.is_log_scarce => self.taken.retain(|(at, _)| at > upto),
             _ => {}
         }
     }

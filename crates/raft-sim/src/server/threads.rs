@@ -8,8 +8,8 @@ use kv_server::testing::{
     ApplyWork, Deadline, Effect, Event, Notice, PendingQuery, Query, Read, Reply, read_error,
     version,
 };
-use raft_core::{DropReason, Entries, Entry, Event as Told, Payload, RoleKind, Time};
-use raft_node::replica::DiskNotice;
+use raft_core::{DropReason, Entries, Event as Told, Payload, RoleKind, Time};
+use raft_node::replica::{DiskNotice, FullDiskBudget};
 use raft_storage::Room;
 use raft_storage::thread::{LogEvent, LogRequest};
 
@@ -133,7 +133,7 @@ impl World {
             DiskNotice::Full => process.is_full = true,
             DiskNotice::HasRoom => {
                 process.is_full = false;
-                process.room.taken_bytes = 0;
+                process.room.taken.clear();
             }
             DiskNotice::TransfersLeadership(_) | DiskNotice::Stalled(_) | DiskNotice::Slow(_) => {}
         }
@@ -146,9 +146,16 @@ impl World {
             return Ok(());
         };
         let commands = entries.iter().filter(|it| matches!(it.payload, Payload::Command(_)));
-        process.room.taken_bytes += commands.map(Entry::size_bytes).sum::<usize>();
-        let taken = process.room.taken_bytes;
-        let most = full_disk_budget.held_bytes + full_disk_budget.earlier_bytes;
+        let taken = &mut process.room.taken;
+        taken.retain(|(at, _)| entries.first().is_none_or(|first| *at < first.at.index));
+        taken.extend(commands.map(|entry| (entry.at.index, entry.size_bytes())));
+        let taken: usize = taken.iter().map(|(_, bytes)| bytes).sum();
+        // The last part is for the commands that free space.
+        let FullDiskBudget { held_bytes, earlier_bytes } = full_disk_budget;
+        let most = held_bytes + earlier_bytes + held_bytes / 32;
+        if process.leads && entries.iter().any(|it| matches!(it.payload, Payload::Command(_))) {
+            self.tally.reach("commands proposed without room");
+        }
         check(taken <= most, "a node without room takes what it can afford", || {
             format!("node {} has taken {taken} bytes of commands of at most {most}", at + 1)
         })

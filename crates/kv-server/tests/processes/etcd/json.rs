@@ -26,7 +26,7 @@ pub(super) fn ask(address: &str, path: &str, body: &str) -> (u16, String) {
     ask_with(address, path, "Content-Type: application/x-www-form-urlencoded\r\n", body)
 }
 
-pub(super) fn ask_with(address: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
+pub(crate) fn ask_with(address: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
     let mut answer = String::new();
     post(address, path, headers, body).read_to_string(&mut answer).unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();

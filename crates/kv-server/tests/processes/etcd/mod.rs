@@ -3,7 +3,7 @@
 
 pub(crate) mod client;
 mod failover;
-mod json;
+pub(crate) mod json;
 mod kv;
 mod leases;
 mod long_reads;
