@@ -81,8 +81,10 @@ enum Bench {
     Storage(bench::storage::Options),
     /// Benchmark three nodes with a million leases
     Leases,
-    /// Benchmark long reads and large deletions at 100 000 and at a million keys
+    /// Benchmark long reads, watches and large deletions at 100 000 and at a million keys
     Scale(bench::cluster::scale::Options),
+    /// Benchmark three nodes with a large state: starts, reads, backups, and the use of the disk
+    State(bench::cluster::state::Options),
     /// Benchmark three nodes with ten thousand watchers, half of which never read
     Watches,
 }
@@ -122,6 +124,9 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Bench { part: Some(Bench::Leases), .. } => bench::cluster::run_leases(),
         Task::Bench { part: Some(Bench::Scale(options)), .. } => {
             bench::cluster::scale::run(&options)
+        }
+        Task::Bench { part: Some(Bench::State(options)), .. } => {
+            bench::cluster::state::run(&options)
         }
         Task::Bench { part: Some(Bench::Watches), .. } => bench::cluster::run_watches(),
         Task::Torture { server: Some(server), options } => torture::run(&server, options),

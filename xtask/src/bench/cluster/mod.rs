@@ -13,12 +13,14 @@
 //! processes and `disk` the disk. `report` prints the table. `leases` and `watches` are separate
 //! benchmarks.
 
+mod client;
 mod disk;
 mod leases;
 mod nodes;
 mod report;
 pub mod scale;
 mod shape;
+pub mod state;
 mod system;
 mod usage;
 mod watches;

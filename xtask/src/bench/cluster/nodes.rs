@@ -17,6 +17,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// Running nodes, stopped on drop.
 pub(super) struct Nodes {
     processes: Vec<Node>,
+    specs: Vec<NodeSpec>,
+    output: Output,
     /// The client addresses of all nodes.
     pub(super) endpoints: Vec<String>,
     /// The client address of the leader.
@@ -38,7 +40,8 @@ impl Nodes {
         flags: &[&str],
     ) -> Result<Self, Failure> {
         let members = Members::on_free_ports(count)?;
-        let mut processes = Vec::new();
+        let (mut processes, mut specs) = (Vec::new(), Vec::new());
+        let output = Output::File(folder.join("log"));
         for member in members.iter() {
             let spec = NodeSpec {
                 program: server.to_owned(),
@@ -50,7 +53,8 @@ impl Nodes {
                 is_listed: true,
                 is_shielded: false,
             };
-            processes.push(Node::start(&spec, &Output::File(folder.join("log")))?);
+            processes.push(Node::start(&spec, &output)?);
+            specs.push(spec);
         }
         let endpoints = members.client_addresses();
         let no_leader = || "no node leads".to_owned();
@@ -59,7 +63,7 @@ impl Nodes {
         let written = client.with(|client| client.put(b"bench", b"begins")).context(no_leader)?;
         let leader = members.iter().find(|member| u64::from(member.id) == written.header.node_id);
         let leader = leader.ok_or_else(|| Failure::new(no_leader()))?.client.to_string();
-        Ok(Self { processes, endpoints, leader, client })
+        Ok(Self { processes, specs, output, endpoints, leader, client })
     }
 
     /// Waits until the new cluster has raised its feature level.
@@ -67,6 +71,20 @@ impl Nodes {
         // The client repeats a request for which the level is still too low.
         let renewed = self.client.change_leases(&LeaseCommand::Renew { ids: Vec::new() });
         renewed.map(drop).context(|| "the cluster supports no leases".into())
+    }
+
+    /// Kills the node with this index.
+    pub(super) fn kill(&mut self, at: usize) -> Result<(), Failure> {
+        self.processes[at].kill()
+    }
+
+    /// Starts a killed node again. Does not wait for it.
+    pub(super) fn restart(&mut self, at: usize) -> Result<(), Failure> {
+        Node::start(&self.specs[at], &self.output).map(|node| self.processes[at] = node)
+    }
+
+    pub(super) fn data_dir(&self, at: usize) -> &Path {
+        &self.specs[at].data_dir
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {

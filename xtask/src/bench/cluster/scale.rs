@@ -1,9 +1,8 @@
-//! `cargo xtask bench scale`: what long reads and large deletions cost as the store grows, and how
-//! long a small get waits beside them.
+//! `cargo xtask bench scale`: what long reads, watches and large deletions cost as the store
+//! grows, and how long a small get waits beside them.
 
 use std::fs;
-use std::io::{self, Read, Write as _};
-use std::net::TcpStream;
+use std::io::{BufRead, Read};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -12,16 +11,14 @@ use std::time::{Duration, Instant};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kv_client::kv_proto::{
     Command, Compact, Delete, Direction, Filters, LeaseChange, LeaseCommand, LeaseId, Operation,
-    Put, Query, Range, RangeReply, Revision, Rpc, RpcReply, SortBy, Transaction, Write,
+    Put, Query, Range, Revision, SortBy, Transaction, Write,
 };
-use kv_client::{Connection, Deadline};
 
-use super::nodes::{Nodes, TIMEOUT};
+use super::client::{Client, PREFIX, PREFIX_END, pod};
+use super::nodes::Nodes;
 use crate::failure::{Context, Failure};
 use crate::workspace::{self, Profile};
 
-const PREFIX: &[u8] = b"/registry/pods/";
-const PREFIX_END: &[u8] = b"/registry/pods0";
 const LEASE: LeaseId = LeaseId::new(7);
 
 /// The limit of a page, as Kubernetes sets it.
@@ -57,9 +54,11 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         let folder = tempfile::tempdir().context(|| "cannot create a directory".into())?;
         let nodes = Nodes::start(&server, 1, folder.path())?;
         nodes.wait_for_features()?;
-        let mut bench = Bench { client: Client::open(&nodes)?, nodes: &nodes, rows: Vec::new() };
+        let mut bench =
+            Bench { client: Client::open(&nodes.leader)?, nodes: &nodes, rows: Vec::new() };
         bench.client.fill(*keys)?;
         bench.measure_reads()?;
+        bench.measure_watches()?;
         bench.measure_deletions(*keys)?;
         columns.push(bench.rows);
     }
@@ -121,6 +120,30 @@ impl Bench<'_> {
         })
     }
 
+    fn measure_watches(&mut self) -> Result<(), Failure> {
+        let key = |key: &[u8]| format!(r#""key":"{}""#, BASE64_STANDARD.encode(key));
+        let resumed = [format!(r#"{},"start_revision":2"#, key(&pod(777)))];
+        self.measure("resuming a watch of one key from the first revision", |client| {
+            client.watch(&resumed, 2).map(drop)
+        })?;
+        for (name, count) in [
+            ("100 000 puts in transactions, beside 200 watches of other keys", 200),
+            ("the same beside 20 000 watches", 20_000),
+        ] {
+            let others: Vec<_> =
+                (0..count).map(|at| key(format!("/m/{at:05}").as_bytes())).collect();
+            let _watches = self.client.watch(&others, count)?;
+            let names: Vec<_> = (0..100).map(|at| format!("/z/{at}")).collect();
+            let puts = names.iter().map(|name| Put::new(name.as_bytes(), b"").into());
+            let write =
+                Write::Transaction(Transaction::new([], puts.collect::<Vec<Operation<'_>>>()));
+            self.measure(name, |client| {
+                (0..1000).try_for_each(|_| client.write(&write).map(drop))
+            })?;
+        }
+        Ok(())
+    }
+
     fn measure_deletions(&mut self, keys: u64) -> Result<(), Failure> {
         let delete = Delete { key: PREFIX, range_end: PREFIX_END, prev: false };
         let compact = Write::Command(Command::Compact(Compact::Keep(0)));
@@ -150,7 +173,7 @@ impl Bench<'_> {
         name: &'static str,
         operation: impl FnOnce(&mut Client) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let mut prober = Client::open(self.nodes)?;
+        let mut prober = Client::open(&self.nodes.leader)?;
         self.wait_until_idle(Duration::ZERO);
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -196,57 +219,12 @@ impl Bench<'_> {
     }
 }
 
-struct Client {
-    connection: Connection,
-    address: String,
-}
-
 impl Client {
-    fn open(nodes: &Nodes) -> Result<Self, Failure> {
-        let connection = Connection::open(&nodes.leader, &Deadline::after(TIMEOUT));
-        Ok(Self {
-            connection: connection.context(|| "cannot connect".into())?,
-            address: nodes.leader.clone(),
-        })
-    }
-
-    fn call(&mut self, call: Rpc<'_>) -> Result<(Revision, RpcReply), Failure> {
-        let (deadline, failed) = (Deadline::after(TIMEOUT), || "a request has failed".to_owned());
-        self.connection.queue(call, &deadline).context(failed)?;
-        self.connection.flush(&deadline).context(failed)?;
-        let response = self.connection.next_response(&deadline).context(failed)?;
-        response.into_result().map(|(header, reply)| (header.revision, reply)).context(failed)
-    }
-
-    fn write(&mut self, write: &Write<'_>) -> Result<Revision, Failure> {
-        let mut bytes = Vec::new();
-        write.encode(&mut bytes).context(|| "a write is too long".into())?;
-        Ok(self.call(Rpc::Write(&bytes))?.0)
-    }
-
-    /// Makes a revision, and returns it.
-    fn touch(&mut self) -> Result<Revision, Failure> {
-        self.write(&Write::Command(Command::Put(Put::new(b"bench", b"goes on"))))
-    }
-
-    fn read(&mut self, query: &Query) -> Result<RangeReply, Failure> {
-        match self.call(Rpc::Query(Box::new(query.clone())))?.1 {
-            RpcReply::Range(reply) => Ok(reply),
-            other => Err(Failure::new(format!("unexpected response: {other:?}"))),
-        }
-    }
-
     /// Puts keys like those of Kubernetes, out of order, all with one lease.
     fn fill(&mut self, keys: u64) -> Result<(), Failure> {
         self.write(&Write::Lease(LeaseCommand::Grant { id: Some(LEASE), ttl_millis: 3_600_000 }))?;
         for first in (0..keys).step_by(128) {
-            let name = |number: u64| {
-                let scattered = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                let rest =
-                    format!("namespace-{:03}/a-deployment-{scattered:016x}", scattered % 500);
-                [PREFIX, rest.as_bytes()].concat()
-            };
-            let names: Vec<_> = (first..keys.min(first + 128)).map(name).collect();
+            let names: Vec<_> = (first..keys.min(first + 128)).map(pod).collect();
             let lease = LeaseChange::Attach(LEASE);
             let puts = names.iter().map(|name| Put { lease, ..Put::new(name, b"8 bytes.") }.into());
             self.write(&Write::Transaction(Transaction::new(
@@ -272,25 +250,6 @@ impl Client {
         }
     }
 
-    /// Makes a call of etcd's API, and drops the response.
-    fn post(&self, call: &str, body: &str) -> Result<(), Failure> {
-        let request = format!(
-            "POST /v3/{call} HTTP/1.0\r\nHost: {}\r\nContent-Length: {}\r\n\r\n{body}",
-            self.address,
-            body.len()
-        );
-        let mut status = [0; 12];
-        let exchanged = TcpStream::connect(&self.address).and_then(|mut stream| {
-            stream.set_read_timeout(Some(TIMEOUT))?;
-            stream.write_all(request.as_bytes())?;
-            stream.read_exact(&mut status)?;
-            io::copy(&mut stream, &mut io::sink())
-        });
-        exchanged.context(|| format!("{call} has failed"))?;
-        let failure = || Failure::new(format!("{call} has failed: {}", status.escape_ascii()));
-        status.ends_with(b" 200").then_some(()).ok_or_else(failure)
-    }
-
     /// Reads one key through both protocols in turn. Returns the longest wait.
     fn longest_get(&mut self, is_over: &AtomicBool) -> Result<Duration, Failure> {
         let (query, mut longest) = (Query::from(Range::key("bench")), Duration::ZERO);
@@ -303,5 +262,14 @@ impl Client {
             thread::sleep(Duration::from_millis(2));
         }
         Ok(longest)
+    }
+
+    /// Starts watches in one stream of JSON, and waits for this many responses.
+    fn watch(&self, requests: &[String], responses: usize) -> Result<impl Sized + use<>, Failure> {
+        let body = requests.iter().map(|it| format!(r#"{{"create_request":{{{it}}}}}"#));
+        let mut stream = self.stream("watch", &body.collect::<Vec<_>>().concat())?;
+        let lines = stream.by_ref().lines().map_while(Result::ok);
+        let found = lines.filter(|line| line.contains(r#""result""#)).take(responses).count();
+        if found == responses { Ok(stream) } else { Err(Failure::new("a watch has ended")) }
     }
 }
