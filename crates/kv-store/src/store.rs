@@ -750,7 +750,7 @@ impl Store {
             return;
         }
         // Every entry does a bounded part of the work, so that none takes long.
-        self.follow_pins();
+        self.limit_removal();
         let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
         let retention = if is_by_log { Retention::ALL } else { self.retention };
         for _ in 0..steps {
@@ -782,8 +782,11 @@ impl Store {
         }
     }
 
-    pub(crate) fn follow_pins(&mut self) {
+    /// Tells the links which compacted versions must stay for now.
+    pub(crate) fn limit_removal(&mut self) {
         self.links.pin(self.pins.oldest(self.links.compacted()), self.retention_by_log);
+        // An import checks its next changes against the deletions of the current revision.
+        self.links.removes_oldest &= !self.cluster.is_importing;
     }
 
     pub(crate) fn releases_versions(&self) -> bool {

@@ -38,11 +38,11 @@ impl Store {
     /// Leaves the compacted versions that entries have not removed to [`sweep`](Self::sweep). Call
     /// this now and then, so that an idle store frees their space too.
     pub fn sweep_compacted(&mut self) {
-        self.follow_pins();
         // The deletions of many small keys may not fit into the reserve of a full disk, and no
         // later revision may be possible to compact to.
         let is_short = self.disk().is_some_and(|disk| disk.sources.listeners.is_short());
         self.links.removes_oldest = is_short && self.releases_versions();
+        self.limit_removal();
         self.owes_removal = self.links.has_removable(self.releases_versions());
     }
 

@@ -110,7 +110,8 @@ fn deletions_leave_space_for_the_compaction_and_both_leave_it_for_votes() {
     let mut cluster = Cluster::with_leader(1);
     set_all(&mut cluster, Room::Scarce);
     let mut requests = 0..1000;
-    for command in [delete("key"), compaction()] {
+    // In sectors. The followers stop the deletions early, in case more are on their way.
+    for (command, expected) in [(delete("key"), 100..128), (compaction(), 320..400)] {
         let accepted = requests.by_ref().take_while(|request| {
             cluster.write(1, *request, command.clone());
             // The state is durable, but that does not give the log its space back.
@@ -119,7 +120,7 @@ fn deletions_leave_space_for_the_compaction_and_both_leave_it_for_votes() {
             cluster.answer(1, *request).is_ok()
         });
         let count = accepted.count();
-        assert!((200..256).contains(&count), "{count} sectors are about 128 KiB");
+        assert!(expected.contains(&count), "{count}");
     }
 }
 
@@ -139,6 +140,20 @@ fn a_leader_with_space_rejects_puts_while_no_majority_has_any() {
     cluster.set_room(3, Room::Ample);
     cluster.put(1, 4, "key", "other");
     cluster.answer(1, 4).expect("a majority has space again");
+}
+
+#[test]
+fn a_leader_with_space_stops_deletions_before_they_block_the_compaction() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.set_room(2, Room::Scarce);
+    cluster.set_room(3, Room::Scarce);
+    let accepted = (0..1000).take_while(|request| {
+        cluster.write(1, *request, delete("key"));
+        cluster.answer(1, *request).is_ok()
+    });
+    assert!((100..200).contains(&accepted.count()));
+    cluster.write(1, 1000, compaction());
+    cluster.answer(1, 1000).expect("it is committed");
 }
 
 #[test]

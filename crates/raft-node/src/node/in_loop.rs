@@ -11,7 +11,7 @@ use super::changes::Published;
 use super::dispatcher::Waiter;
 use super::forwarding::Verdict;
 use crate::member::{FEATURE_LEVEL, NodeCommand};
-use crate::replica::{Application, Call, ClusterVersion, NodeStatus, RequestError};
+use crate::replica::{Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError};
 use crate::state_store::StateStore;
 
 /// A request that changes no state.
@@ -94,6 +94,14 @@ impl<S: StateStore> Application for InLoop<S> {
 
     fn explain(&self, why: RequestError) -> Response {
         Response::Failed(why)
+    }
+
+    /// A member with a full disk must be replaceable.
+    fn classify(&self, command: &[u8]) -> CommandClass {
+        match NodeCommand::decode(command) {
+            Ok(NodeCommand::Record { .. }) => CommandClass::Maintenance,
+            _ => CommandClass::Ordinary,
+        }
     }
 
     fn check(

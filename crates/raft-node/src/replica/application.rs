@@ -150,7 +150,7 @@ pub enum RequestError {
     Elsewhere(NodeId),
     /// Too many requests are pending.
     Busy,
-    /// This node's disk is full.
+    /// This node's disk is full. For a forwarded command: that of the leader, or of a majority.
     NoSpace,
     /// This follower's disk is full, and the other voters with free space are not a majority.
     PeerHasNoSpace(NodeId),
@@ -222,7 +222,7 @@ impl fmt::Display for RequestError {
             }
             Self::Rejected(why) => write!(f, "refused: {why}"),
             Self::Busy => write!(f, "too many pending requests: try again"),
-            Self::NoSpace => write!(f, "this node's disk is full"),
+            Self::NoSpace => write!(f, "the disk of the leader or of a majority is full"),
             Self::PeerHasNoSpace(peer) => {
                 write!(f, "the disk of {peer} is full, and no majority has free space")
             }

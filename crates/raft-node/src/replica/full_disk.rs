@@ -10,12 +10,17 @@ use std::time::Duration;
 
 use raft_core::{Command, Entry, Input, Payload, Time};
 
+use super::full_peers::Space;
 use super::pending::RequestKind;
 use super::{Application, CommandClass, Effect, OWN_COMMAND, Replica, RequestError};
 
 /// The time between two compactions of the log on a full disk. No further state may be stored for a
 /// long time, but followers catch up.
 const COMPACTION_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A follower reports that it has no space for deletions while this much is left, because more of
+/// them may be on their way.
+const DELETIONS_IN_FLIGHT_BYTES: usize = 64 << 10;
 
 impl<A: Application> Replica<A> {
     /// Returns true if this node, as the leader, rejects ordinary commands.
@@ -64,6 +69,10 @@ impl<A: Application> Replica<A> {
     fn has_reserve_for(&self, command: &Command) -> bool {
         let class = self.application.classify(command);
         let entry = Entry { at: self.raft.last(), payload: Payload::Command(command.clone()) };
+        if class == CommandClass::Deletion && self.full_peers.blocks_deletions(self.raft.cluster())
+        {
+            return false;
+        }
         class != CommandClass::Ordinary && self.disk.has_budget_for(entry.size_bytes(), class)
     }
 
@@ -71,7 +80,13 @@ impl<A: Application> Replica<A> {
     #[cold]
     pub(super) fn review_full_disks(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         let is_full = self.disk.is_full();
-        effects.extend(self.full_peers.review(now, &self.raft.status(), is_full).map(Effect::Send));
+        let space =
+            match self.disk.has_budget_for(DELETIONS_IN_FLIGHT_BYTES, CommandClass::Deletion) {
+                _ if !is_full => Space::Everything,
+                true => Space::Deletions,
+                false => Space::Maintenance,
+            };
+        effects.extend(self.full_peers.review(now, &self.raft.status(), space).map(Effect::Send));
         if is_full && now >= self.next_compaction {
             self.next_compaction = now + COMPACTION_INTERVAL;
             self.compact(now, effects);

@@ -10,8 +10,8 @@
 //! 2. Commands of earlier terms have a second budget that does not depend on the free space. A new
 //!    leader with such commands can confirm reads only after a majority has stored them.
 //! 3. Commands that free space have a last, small budget that no other command can use. Deletions
-//!    get only half of it, so that the compaction after them always fits. The rest of the log's
-//!    space is left for votes.
+//!    get only half of it, so that the compaction after them fits. The rest of the log's space
+//!    is left for votes.
 //! 4. A command uses up budget when it is written, and only once. Entries that are retransmitted
 //!    because the disk is slow, or that do not fit into the log, use up nothing.
 //! 5. The first rejected entry ends the accepted part of a message, because a log has no gaps.

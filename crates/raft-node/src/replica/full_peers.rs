@@ -1,8 +1,7 @@
 //! [`FullPeers`]: followers tell their leader that their disks are full.
 //!
 //! The protocol has no message for that. The report is a read index reply with the id 0, and the
-//! index 1 for a full disk or 0 for one that has space again. No other such reply goes to a leader,
-//! so a leader of an earlier release ignores it.
+//! [`Space`] as its index. No read has that id, so a node of an earlier release ignores it.
 //!
 //! A report can be lost, so the follower repeats it while its disk is full, and the leader lets it
 //! expire.
@@ -10,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_core::{Body, Index, Message, NodeId, Raft, RoleKind, Status, Term, Time};
+use raft_core::{Body, ClusterConfig, Index, Message, NodeId, Raft, RoleKind, Status, Term, Time};
 
 const REPORT_ID: u64 = 0;
 
@@ -20,28 +19,39 @@ const REPORTS_PER_TIMEOUT: u32 = 4;
 /// How many election timeouts a report counts.
 const EXPIRY_TIMEOUTS: u32 = 2;
 
+/// What a disk has space for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Space {
+    Everything = 0,
+    Deletions = 1,
+    Maintenance = 2,
+}
+
 /// The reports that this node has sent and received.
 #[derive(Debug)]
 pub(super) struct FullPeers {
     election_timeout: Duration,
     /// The members with a full disk, and when their reports expire.
     expiries: BTreeMap<NodeId, Time>,
+    /// Those of them that have no space for deletions either.
+    spent: BTreeSet<NodeId>,
     blocker: Option<NodeId>,
-    /// The term and the time of this node's last report of a full disk.
-    sent: Option<(Term, Time)>,
+    /// This node's last report of a full disk, with its term and time.
+    sent: Option<(Space, Term, Time)>,
 }
 
 impl FullPeers {
     pub(super) fn new(election_timeout: Duration) -> Self {
-        Self { election_timeout, expiries: BTreeMap::new(), blocker: None, sent: None }
+        let (expiries, spent) = Default::default();
+        Self { election_timeout, expiries, spent, blocker: None, sent: None }
     }
 
-    /// Returns true if the message is a report, provided that its receiver leads.
+    /// Returns true if the message is a report.
     pub(super) fn is_report(message: &Message) -> bool {
         matches!(message.body, Body::ReadIndexReply { id: REPORT_ID, .. })
     }
 
-    /// Notes a report to this leader.
+    /// Notes a report to this leader or candidate.
     #[cold]
     pub(super) fn on_report(&mut self, now: Time, report: &Message, raft: &Raft) {
         if let Body::ReadIndexReply { index, .. } = report.body
@@ -50,7 +60,17 @@ impl FullPeers {
         {
             let timeouts = if index == Index::ZERO { 0 } else { EXPIRY_TIMEOUTS };
             self.expiries.insert(report.from, now + self.election_timeout * timeouts);
+            if index.get() >= Space::Maintenance as u64 {
+                self.spent.insert(report.from);
+            } else {
+                self.spent.remove(&report.from);
+            }
         }
+    }
+
+    /// Returns true if a deletion would not commit, and so block the compaction behind it.
+    pub(super) fn blocks_deletions(&self, cluster: &ClusterConfig) -> bool {
+        2 * cluster.voters.difference(&self.spent).count() <= cluster.voters.len()
     }
 
     /// Returns a peer with a full disk, if this node leads and no majority has space.
@@ -64,22 +84,25 @@ impl FullPeers {
     }
 
     /// Updates the [`blocker`](Self::blocker). Returns the report that this node must send now.
-    pub(super) fn review(&mut self, now: Time, status: &Status, is_full: bool) -> Option<Message> {
+    pub(super) fn review(&mut self, now: Time, status: &Status, space: Space) -> Option<Message> {
         self.expiries.retain(|_, expiry| now < *expiry);
+        self.spent.retain(|id| self.expiries.contains_key(id));
+        let is_full = space != Space::Everything;
         let leads = status.role == RoleKind::Leader;
         self.blocker = if leads { self.find_blocker(now, status, is_full) } else { None };
-        let Some(leader) = status.leader.filter(|_| !leads) else {
+        // Already with its vote: waiting writes reach a new leader before any later report does.
+        let Some(leader) = status.leader.or(status.vote).filter(|id| *id != status.id) else {
             self.sent = None;
             return None;
         };
         let pause = self.election_timeout / REPORTS_PER_TIMEOUT;
         let is_due = match self.sent {
-            Some((term, at)) => !is_full || term != status.term || now >= at + pause,
+            Some((sent, term, at)) => sent != space || term != status.term || now >= at + pause,
             None => is_full,
         };
         is_due.then(|| {
-            self.sent = is_full.then_some((status.term, now));
-            let body = Body::ReadIndexReply { id: REPORT_ID, index: Index::new(is_full.into()) };
+            self.sent = is_full.then_some((space, status.term, now));
+            let body = Body::ReadIndexReply { id: REPORT_ID, index: Index::new(space as u64) };
             Message { from: status.id, to: leader, term: status.term, body }
         })
     }

@@ -6,12 +6,12 @@ use std::collections::VecDeque;
 use raft_core::{Entries, Index, Input, Status, Time};
 use raft_storage::Room;
 
-/// The log that a node with a full disk keeps in any case. Not zero: a follower that lacked a single
-/// entry would need a snapshot, and the disks of peers are often full at the same time.
+/// The log that a node with a full disk keeps in any case. Not zero: a follower that lacked a
+/// single entry would need a snapshot, and the disks of peers are often full at the same time.
 const FULL_TAIL_BYTES: u64 = 4 << 20;
 
-/// The log that a leader with a full disk keeps for a connected follower. The first of several equal
-/// disks to become full leaves its node behind by up to about two segments.
+/// The log that a leader with a full disk keeps for a connected follower. The first of several
+/// equal disks to become full leaves its node behind by up to about two segments.
 const FULL_BACKLOG_BYTES: u64 = 32 << 20;
 
 /// How many entries are kept although the durable state already includes them.

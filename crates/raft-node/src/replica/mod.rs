@@ -232,7 +232,7 @@ impl<A: Application> Replica<A> {
             Event::Message(message) if self.declines(now, &message) => {
                 self.decline_transfer(&message, effects);
             }
-            Event::Message(message) if FullPeers::is_report(&message) && self.was_leader => {
+            Event::Message(message) if FullPeers::is_report(&message) => {
                 self.full_peers.on_report(now, &message, &self.raft);
             }
             Event::Message(message) => {
