@@ -99,10 +99,13 @@ impl Writer {
     /// Replaces the store by a copy, as a snapshot of another node would.
     fn replace(&mut self, copy: &str) {
         self.store.flush().unwrap();
-        let path = |name: &str| self.folder.path().join(name);
-        let old = if path("state").exists() { "state" } else { "copy" };
-        std::fs::copy(path(old), path(copy)).unwrap();
-        self.store = Store::open(&path(copy), &options()).unwrap();
+        let (mut snapshot, dir) = (self.store.snapshot().unwrap(), self.folder.path().join(copy));
+        let mut restore = kv_store::snapshot::Restore::begin(&dir).unwrap();
+        while let Some(piece) = snapshot.next_piece().unwrap() {
+            restore.take(&piece).unwrap();
+        }
+        restore.finish().unwrap().put_in_place().unwrap();
+        self.store = Store::open(&dir, &options()).unwrap();
     }
 }
 
