@@ -201,9 +201,9 @@ mod tests {
 
     #[test]
     fn a_port_in_use_is_named() {
-        let members = Members::on_free_ports(1).expect("free ports");
-        let taken = members.iter().next().expect("one member").client;
-        let _listener = TcpListener::bind(taken).expect("the port was free");
+        let listener = TcpListener::bind(loopback(0)).expect("a free port");
+        let taken = listener.local_addr().expect("it is bound");
+        let members = Members::new([(0, taken.port())].into_iter());
         let failure = members.check_ports_are_free().expect_err("a port is taken");
         assert!(failure.to_string().contains(&taken.port().to_string()), "{failure}");
     }

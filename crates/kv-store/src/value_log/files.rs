@@ -102,12 +102,23 @@ pub(crate) fn directory(path: &Path) -> Result<FileDisk, StoreError> {
 
 /// Keeps other stores out of a directory until the result is dropped. The directory itself is
 /// locked, because no file of a state keeps its name for ever.
-pub(crate) fn lock(path: &Path) -> Result<std::fs::File, StoreError> {
+pub(crate) fn lock(path: &Path) -> Result<Lock, StoreError> {
     let directory = std::fs::File::open(path).map_err(|error| StoreError::system(path, error))?;
     match directory.try_lock() {
-        Ok(()) => Ok(directory),
+        Ok(()) => Ok(Lock(directory)),
         Err(std::fs::TryLockError::WouldBlock) => Err(StoreError::InUse { dir: path.to_owned() }),
         Err(std::fs::TryLockError::Error(error)) => Err(StoreError::system(path, error)),
+    }
+}
+
+/// See [`lock`].
+#[derive(Debug)]
+pub(crate) struct Lock(std::fs::File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is being started shares the descriptor.
+        let _ = self.0.unlock();
     }
 }
 

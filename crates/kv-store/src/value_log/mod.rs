@@ -62,7 +62,6 @@ pub(crate) mod values;
 mod view;
 mod writer;
 
-use std::fs::File;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -102,7 +101,7 @@ pub(crate) struct ValueLog {
     /// Moves the writer in a simulation, instead of a clock.
     steps: Option<Steps>,
     /// The [lock] of the directory, which is released after the writer has ended.
-    pub(crate) lock: Option<File>,
+    pub(crate) lock: Option<files::Lock>,
 }
 
 impl ValueLog {
