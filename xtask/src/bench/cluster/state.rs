@@ -24,12 +24,15 @@ const PAIR_BYTES: u64 = 58 + VALUE_BYTES as u64;
 const CLIENTS: u64 = 8;
 const PUTS_PER_WRITE: u64 = 32;
 
-/// etcd's timing, because the nodes share a busy disk; and little history.
-const FLAGS: [&str; 4] = [
+/// etcd's timing, because the nodes share a busy disk. Little history and a short log, so that the
+/// figures are those of the state.
+const FLAGS: [&str; 6] = [
     "--heartbeat-interval=100ms",
     "--election-timeout-min=1s",
     "--election-timeout-max=2s",
     "--keep-revisions=100",
+    "--log-keep-size=32MiB",
+    "--snapshot-rate=0",
 ];
 
 /// The options of `cargo xtask bench state`.
@@ -136,12 +139,12 @@ impl Bench {
         let (keys, data_bytes) = (self.keys, self.keys * PAIR_BYTES);
         // The first round creates the usual amount of garbage.
         self.put_all(|number| mixed(number) % keys)?;
-        let (before, began) = (self.io_bytes(self.follower, "write_bytes"), Instant::now());
+        let (before, began) = (self.io_bytes(self.follower, "wchar"), Instant::now());
         self.put_all(|number| mixed(keys + number) % keys)?;
         println!(
             "overwrites: {} MB/s; a follower writes {} % of their size, and keeps {} % of the data",
             per_second(data_bytes, began) / 1_000_000,
-            100 * (self.io_bytes(self.follower, "write_bytes") - before) / data_bytes,
+            100 * (self.io_bytes(self.follower, "wchar") - before) / data_bytes,
             100 * self.file_bytes(self.follower, "state.") / data_bytes
         );
         Ok(())
