@@ -1,6 +1,6 @@
 //! The members: what each one reports, and the diagnosis of all reports.
 //!
-//! A member responds to this node whoever the caller is, so each call checks the caller first.
+//! A member responds to this node for any caller, so each call checks the caller first.
 
 use std::collections::HashMap;
 use std::thread;

@@ -93,7 +93,7 @@ pub(crate) fn restore(node: &impl Node, restore: &Restore) -> Result {
         None => Compare::unchanged_since(key, expected.revision()),
     };
     let lease = match old.as_ref().and_then(|pair| pair.lease) {
-        // As for an edit: the current lease belongs to whoever holds the key now.
+        // As for an edit: the current lease belongs to the current holder of the key.
         _ if expected.0 != 0 => LeaseChange::Keep,
         Some(lease) if !may_lose_lease => LeaseChange::Attach(lease),
         _ => LeaseChange::Detach,

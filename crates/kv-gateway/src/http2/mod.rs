@@ -52,7 +52,7 @@ const READ_BYTES: usize = 64 << 10;
 
 thread_local! {
     /// All connections of a thread read into this, so thousands of idle ones keep no buffer, and a
-    /// busy one allocates none. It also has room for the incomplete frame before the new bytes.
+    /// busy one allocates none. It also has space for the incomplete frame before the new bytes.
     static INPUT: RefCell<Vec<u8>> =
         RefCell::new(vec![0; frame::HEADER_BYTES + frame::MAX_PAYLOAD_BYTES + READ_BYTES]);
 }

@@ -14,7 +14,7 @@
 //! A tick adds the time that this leader has counted since its last one, or since its term began. A
 //! pause of the process counts for little, because clients could renew nothing meanwhile, and a
 //! full disk stops the count for the same reason. So the clock never runs ahead of real time,
-//! whichever nodes lead, and no lease ends early. A tick that a change of leader loses only makes
+//! under any leaders, and no lease ends early. A tick that a change of leader loses only makes
 //! leases live longer.
 
 use std::time::Duration;

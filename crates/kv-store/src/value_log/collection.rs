@@ -25,7 +25,7 @@ const WORTHWHILE_PART: (u64, u64) = (8, 32);
 /// Neighbours below this part of a full segment are collected too. That limits the number of files.
 const SMALL_PART: u64 = 4;
 
-/// A collection that is under way. It advances between batches, so that none of them waits long.
+/// A collection in progress. It advances between batches, so that none of them waits long.
 #[derive(Debug)]
 pub(super) struct Collection {
     /// The numbers of the records of the old segments.

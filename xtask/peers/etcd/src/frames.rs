@@ -107,7 +107,7 @@ impl Client {
         let mut request = Vec::with_capacity(PREFIX_BYTES + length);
         request.push(0);
         request.extend(four_bytes(length));
-        // A vector always has room.
+        // Writing to a vector cannot fail.
         let _ = message.encode(&mut request);
         let (sent_bytes, granted_bytes, received_bytes, response) = (0, 0, 0, Vec::new());
         let call =
