@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use kv_client::Kv;
@@ -56,6 +56,19 @@ impl Site {
         let folder = TempDir::new().unwrap();
         symlink(server().get_program(), folder.path().join("etcd")).unwrap();
         Self { folder, ports: free_ports(9) }
+    }
+
+    /// Creates a site for existing data, which names the peer ports of its members.
+    pub(crate) fn with_peer_ports(ports: [u16; 3]) -> Self {
+        let mut site = Self::new();
+        for (member, port) in ports.into_iter().enumerate() {
+            site.ports[member * 3] = port;
+        }
+        site
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
     }
 
     /// `kind` is 0 for peers, 1 for clients and 2 for probes.

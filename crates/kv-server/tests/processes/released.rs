@@ -8,14 +8,21 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kv_client::Client;
-use kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Setting};
+use kv_client::{Client, Config, Credentials};
+use kv_proto::audit::AuditFilter;
+use kv_proto::auth::{Permission, ROOT, Right};
+use kv_proto::{
+    KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Role, RpcError, Setting,
+};
 use kv_store::snapshot;
 use serde_json::Value;
 
-use crate::node::{Cluster, refused, run, server, wait_for};
+use crate::etcd_mode::{Running, Site};
+use crate::node::{Cluster, TIMEOUT, refused, run, server, wait_for};
 use crate::restore::{everything, restore};
 use crate::snapshots::wait_until_equal;
+use crate::takeover::install;
+use crate::users::{PASSWORD, endpoints};
 
 /// Written by the first release: the data directories `1`, `2` and `3` of a cluster that was
 /// stopped, an older `backup.snap`, and `expected.json`, which lists every pair that the cluster
@@ -27,7 +34,20 @@ const FORMAT_1: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/form
 /// rejected writes. Node 3 was killed. `backup.snap` and `expected.json` show the final state.
 const FORMAT_2: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-2.tar.gz");
 
-/// The Raft ports of those clusters. Their logs name them, so no other test may use them.
+/// Written by version 0.1.2, with the same members and files as [`FORMAT_2`]. It adds users, an
+/// audit log, collected segments and a swept deletion. `tests/released/README.md` has the details.
+const FORMAT_3: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-3.tar.gz");
+
+/// The directories of three members that version 0.1.2 has taken over from etcd, as described in
+/// the same README.
+const TAKEN_OVER: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-3-from-etcd.tar.gz");
+
+/// The members of [`FORMAT_2`] and [`FORMAT_3`].
+const MEMBERS: [usize; 3] = [1, 3, 4];
+
+/// The Raft ports of the clusters of formats 1 to 3. Their logs name them, so no other test may use
+/// them.
 pub(crate) const PORTS: [u16; 4] = [24_100, 24_101, 24_102, 24_103];
 
 /// Reserves [`PORTS`] for one test at a time.
@@ -79,8 +99,7 @@ fn directories_and_a_backup_of_the_first_release_open_completely() {
     old.start_all();
     wait_until_equal(&old, 3);
 
-    let expected = fs::read(old.folder().join("expected.json")).unwrap();
-    let expected: Value = serde_json::from_slice(&expected).unwrap();
+    let expected = read_expected(old.folder());
     let pairs: Vec<KeyValue> = expected["kvs"].as_array().unwrap().iter().map(pair).collect();
     let found = old.client().range(&Range::prefix(b"")).unwrap();
     assert_eq!(Some(found.header.revision.get()), expected["revision"].as_u64());
@@ -121,21 +140,44 @@ fn etcd_number(json: &Value) -> u64 {
     json.as_str().unwrap().parse::<i64>().unwrap().cast_unsigned()
 }
 
-/// Compares the pairs, leases and settings of a cluster with those of [`FORMAT_2`].
-fn assert_content(client: &mut Client, expected: &Value) {
+fn read_expected(folder: &Path) -> Value {
+    serde_json::from_slice(&fs::read(folder.join("expected.json")).unwrap()).unwrap()
+}
+
+fn pairs_at(client: &mut Client, prefix: &str, revision: u64) -> Vec<KeyValue> {
+    let mut then = Range::prefix(prefix.as_bytes());
+    then.options.revision = Some(Revision::new(revision));
+    client.range(&then).unwrap().reply.kvs
+}
+
+/// Compares the pairs and leases of a cluster with `expected.json`, which has `count` pairs.
+fn assert_pairs_and_leases(client: &mut Client, expected: &Value, count: usize) {
     let pairs = etcd_pairs(&expected["pairs"]);
-    assert_eq!(pairs.len(), 231);
+    assert_eq!(pairs.len(), count);
     assert!(everything(client).kvs == pairs, "the pairs differ");
     let leases = client.query_leases(LeaseQuery::List { after: None }).unwrap().reply;
     let LeaseReply::Leases { ids, .. } = leases else { panic!("{leases:?}") };
     let mut ids: Vec<String> = ids.iter().map(|id| id.get().cast_signed().to_string()).collect();
     ids.sort();
     assert_eq!(Value::from(ids), expected["leases"]);
+}
+
+/// Compares the history below `prefix` and the members of a cluster with `expected.json`.
+fn assert_history_and_members(client: &mut Client, expected: &Value, prefix: &str) {
+    let history = pairs_at(client, prefix, etcd_number(&expected["old revision"]));
+    assert!(history == etcd_pairs(&expected["old pairs"]), "the history differs");
+    let members = client.membership().unwrap().reply.voters;
+    assert_eq!(members.iter().map(u64::to_string).collect::<Value>(), expected["members"]);
+}
+
+/// Compares the pairs, leases and settings of a cluster with those of [`FORMAT_2`].
+fn assert_content_of_format_2(client: &mut Client, expected: &Value) {
+    assert_pairs_and_leases(client, expected, 231);
     let [settings, _] = client.settings().unwrap().reply;
     assert_eq!(settings.limit(Setting::MaxTxnOps), etcd_number(&expected["max-txn-ops"]));
 }
 
-/// Starts a node of [`FORMAT_2`] with the flags that created it.
+/// Starts a node of [`FORMAT_2`] or [`FORMAT_3`] with the flags that created it.
 fn start_as_released(cluster: &mut Cluster, id: usize) {
     let address = |id: usize| format!("127.0.0.1:{}", PORTS[id - 1]);
     let mut command = server();
@@ -151,52 +193,151 @@ fn start_as_released(cluster: &mut Cluster, id: usize) {
     cluster.spawn_as(id, command);
 }
 
+/// Verifies the logs of [`MEMBERS`], and starts them.
+fn verify_and_start(cluster: &mut Cluster) {
+    for id in MEMBERS {
+        let data = cluster.folder().join(format!("n{id}"));
+        let (code, out, err) = run(server().args(["log", "verify"]).arg(data));
+        assert_eq!(code, Some(0), "{out}{err}");
+        start_as_released(cluster, id);
+    }
+}
+
+/// Waits until these nodes have a leader, and the same digest at the same index. It takes a client
+/// because a status may require a login.
+fn wait_for_equal_states(client: &Client, addresses: &[String]) {
+    wait_for("equal states", || {
+        let nodes = addresses.iter().map(|address| Some(client.status(address).ok()?.reply.node));
+        let nodes = nodes.collect::<Option<Vec<_>>>()?;
+        let leader = nodes.iter().find(|node| node.role == Role::Leader)?;
+        let state = (leader.applied_index, leader.state_digest);
+        nodes.iter().all(|node| (node.applied_index, node.state_digest) == state).then_some(())
+    });
+}
+
+/// Without its state, a node applies the whole log again, rejected writes included. It must arrive
+/// at the digest that the release has computed on the other nodes.
+fn replay_log_of_node_3(cluster: &mut Cluster, client: &Client) {
+    cluster.kill(3);
+    fs::remove_file(cluster.folder().join("n3/state.manifest")).unwrap();
+    start_as_released(cluster, 3);
+    wait_for_equal_states(client, &MEMBERS.map(|id| cluster.client_address(id)));
+}
+
 #[test]
 fn directories_and_a_backup_of_feature_level_3_open_completely() {
-    const MEMBERS: [usize; 3] = [1, 3, 4];
     let _ports = reserve_ports();
     let mut old = Cluster::unstarted(4);
     unpack(FORMAT_2, old.folder());
-    let expected = fs::read(old.folder().join("expected.json")).unwrap();
-    let expected: Value = serde_json::from_slice(&expected).unwrap();
-    let wait_for_equal_states = |cluster: &Cluster| {
-        wait_for("equal states", || {
-            let first = cluster.applied(cluster.leader())?;
-            MEMBERS.iter().all(|id| cluster.applied(*id) == Some(first)).then_some(())
-        });
-    };
-    for id in MEMBERS {
-        let data = old.folder().join(format!("n{id}"));
-        let (code, out, err) = run(server().args(["log", "verify"]).arg(data));
-        assert_eq!(code, Some(0), "{out}{err}");
-        start_as_released(&mut old, id);
-    }
-    wait_for_equal_states(&old);
+    let expected = read_expected(old.folder());
+    verify_and_start(&mut old);
     let mut client = old.client();
-    assert_content(&mut client, &expected);
-    let mut then = Range::prefix(b"");
-    then.options.revision = Some(Revision::new(etcd_number(&expected["old revision"])));
-    let history = client.range(&then).unwrap().reply.kvs;
-    assert!(history == etcd_pairs(&expected["old pairs"]), "the history differs");
-    let members = client.status(&old.client_address(1)).unwrap().reply.members;
-    let members: Vec<String> = members.iter().map(|member| member.id.to_string()).collect();
-    assert_eq!(Value::from(members), expected["members"]);
-
-    // Without its state, a node applies the whole log again, rejected writes included. It must
-    // arrive at the digest that the release has computed on the other nodes.
-    old.kill(3);
-    fs::remove_file(old.folder().join("n3/state.manifest")).unwrap();
-    start_as_released(&mut old, 3);
-    wait_for_equal_states(&old);
+    wait_for_equal_states(&client, &MEMBERS.map(|id| old.client_address(id)));
+    assert_content_of_format_2(&mut client, &expected);
+    assert_history_and_members(&mut client, &expected, "");
+    replay_log_of_node_3(&mut old, &client);
 
     let mut new = Cluster::unstarted(1);
     let (code, _, err) = restore(&new, 1, &old.folder().join("backup.snap"));
     assert_eq!(code, Some(0), "{err}");
     new.start_all();
-    assert_content(&mut new.client(), &expected);
+    assert_content_of_format_2(&mut new.client(), &expected);
     // The release has recorded no time in its backups.
     assert!(err.contains("no recorded time") && err.contains("--bump-revision"), "{err}");
     assert!(new.kv().put("token", "").unwrap().get() > 1_700_000_000_000_000);
+}
+
+fn log_in(addresses: &[String], user: &str, password: &str) -> Client {
+    let mut config = Config::default().with_timeout(TIMEOUT);
+    config.credentials = Some(Credentials::password(user, password));
+    Client::with_config(addresses, config).unwrap()
+}
+
+/// Compares everything that a backup has with the content of [`FORMAT_3`].
+fn assert_content_of_format_3(addresses: &[String], expected: &Value) {
+    let mut root = log_in(addresses, ROOT, "sample root");
+    assert_pairs_and_leases(&mut root, expected, 214);
+    let [settings, _] = root.settings().unwrap().reply;
+    let settings = [Setting::MaxTxnOps, Setting::Quota].map(|setting| settings.get(setting));
+    assert_eq!(settings, [Some(2000), Some(4 << 30)]);
+
+    assert_eq!(Value::from(root.users().unwrap()), expected["users"]);
+    assert_eq!(root.roles_of("reader").unwrap(), ["pods"]);
+    let pods = b"/registry/pods/";
+    assert_eq!(root.permissions_of("pods").unwrap(), [Permission::prefix(Right::Read, pods)]);
+    let mut reader = log_in(addresses, "reader", "sample reader");
+    let readable = reader.range(&Range::prefix(pods)).unwrap().reply.count;
+    assert_eq!(readable, etcd_number(&expected["reader's pods"]));
+    let denied = reader.range(&Range::prefix(b"")).map(drop).unwrap_err();
+    assert_eq!(denied.rpc_error(), Some(RpcError::NotPermitted));
+}
+
+/// Returns the records that the release has left in the audit log of node `id`, newest first.
+fn stored_audit_log(cluster: &Cluster, id: usize) -> Vec<Value> {
+    let file = cluster.folder().join(format!("n{id}/audit/00000001-2e65fe4710e5168d.jsonl"));
+    let lines = fs::read_to_string(file).unwrap();
+    lines.lines().rev().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+#[test]
+fn directories_and_a_backup_of_feature_level_5_open_completely() {
+    let _ports = reserve_ports();
+    let mut old = Cluster::unstarted(4);
+    unpack(FORMAT_3, old.folder());
+    let expected = read_expected(old.folder());
+    let audit_logs = MEMBERS.map(|id| stored_audit_log(&old, id));
+    verify_and_start(&mut old);
+    let addresses = MEMBERS.map(|id| old.client_address(id));
+    let mut root = log_in(&addresses, ROOT, "sample root");
+    wait_for_equal_states(&root, &addresses);
+    assert_content_of_format_3(&addresses, &expected);
+    assert_history_and_members(&mut root, &expected, "/registry/");
+    // The deletion was too large for one step. It left the keys that begin with `swept/9`.
+    let swept = [385, 386].map(|revision| pairs_at(&mut root, "swept/", revision).len());
+    assert_eq!(swept, [1500, 111]);
+
+    let all = AuditFilter::Records { keys: None, user: None, since_unix_millis: 0 };
+    for (address, stored) in addresses.iter().zip(audit_logs) {
+        let lines = root.audit(address, &all, u32::MAX).unwrap().lines;
+        let found: Vec<Value> = lines.iter().map(|it| serde_json::from_str(it).unwrap()).collect();
+        assert!(found.ends_with(&stored), "the audit log at {address} differs");
+        assert!(found.iter().any(|record| record["key"] == "audited" && record["user"] == ROOT));
+    }
+    replay_log_of_node_3(&mut old, &root);
+
+    let mut new = Cluster::unstarted(1);
+    let (code, _, err) = restore(&new, 1, &old.folder().join("backup.snap"));
+    assert_eq!(code, Some(0), "{err}");
+    new.start_all();
+    assert_content_of_format_3(&endpoints(&new, 1), &expected);
+}
+
+#[test]
+fn directories_that_were_taken_over_from_etcd_open_completely() {
+    const NAMES: [char; 3] = ['a', 'b', 'c'];
+    // Their logs name these ports, which are above those of other tests and outgoing connections.
+    let site = Site::with_peer_ports([61_011, 61_012, 61_013]);
+    unpack(TAKEN_OVER, site.folder());
+    let expected = read_expected(site.folder());
+    let nodes = NAMES.map(|name| site.start(name, "abc", &[])).map(Running::ready);
+    let addresses = NAMES.map(|name| site.address(name, 1));
+    let mut root = log_in(&addresses, ROOT, PASSWORD);
+    wait_for_equal_states(&root, &addresses);
+    // A second takeover would lose the writes since the first one.
+    assert_pairs_and_leases(&mut root, &expected, 5);
+    // etcd itself has reported these.
+    assert_history_and_members(&mut root, &expected, "");
+    let cluster_id = root.status(&addresses[0]).unwrap().header.cluster_id;
+    assert_eq!(cluster_id.to_string(), expected["cluster"]);
+    let mut app = log_in(&addresses, "app", PASSWORD);
+    app.put(b"app/later", b"").unwrap();
+    let denied = app.put(b"other", b"").unwrap_err();
+    assert_eq!(denied.rpc_error(), Some(RpcError::NotPermitted));
+    drop(nodes);
+
+    // The release's record of etcd's database still counts: a node notices another database.
+    install(&site, 'a', "a");
+    site.start('a', "abc", &[]).until("etcd has run on");
 }
 
 /// `cargo xtask upgrade` shows the way back while it is open, with the releases themselves.

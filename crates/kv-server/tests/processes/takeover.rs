@@ -15,7 +15,7 @@ use crate::etcd_mode::{Running, Site};
 const DATABASE: &str = "member/snap/db";
 
 /// Gives a member a sample's files, with the peer ports of this site. Returns the database.
-fn install(site: &Site, name: char, sample: &str) -> Vec<u8> {
+pub(crate) fn install(site: &Site, name: char, sample: &str) -> Vec<u8> {
     let unpack = |kind| {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/etcd-3.7");
         let (file, mut bytes) = (File::open(path.join(format!("{sample}.{kind}.gz"))), Vec::new());
