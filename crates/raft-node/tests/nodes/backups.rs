@@ -11,7 +11,7 @@ use crate::problems::leave_behind;
 use crate::{Cluster, TIMEOUT, Text, settings, wait_until};
 
 /// Starts a new cluster of three from a backup.
-fn restored<S: StateStore>(
+pub(crate) fn restored<S: StateStore>(
     backup: &Path,
     empty: impl Fn(&Settings) -> S + Send + Sync + 'static,
 ) -> Cluster<S> {

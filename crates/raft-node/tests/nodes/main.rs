@@ -8,6 +8,7 @@ mod disk_map;
 mod pki;
 mod probe;
 mod problems;
+mod released;
 mod requests;
 mod slow;
 
