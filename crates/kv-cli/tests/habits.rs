@@ -3,10 +3,11 @@
 use std::fs;
 use std::process::Command;
 
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::local::Local;
-use crate::runs::Run;
+use crate::runs::{Run, parsed};
 
 /// A user with a home directory and a server of their own.
 struct Desk {
@@ -88,6 +89,27 @@ fn a_context_counts_unless_something_else_names_a_cluster() {
         "kv context rm away; kv context use",
         "removed \"away\"\nfrom its next start, kv-cli uses no context\n",
     );
+}
+
+#[test]
+fn the_contexts_of_version_0_1_2_are_read_completely() {
+    let desk = Desk::new();
+    let stored = include_str!("released/contexts.json");
+    let stored = stored.replace("127.0.0.1:61021", &desk.server.address);
+    fs::create_dir(desk.home.path().join("kv-cli")).unwrap();
+    fs::write(desk.home.path().join("kv-cli/contexts.json"), &stored).unwrap();
+    desk.expect("unset ETCDCTL_ENDPOINTS; kv put k v", "ok\n");
+    desk.fails("kv --context secure get k", 2, "/etc/sample/alice.crt");
+    desk.fails("kv --context staging get k", 2, "/etc/sample/password");
+
+    // A later version may add fields, but must keep these, even when it rewrites the file.
+    let listed = parsed(&desk.sh("kv context use secure >/dev/null; kv -o json context list"));
+    let stored: Value = serde_json::from_str(&stored).unwrap();
+    for name in ["local", "secure", "staging"] {
+        for (field, value) in stored["contexts"][name].as_object().unwrap() {
+            assert_eq!(listed["contexts"][name][field], *value, "{field} of {name}");
+        }
+    }
 }
 
 #[test]
