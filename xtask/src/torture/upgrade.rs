@@ -8,6 +8,7 @@
 //!
 //! If the current feature level is above that of the release, it must rise after the last node and
 //! no earlier. From then on, the release must refuse to start with the data, with a clear message.
+//! If the levels are equal, the way back stays open: a node returns to the release at the very end.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -24,6 +25,10 @@ use super::{Torture, WRITERS, WRITES_BETWEEN_EVENTS, features, rejections};
 use crate::failure::{Context, Failure};
 use crate::members::{Member, Members};
 use crate::released::{self, RELEASES, Release};
+
+/// Releases with this feature level or a later one keep their state in segment files. `kv-server
+/// downgrade` converts a state for the earlier ones.
+const SEGMENT_FILES_SINCE_LEVEL: u32 = 5;
 
 /// Options of `cargo xtask upgrade`.
 #[derive(Args, Clone, Debug)]
@@ -77,8 +82,7 @@ impl Torture {
         let last = self.fleet.leader()?;
         let first = last % 3 + 1;
         self.upgrade_node(first, new)?;
-        self.while_writing(|torture| torture.fleet.downgrade(first, new, old))?;
-        println!("n{first} runs the released version again; {}: all there", self.tally());
+        self.roll_back(first, old_level, old, new)?;
         for id in (1..=3).filter(|id| *id != last) {
             self.upgrade_node(id, new)?;
             if old_level > 0 {
@@ -108,7 +112,30 @@ impl Torture {
         self.while_writing(|_| Ok(()))?;
         self.check_requests(FEATURE_LEVEL)?;
         println!("all features of level {FEATURE_LEVEL} work; {}: all there", self.tally());
+        if old_level == FEATURE_LEVEL {
+            self.roll_back(first, old_level, old, new)?;
+        }
         self.grow(new)
+    }
+
+    /// Returns an upgraded node to the release.
+    fn roll_back(
+        &mut self,
+        id: u16,
+        old_level: u32,
+        old: &Path,
+        new: &Path,
+    ) -> Result<(), Failure> {
+        let rolled_back = self.while_writing(|torture| {
+            if old_level < SEGMENT_FILES_SINCE_LEVEL {
+                torture.fleet.downgrade(id, new, old)
+            } else {
+                torture.fleet.replace(id, old)
+            }
+        });
+        rolled_back.context(|| format!("the rollback of n{id}"))?;
+        println!("n{id} runs the released version again; {}: all there", self.tally());
+        Ok(())
     }
 
     fn upgrade_node(&mut self, id: u16, new: &Path) -> Result<(), Failure> {
