@@ -27,6 +27,8 @@ pub(super) struct Fleet {
     programs: BTreeMap<u16, PathBuf>,
     /// The additional flags of each node.
     flags: BTreeMap<u16, Vec<String>>,
+    /// Whether the nodes get the members as `--cluster`.
+    is_listed: bool,
     folder: PathBuf,
     members: Members,
     running: BTreeMap<u16, Node>,
@@ -40,18 +42,31 @@ impl Fleet {
     ///
     /// If a node cannot be started.
     pub(super) fn start(program: &Path, folder: &Path, count: u16) -> Result<Self, Failure> {
+        let mut fleet = Self::unlisted(folder, count)?;
+        fleet.programs = (1..=count).map(|id| (id, program.into())).collect();
+        fleet.is_listed = true;
+        fleet.start_all()?;
+        Ok(fleet)
+    }
+
+    /// Chooses the addresses for `count` nodes that join one by one, as in a secure cluster. Each
+    /// begins with [`restart_as`](Self::restart_as).
+    ///
+    /// # Errors
+    ///
+    /// If there are no free ports.
+    pub(super) fn unlisted(folder: &Path, count: u16) -> Result<Self, Failure> {
         let members = Members::on_free_ports(count)?;
         let client = writers::client(&members.client_addresses(), TIMEOUT)?;
-        let mut fleet = Self {
-            programs: members.iter().map(|member| (member.id, program.into())).collect(),
+        Ok(Self {
+            programs: BTreeMap::new(),
             flags: BTreeMap::new(),
+            is_listed: false,
             folder: folder.into(),
             members,
             running: BTreeMap::new(),
             client,
-        };
-        fleet.start_all()?;
-        Ok(fleet)
+        })
     }
 
     /// Returns the folder with the files of all nodes.
@@ -78,14 +93,14 @@ impl Fleet {
         writers::client(&self.client_addresses(), TIMEOUT)
     }
 
-    /// Starts every node that is not running.
+    /// Starts every node that has a program and is not running.
     ///
     /// # Errors
     ///
     /// If a node cannot be started.
     pub(super) fn start_all(&mut self) -> Result<(), Failure> {
         for member in self.members.clone().iter() {
-            if !self.running.contains_key(&member.id) {
+            if self.programs.contains_key(&member.id) && !self.running.contains_key(&member.id) {
                 self.start_node(member)?;
             }
         }
@@ -103,7 +118,7 @@ impl Fleet {
             program: self.programs.get(&member.id).cloned().unwrap_or_default(),
             member,
             members: self.members.clone(),
-            is_listed: true,
+            is_listed: self.is_listed,
             data_dir: self.folder.join(format!("n{}", member.id)),
             flags: self.flags.get(&member.id).cloned().unwrap_or_default(),
             // Logs elections and connections: little output, and enough to explain a failure.
@@ -149,6 +164,21 @@ impl Fleet {
         self.start_all()
     }
 
+    /// Like [`restart_with`](Self::restart_with), with another program. The node may be new.
+    ///
+    /// # Errors
+    ///
+    /// As [`restart_with`](Self::restart_with).
+    pub(super) fn restart_as(
+        &mut self,
+        id: u16,
+        program: &Path,
+        flags: &[&str],
+    ) -> Result<(), Failure> {
+        self.programs.insert(id, program.into());
+        self.restart_with(id, flags)
+    }
+
     fn stop(&mut self, id: u16) -> Result<(), Failure> {
         let Some(mut node) = self.running.remove(&id) else { return Ok(()) };
         node.ask_to_stop()?;
@@ -191,7 +221,7 @@ impl Fleet {
         let mut node = Node::start(&spec, &Output::File(self.log(id)))?;
         let status = node.wait_until(Instant::now() + TIMEOUT)?;
         // It finds either a newer file format, or a higher feature level.
-        let reasons = ["or a newer one", "this release knows levels up to"];
+        let reasons = ["or a newer one", "knows levels up to", "supports levels up to"];
         let has_reason = reasons.iter().any(|reason| self.has_said(id, reason));
         if status.is_some_and(|status| !status.success()) && has_reason {
             println!("the earlier release refuses the data of n{id}, and says why");

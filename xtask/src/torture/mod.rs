@@ -23,6 +23,7 @@ mod fleet;
 mod ledger;
 mod rejections;
 pub mod secure;
+pub mod secure_upgrade;
 pub mod upgrade;
 mod writers;
 

@@ -49,6 +49,15 @@ pub fn run(programs: &Programs) -> Result<(), Failure> {
     })
 }
 
+/// Adds the user `app`, who may use `load/`, and writes its password to a file.
+pub(super) fn add_app(root: &Cli, password: &Path) -> Result<(), Failure> {
+    std::fs::write(password, "correct horse").context(|| "cannot write a file".into())?;
+    root.run("role add app")?;
+    root.run("role grant app readwrite load/ --prefix")?;
+    root.run(&format!("user add app --role app --new-password-file {}", password.display()))?;
+    Ok(())
+}
+
 struct Run {
     fleet: Fleet,
     /// Without an address, in plaintext, and as root.
@@ -74,11 +83,7 @@ impl Run {
         }
 
         let (dir, password) = (folder.join("app"), folder.join("password"));
-        std::fs::write(&password, "correct horse").context(|| "cannot write a file".into())?;
-        self.root.run("role add app")?;
-        self.root.run("role grant app readwrite load/ --prefix")?;
-        self.root
-            .run(&format!("user add app --role app --new-password-file {}", password.display()))?;
+        add_app(&self.root, &password)?;
         let issue = format!("cert client app --out {}", dir.display());
         self.root.run(&issue)?;
         let by_certificate = self.cli.with("--credentials", &dir);
