@@ -6,16 +6,12 @@ use super::mask::is_word;
 ///
 /// The marks are split in two halves here, so that this file passes its own check.
 pub(crate) fn leftover(line: &str) -> Option<&'static str> {
-    const MARKS: [&str; 9] = [
-        concat!("to", "do!"),
-        concat!("unimplemen", "ted!"),
-        concat!("db", "g!"),
+    const MARKS: [&str; 5] = [
         concat!("TO", "DO"),
         concat!("FIX", "ME"),
         concat!("XX", "X"),
         concat!("HA", "CK"),
         concat!("#[ig", "nore"),
-        concat!("#[should_", "panic]"),
     ];
     MARKS.into_iter().find(|mark| has_word(line, mark))
 }
@@ -53,26 +49,17 @@ mod tests {
     #[test]
     fn every_mark_is_found_and_only_as_a_word() {
         let bad = [
-            concat!("    to", "do!()"),
-            concat!("x => unimplemen", "ted!(\"later\"),"),
-            concat!("let x = db", "g!(x);"),
             concat!("// TO", "DO: more"),
             concat!("/// FIX", "ME"),
             concat!("// XX", "X what is this"),
             concat!("// HA", "CK"),
             concat!("#[ig", "nore]"),
             concat!("#[ig", "nore = \"slow\"]"),
-            concat!("#[should_", "panic]"),
         ];
         for line in bad {
             assert!(leftover(line).is_some(), "{line}");
         }
-        let good = [
-            concat!("let XX", "XL = 1;"),
-            concat!("method", "o!()"),
-            concat!("#[should_", "panic(expected = \"within the run\")]"),
-            "fn ignore() {}",
-        ];
+        let good = [concat!("let XX", "XL = 1;"), "fn ignore() {}"];
         for line in good {
             assert_eq!(leftover(line), None, "{line}");
         }

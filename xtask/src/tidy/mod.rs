@@ -1,13 +1,12 @@
-//! `cargo xtask tidy`: rules that no compiler checks.
+//! `cargo xtask tidy`: rules that neither the compiler nor clippy checks.
 //!
 //! 1. Crates depend on each other only as the design allows (`arrows`).
-//! 2. Functions and lines stay within their limits, nothing unfinished and no path of one machine
-//!    is committed, and every crate begins with its purpose (`source`).
-//! 3. Names are standard words (`old_names`).
-//! 4. Links between documents work (`links`).
-//! 5. Code that a simulation runs is pure (`pure`), and the modules of the server and of the
-//!    command line lie on each other (`circles`).
-//! 6. Every test file is part of a test program (`test_files`).
+//! 2. Comments and strings fit into a line, and nothing unfinished and no path of one machine is
+//!    committed (`source`).
+//! 3. Links between documents work (`links`).
+//! 4. Code that a simulation runs is pure (`pure`), and the modules of the larger crates have no
+//!    import cycles (`circles`).
+//! 5. Every test file is part of a test program (`test_files`).
 //!
 //! Every rule is a pure function from text to findings, with tests for bad samples. The files are
 //! read from the working tree and not from git, to find mistakes before a commit.
@@ -17,7 +16,6 @@ mod circles;
 mod links;
 mod marks;
 mod mask;
-mod old_names;
 mod outline;
 mod pure;
 mod source;
@@ -73,12 +71,10 @@ pub fn run() -> Result<(), Failure> {
     for path in &paths {
         let text = fs::read_to_string(root.join(path)).context(|| format!("cannot read {path}"))?;
         if is_rust(path) {
-            let kind = kind_of(path, &metadata);
-            findings.extend(source::check(path, &text, kind));
-            findings.extend(test_files::check(root, path, kind.is_crate_root));
-            findings.extend(old_names::check(path, &text));
+            findings.extend(source::check(path, &text, is_test(path)));
+            findings.extend(test_files::check(root, path, is_crate_root(path, &metadata)));
             findings.extend(pure::check(path, &text));
-            if !kind.is_test {
+            if !is_test(path) {
                 imports.add(path, &text);
             }
         } else {
@@ -132,16 +128,16 @@ fn is_markdown(path: &str) -> bool {
     Path::new(path).extension().is_some_and(|ext| ext == "md")
 }
 
-fn kind_of(path: &str, metadata: &Metadata) -> source::Kind {
+fn is_crate_root(path: &str, metadata: &Metadata) -> bool {
     let packages = metadata.workspace_packages();
     let mut targets = packages.iter().flat_map(|package| &package.targets);
     let place = metadata.workspace_root.join(path);
-    source::Kind {
-        is_crate_root: targets.any(|target| target.src_path == place),
-        is_test: Path::new(path)
-            .iter()
-            .any(|part| part == "tests" || part == "tests.rs" || part == "benches"),
-    }
+    targets.any(|target| target.src_path == place)
+}
+
+/// Returns whether the whole file is test code.
+fn is_test(path: &str) -> bool {
+    Path::new(path).iter().any(|part| part == "tests" || part == "tests.rs" || part == "benches")
 }
 
 #[cfg(test)]
@@ -163,11 +159,10 @@ mod tests {
     #[test]
     fn crate_roots_and_tests_are_told_from_other_files() {
         let metadata = workspace::metadata().expect("cargo metadata");
-        let root = kind_of("crates/wire/src/lib.rs", &metadata);
-        assert!(root.is_crate_root && !root.is_test);
-        let inner = kind_of("crates/wire/src/frame.rs", &metadata);
-        assert!(!inner.is_crate_root && !inner.is_test);
-        assert!(kind_of("crates/wire/tests/some.rs", &metadata).is_test);
-        assert!(kind_of("crates/wire/src/frame/tests.rs", &metadata).is_test);
+        assert!(is_crate_root("crates/wire/src/lib.rs", &metadata));
+        assert!(!is_crate_root("crates/wire/src/frame.rs", &metadata));
+        assert!(!is_test("crates/wire/src/frame.rs"));
+        assert!(is_test("crates/wire/tests/some.rs"));
+        assert!(is_test("crates/wire/src/frame/tests.rs"));
     }
 }
