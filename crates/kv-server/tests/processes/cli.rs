@@ -11,12 +11,13 @@ use kv_proto::{ExitCode, Revision, Watch};
 
 use crate::faults::{Fault, FaultyCluster, NODES, Uplink, sized};
 use crate::node::{Cluster, TIMEOUT, run, send_signal, server, wait_for};
+use crate::skip::skip;
 
 /// Returns the `kv-cli` beside the server. Cargo builds it only for tests of the whole workspace.
 pub(crate) fn kv_cli() -> Option<PathBuf> {
     let path = Path::new(server().get_program()).with_file_name("kv-cli");
     if !path.exists() {
-        eprintln!("skipped: there is no {}; test with --workspace", path.display());
+        skip("kv-cli: test with --workspace");
     }
     path.exists().then_some(path)
 }

@@ -10,6 +10,7 @@ use kv_proto::MemberCommand;
 use tempfile::TempDir;
 
 use crate::node::{TIMEOUT, run, server, wait_for};
+use crate::skip::skip;
 
 /// A prompt that prints its arguments and waits for the end of its input.
 const PROMPT: &str = "#!/bin/sh\necho \"prompt $*\"\ncat > /dev/null\nexit 3\n";
@@ -72,13 +73,11 @@ fn a_container_needs_only_what_its_recipe_copies() {
     let (code, _, said) = run(Command::new("sh").arg(script).args([&programs, &root]));
     assert_eq!(code, Some(0), "{said}");
     let mut contained = Command::new("chroot");
-    contained.arg(&root).args(["/kv-server", "--check-config"]).env("KV_DATA_DIR", "/data");
-    let (code, out, said) = run(&mut contained);
-    if said.contains("chroot:") {
-        eprintln!(
-            "this user may not change the root directory, so the image was not tried: {said}"
-        );
-        return;
+    contained.env("LC_ALL", "C").arg(&root).env("KV_DATA_DIR", "/data");
+    let (code, out, said) = run(contained.args(["/kv-server", "--check-config"]));
+    // Other errors of chroot, such as a library that the image lacks, are what this test looks for.
+    if said.contains("cannot change root directory") {
+        return skip("permission to change the root directory");
     }
     assert_eq!((code, out.trim()), (Some(0), "the configuration is valid"), "{said}");
 }

@@ -1,5 +1,4 @@
 //! Disks that fail or are slow, simulated by `strace`, which changes the system calls of a process.
-//! If it is missing or not allowed, these tests print that and pass.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -8,6 +7,7 @@ use kv_proto::DiskState;
 
 use crate::crashes::{assert_all_there, put_all};
 use crate::node::{Cluster, send_signal, wait_for};
+use crate::skip::skip;
 
 /// A running tracer, which detaches when it is dropped.
 struct Tracer(Child);
@@ -23,7 +23,7 @@ impl Tracer {
         let child = match command.spawn() {
             Ok(child) => child,
             Err(error) => {
-                eprintln!("skipped: strace does not run here: {error}");
+                skip(&format!("strace: {error}"));
                 return None;
             }
         };
@@ -38,7 +38,7 @@ impl Tracer {
         if is_traced {
             return Some(tracer);
         }
-        eprintln!("skipped: strace may not trace processes here");
+        skip("permission to attach strace to a process");
         None
     }
 }

@@ -11,6 +11,7 @@ use kv_client::{Client, Options};
 use tempfile::TempDir;
 
 use crate::node::{TIMEOUT, free_ports, ready, server, terminate, wait_for};
+use crate::skip::skip;
 
 /// The configuration of names for processes in the namespace.
 struct Names {
@@ -25,7 +26,7 @@ impl Names {
         // Each process that runs tests has an address of its own.
         let [.., high, low] = std::process::id().to_be_bytes();
         let Ok(name_server) = UdpSocket::bind((format!("127.{high}.{low}.53").as_str(), 53)) else {
-            eprintln!("skipped: this user may not listen on port 53");
+            skip("permission to listen on port 53");
             return None;
         };
         name_server.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -41,7 +42,7 @@ impl Names {
         let names = Self { folder, name_server };
         let is_possible = names.wrap(&Command::new("true")).status();
         if !is_possible.is_ok_and(|status| status.success()) {
-            eprintln!("skipped: this user may not make a mount namespace");
+            skip("unshare, and permission to create a mount namespace");
             return None;
         }
         Some(names)

@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use kv_client::{Connection, Deadline};
 
 use crate::node::{Cluster, TIMEOUT, send_signal, wait_for};
+use crate::skip::skip;
 
 /// More than the 128 connections that fit into the queue of a listener of the standard library.
 const CLIENTS: usize = 200;
@@ -15,7 +16,7 @@ const CLIENTS: usize = 200;
 fn many_clients_that_connect_at_once_fit_into_the_queue() {
     let most = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
     if most.trim().parse::<usize>().is_ok_and(|most| most <= CLIENTS) {
-        return eprintln!("skipped: no queue is longer than net.core.somaxconn here, {most}");
+        return skip(&format!("net.core.somaxconn above {CLIENTS}"));
     }
     let cluster = Cluster::start(1);
     let address: SocketAddr = cluster.client_address(1).parse().unwrap();

@@ -16,6 +16,7 @@ use kv_proto::{MemberCommand, NewMember};
 
 use crate::machines::{Machines, free_address};
 use crate::node::{TIMEOUT, wait_for};
+use crate::skip::skip;
 
 const PRECIOUS: &[u8] = b"precious";
 
@@ -232,7 +233,7 @@ fn enter_network_namespace() -> bool {
         command
     };
     if !isolated().arg("true").output().is_ok_and(|output| output.status.success()) {
-        eprintln!("skipped: this user may not make a network namespace");
+        skip("unshare, ip, and permission to create a network namespace");
         return false;
     }
     let mut test = isolated();

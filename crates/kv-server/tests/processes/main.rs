@@ -57,6 +57,7 @@ mod secure;
 mod semantics;
 mod service;
 mod settings;
+mod skip;
 mod snapshots;
 mod stopping;
 mod stranger;

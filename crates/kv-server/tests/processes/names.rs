@@ -10,6 +10,7 @@ use std::process::Command;
 
 use crate::crashes::put_all;
 use crate::node::{Cluster, wait_for};
+use crate::skip::skip;
 use crate::snapshots::{MANY, SHORT_LOG, installs, is_log_cut, put_many, wait_until_equal};
 
 /// The system calls that create, rename, write and sync files.
@@ -43,7 +44,7 @@ fn strace(told: &Path) -> Command {
 fn traced(cluster: &Cluster, id: usize, told: &Path) -> Option<Command> {
     let is_possible = strace(Path::new("/dev/null")).arg("true").status();
     if !is_possible.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: strace does not run here, is too old, or may not trace processes");
+        skip("strace with --daemonize, and permission to trace a process");
         return None;
     }
     Some(cluster.command_under(id, strace(told)))

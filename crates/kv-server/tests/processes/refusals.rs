@@ -4,6 +4,7 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -203,6 +204,23 @@ fn a_damaged_state_file_is_refused_and_can_be_created_again_from_the_log() {
     });
 }
 
+/// Returns the command of a server that runs in `folder`, as a user to whom file permissions apply.
+fn unprivileged_server(folder: &Path) -> Command {
+    const NOBODY: u32 = 65534;
+    // That user may have no access to the target directory. A copy that this process writes could
+    // still be open in a child of another test, and could then not be executed.
+    let copy = folder.join("kv-server");
+    let installed = Command::new("install").arg(server().get_program()).arg(&copy).status();
+    assert!(installed.unwrap().success());
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
+    let mut command = Command::new(copy);
+    command.current_dir(folder).stdin(Stdio::null());
+    if rustix::process::geteuid().is_root() {
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    command
+}
+
 #[test]
 fn a_path_that_is_no_directory_or_not_writable_is_named() {
     let folder = TempDir::new().unwrap();
@@ -216,12 +234,10 @@ fn a_path_that_is_no_directory_or_not_writable_is_named() {
     let sealed = folder.path().join("sealed");
     fs::create_dir(&sealed).unwrap();
     fs::set_permissions(&sealed, fs::Permissions::from_mode(0o500)).unwrap();
-    if fs::write(sealed.join("probe"), "").is_ok() {
-        return println!("this user may write anywhere: the second half has nothing to test");
-    }
-    let (code, said) = refused(&mut with_flags(&sealed, &["--bind", &bind]));
+    let mut command = unprivileged_server(folder.path());
+    let (code, said) = refused(command.args(["--bind", &bind, "--data-dir", "sealed/data"]));
     assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("sealed"), "{said}");
+    assert!(said.contains("sealed") && said.contains("ermission denied"), "{said}");
 }
 
 #[test]

@@ -15,6 +15,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::faults::{Fault, FaultyCluster, NODES, sized};
 use crate::node::{Cluster, TIMEOUT, wait_for};
+use crate::skip::skip;
 
 /// A connection that only watches.
 struct Connection {
@@ -283,9 +284,10 @@ fn ten_thousand_watches_on_one_connection_take_little_memory() {
 #[test]
 fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory() {
     const WATCHES: u64 = 10_000;
+    const FILES: u64 = WATCHES + 5000;
     let maximum = getrlimit(Resource::Nofile).maximum;
-    if maximum.is_some_and(|maximum| maximum < WATCHES + 5000) {
-        return eprintln!("skipped: this process may open only {maximum:?} files");
+    if maximum.is_some_and(|maximum| maximum < FILES) {
+        return skip(&format!("a limit of at least {FILES} open files"));
     }
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let cluster = Cluster::start(1);
