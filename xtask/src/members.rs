@@ -140,9 +140,10 @@ fn loopback(port: u16) -> SocketAddr {
 }
 
 /// First candidate port, and number of candidates. All of them are below 32768, the start of the
-/// range that Linux assigns to outgoing connections.
-const FIRST_PORT: u16 = 12_000;
-const CANDIDATES: u16 = 20_000;
+/// range that Linux assigns to outgoing connections. The tests of the crates, which run
+/// concurrently, use other ranges: see docs/hacking.md.
+const FIRST_PORT: u16 = 26_000;
+const CANDIDATES: u16 = 5_000;
 
 /// Returns all candidate ports once, starting anywhere in the range.
 fn candidate_ports(start: u16) -> impl Iterator<Item = u16> {

@@ -24,7 +24,8 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 /// Returns all records of a node, oldest first, once it has applied what the leader has.
 fn records(cluster: &Cluster, root: &mut Client, id: usize) -> Vec<Value> {
     let all = AuditFilter::Records { keys: None, user: None, since_unix_millis: 0 };
-    let committed = root.cluster_status().unwrap().nodes.into_iter();
+    // A node has little time to respond, and the login may wait for other password checks.
+    let committed = wait_for("the status", || root.cluster_status().ok()).nodes.into_iter();
     let committed = committed.filter_map(|it| Some(it.status.ok()?.applied_index)).max().unwrap();
     let page = wait_for("the records", || {
         let page = root.audit(&cluster.client_address(id), &all, u32::MAX);

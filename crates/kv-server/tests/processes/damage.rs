@@ -33,7 +33,7 @@ fn flip_bit(data: &Path, percent: usize) {
 fn damage(data: &Path, percent: usize, how: Damage) {
     let segment = data.join("00000001.log");
     let mut bytes = fs::read(&segment).unwrap();
-    let used = bytes.chunks(SECTOR_BYTES).rposition(|it| it.iter().any(|byte| *byte != 0));
+    let used = bytes.chunks(SECTOR_BYTES).rposition(|it| it != [0; SECTOR_BYTES]);
     let sector = used.unwrap() * percent / 100 * SECTOR_BYTES;
     let earlier = sector / 2 / SECTOR_BYTES * SECTOR_BYTES;
     let range = sector..sector + SECTOR_BYTES;

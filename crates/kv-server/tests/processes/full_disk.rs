@@ -1,5 +1,5 @@
 //! Disks that become full while a cluster serves, and have space again. Each node has a small file
-//! system in memory. Without the permission to mount one, these tests print that and pass.
+//! system in memory.
 
 use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -16,6 +16,7 @@ use crate::crashes::{assert_all_there, put_all, put_surely};
 use crate::etcd::client::Client as EtcdClient;
 use crate::etcd::json::ask_with;
 use crate::node::{Cluster, TIMEOUT, wait_for};
+use crate::skip::skip;
 use crate::snapshots::{
     MANY, SHORT_LOG, assert_there, installs, is_log_cut, is_receiving, put_many, wait_until_equal,
 };
@@ -24,9 +25,8 @@ use crate::users::{add_users, code, config, endpoints, token};
 /// Space for the initial files of the log, 48 MiB, and some more.
 const DISK_MEGABYTES: usize = 64;
 
-/// The default reserve. A flag makes the cluster keep the output of its nodes, which a failed test
-/// prints.
-const FLAGS: [&str; 2] = ["--log-reserve", "16MiB"];
+/// The default sizes, which other tests reduce.
+const FLAGS: [&str; 4] = ["--log-reserve", "16MiB", "--log-segment-size", "16MiB"];
 
 /// The timeout of a write that should be refused.
 const BRIEFLY: Duration = Duration::from_secs(2);
@@ -35,8 +35,7 @@ const BRIEFLY: Duration = Duration::from_secs(2);
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts a file system at `path`. If that is not allowed, prints the reason and returns
-    /// `None`.
+    /// Mounts a file system at `path`. If that is not allowed, skips the test.
     fn mount(path: &Path) -> Option<Self> {
         fs::create_dir_all(path).unwrap();
         let size = format!("size={DISK_MEGABYTES}m,mode=0700");
@@ -46,11 +45,11 @@ impl SmallDisk {
             Ok(done) if done.status.success() => Some(Self(path.to_owned())),
             Ok(done) => {
                 let why = String::from_utf8_lossy(&done.stderr).into_owned();
-                eprintln!("skipped: a small disk cannot be mounted here: {}", why.trim());
+                skip(&format!("permission to mount: {}", why.lines().next().unwrap_or_default()));
                 None
             }
             Err(error) => {
-                eprintln!("skipped: there is no `mount` here: {error}");
+                skip(&format!("mount: {error}"));
                 None
             }
         }
@@ -133,6 +132,7 @@ fn put_until_refused(cluster: &Cluster) -> Option<String> {
         let refused = client.put(format!("large-{count:04}").as_bytes(), &value).err()?;
         let is_full = |id: &usize| disk_state(cluster, *id) == Some(DiskState::Full);
         let (full, said) = ((1..=3).filter(is_full).count(), refused.to_string());
+        println!("with {full} full disks: {said}");
         match refused.outcome() {
             Outcome::NotApplied if full == 3 && said.contains("is full") => Some(Some(said)),
             Outcome::Unknown if full == 2 && !is_full(&cluster.leader()) => Some(None),
@@ -215,7 +215,7 @@ fn the_first_node_with_a_full_disk_still_forms_a_majority_with_the_next_leader()
 
 #[test]
 fn leadership_moves_to_a_node_with_free_space() {
-    let Some(OnSmallDisks { mut cluster, disks }) = start(3, &[]) else { return };
+    let Some(OnSmallDisks { mut cluster, disks }) = start(3, &FLAGS) else { return };
     put_all(&cluster, 0, 10);
     let full = cluster.leader();
     disks[full - 1].fill();
@@ -262,6 +262,8 @@ fn a_cluster_that_is_full_of_its_own_data_gets_out_by_deleting_it_also_after_a_r
     let (mut cluster, mut root) = add_users(cluster, 3);
     root.change_auth(AuthCommand::Enable).unwrap();
     root.put(b"kept", b"value").unwrap();
+    // Any of the following puts may time out.
+    root.put(b"junk/first", b"").unwrap();
     fill_with_junk(&cluster);
     cluster.kill_all();
     cluster.start_all();
@@ -269,7 +271,7 @@ fn a_cluster_that_is_full_of_its_own_data_gets_out_by_deleting_it_also_after_a_r
     let kv = Kv::with_config(endpoints(&cluster, 3), config(ROOT)).unwrap();
     let setting = [(Setting::LogKeepEntries, Some(1000))].into_iter().collect();
     kv.with(|client| client.change_settings(setting)).unwrap();
-    assert!(kv.delete("junk/0").unwrap());
+    assert!(kv.delete("junk/first").unwrap());
     let address = cluster.client_address(1);
     let mut etcd = EtcdClient::connect(&address).unwrap();
     let token = token(&mut etcd, ROOT);
@@ -300,7 +302,11 @@ fn snapshots_without_space(cluster: &Cluster, id: usize) -> usize {
 
 #[test]
 fn a_snapshot_without_space_changes_nothing_and_is_sent_again_when_there_is_space() {
-    let Some(OnSmallDisks { mut cluster, disks }) = start(3, &SHORT_LOG) else { return };
+    let Some(OnSmallDisks { mut cluster, disks }) =
+        start(3, &[&SHORT_LOG[..], &FLAGS[..2]].concat())
+    else {
+        return;
+    };
     put_many(&cluster, 0, 100);
     wait_until_equal(&cluster, 3);
     let behind = cluster.leader() % 3 + 1;

@@ -18,6 +18,12 @@ use tempfile::TempDir;
 /// The timeout of operations that should take a moment.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// With the default sizes, every node begins by writing and syncing 48 MiB of zeros. For the
+/// hundreds of nodes of these tests, that stalls the disk for longer than an election timeout.
+/// Flags override these variables.
+const SMALL_LOG_FILES: [(&str, &str); 2] =
+    [("KV_LOG_SEGMENT_SIZE", "1MiB"), ("KV_LOG_RESERVE", "1MiB")];
+
 /// The number of lines from each node that a failed test prints.
 const SHOWN_LINES: usize = 40;
 
@@ -134,7 +140,8 @@ impl Cluster {
     /// Adds the program and flags of node `id` to a command that runs another one.
     pub(crate) fn command_under(&self, id: usize, mut tracer: Command) -> Command {
         let node = server();
-        tracer.stdin(Stdio::null()).env_remove("RUST_LOG").arg(node.get_program());
+        tracer.stdin(Stdio::null()).env_remove("RUST_LOG").envs(SMALL_LOG_FILES);
+        tracer.arg(node.get_program());
         self.complete(id, tracer)
     }
 
@@ -293,7 +300,7 @@ pub(crate) fn store_time(address: &str) -> Option<u64> {
 /// The program under test.
 pub(crate) fn server() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-server"));
-    command.stdin(Stdio::null()).env_remove("RUST_LOG");
+    command.stdin(Stdio::null()).env_remove("RUST_LOG").envs(SMALL_LOG_FILES);
     command
 }
 
@@ -372,10 +379,11 @@ fn is_free(port: u16) -> bool {
 }
 
 /// Returns another port each time, below the range for local ports (from 32768 on Linux). Each test
-/// process begins at another port.
+/// process begins at another port. The ports from 26000 on belong to other tests that run
+/// concurrently: see docs/hacking.md.
 fn next_port() -> u16 {
     const FIRST: u64 = 10_240;
-    const COUNT: u64 = 21_000;
+    const COUNT: u64 = 26_000 - FIRST;
     static NEXT: OnceLock<AtomicU64> = OnceLock::new();
     let begin = || AtomicU64::new(RandomState::new().hash_one(std::process::id()) % COUNT);
     let nth = NEXT.get_or_init(begin).fetch_add(1, Ordering::Relaxed);

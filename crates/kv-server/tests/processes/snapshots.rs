@@ -27,11 +27,15 @@ fn value(number: u32) -> Vec<u8> {
 /// Returns a value that does not compress, so that snapshots are large.
 pub(crate) fn incompressible(number: u32, length: usize) -> Vec<u8> {
     let mut seed = u64::from(number) + 1;
-    let next = move || {
+    let mut bytes = Vec::with_capacity(length + 8);
+    // Eight bytes at a time, because tests are not optimised.
+    while bytes.len() < length {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        seed.to_le_bytes()[7]
-    };
-    std::iter::repeat_with(next).take(length).collect()
+        // The low bits of the generator have short periods.
+        bytes.extend_from_slice(&(seed ^ (seed >> 32)).to_le_bytes());
+    }
+    bytes.truncate(length);
+    bytes
 }
 
 fn key(number: u32) -> Vec<u8> {

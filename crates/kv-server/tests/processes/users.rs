@@ -37,7 +37,22 @@ pub(crate) fn endpoints(cluster: &Cluster, size: usize) -> Vec<String> {
 
 fn grant(root: &mut Client, right: Right, prefix: &str) {
     let permission = Permission::prefix(right, prefix.as_bytes());
-    root.change_auth(AuthCommand::GrantPermission { role: "ann".into(), permission }).unwrap();
+    let command = AuthCommand::GrantPermission { role: "ann".into(), permission };
+    despite_elections(|| root.change_auth(command.clone()));
+}
+
+/// Makes a change that the client does not retry by itself if the leader changes meanwhile.
+fn despite_elections<T>(mut change: impl FnMut() -> Result<T, kv_client::Error>) {
+    let mut may_be_applied = false;
+    wait_for("a change of users", || match change() {
+        Ok(_) => Some(()),
+        Err(error) if error.outcome() == kv_proto::Outcome::Unknown => {
+            may_be_applied = true;
+            None
+        }
+        Err(error) if may_be_applied && error.to_string().contains("exists") => Some(()),
+        Err(error) => panic!("{error}"),
+    });
 }
 
 /// Starts a cluster with root, and with ann, who may use `ann/`. Authentication is not enabled yet.
@@ -49,9 +64,10 @@ pub(crate) fn add_users(cluster: Cluster, size: usize) -> (Cluster, Client) {
     cluster.wait_for_features();
     let mut root = Client::with_config(endpoints(&cluster, size), config(ROOT)).unwrap();
     for name in [ROOT, "ann"] {
-        root.add_user(name, Some(PASSWORD.into())).unwrap();
-        root.change_auth(AuthCommand::AddRole { name: name.into() }).unwrap();
-        root.change_auth(AuthCommand::GrantRole { user: name.into(), role: name.into() }).unwrap();
+        despite_elections(|| root.add_user(name, Some(PASSWORD.into())));
+        despite_elections(|| root.change_auth(AuthCommand::AddRole { name: name.into() }));
+        let command = || AuthCommand::GrantRole { user: name.into(), role: name.into() };
+        despite_elections(|| root.change_auth(command()));
     }
     grant(&mut root, Right::ReadWrite, "ann/");
     (cluster, root)
@@ -59,7 +75,7 @@ pub(crate) fn add_users(cluster: Cluster, size: usize) -> (Cluster, Client) {
 
 pub(crate) fn secured(size: usize) -> (Cluster, Client) {
     let (cluster, mut root) = with_users(size);
-    root.change_auth(AuthCommand::Enable).unwrap();
+    despite_elections(|| root.change_auth(AuthCommand::Enable));
     (cluster, root)
 }
 

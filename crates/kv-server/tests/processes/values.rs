@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_proto::{KeyValue, Range};
 
 use crate::node::Cluster;
+use crate::snapshots::incompressible;
 
 const KEYS: u32 = 600;
 
@@ -22,12 +23,7 @@ fn key(number: u32) -> String {
 /// Returns the value of a key in a round. It does not compress well, and each byte depends on both
 /// numbers.
 fn value(number: u32, round: u32) -> Vec<u8> {
-    let mut seed = u64::from(number) << 32 | u64::from(round);
-    let noise = std::iter::repeat_with(|| {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        seed.to_le_bytes()[7]
-    });
-    round.to_le_bytes().into_iter().chain(noise.take(VALUE_BYTES)).collect()
+    [&round.to_le_bytes()[..], &incompressible(round * KEYS + number, VALUE_BYTES)].concat()
 }
 
 /// Returns the round of a pair, after checking its whole value.

@@ -64,7 +64,13 @@ fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_othe
     let Served { cluster, mut client } = serve(1);
     let before = resident_kib(&cluster);
     let key = |number: usize| format!("key/{number:04}").into();
-    let mut clients = [connect(&cluster, 1), connect(&cluster, 1)];
+    let mut clients = [(); 2].map(|()| {
+        // A client sends only while it waits. Without a call, the node could give up on the second
+        // connection's handshake while the first one opens its streams.
+        let mut client = connect(&cluster, 1);
+        client.call::<PutResponse>(PUT, &put("other", "")).unwrap();
+        client
+    });
     let [mut reading, mut stalled] =
         clients.each_mut().map(|it| it.open_many("/etcdserverpb.Watch/Watch", HALF).unwrap());
     for number in 0..HALF {
