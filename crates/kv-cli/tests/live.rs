@@ -47,7 +47,9 @@ impl Node {
     /// As [`spawn`](Self::spawn), through a program that executes its arguments.
     pub(crate) fn spawn_under(&self, wrapper: &str, arguments: &[&str]) -> Running {
         let errors = NamedTempFile::new_in(&self.folder).expect("a file");
-        let mut child = Command::new(wrapper)
+        let mut child = Command::new("env")
+            // Tests that run under `nohup` or in the background inherit ignored signals.
+            .args(["--default-signal", wrapper])
             .args([env!("CARGO_BIN_EXE_kv-cli"), "--endpoints", &self.server.address])
             .args(arguments)
             .env("KV_TIMEOUT", "20s")
