@@ -18,12 +18,14 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const THREADS: usize = 3;
 
 /// A node that answers with the results of a function.
-struct Fake<F>(F);
+///
+/// It is not generic, because the gateway is: each type of node would compile all of it again.
+struct Fake(Box<dyn Fn() -> Said + Send + Sync>);
 
 /// What a [`Fake`] says: its numbers, and whether a majority confirms reads. `None` for no answer.
 pub(crate) type Said = (Option<Report>, Option<()>);
 
-impl<F: Fn() -> Said + Send + Sync + 'static> Node for Fake<F> {
+impl Node for Fake {
     type Request = ();
 
     fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
@@ -82,7 +84,7 @@ pub(crate) fn serve_with(
         head_timeout,
     };
     let (connections, arrivals) = kv_gateway::connections(THREADS);
-    let gateway = Gateway::start(arrivals, Fake(say), settings).unwrap();
+    let gateway = Gateway::start(arrivals, Fake(Box::new(say)), settings).unwrap();
     Served { gateway, connections, listener: TcpListener::bind("127.0.0.1:0").unwrap() }
 }
 
