@@ -1,5 +1,5 @@
-//! The step `install` of `cargo xtask ci`: tests every way to install the programs and libraries
-//! that the READMEs describe.
+//! The step `install` of `cargo xtask ci --release`: tests every way to install the programs and
+//! libraries that the READMEs describe.
 //!
 //! 1. The command of the README installs the programs from a git address.
 //! 2. Cargo understands the dependency line of every library.
@@ -18,7 +18,7 @@ use cargo_metadata::{Metadata, Package};
 use crate::failure::{Context, Failure};
 use crate::members::Members;
 use crate::process::{Node, NodeSpec, Output};
-use crate::workspace::{self, quick_cargo, succeed};
+use crate::workspace::{self, succeed};
 
 /// Address of the project's repository in the READMEs.
 const ADDRESS: &str = "REPOSITORY";
@@ -36,8 +36,8 @@ const TIMEOUT: &str = "60s";
 /// If a README lacks its line, if that line does not work, or if a program does not run.
 pub fn run() -> Result<(), Failure> {
     let metadata = workspace::metadata()?;
-    let ways =
-        Ways { root: metadata.workspace_root.clone().into(), folder: workspace::quick_folder()? };
+    let folder = metadata.target_directory.join("install").into();
+    let ways = Ways { root: metadata.workspace_root.clone().into(), folder };
     // Starts from nothing: cargo does not detect changes in files from a git address or in
     // packages, where all files have the same time. It would install the programs of the last run.
     make_empty(&ways.folder)?;
@@ -50,6 +50,26 @@ pub fn run() -> Result<(), Failure> {
     try_out(&ways.folder.join("from-package/bin").join(SERVER), &installed.join(CLI))
 }
 
+/// Runs the `cargo package` command of `docs/hacking.md`, which also compiles each package.
+///
+/// # Errors
+///
+/// If the command is missing or fails.
+pub fn package_libraries() -> Result<(), Failure> {
+    let root = workspace::metadata()?.workspace_root;
+    let line = package_command(root.as_std_path())?;
+    // The command makes a temporary directory, and leaves it to its user.
+    let folder = tempfile::tempdir().context(|| "cannot make a temporary folder".into())?;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{line} --allow-dirty")]).env("TMPDIR", folder.path());
+    // The packages have no profiles of their own, and nothing runs what this compiles.
+    succeed(shell.current_dir(root).env("CARGO_PROFILE_DEV_DEBUG", "0"))
+}
+
+fn package_command(root: &Path) -> Result<String, Failure> {
+    line_of(&root.join("docs/hacking.md"), "cargo package ")
+}
+
 struct Ways {
     /// The root of the workspace.
     root: PathBuf,
@@ -58,6 +78,17 @@ struct Ways {
 }
 
 impl Ways {
+    /// Returns a cargo command that optimises nothing, which would take longer than the short use
+    /// of the programs. All such builds have the same folder and settings, and share dependencies.
+    fn cargo(&self, args: &[&str]) -> Command {
+        let mut command = workspace::cargo(args);
+        command.env("CARGO_TARGET_DIR", &self.folder).env("CARGO_INCREMENTAL", "0");
+        for (setting, value) in [("OPT_LEVEL", "0"), ("DEBUG", "0"), ("LTO", "off")] {
+            command.env(format!("CARGO_PROFILE_DEV_{setting}"), value);
+        }
+        command
+    }
+
     /// Creates a git repository with the files of the workspace, and returns its address. Does not
     /// need or change the repository of the workspace itself.
     fn make_repository(&self) -> Result<String, Failure> {
@@ -89,7 +120,7 @@ impl Ways {
         let line = line_of(&self.root.join("README.md"), "cargo install ")?;
         let line = line.replace(ADDRESS, address);
         let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
-        let mut install = quick_cargo(&arguments)?;
+        let mut install = self.cargo(&arguments);
         succeed(install.args(["--debug", "--root"]).arg(self.folder.join("from-git")))
     }
 
@@ -109,14 +140,14 @@ impl Ways {
         make(&project.join("src"))?;
         write(&project.join("src/main.rs"), "fn main() {}\n")?;
         self.write_manifest(&project, &manifest)?;
-        succeed(quick_cargo(&["tree", "--depth", "1"])?.current_dir(&project))
+        succeed(self.cargo(&["tree", "--depth", "1"]).current_dir(&project))
     }
 
     /// Installs the server from its package. The crates that it expects on crates.io come from
     /// their packages, too.
     fn install_package(&self, metadata: &Metadata) -> Result<(), Failure> {
         let packages = with_neighbours(metadata, SERVER);
-        let mut package = quick_cargo(&["package", "--no-verify", "--allow-dirty", "--offline"])?;
+        let mut package = self.cargo(&["package", "--no-verify", "--allow-dirty", "--offline"]);
         package.args(packages.iter().flat_map(|it| ["--package", &it.name]));
         // A lock file would contain the checksums that those crates have on crates.io.
         succeed(package.args(["--exclude-lockfile", "--quiet"]))?;
@@ -134,9 +165,9 @@ impl Ways {
         }
         self.write_manifest(&folder, &manifest)?;
         // Updates the lock file to the crates that exist here.
-        let mut update = quick_cargo(&["update", "--workspace", "--offline", "--quiet"])?;
+        let mut update = self.cargo(&["update", "--workspace", "--offline", "--quiet"]);
         succeed(update.current_dir(&folder))?;
-        let mut install = quick_cargo(&["install", "--debug", "--offline", "--locked"])?;
+        let mut install = self.cargo(&["install", "--debug", "--offline", "--locked"]);
         install.arg("--path").arg(folder.join(format!("{SERVER}-{}", packages[0].version)));
         succeed(install.arg("--root").arg(self.folder.join("from-package")))
     }
@@ -204,6 +235,8 @@ fn try_out(server: &Path, cli: &Path) -> Result<(), Failure> {
 /// Returns the first line of a file that begins with `start`.
 fn line_of(file: &Path, start: &str) -> Result<String, Failure> {
     let text = fs::read_to_string(file).context(|| format!("cannot read {}", file.display()))?;
+    // As in a shell, a backslash continues a line.
+    let text = text.replace("\\\n", "");
     let line = text.lines().find(|line| line.starts_with(start)).map(str::to_owned);
     line.ok_or_else(|| {
         Failure::new(format!("{} has no line that starts with {start:?}", file.display()))
@@ -237,6 +270,15 @@ mod tests {
         assert_eq!(packed[0].name.as_str(), SERVER);
         for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
             assert!(packed.iter().any(|it| it.name == library.name), "{} is missing", library.name);
+        }
+    }
+
+    #[test]
+    fn the_documented_command_packages_every_published_library() {
+        let metadata = workspace::metadata().expect("cargo describes the workspace");
+        let line = package_command(metadata.workspace_root.as_std_path()).expect("it is there");
+        for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
+            assert!(line.split(' ').any(|word| library.name == word), "{}", library.name);
         }
     }
 

@@ -1,8 +1,9 @@
 //! The project's own commands, and the machinery that runs real clusters for tests.
 //!
 //! ```text
+//! cargo xtask check     checks an edit quickly: format, lints, and the tests without processes
 //! cargo xtask ci        checks everything that must hold before a merge
-//! cargo xtask tidy      checks what no compiler does: dependencies between crates, names, sizes
+//! cargo xtask tidy      checks what no compiler does: dependencies between crates, purity, links
 //! cargo xtask cluster   runs a cluster of real processes on this machine
 //! cargo xtask torture   kills nodes of such a cluster during writes: no acknowledged write is lost
 //! cargo xtask upgrade   upgrades a cluster of the released version node by node during writes

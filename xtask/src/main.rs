@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
@@ -13,13 +12,18 @@ use xtask::{bench, ci, cluster, deploy, dist, etcd, kubeadm, model, sim, tidy, t
 #[derive(Parser, Debug)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Run all checks: formatting, lints, tidy, tests, docs and one round of torture
-    Ci {
-        /// Run only these steps
-        #[arg(value_name = "STEP", value_parser = PossibleValuesParser::new(ci::steps()))]
-        steps: Vec<String>,
+    /// Check formatting, lints, tidy, and the tests that start no processes
+    Check {
+        /// Check only this crate
+        #[arg(value_name = "CRATE")]
+        package: Option<String>,
     },
-    /// Check project conventions: crate dependencies, names, sizes and links
+    /// Run everything that a change has to pass
+    Ci(ci::Options),
+    /// Run one step of `ci` in this process
+    #[command(hide = true)]
+    Step { name: String },
+    /// Check project conventions: crate dependencies, pure code, leftovers and links
     Tidy,
     /// Build the server and start a local cluster
     Cluster(cluster::Options),
@@ -101,7 +105,9 @@ fn main() -> ExitCode {
 
 fn run(task: Task) -> Result<(), Failure> {
     match task {
-        Task::Ci { steps } => ci::run(&steps),
+        Task::Check { package } => ci::check(package.as_deref()),
+        Task::Ci(options) => ci::run(&options),
+        Task::Step { name } => ci::run_step(&name),
         Task::Tidy => tidy::run(),
         Task::Cluster(options) => cluster::run(&options),
         Task::Sim { arguments } => sim::run(&arguments),

@@ -24,26 +24,41 @@ const COPIED: [&str; 4] = ["Cargo.toml", "Cargo.lock", "crates", "xtask"];
 /// A part of the name of the test in which the simulations look for the bugs of etcd.
 const ETCD_TEST: &str = "bugs_of_etcd";
 
-/// Tries mistakes that are found quickly. `cargo xtask sim --mutations` tries all of them.
+/// The arguments of `cargo xtask` for each campaign.
+const CAMPAIGNS: [&str; 4] =
+    ["sim --etcd-bugs", "sim --mutations", "sim --server --mutations", "model --mutations"];
+
+/// Runs every campaign of docs/testing.md that needs the copy, also after one has failed.
 ///
 /// # Errors
 ///
 /// If a patch no longer applies, the copy does not compile, or a mistake is not found.
-pub fn run_briefly() -> Result<(), Failure> {
-    succeed(test("product_mutations", Patch::is_cheap)?.args(["--", "--skip", ETCD_TEST]))
+pub fn run_all_campaigns() -> Result<(), Failure> {
+    let xtask = std::env::current_exe().context(|| "cannot find xtask".into())?;
+    let mut failed = Vec::new();
+    if succeed(test("product_mutations")?.args(["--", "--skip", ETCD_TEST])).is_err() {
+        failed.push("the tests of the patches");
+    }
+    for campaign in CAMPAIGNS {
+        println!("\n--- cargo xtask {campaign}");
+        if succeed(Command::new(&xtask).args(campaign.split(' '))).is_err() {
+            failed.push(campaign);
+        }
+    }
+    if failed.is_empty() { Ok(()) } else { Err(Failure::new(format!("failed: {failed:?}"))) }
 }
 
 /// Makes the mistakes that stand for the bugs of etcd, and shows what finds each.
 ///
 /// # Errors
 ///
-/// As [`run_briefly`].
+/// As [`run_all_campaigns`].
 pub fn find_etcd_bugs() -> Result<(), Failure> {
-    let mut simulations = test("product_mutations", |_| true)?;
+    let mut simulations = test("product_mutations")?;
     succeed(simulations.args(["--", ETCD_TEST, "--nocapture"]))?;
     for (bug, name, finder) in BUGS {
         let Finder::Test(program, filter) = finder else { continue };
-        let mut test = test(program, |_| true)?;
+        let mut test = test(program)?;
         // A failure proves something only if the test passes without the mistake.
         succeed(test.arg(filter))?;
         let output = test.env(mutations::VARIABLE, name).output();
@@ -57,9 +72,9 @@ pub fn find_etcd_bugs() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the command that runs a test program in a copy with these patches.
-fn test(program: &str, is_applied: fn(&Patch) -> bool) -> Result<Command, Failure> {
-    let mut test = cargo_with(&["test", "--workspace", "--test", program], is_applied)?;
+/// Returns the command that runs a test program in the copy.
+fn test(program: &str) -> Result<Command, Failure> {
+    let mut test = cargo(&["test", "--workspace", "--test", program])?;
     test.args(["--features", "raft-sim/product-mutations"]);
     // To optimise these would take longer than the few runs that use them.
     for package in ["kv-server", "raft-net-tcp", "raft-node"] {
@@ -74,14 +89,10 @@ fn test(program: &str, is_applied: fn(&Patch) -> bool) -> Result<Command, Failur
 ///
 /// If a patch no longer applies, or a file cannot be copied.
 pub fn cargo(args: &[&str]) -> Result<Command, Failure> {
-    cargo_with(args, |_| true)
-}
-
-fn cargo_with(args: &[&str], is_applied: fn(&Patch) -> bool) -> Result<Command, Failure> {
     let metadata = workspace::metadata()?;
     let target = metadata.target_directory.as_std_path();
     let copy = target.join("mutations");
-    make(metadata.workspace_root.as_std_path(), &copy, is_applied)?;
+    make(metadata.workspace_root.as_std_path(), &copy)?;
     let mut cargo = workspace::test_cargo(args);
     cargo.current_dir(copy).env("CARGO_TARGET_DIR", target);
     Ok(cargo)
@@ -91,7 +102,7 @@ fn cargo_with(args: &[&str], is_applied: fn(&Patch) -> bool) -> Result<Command, 
 ///
 /// A file that has not changed since the last copy gets the same time again, because cargo builds
 /// again what is newer than its last result.
-fn make(sources: &Path, copy: &Path, is_applied: fn(&Patch) -> bool) -> Result<(), Failure> {
+fn make(sources: &Path, copy: &Path) -> Result<(), Failure> {
     let cannot_write = || format!("cannot write to {}", copy.display());
     if copy.exists() {
         fs::remove_dir_all(copy).context(cannot_write)?;
@@ -103,7 +114,7 @@ fn make(sources: &Path, copy: &Path, is_applied: fn(&Patch) -> bool) -> Result<(
         fs::copy(&from, &to).context(|| format!("cannot copy {}", from.display()))?;
         set_time(&to, *time).context(cannot_write)?;
     }
-    for patch in [&SETUP].into_iter().chain(&PATCHES).filter(|patch| is_applied(patch)) {
+    for patch in [&SETUP].into_iter().chain(&PATCHES) {
         apply(patch, copy)?;
     }
     // What git has written depends on the original and on the patches.
@@ -234,8 +245,8 @@ mod tests {
     fn every_patch_applies_and_unchanged_files_keep_their_times() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let (root, copy) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), folder.path());
-        make(&root, &copy.join("first"), |_| true).expect("every patch applies");
-        make(&root, &copy.join("second"), |_| true).expect("every patch applies");
+        make(&root, &copy.join("first")).expect("every patch applies");
+        make(&root, &copy.join("second")).expect("every patch applies");
         let first = files(&copy.join("first")).expect("the files");
         assert_eq!(files(&copy.join("second")), Ok(first));
         let election = copy.join("first/crates/raft-core/src/election.rs");

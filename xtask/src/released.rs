@@ -1,12 +1,12 @@
-//! The released versions, from the history of the repository: builds their `kv-server`, and
-//! compiles their programs with the current libraries.
+//! The released versions, from the history of the repository: builds their programs, and
+//! compiles code that was written for their libraries with the current ones.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::failure::{Context, Failure};
-use crate::workspace::{self, quick_cargo, quick_folder, succeed};
+use crate::workspace::{self, Programs, succeed};
 
 /// A released version. Its nodes must work in one cluster with current ones, and programs that were
 /// written for its libraries must still compile.
@@ -20,10 +20,15 @@ pub struct Release {
     libraries: &'static [&'static str],
     /// Its programs. Together they use most of what the libraries offer.
     programs: &'static [&'static str],
+    /// Cargo's flags for the targets of these programs.
+    targets: &'static [&'static str],
 }
 
+/// The name of the package in `xtask/released/COMMIT`, if a release has one.
+const USERS: &str = "library-users";
+
 /// Version 0.1.0.
-pub const FIRST: Release = Release {
+const FIRST: Release = Release {
     commit: "772ba77",
     feature_level: 0,
     libraries: &[
@@ -36,6 +41,7 @@ pub const FIRST: Release = Release {
         "kv-client",
     ],
     programs: &["kv-server", "kv-cli", "durable-counter"],
+    targets: &[],
 };
 
 /// The release with etcd's API and `raft-node`.
@@ -58,31 +64,79 @@ const SECOND: Release = Release {
     ],
     // The simulator is the user of `raft-node-sim`, and of the inner parts of `raft-node`.
     programs: &["kv-server", "kv-cli", "durable-counter", "raft-sim"],
+    targets: &[],
+};
+
+/// Version 0.1.2, with segment files, TLS and users.
+pub const LATEST: Release = Release {
+    commit: "182acb7d",
+    feature_level: 5,
+    libraries: &[
+        "wire",
+        "wire-tls",
+        "handoff",
+        "addresses",
+        "durable-fs",
+        "pacing",
+        "raft-core",
+        "raft-storage",
+        "raft-net-tcp",
+        "raft-node",
+        "raft-node-sim",
+        "kv-proto",
+        "kv-client",
+        "kv-server",
+        "kv-store",
+    ],
+    // Its server and its store match the operations of `kv-proto` exhaustively, which no other
+    // program can. They would stop compiling at the first new operation, so they are not listed.
+    programs: &["kv-cli", USERS],
+    targets: &["--bins", "--test", "released_*"],
 };
 
 /// All releases, oldest first.
-pub const RELEASES: [Release; 2] = [FIRST, SECOND];
+pub const RELEASES: [Release; 3] = [FIRST, SECOND, LATEST];
 
-/// Builds the `kv-server` of the commit `release`, unless an earlier run has done that. The program
-/// and its sources stay in a folder of the target directory.
+/// Builds the programs of the commit `release`, unless an earlier run has done that. They stay in a
+/// folder of the target directory, with their sources.
 ///
 /// # Errors
 ///
-/// If the repository lacks the commit, or the server does not compile.
-pub fn server(release: &str) -> Result<PathBuf, Failure> {
-    let folder = target_directory()?.join("released").join(release);
-    let program = folder.join("kv-server");
-    if program.exists() {
-        return Ok(program);
+/// If the repository lacks the commit, or a program does not compile.
+pub fn programs(release: &str) -> Result<Programs, Failure> {
+    let target = target_directory()?;
+    let folder = target.join("released").join(release);
+    let programs = Programs { server: folder.join("kv-server"), cli: folder.join("kv-cli") };
+    if programs.server.exists() && programs.cli.exists() {
+        return Ok(programs);
     }
     let sources = folder.join("sources");
     unpack(release, &sources)?;
-    let mut build = quick_cargo(&["build", "--locked", "--package", "kv-server"])?;
-    succeed(build.arg("--manifest-path").arg(sources.join("Cargo.toml")))?;
-    // The next build in the same folder replaces the program.
-    let compiled = quick_folder()?.join("debug/kv-server");
-    fs::copy(&compiled, &program).context(|| format!("cannot copy {}", compiled.display()))?;
-    Ok(program)
+    // The selection, settings and build directory of the tests, so that the dependencies that both
+    // versions have are already compiled.
+    let mut build = workspace::test_cargo(&["build", "--locked", "--workspace"]);
+    build.args(["--bin", "kv-server", "--bin", "kv-cli", "--example", "election"]);
+    build.current_dir(&sources).env("CARGO_BUILD_BUILD_DIR", &target);
+    build.env("CARGO_TARGET_DIR", sources.join("target"));
+    // Cargo keeps apart what is compiled under a wrapper. Otherwise it would take the released
+    // crates for the current ones, which have the same names, relative paths and perhaps versions.
+    build.env("RUSTC_WORKSPACE_WRAPPER", "env");
+    // To optimise them would take longer than the tests gain from it.
+    succeed(build.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env("CARGO_INCREMENTAL", "0"))?;
+    for (name, program) in [("kv-server", &programs.server), ("kv-cli", &programs.cli)] {
+        let compiled = sources.join("target/debug").join(name);
+        fs::rename(&compiled, program).context(|| format!("cannot move {}", compiled.display()))?;
+    }
+    Ok(programs)
+}
+
+/// Returns the `kv-server` of [`programs`].
+///
+/// # Errors
+///
+/// As [`programs`].
+pub fn server(release: &str) -> Result<PathBuf, Failure> {
+    Ok(programs(release)?.server)
 }
 
 /// Builds the `kv-server` of the commit `release` with all optimisations, for measurements.
@@ -116,13 +170,17 @@ pub fn check_programs(release: &Release) -> Result<(), Failure> {
     }
     unpack(release.commit, &folder)?;
     let cannot_change = || format!("cannot change the sources in {}", folder.display());
+    if release.programs.contains(&USERS) {
+        let users = root.join("xtask/released").join(release.commit);
+        succeed(Command::new("cp").arg("-R").arg(users).arg(folder.join("crates").join(USERS)))?;
+    }
     let manifest = fs::read_to_string(folder.join("Cargo.toml")).context(cannot_change)?;
     let manifest = with_current_libraries(release, &manifest, root)?;
     fs::write(folder.join("Cargo.toml"), manifest).context(cannot_change)?;
     // The versions that are already downloaded.
     fs::copy(root.join("Cargo.lock"), folder.join("Cargo.lock")).context(cannot_change)?;
-    let mut check = workspace::cargo(&["check"]);
-    check.current_dir(&folder).env("CARGO_TARGET_DIR", target);
+    let mut check = workspace::test_cargo(&["check"]);
+    check.args(release.targets).current_dir(&folder).env("CARGO_TARGET_DIR", target);
     succeed(check.args(release.programs.iter().flat_map(|program| ["--package", program])))
 }
 
@@ -138,7 +196,9 @@ fn with_current_libraries(
     let members = release.programs.iter().map(|program| format!("\"crates/{program}\""));
     let members = members.collect::<Vec<_>>().join(", ");
     let mut text = format!("[workspace]\nresolver = \"3\"\nmembers = [{members}]\n\n");
-    text += &manifest[start..];
+    // A lock file cannot have a released crate and the current one with the same version.
+    let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"), "\"");
+    text += &manifest[start..].replacen(version, "\nversion = \"0.1.0\"", 1);
     for library in release.libraries {
         let path = format!("crates/{library}");
         let current = format!("\"{}\"", root.join(&path).display());

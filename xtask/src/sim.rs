@@ -1,6 +1,7 @@
 //! `cargo xtask sim`: simulates whole clusters, one per seed. This builds `raft-sim` with
 //! optimisations and assertions, and passes the arguments on.
 
+use std::hash::{BuildHasher, RandomState};
 use std::process::Command;
 
 use crate::failure::{Context, Failure};
@@ -13,6 +14,9 @@ const BRIEFLY: [&[&str]; 2] = [
     &["--seeds", "1000", "--minutes", "1"],
     &["--server", "--from", "80", "--seeds", "30", "--minutes", "1"],
 ];
+
+/// How long each simulation runs in [`run_fresh_seeds`].
+const FRESH_MINUTES: &str = "5";
 
 /// Runs `raft-sim` with these arguments. `--help` lists them.
 ///
@@ -47,4 +51,20 @@ pub fn run(arguments: &[String]) -> Result<(), Failure> {
 pub fn run_briefly() -> Result<(), Failure> {
     let simulator = workspace::build_simulator()?;
     BRIEFLY.iter().try_for_each(|arguments| succeed(Command::new(&simulator).args(*arguments)))
+}
+
+/// Runs both simulations from a random seed on, and prints the commands that repeat the runs.
+///
+/// # Errors
+///
+/// As [`run`].
+pub fn run_fresh_seeds() -> Result<(), Failure> {
+    // Far beyond the seeds of the tests, and still short enough to type.
+    let from = 1_000_000_000 + RandomState::new().hash_one(()) % 1_000_000_000_000;
+    let outcomes = ["", "--server "].map(|kind| {
+        let arguments = format!("{kind}--from {from} --minutes {FRESH_MINUTES}");
+        println!("cargo xtask sim {arguments}");
+        run(&arguments.split(' ').map(str::to_owned).collect::<Vec<_>>())
+    });
+    outcomes.into_iter().collect()
 }

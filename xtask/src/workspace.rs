@@ -8,6 +8,10 @@ use cargo_metadata::{Message, Metadata, MetadataCommand};
 
 use crate::failure::{Context, Failure};
 
+/// The environment variable with the directory of the programs in the profile of the tests. `cargo
+/// xtask ci` sets it for its steps when it has just built them.
+pub(crate) const BUILT_PROGRAMS: &str = "XTASK_BUILT_PROGRAMS";
+
 /// Build profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
@@ -61,31 +65,6 @@ pub fn test_cargo(args: &[&str]) -> Command {
     command
 }
 
-/// Returns a cargo command that builds programs for a short use. It optimises nothing, because that
-/// takes longer than running them. All such builds have the same folder and settings, also those of
-/// other workspaces, so that they share the dependencies.
-///
-/// # Errors
-///
-/// As [`metadata`].
-pub fn quick_cargo(args: &[&str]) -> Result<Command, Failure> {
-    let mut command = cargo(args);
-    command.env("CARGO_TARGET_DIR", quick_folder()?).env("CARGO_INCREMENTAL", "0");
-    for (setting, value) in [("OPT_LEVEL", "0"), ("DEBUG", "0"), ("LTO", "off")] {
-        command.env(format!("CARGO_PROFILE_DEV_{setting}"), value);
-    }
-    Ok(command)
-}
-
-/// Returns the folder in which [`quick_cargo`] builds.
-///
-/// # Errors
-///
-/// As [`metadata`].
-pub fn quick_folder() -> Result<PathBuf, Failure> {
-    Ok(metadata()?.target_directory.join("install").into())
-}
-
 /// Runs a command to its end, with its output on the terminal.
 ///
 /// # Errors
@@ -134,6 +113,10 @@ const TEST_PROGRAMS: [&str; 9] = [
 ];
 
 fn build(profile: Profile) -> Result<Built, Failure> {
+    if let (Profile::Test, Some(directory)) = (profile, std::env::var_os(BUILT_PROGRAMS)) {
+        let program = |name: &str| (name.to_owned(), Path::new(&directory).join(name));
+        return Ok(Built(["kv-server", "kv-cli", "raft-sim"].map(program).into()));
+    }
     build_selection(match profile {
         Profile::Quickstart => &["--profile", "quickstart", "-p", "kv-server", "-p", "kv-cli"],
         Profile::Release => &["--release", "-p", "kv-server", "-p", "kv-cli"],

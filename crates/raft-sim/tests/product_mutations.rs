@@ -142,7 +142,7 @@ fn mistakes_with_members_and_addresses_are_noticed() {
     }
 }
 
-/// This needs the patches of the store, so only `cargo xtask sim --etcd-bugs` runs it.
+/// `cargo xtask sim --etcd-bugs` runs this, and then the tests that find the other bugs.
 #[test]
 fn the_simulations_find_their_share_of_the_bugs_of_etcd() {
     for (bug, name, finder) in BUGS {

@@ -110,12 +110,6 @@ pub struct Mutation {
 }
 
 impl Patch {
-    /// Returns whether the patch changes only crates that depend on the core. The copy has to build
-    /// those again in any case.
-    pub fn is_cheap(&self) -> bool {
-        !["b/crates/kv-store/", "b/crates/kv-client/"].iter().any(|path| self.text.contains(path))
-    }
-
     /// Returns the mistakes that the text before the first hunk lists.
     pub fn mutations(&self) -> impl Iterator<Item = Mutation> + use<> {
         let patch = self.name;

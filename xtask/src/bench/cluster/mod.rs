@@ -108,7 +108,7 @@ pub enum Api {
 pub enum Peer {
     /// An etcd cluster with the same number of nodes; `etcd` must be installed
     Etcd,
-    /// Quorate 0.1.0, built from the Git history
+    /// The latest release of Quorate, built from the Git history
     Released,
     /// Quorate with a write id on every put, for deduplication
     Identities,
@@ -191,7 +191,7 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
         Some(Peer::Released) => {
             let server = match program {
                 Some(program) => program.to_owned(),
-                None => released::optimised_server(released::FIRST.commit)?,
+                None => released::optimised_server(released::LATEST.commit)?,
             };
             systems.push(native("old", server, false));
         }

@@ -50,7 +50,7 @@ pub struct Options {
 /// If the programs do not build or run, or if a path needs more instructions than stored.
 pub fn run(options: Options) -> Result<(), Failure> {
     let Some(callgrind) = Callgrind::find()? else {
-        println!("valgrind is not installed: no instructions were counted");
+        println!("skipped: counting instructions needs valgrind");
         return Ok(());
     };
     if options.peers {
@@ -71,7 +71,7 @@ pub fn run(options: Options) -> Result<(), Failure> {
         return counted.write(&file);
     }
     if !cfg!(target_arch = "x86_64") {
-        println!("the stored figures are those of x86-64: nothing is compared here");
+        println!("skipped: the comparison with the stored figures needs x86-64");
         return Ok(());
     }
     judge(&stored, &counted)

@@ -1,0 +1,227 @@
+//! Runs commands concurrently without mixing their output, and reports what each of them did.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::failure::Failure;
+
+/// A test or a step that lacks a prerequisite prints a line that starts with this, and succeeds.
+const SKIPPED: &str = "skipped: ";
+
+/// The summary has one row for all jobs that succeed more quickly than this.
+const NEGLIGIBLE: Duration = Duration::from_secs(2);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A command with a name.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) name: String,
+    pub(super) command: Command,
+}
+
+/// Jobs that start in order, up to `width` at a time.
+#[derive(Debug)]
+pub(super) struct Queue {
+    pub(super) jobs: Vec<Job>,
+    pub(super) width: usize,
+}
+
+#[derive(Debug)]
+struct Outcome {
+    name: String,
+    time: Duration,
+    has_passed: bool,
+    /// Its lines that start with [`SKIPPED`].
+    skipped: Vec<String>,
+}
+
+/// The outcomes of all jobs of a run.
+#[derive(Debug)]
+pub(super) struct Report {
+    start: Instant,
+    outcomes: Vec<Outcome>,
+}
+
+impl Report {
+    pub(super) fn new() -> Self {
+        Self { start: Instant::now(), outcomes: Vec::new() }
+    }
+
+    /// Runs a job, and shows its output as it appears. Returns whether the job passed.
+    pub(super) fn run(&mut self, job: Job) -> bool {
+        println!("\n=== {}", job.name);
+        let outcome = job.run(&mut io::stdout());
+        let has_passed = outcome.has_passed;
+        self.outcomes.push(outcome);
+        has_passed
+    }
+
+    /// Runs all queues concurrently. The output of a job appears when the job has finished.
+    pub(super) fn run_concurrently(&mut self, queues: Vec<Queue>) {
+        let queues: Vec<_> =
+            queues.into_iter().map(|it| (it.width, Mutex::new(it.jobs.into_iter()))).collect();
+        let outcomes = Mutex::new(&mut self.outcomes);
+        let work = |jobs: &Mutex<std::vec::IntoIter<Job>>| {
+            let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).next();
+            while let Some(job) = next() {
+                let mut output = Vec::new();
+                let outcome = job.run(&mut output);
+                println!("\n=== {}\n{}", outcome.name, String::from_utf8_lossy(&output).trim());
+                outcomes.lock().unwrap_or_else(PoisonError::into_inner).push(outcome);
+            }
+        };
+        thread::scope(|scope| {
+            for (width, jobs) in &queues {
+                for _ in 0..*width {
+                    scope.spawn(|| work(jobs));
+                }
+            }
+        });
+    }
+
+    /// Prints the duration of each job, and then everything that was skipped.
+    ///
+    /// # Errors
+    ///
+    /// If a job has failed, or if something was skipped although `may_skip` is false.
+    pub(super) fn finish(self, may_skip: bool) -> Result<(), Failure> {
+        println!("\n{}", self.summary(self.start.elapsed()));
+        let failed = self.outcomes.iter().filter(|it| !it.has_passed);
+        let failed: Vec<_> = failed.map(|it| it.name.as_str()).collect();
+        let skipped = self.outcomes.iter().map(|it| it.skipped.len()).sum::<usize>();
+        if skipped > 0 && !may_skip {
+            return Err(Failure::new(format!("CI must skip nothing, but skipped {skipped}")));
+        }
+        if !failed.is_empty() {
+            return Err(Failure::new(format!("failed: {}", failed.join(", "))));
+        }
+        match skipped {
+            0 => println!("everything passed"),
+            _ => println!("nothing failed, but {skipped} skipped: see the list above"),
+        }
+        Ok(())
+    }
+
+    fn summary(&self, elapsed: Duration) -> String {
+        let mut text = String::new();
+        let mut row = |name: &str, time: Duration, mark: &str| {
+            let _ = writeln!(text, "{name:<36} {:>6.1} s{mark}", time.as_secs_f64());
+        };
+        let (brief, others): (Vec<_>, Vec<_>) =
+            self.outcomes.iter().partition(|it| it.has_passed && it.time < NEGLIGIBLE);
+        for outcome in others {
+            row(&outcome.name, outcome.time, if outcome.has_passed { "" } else { "  FAILED" });
+        }
+        if !brief.is_empty() {
+            row(&format!("{} brief ones", brief.len()), brief.iter().map(|it| it.time).sum(), "");
+        }
+        row("elapsed", elapsed, "");
+        for line in self.outcomes.iter().flat_map(|it| &it.skipped) {
+            let _ = writeln!(text, "{line}");
+        }
+        text
+    }
+}
+
+impl Job {
+    fn run(mut self, shown: &mut impl Write) -> Outcome {
+        let start = Instant::now();
+        let (has_passed, output) = self.follow(shown).unwrap_or_else(|error| {
+            let _ = writeln!(shown, "cannot run {:?}: {error}", self.command);
+            (false, Vec::new())
+        });
+        let output = String::from_utf8_lossy(&output);
+        let skipped = output.lines().filter(|it| it.starts_with(SKIPPED)).map(str::to_owned);
+        Outcome { name: self.name, time: start.elapsed(), has_passed, skipped: skipped.collect() }
+    }
+
+    /// Copies the output to `shown` until the process exits. Returns its success and its output.
+    fn follow(&mut self, shown: &mut impl Write) -> io::Result<(bool, Vec<u8>)> {
+        // Not a pipe: a process that a failed test leaves behind would keep that open for ever.
+        let (file, path) = tempfile::Builder::new().append(true).tempfile()?.into_parts();
+        let mut reader = File::open(path)?;
+        let command = self.command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        let mut process = command.spawn()?;
+        let mut output = Vec::new();
+        loop {
+            // Before the read, so that the last read has everything.
+            let status = process.try_wait()?;
+            let known = output.len();
+            reader.read_to_end(&mut output)?;
+            shown.write_all(&output[known..])?;
+            match status {
+                Some(status) if status.code().is_none() => {
+                    // A process that a signal ends cannot say so itself.
+                    writeln!(shown, "{status}")?;
+                    return Ok((false, output));
+                }
+                Some(status) => return Ok((status.success(), output)),
+                None => thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job(name: &str, script: &str) -> Job {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        Job { name: name.into(), command }
+    }
+
+    fn report(jobs: Vec<Job>) -> Report {
+        let mut report = Report::new();
+        report.run_concurrently(vec![Queue { jobs, width: 1 }]);
+        report
+    }
+
+    #[test]
+    fn every_job_runs_and_every_kind_of_failure_is_named() {
+        let missing = Job { name: "missing".into(), command: Command::new("no-such-program") };
+        let jobs = vec![job("code", "exit 3"), job("fine", ""), job("signal", "kill $$"), missing];
+        assert_eq!(report(jobs).finish(true), Err(Failure::new("failed: code, signal, missing")));
+        assert_eq!(report(vec![job("fine", "")]).finish(false), Ok(()));
+    }
+
+    #[test]
+    fn a_skip_is_listed_last_and_fails_only_in_ci() {
+        let script = "echo 'not skipped: a'; echo 'skipped: b needs strace' >&2";
+        let skipping = || report(vec![job("skips", script), job("fine", "")]);
+        let summary = skipping().summary(Duration::from_secs(90));
+        assert!(summary.ends_with("90.0 s\nskipped: b needs strace\n"), "{summary}");
+        assert_eq!(skipping().finish(true), Ok(()));
+        assert_eq!(
+            skipping().finish(false),
+            Err(Failure::new("CI must skip nothing, but skipped 1"))
+        );
+    }
+
+    #[test]
+    fn jobs_run_concurrently_within_a_queue_and_across_queues() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        // Each job succeeds only if it sees the files of all three.
+        let meet = |name| {
+            let wait = "[ -e a -a -e b -a -e c ] && exit; sleep 0.1";
+            let mut job =
+                job(name, &format!(">{name}; for _ in $(seq 600); do {wait}; done; false"));
+            job.command.current_dir(&folder);
+            job
+        };
+        let mut report = Report::new();
+        report.run_concurrently(vec![
+            Queue { jobs: vec![meet("a"), meet("b")], width: 2 },
+            Queue { jobs: vec![meet("c")], width: 1 },
+        ]);
+        assert_eq!(report.outcomes.len(), 3);
+        assert_eq!(report.finish(false), Ok(()));
+    }
+}
