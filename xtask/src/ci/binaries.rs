@@ -13,8 +13,8 @@ use crate::workspace;
 const WITH_PROCESSES: [&str; 4] = ["processes", "cli", "map", "durable_counter"];
 
 /// The number of threads that a test binary gets beyond one per core. Tests of whole clusters often
-/// wait for an election, the disk or a timeout.
-const EXTRA_THREADS: usize = 6;
+/// wait for an election, the disk or a timeout. More threads would only starve the nodes.
+const EXTRA_THREADS: usize = 3;
 
 /// Which test binaries run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

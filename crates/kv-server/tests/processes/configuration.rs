@@ -15,7 +15,8 @@ fn with_file(folder: &TempDir, bytes: impl AsRef<[u8]>) -> Command {
     let path = folder.path().join("node.toml");
     fs::write(&path, bytes).unwrap();
     let mut command = server();
-    command.arg("--config").arg(path);
+    // The variables that other tests set would override the file.
+    command.env_clear().arg("--config").arg(path);
     command
 }
 

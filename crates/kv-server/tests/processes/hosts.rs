@@ -1,10 +1,10 @@
 //! Host names: a name server that never answers, and a name with several addresses. A mount
-//! namespace gives the nodes their own configuration of names. If that is not allowed, these tests
-//! print that and pass.
+//! namespace gives the nodes their own configuration of names.
 
 use std::fs;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use kv_client::{Client, Options};
@@ -23,14 +23,18 @@ struct Names {
 impl Names {
     /// Creates a configuration with these names. All others go to the name server.
     fn new(hosts: &str) -> Option<Self> {
-        // Each process that runs tests has an address of its own.
+        // Each test of each process has an address of its own.
+        static NEXT: AtomicU8 = AtomicU8::new(53);
         let [.., high, low] = std::process::id().to_be_bytes();
-        let Ok(name_server) = UdpSocket::bind((format!("127.{high}.{low}.53").as_str(), 53)) else {
-            skip("permission to listen on port 53");
-            return None;
+        let address = Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed));
+        let name_server = match UdpSocket::bind((address, 53)) {
+            Ok(socket) => socket,
+            Err(error) => {
+                skip(&format!("port 53 of {address}: {error}"));
+                return None;
+            }
         };
         name_server.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let address = name_server.local_addr().unwrap().ip();
         let folder = TempDir::new().unwrap();
         // The resolver would only give up after minutes.
         let resolver = format!("nameserver {address}\noptions timeout:30 attempts:5\n");

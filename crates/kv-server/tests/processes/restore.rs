@@ -410,7 +410,9 @@ fn a_log_is_verified_in_one_sentence_or_its_damage_is_named() {
     let verify = || run(server().args(["log", "verify"]).arg(&dir));
     let (code, out, err) = verify();
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.contains("is intact") && out.contains("54 entries"), "{out}");
+    let entries = out.split_once("is intact: it holds ").and_then(|(_, it)| it.split_once(' '));
+    // The node appends entries of its own as time passes.
+    assert!(entries.is_some_and(|(count, _)| count.parse::<u32>().unwrap() >= 54), "{out}");
     assert_eq!(out.lines().count(), 1, "{out}");
     let segment = dir.join("00000001.log");
     let mut bytes = fs::read(&segment).unwrap();

@@ -81,7 +81,12 @@ pub(crate) fn secured(size: usize) -> (Cluster, Client) {
 
 pub(crate) fn token(etcd: &mut EtcdClient, user: &str) -> String {
     let login = AuthenticateRequest { name: user.into(), password: PASSWORD.into() };
-    etcd.call::<AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &login).unwrap().token
+    wait_for("a login", || match etcd.call("/etcdserverpb.Auth/Authenticate", &login) {
+        Ok(AuthenticateResponse { token, .. }) => Some(token),
+        // Unavailable: on a busy machine, the checks of other passwords can take too long.
+        Err(Failure { code: 14, .. }) => None,
+        Err(failure) => panic!("{failure}"),
+    })
 }
 
 /// Returns the status code of a call.
