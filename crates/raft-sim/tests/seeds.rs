@@ -42,3 +42,12 @@ fn a_seed_is_the_same_run_every_time() {
         assert_eq!(first.coverage, run(&scenario, false).coverage, "seed {seed} without a trace");
     }
 }
+
+/// In the second of these seeds, the learners have to vote too.
+#[test]
+fn one_of_two_voters_is_elected_with_the_vote_that_the_other_reserves() {
+    for seed in [4418, 908_148] {
+        let report = run(&Scenario::draw(seed, &Overrides::default()), false);
+        assert_eq!(report.result, Ok(()), "seed {seed}");
+    }
+}

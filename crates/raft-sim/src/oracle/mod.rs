@@ -12,11 +12,12 @@
 //!    (`promises`).
 //! 7. What a node says of itself is what its disk was told.
 //! 8. A leader was elected by a quorum of the configuration in force, which is the latest in its
-//!    log; and members change in steps whose majorities overlap (`membership`).
+//!    log (`election`); and members change in steps whose majorities overlap (`membership`).
 //!
 //! Everything is checked as it happens, in constant time per entry: that two logs are equal
 //! follows, entry by entry, from each new one having the same predecessor everywhere.
 
+mod election;
 mod ledger;
 mod membership;
 mod promises;
@@ -31,6 +32,7 @@ use raft_core::{
 use crate::machine::Machine;
 use crate::node::{Node, seat};
 use crate::violation::{Checked, check};
+use election::{Vote, is_elected};
 use ledger::Ledger;
 use membership::Change;
 pub(crate) use membership::is_quorum;
@@ -39,7 +41,8 @@ pub(crate) use membership::is_quorum;
 #[derive(Debug)]
 pub(crate) struct Oracle {
     leaders: BTreeMap<Term, NodeId>,
-    votes: BTreeMap<(NodeId, Term), NodeId>,
+    /// The candidate that each node has voted for in each term.
+    votes: BTreeMap<(NodeId, Term), (NodeId, Vote)>,
     ledger: Ledger,
     /// The last committed configuration, and where it is.
     cluster: (Index, Arc<ClusterConfig>),
@@ -144,11 +147,16 @@ impl Oracle {
         })?;
         let cluster = &node.seen.cluster;
         let own = node.storage.durable.hard_state;
-        let voted = |id| {
-            let is_own = id == node.id && (own.term, own.vote) == (term, Some(node.id));
-            is_own || self.votes.get(&(id, term)) == Some(&node.id)
+        let vote_of = |id| {
+            if id == node.id && (own.term, own.vote) == (term, Some(node.id)) {
+                return Some(Vote::Granted);
+            }
+            let (candidate, vote) = self.votes.get(&(id, term))?;
+            (*candidate == node.id).then_some(*vote)
         };
-        check(is_quorum(cluster, voted), "a leader was elected by a quorum", || {
+        let from_commit = node.seen.commit.get()..=node.storage.newest.last().index.get();
+        let in_force = from_commit.map(|index| &**node.cluster_at(Index::new(index)).1);
+        check(is_elected(cluster, in_force, vote_of), "a leader was elected by a quorum", || {
             format!("{} leads term {term} without one of {cluster:?}", node.id)
         })?;
         // Log Matching does the rest.

@@ -1,8 +1,8 @@
 //! What a message promises must be on its sender's disk before it leaves.
 
-use raft_core::{Body, Index, Message, NodeId, Term};
+use raft_core::{Body, Index, Message, NodeId};
 
-use super::Oracle;
+use super::{Oracle, Vote};
 use crate::node::{Node, seat};
 use crate::show;
 use crate::violation::{Checked, check};
@@ -26,9 +26,16 @@ impl Oracle {
             Body::Vote { last } | Body::TransferVote { last } => {
                 let is_durable = newest.holds(*last) && node.has_durably(*last);
                 check(is_durable, "a candidate does not speak of what it could lose", shown)?;
-                self.vote(node, message.term, message.from, message)
+                self.vote(node, message.from, Vote::Granted, message)
             }
-            Body::VoteReply { granted: true } => self.vote(node, message.term, message.to, message),
+            Body::VoteReply { granted: true } => {
+                self.vote(node, message.to, Vote::Granted, message)
+            }
+            // The response to a pre-vote looks the same, but promises nothing. A reservation that
+            // is sent before it is durable is not recorded either, so it elects nobody.
+            Body::Recover { id: 0, .. } if durable.hard_state.vote == Some(message.to) => {
+                self.vote(node, message.to, Vote::Reserved, message)
+            }
             Body::Append { prev, entries, commit } => {
                 let holds = |at| newest.holds(at) || at.index < newest.start().index;
                 let is_own = holds(*prev) && entries.iter().all(|entry| holds(entry.at));
@@ -51,12 +58,14 @@ impl Oracle {
     }
 
     /// A vote is told: it must be durable, and the only one of that node in that term, ever.
-    fn vote(&mut self, node: &Node, term: Term, candidate: NodeId, message: &Message) -> Checked {
+    fn vote(&mut self, node: &Node, candidate: NodeId, vote: Vote, message: &Message) -> Checked {
         let shown = || show::message(message);
         let is_durable = node.storage.durable.hard_state.vote == Some(candidate);
         check(is_durable, "no vote is told before it is durable", shown)?;
-        let first = *self.votes.entry((node.id, term)).or_insert(candidate);
-        check(first == candidate, "one vote a node and term", || {
+        let (first, told) = self.votes.entry((node.id, message.term)).or_insert((candidate, vote));
+        // A vote that was granted before the log was damaged stays granted.
+        *told = vote.max(*told);
+        check(*first == candidate, "one vote a node and term", || {
             format!("{} voted for {first}, and now {}", node.id, shown())
         })
     }
