@@ -80,6 +80,12 @@ fn no_seed_breaks_a_rule_and_everything_is_reached() {
     assert!(missing.is_empty(), "never reached: {missing:?}");
 }
 
+/// A paused leader of two voters is asked to remove itself, and later the other voter.
+#[test]
+fn the_last_two_voters_are_not_both_removed() {
+    assert_eq!(run(&Plan::draw(501_763), false).result, Ok(()));
+}
+
 #[test]
 fn a_seed_is_all_that_a_run_depends_on() {
     for seed in 0..8 {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use kv_proto::{
     ClusterCommand, MemberCommand, MemberRecord, MemberRecords, NewMember, RpcError, Wanted,
 };
-use raft_core::{ClusterConfig, ConfigChange, NodeId, Term, Time};
+use raft_core::{ClusterConfig, ConfigChange, Index, NodeId, Term, Time};
 use raft_node::RequestError;
 use raft_node::replica::{NodeStatus, check_majority_without, replacement};
 
@@ -28,9 +28,6 @@ use crate::config::Members;
 /// may be behind.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a command may take to show in the records.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// Decides about the members.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberChanges {
@@ -38,13 +35,34 @@ pub(super) struct MemberChanges {
     /// The member of the last step. The next step is for another one, if any needs it: a learner
     /// that never catches up must not hold up the others.
     last_member: u64,
-    /// The last removal that this node has accepted, and until when its record is expected.
-    removal: Option<(NodeId, Time)>,
+    /// The last removal that this leader has accepted, until the records show its outcome.
+    removal: Option<Removal>,
     /// The records have everything of the terms before this one.
     applied_term: u64,
 }
 
+/// A removal that may still be recorded.
+#[derive(Clone, Copy, Debug)]
+struct Removal {
+    id: NodeId,
+    /// The end of the log after the removal was proposed. Its entry, if any, is not beyond that.
+    log_end: Option<Index>,
+}
+
 impl MemberChanges {
+    /// Notes that this node has become the leader. Its log may have been truncated since it last
+    /// led, and the first entry of the new term decides every earlier removal.
+    pub(super) fn lead(&mut self) {
+        self.removal = None;
+    }
+
+    /// Notes that every accepted command is rejected or in the log up to `last`, and that the
+    /// records include the log up to `stored`.
+    pub(super) fn follow_log(&mut self, last: Index, stored: Index) {
+        // No timeout can replace this: an entry may take any time to be committed and applied.
+        self.removal.take_if(|removal| *removal.log_end.get_or_insert(last) <= stored);
+    }
+
     /// Notes that the records include an entry of this term.
     pub(super) fn learn_applied_term(&mut self, term: u64) {
         self.applied_term = term;
@@ -89,13 +107,13 @@ impl MemberChanges {
         if !self.has_applied(status.raft.term) {
             return Err(RpcError::Busy);
         }
-        let (id, now) = (NodeId::new(id), status.raft.now);
-        let accepted = self.removal.filter(|(_, until)| now < *until).map(|(id, _)| id);
+        let id = NodeId::new(id);
+        let accepted = self.removal.map(|removal| removal.id);
         let is_leaving = |voter: NodeId| records.is_removed(voter.get()) || accepted == Some(voter);
         if status.raft.cluster.voters.iter().any(|voter| *voter != id && is_leaving(*voter)) {
             return Err(RpcError::Busy);
         }
-        self.removal = Some((id, now + RECORD_TIMEOUT));
+        self.removal = Some(Removal { id, log_end: None });
         Ok(())
     }
 }

@@ -434,6 +434,7 @@ impl Application for KvApplication {
 
     fn leads(&mut self) {
         self.ticks.lead();
+        self.changes.lead();
         self.commands.iter_mut().for_each(ClusterCommands::lead);
     }
 
@@ -457,6 +458,10 @@ impl Application for KvApplication {
         let mut bytes = Vec::new();
         self.ticks.flush(now)?.encode(&mut bytes).ok()?;
         Some(bytes.into())
+    }
+
+    fn writes_proposed(&mut self, last: Index, stored: Index) {
+        self.changes.follow_log(last, stored);
     }
 
     fn due_change(&mut self, now: Time, members: &ClusterConfig) -> Option<ConfigChange> {

@@ -305,6 +305,35 @@ fn a_new_leader_removes_no_member_before_it_knows_the_removals_of_earlier_ones()
     cluster.answer(1, 2).expect("it is recorded");
 }
 
+/// Otherwise the last two voters could both be recorded as removed.
+#[test]
+fn a_removal_waits_for_the_one_before_however_long_that_takes_to_commit() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.event(1, Event::Notice(Notice::AppliedTerm(cluster.term(1))));
+    cluster.stored(1, 1);
+    cluster.lose_entries(true);
+    cluster.remove(1, 1, 3);
+    cluster.pass(Duration::from_secs(10));
+    cluster.remove(1, 2, 2);
+    assert_eq!(cluster.error(1, 2), RpcError::Busy);
+}
+
+#[test]
+fn a_removal_that_was_rejected_holds_up_no_other_once_the_log_is_stored() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.event(1, Event::Notice(Notice::AppliedTerm(cluster.term(1))));
+    // The core accepts no proposals during a transfer, and this one cannot succeed.
+    cluster.cut_off(3);
+    cluster.transfer(1, 1, 3);
+    cluster.remove(1, 2, 2);
+    assert_eq!(cluster.error(1, 2).outcome(), Outcome::NotApplied);
+    cluster.pass(Duration::from_secs(10));
+    cluster.stored(1, cluster.store(1).applied_index());
+    cluster.turn(1);
+    cluster.remove(1, 3, 3);
+    cluster.answer(1, 3).expect("it is recorded");
+}
+
 /// An older member would skip the entry as malformed, and so diverge.
 #[test]
 fn a_deep_transaction_stays_out_of_the_log_below_feature_level_5() {

@@ -103,6 +103,11 @@ pub trait Application: Debug + Send + 'static {
         None
     }
 
+    /// Called in every event loop iteration, after its writes were proposed. Every write that has
+    /// passed [`check`](Self::check) is then either rejected or in the log, which ends at `last`.
+    /// The state up to `stored` is applied and durable.
+    fn writes_proposed(&mut self, _last: Index, _stored: Index) {}
+
     /// Returns the next membership change, if this node is the leader and one is due. Called in
     /// every event loop iteration. The outcome is not reported: a change that is rejected, because
     /// the previous one is in progress or a new member is still behind, must be returned again.

@@ -297,6 +297,7 @@ impl<A: Application> Replica<A> {
             self.review_full_disks(now, effects);
         }
         self.propose(now, effects);
+        self.application.writes_proposed(self.raft.last().index, self.stored);
         if self.is_active_leader()
             && let Some(change) = self.application.due_change(now, self.raft.cluster())
         {
