@@ -86,6 +86,12 @@ fn the_last_two_voters_are_not_both_removed() {
     assert_eq!(run(&Plan::draw(501_763), false).result, Ok(()));
 }
 
+/// All five disks stay full, and the leader may have more uncommitted commands than they accept.
+#[test]
+fn a_cluster_recovers_from_full_disks_under_large_writes() {
+    assert_eq!(run(&Plan::draw(4206), false).result, Ok(()));
+}
+
 #[test]
 fn a_seed_is_all_that_a_run_depends_on() {
     for seed in 0..8 {

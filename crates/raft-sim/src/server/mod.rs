@@ -29,7 +29,7 @@
 //!    linearizable together: transactions, leases and compactions too.
 //! 4. Whatever is left on a disk, a node starts with it where there is room.
 //! 5. Full disks do not stop what can be done without them, and once all trouble is over,
-//!    everything is as good as new within a bounded time (`recovery`).
+//!    everything is as good as new within a bounded time (`recovery`, `full_disks`).
 //! 6. No lease ends early, and a write with an identity is applied at most once, however late its
 //!    copies come (`ledger`, `aftermath`).
 //! 7. A watch gets every event once, in order (`watchers`).
@@ -52,6 +52,7 @@ pub mod campaign;
 mod clients;
 mod driver_mutations;
 mod faults;
+mod full_disks;
 mod ledger;
 mod node;
 mod operator;

@@ -13,6 +13,7 @@ use kv_store::snapshot::remove_partial;
 use kv_store::{Clock, MANIFEST_FILE, Options, Retention, Steps, Store, StoreError};
 use raft_core::{ClusterConfig, Config, NodeId, Raft, Time};
 use raft_node::Reports;
+use raft_node::replica::FullDiskBudget;
 use raft_storage::{Disk, Log, LogQueue, LogWork, OpenError, Room};
 
 use super::driver_mutations::DriverMutation;
@@ -122,6 +123,13 @@ impl Known {
     /// Whether it takes only so many commands.
     pub(super) fn is_short(&self) -> bool {
         self.is_log_scarce || self.state_waits
+    }
+
+    /// How many more bytes of commands of earlier terms it has to accept, if there is a limit.
+    pub(super) fn earlier_bytes_left(&self, budget: FullDiskBudget) -> Option<usize> {
+        let held_bytes = if self.is_log_scarce { 0 } else { budget.held_bytes };
+        let taken: usize = self.taken.iter().map(|(_, bytes)| bytes).sum();
+        self.is_short().then(|| (held_bytes + budget.earlier_bytes).saturating_sub(taken))
     }
 }
 

@@ -3,7 +3,8 @@
 //! It ends in two parts. At first some disks stay full, where a seed wants it:
 //!
 //! 1. Clients go on for some seconds, so that what can be stuck is. Then, if most nodes have room,
-//!    a write is accepted; if not, a linearizable read is answered.
+//!    a write is accepted; if not, a linearizable read is answered. `full_disks` has the one
+//!    exception.
 //! 2. When all have room again: a write is accepted, every node answers a linearizable read, every
 //!    request has its answer, and all nodes have the same log, all of it applied, and know that
 //!    their disks are in order. Every change of the members that was begun is finished.
@@ -108,8 +109,15 @@ impl World {
         let Some(mut recovery) = self.recovery.take() else { return Ok(false) };
         let since = recovery.since;
         let part = recovery.part.clone();
-        check(self.now.since(since) < LIMIT, rule(&part), || self.describe(&part))?;
+        let is_overdue = self.now.since(since) >= LIMIT;
+        let is_excused =
+            is_overdue && matches!(part, Part::LeftFull(_)) && self.is_leader_beyond_budgets();
+        check(!is_overdue || is_excused, rule(&part), || self.describe(&part))?;
         let is_reached = match &part {
+            _ if is_excused => {
+                recovery.question = None;
+                true
+            }
             Part::Loaded(_) => self.now.since(since) >= LOAD,
             Part::LeftFull(full) => {
                 let has_majority = 2 * full.len() < self.nodes.len();
@@ -127,7 +135,11 @@ impl World {
                     Part::LeftFull(full)
                 }
                 Part::LeftFull(full) => {
-                    self.tally.reach("what can be done with full disks was done");
+                    self.tally.reach(if is_excused {
+                        "leaders whose log no majority had space for"
+                    } else {
+                        "what can be done with full disks was done"
+                    });
                     for at in full {
                         let room = self.some_room();
                         self.nodes[at].set_room(room);

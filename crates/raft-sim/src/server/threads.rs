@@ -71,6 +71,7 @@ impl World {
             Effect::Send(message) => self.send(&message),
             Effect::Persist(write) => {
                 self.check_full_disk_budget(at, &write.entries)?;
+                self.note_commands(&write.entries);
                 self.ask_log(at, LogRequest::Write(write));
             }
             Effect::ReadLog(read) => self.ask_log(at, LogRequest::Read(read)),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kv_proto::FEATURE_LEVEL;
 use kv_server::testing::Event;
-use raft_core::{Message, Time};
+use raft_core::{Message, Position, Time};
 
 use super::Tally;
 use super::clients::Clients;
@@ -40,6 +40,8 @@ pub(super) struct World {
     pub(super) network: Network,
     pub(super) clients: Clients,
     pub(super) ledger: Ledger,
+    /// The size of every command that was written to a log.
+    pub(super) command_bytes: BTreeMap<Position, usize>,
     pub(super) sessions: Sessions,
     pub(super) watchers: Watchers,
     pub(super) rng: Rng,
@@ -69,6 +71,7 @@ impl World {
             network: network::with(plan.seed, plan.network, plan.faults, lateness),
             clients: Clients::new(plan),
             ledger: Ledger::new(plan.sizes.revisions),
+            command_bytes: BTreeMap::new(),
             sessions: Sessions::new(plan),
             watchers: Watchers::new(plan),
             rng: faults::rng(plan.seed),
