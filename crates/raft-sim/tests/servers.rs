@@ -92,6 +92,12 @@ fn a_cluster_recovers_from_full_disks_under_large_writes() {
     assert_eq!(run(&Plan::draw(4206), false).result, Ok(()));
 }
 
+/// A write is first applied after three minutes of silence, in which the store's clock stood still.
+#[test]
+fn the_outcome_of_a_late_write_expires() {
+    assert_eq!(run(&Plan::draw(5_001_415), false).result, Ok(()));
+}
+
 #[test]
 fn a_seed_is_all_that_a_run_depends_on() {
     for seed in 0..8 {

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
+use kv_proto::write_id::MAX_VALID_MILLIS;
+
 use super::asked::What;
+use super::ledger::KEPT_MILLIS;
 use super::sessions::Sessions;
 use super::world::World;
 use crate::violation::{Checked, check};
@@ -28,7 +31,10 @@ impl World {
     fn stay_silent(&mut self) -> Checked {
         self.pass(3 * MINUTE)?;
         self.ask_leader(3, Sessions::repetition)?;
-        self.wait_for("no lease or outcome is kept for ever", 11 * MINUTE, |world| {
+        // The store's clock stands still while nothing waits for it, so the ID of a retried write
+        // may have all of its validity left. Idle ticks are less than a minute apart.
+        let limit = Duration::from_millis(MAX_VALID_MILLIS + KEPT_MILLIS) + MINUTE;
+        self.wait_for("no lease or outcome is kept for ever", limit, |world| {
             !world.ledger.copy().clock().is_awaited
         })?;
         let entries = self.ledger.len();

@@ -18,6 +18,7 @@ use raft_core::{ClusterConfig, Command, Entries, Entry, NodeId, Payload, Time};
 
 use self::history::History;
 use self::leases::Leases;
+pub(super) use self::outcomes::KEPT_MILLIS;
 use self::outcomes::Outcomes;
 use self::requests::{Origin, Requests};
 use super::Tally;

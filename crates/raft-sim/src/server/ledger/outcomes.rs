@@ -15,7 +15,7 @@ use crate::server::asked::{Identified, What};
 use crate::violation::{Checked, check};
 
 /// How long an outcome must be kept after its `until`.
-const KEPT_MILLIS: u64 = 600_000;
+pub(in crate::server) const KEPT_MILLIS: u64 = 600_000;
 
 /// The true outcomes of all writes.
 #[derive(Debug, Default)]
