@@ -222,6 +222,15 @@ impl KvApplication {
         Some(bytes.into())
     }
 
+    /// Sends the client to the leader, unless this node is the leader.
+    fn require_leadership(&self, status: &NodeStatus) -> Result<(), RpcError> {
+        if status.raft.role == RoleKind::Leader {
+            return Ok(());
+        }
+        let why = Rejection::NotLeader { leader: status.raft.leader };
+        Err(self.explain(RequestError::Rejected(why)))
+    }
+
     /// Checks a write that needs a feature level, and completes it.
     #[cold]
     fn check_enveloped(
@@ -271,11 +280,11 @@ impl KvApplication {
         }
         if let Some(change) = members {
             let status = status();
-            // Others send the client to the leader.
-            if status.raft.role == RoleKind::Leader {
-                members::check(&change, &status)?;
-                self.changes.admit(&change, &self.records, &status)?;
-            }
+            // The core rejects a follower's proposal too, but only at the end of the iteration. By
+            // then this node may have been elected, and would propose the change unchecked.
+            self.require_leadership(&status)?;
+            members::check(&change, &status)?;
+            self.changes.admit(&change, &self.records, &status)?;
         }
         if let Some(mut lease) = lease {
             self.leases.complete(&mut lease);
@@ -346,12 +355,7 @@ impl Application for KvApplication {
             }
             // Only the leader has counted the time since the last tick.
             Call::Read(Query::Lease(LeaseQuery::TimeToLive { .. }, _)) => {
-                let raft = status().raft;
-                if raft.role == RoleKind::Leader {
-                    return Ok(());
-                }
-                let why = Rejection::NotLeader { leader: raft.leader };
-                Err(self.explain(RequestError::Rejected(why)))
+                self.require_leadership(&status())
             }
             _ => Ok(()),
         }

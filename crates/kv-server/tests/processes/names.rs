@@ -1,6 +1,5 @@
 //! Durable file names. `strace` records the system calls of a node in order: a node must not rely
-//! on a file whose name a power failure could remove. If `strace` is missing or not allowed, these
-//! tests print that and pass.
+//! on a file whose name a power failure could remove.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -39,6 +39,8 @@ pub(crate) struct Cluster {
     network: VecDeque<Message>,
     cut_off: BTreeSet<u64>,
     are_entries_lost: bool,
+    /// The votes that are delayed, while votes are delayed.
+    late_votes: Option<Vec<Message>>,
 }
 
 struct Node {
@@ -75,6 +77,7 @@ impl Cluster {
             network: VecDeque::new(),
             cut_off: BTreeSet::new(),
             are_entries_lost: false,
+            late_votes: None,
         };
         for id in 1..=size {
             for other in 1..=size {
@@ -139,10 +142,15 @@ impl Cluster {
 
     /// Asks for the removal of a member.
     pub(crate) fn remove(&mut self, node: u64, request: u64, id: u64) {
+        self.remove_later(node, request, id);
+        self.turn(node);
+    }
+
+    /// Does the same without ending the iteration.
+    pub(crate) fn remove_later(&mut self, node: u64, request: u64, id: u64) {
         let mut command = Vec::new();
         ClusterCommand::Members(MemberCommand::Remove { id }).encode(&mut command).unwrap();
         self.request(node, request, TIMEOUT, Call::Write(command.into()));
-        self.turn(node);
     }
 
     /// Traces a put for a client that ignores the answer, without ending the iteration.
@@ -337,6 +345,18 @@ impl Cluster {
         self.are_entries_lost = are_lost;
     }
 
+    /// Delays all votes until [`Self::deliver_votes`].
+    pub(crate) fn delay_votes(&mut self) {
+        self.late_votes = Some(Vec::new());
+    }
+
+    /// Delivers the delayed votes, without ending the iteration of their candidate.
+    pub(crate) fn deliver_votes(&mut self) {
+        for vote in self.late_votes.take().expect("votes are delayed") {
+            self.event(vote.to.get(), Event::Message(vote));
+        }
+    }
+
     /// Delivers messages until none is left.
     pub(crate) fn settle(&mut self) {
         while let Some(message) = self.network.pop_front() {
@@ -347,6 +367,10 @@ impl Cluster {
                 continue;
             }
             if self.cut_off.contains(&from) || self.cut_off.contains(&to) {
+                continue;
+            }
+            if let (Some(late), Body::VoteReply { .. }) = (&mut self.late_votes, &message.body) {
+                late.push(message);
                 continue;
             }
             self.event(to, Event::Message(message));

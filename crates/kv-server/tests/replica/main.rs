@@ -15,7 +15,7 @@ use kv_proto::{
     Consistency, LimitKind, Outcome, Put, Revision, RpcError, RpcReply, Transaction, Write, WriteId,
 };
 use kv_server::testing::{Event, Notice};
-use raft_core::NodeId;
+use raft_core::{NodeId, RoleKind};
 use raft_node::ClusterVersion;
 
 #[test]
@@ -316,6 +316,20 @@ fn a_removal_waits_for_the_one_before_however_long_that_takes_to_commit() {
     cluster.pass(Duration::from_secs(10));
     cluster.remove(1, 2, 2);
     assert_eq!(cluster.error(1, 2), RpcError::Busy);
+}
+
+/// Only a leader checks a removal, and a write is proposed at the end of its iteration.
+#[test]
+fn a_candidate_that_is_elected_in_the_same_iteration_proposes_no_unchecked_removal() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.delay_votes();
+    cluster.transfer(1, 1, 2);
+    assert_eq!(cluster.role(2), RoleKind::Candidate);
+    cluster.remove_later(2, 2, 3);
+    cluster.deliver_votes();
+    cluster.turn(2);
+    assert_eq!(cluster.role(2), RoleKind::Leader);
+    assert_eq!(cluster.error(2, 2).outcome(), Outcome::NotApplied);
 }
 
 #[test]
