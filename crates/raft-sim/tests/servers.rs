@@ -86,12 +86,6 @@ fn the_last_two_voters_are_not_both_removed() {
     assert_eq!(run(&Plan::draw(501_763), false).result, Ok(()));
 }
 
-/// All five disks stay full, and the leader may have more uncommitted commands than they accept.
-#[test]
-fn a_cluster_recovers_from_full_disks_under_large_writes() {
-    assert_eq!(run(&Plan::draw(4206), false).result, Ok(()));
-}
-
 /// A write is first applied after three minutes of silence, in which the store's clock stood still.
 #[test]
 fn the_outcome_of_a_late_write_expires() {

@@ -4,7 +4,7 @@
 //! commands of earlier terms before that entry exceed what the full followers accept, reads wait
 //! until there is space. No read is wrong because of it.
 
-use raft_core::{Entries, Index, NodeId, Payload, Position, Raft, Term};
+use raft_core::{Entries, Index, NodeId, Payload, Position, Raft};
 
 use super::world::World;
 use crate::node::seat;
@@ -22,20 +22,22 @@ impl World {
     pub(super) fn is_leader_beyond_budgets(&self) -> bool {
         let leader = self.leader().and_then(|at| self.nodes[at].process.as_ref());
         let Some(raft) = leader.map(|process| process.replica.raft()) else { return false };
-        let peers = raft.status().peers;
-        let can_store = |id: NodeId| {
-            let peer = peers.iter().find(|peer| peer.id == id);
-            peer.is_none_or(|peer| self.accepts(id, self.earlier_bytes_after(raft, peer.matched)))
-        };
+        let can_store =
+            |id: NodeId| id == raft.status().id || self.accepts(id, self.lacking_bytes(raft, id));
         !is_quorum(raft.cluster(), can_store)
     }
 
-    /// The size of the leader's commands of earlier terms after this index.
-    fn earlier_bytes_after(&self, leader: &Raft, matched: Index) -> usize {
-        let is_in_log = |at: &Position| leader.term_at(at.index) == Some(at.term);
-        let earlier = Position::new(Term::ZERO, matched)..Position::new(leader.term(), Index::ZERO);
-        let lacking = self.command_bytes.range(earlier);
-        lacking.filter(|(at, _)| at.index > matched && is_in_log(at)).map(|(_, bytes)| bytes).sum()
+    /// The size of the leader's commands of earlier terms that are not in this follower's log. What
+    /// the leader believes about that log would excuse a follower that ignores all appends.
+    fn lacking_bytes(&self, leader: &Raft, id: NodeId) -> usize {
+        let Some(process) = &self.nodes[seat(id)].process else { return 0 };
+        let follower = process.replica.raft();
+        let committed = follower.status().commit;
+        let holds = |raft: &Raft, at: &Position| raft.term_at(at.index) == Some(at.term);
+        let earlier = self.command_bytes.range(..Position::new(leader.term(), Index::ZERO));
+        let lacking = earlier
+            .filter(|(at, _)| at.index > committed && holds(leader, at) && !holds(follower, at));
+        lacking.map(|(_, bytes)| bytes).sum()
     }
 
     /// Whether this follower has to accept so many more bytes of commands of earlier terms.

@@ -105,8 +105,17 @@ pub(super) struct Pause {
 pub(super) struct Known {
     is_log_scarce: bool,
     state_waits: bool,
-    /// The index and the size of each command that it has taken, and not stored yet.
-    pub(super) taken: Vec<(raft_core::Index, usize)>,
+    /// The commands that it has taken, and not stored yet.
+    pub(super) taken: Vec<Taken>,
+}
+
+/// A command that a node has accepted on a full disk.
+#[derive(Debug)]
+pub(super) struct Taken {
+    pub(super) index: raft_core::Index,
+    pub(super) bytes: usize,
+    /// Whether its term was over by then.
+    pub(super) is_earlier: bool,
 }
 
 impl Known {
@@ -115,7 +124,7 @@ impl Known {
             Event::LogRoom(room) => self.is_log_scarce = *room == Room::Scarce,
             Event::StateRoom(waits) => self.state_waits = *waits,
             // A stored command takes no memory any more, but still takes the log's reserve.
-            Event::Stored(upto) if !self.is_log_scarce => self.taken.retain(|(at, _)| at > upto),
+            Event::Stored(upto) if !self.is_log_scarce => self.taken.retain(|it| it.index > *upto),
             _ => {}
         }
     }
@@ -128,7 +137,9 @@ impl Known {
     /// How many more bytes of commands of earlier terms it has to accept, if there is a limit.
     pub(super) fn earlier_bytes_left(&self, budget: FullDiskBudget) -> Option<usize> {
         let held_bytes = if self.is_log_scarce { 0 } else { budget.held_bytes };
-        let taken: usize = self.taken.iter().map(|(_, bytes)| bytes).sum();
+        // Commands of the current term use only the other budgets.
+        let counted = self.taken.iter().filter(|it| it.is_earlier || !self.is_log_scarce);
+        let taken: usize = counted.map(|it| it.bytes).sum();
         self.is_short().then(|| (held_bytes + budget.earlier_bytes).saturating_sub(taken))
     }
 }

@@ -14,7 +14,7 @@ use raft_storage::Room;
 use raft_storage::thread::{LogEvent, LogRequest};
 
 use super::driver_mutations::DriverMutation;
-use super::node::{End, Process, Refusal};
+use super::node::{End, Process, Refusal, Taken};
 use super::schedule::{ScheduledEvent, Step};
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
@@ -147,10 +147,15 @@ impl World {
             return Ok(());
         };
         let commands = entries.iter().filter(|it| matches!(it.payload, Payload::Command(_)));
+        let term = process.replica.raft().term();
         let taken = &mut process.room.taken;
-        taken.retain(|(at, _)| entries.first().is_none_or(|first| *at < first.at.index));
-        taken.extend(commands.map(|entry| (entry.at.index, entry.size_bytes())));
-        let taken: usize = taken.iter().map(|(_, bytes)| bytes).sum();
+        taken.retain(|it| entries.first().is_none_or(|first| it.index < first.at.index));
+        taken.extend(commands.map(|entry| Taken {
+            index: entry.at.index,
+            bytes: entry.size_bytes(),
+            is_earlier: entry.at.term < term,
+        }));
+        let taken: usize = taken.iter().map(|it| it.bytes).sum();
         // The last part is for the commands that free space.
         let FullDiskBudget { held_bytes, earlier_bytes } = full_disk_budget;
         let most = held_bytes + earlier_bytes + held_bytes / 32;
