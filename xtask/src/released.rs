@@ -122,6 +122,7 @@ pub fn programs(release: &str) -> Result<Programs, Failure> {
     // crates for the current ones, which have the same names, relative paths and perhaps versions.
     build.env("RUSTC_WORKSPACE_WRAPPER", "env");
     // To optimise them would take longer than the tests gain from it.
+    build.args(["--config", "profile.dev.package.kv-server.opt-level=0"]);
     succeed(build.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env("CARGO_INCREMENTAL", "0"))?;
     for (name, program) in [("kv-server", &programs.server), ("kv-cli", &programs.cli)] {
         let compiled = sources.join("target/debug").join(name);

@@ -10,10 +10,8 @@ use crate::workspace::{self, succeed};
 
 /// Arguments of [`run_briefly`], for clusters and for whole servers. Each run takes about fifteen
 /// seconds. The tests of `raft-sim` run the first 80 seeds of servers.
-const BRIEFLY: [&[&str]; 2] = [
-    &["--seeds", "1000", "--minutes", "1"],
-    &["--server", "--from", "80", "--seeds", "30", "--minutes", "1"],
-];
+const BRIEFLY: [&[&str]; 2] =
+    [&["--seeds", "1000"], &["--server", "--from", "80", "--seeds", "30"]];
 
 /// How long each simulation runs in [`run_fresh_seeds`].
 const FRESH_MINUTES: &str = "5";

@@ -43,7 +43,9 @@ pub(super) fn queue(packages: &[&str], selection: Selection) -> Result<Queue, Fa
             _ => {}
         }
     }
-    let rank = |it: &Artifact| WITH_PROCESSES.iter().position(|name| *name == it.target.name);
+    let rank = |it: &Artifact| {
+        WITH_PROCESSES.iter().position(|name| it.target.is_test() && *name == it.target.name)
+    };
     binaries.retain(|it| selection == Selection::All || rank(it).is_none());
     if !listed.status.success() || binaries.is_empty() {
         return Err(Failure::new("cargo lists no tests"));
@@ -86,7 +88,8 @@ mod tests {
     #[test]
     fn the_binaries_that_start_processes_exist() {
         let metadata = workspace::metadata().expect("cargo describes the workspace");
-        let targets: Vec<_> = metadata.packages.iter().flat_map(|it| &it.targets).collect();
+        let targets: Vec<_> =
+            metadata.packages.iter().flat_map(|it| &it.targets).filter(|it| it.is_test()).collect();
         for name in WITH_PROCESSES {
             assert_eq!(targets.iter().filter(|it| it.name == name).count(), 1, "{name}");
         }

@@ -16,6 +16,10 @@ const SKIPPED: &str = "skipped: ";
 /// The summary has one row for all jobs that succeed more quickly than this.
 const NEGLIGIBLE: Duration = Duration::from_secs(2);
 
+/// A concurrent job that takes longer than this shows its output as it appears. If it hangs, the log
+/// then names it and its last test.
+const SUSPICIOUS: Duration = Duration::from_mins(10);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A command with a name.
@@ -55,8 +59,7 @@ impl Report {
 
     /// Runs a job, and shows its output as it appears. Returns whether the job passed.
     pub(super) fn run(&mut self, job: Job) -> bool {
-        println!("\n=== {}", job.name);
-        let outcome = job.run(&mut io::stdout());
+        let outcome = job.run(Duration::ZERO);
         let has_passed = outcome.has_passed;
         self.outcomes.push(outcome);
         has_passed
@@ -70,9 +73,7 @@ impl Report {
         let work = |jobs: &Mutex<std::vec::IntoIter<Job>>| {
             let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).next();
             while let Some(job) = next() {
-                let mut output = Vec::new();
-                let outcome = job.run(&mut output);
-                println!("\n=== {}\n{}", outcome.name, String::from_utf8_lossy(&output).trim());
+                let outcome = job.run(SUSPICIOUS);
                 outcomes.lock().unwrap_or_else(PoisonError::into_inner).push(outcome);
             }
         };
@@ -95,11 +96,15 @@ impl Report {
         let failed = self.outcomes.iter().filter(|it| !it.has_passed);
         let failed: Vec<_> = failed.map(|it| it.name.as_str()).collect();
         let skipped = self.outcomes.iter().map(|it| it.skipped.len()).sum::<usize>();
-        if skipped > 0 && !may_skip {
-            return Err(Failure::new(format!("CI must skip nothing, but skipped {skipped}")));
-        }
+        let mut problems = Vec::new();
         if !failed.is_empty() {
-            return Err(Failure::new(format!("failed: {}", failed.join(", "))));
+            problems.push(format!("failed: {}", failed.join(", ")));
+        }
+        if skipped > 0 && !may_skip {
+            problems.push(format!("CI must skip nothing, but skipped {skipped}"));
+        }
+        if !problems.is_empty() {
+            return Err(Failure::new(problems.join("; ")));
         }
         match skipped {
             0 => println!("everything passed"),
@@ -130,10 +135,11 @@ impl Report {
 }
 
 impl Job {
-    fn run(mut self, shown: &mut impl Write) -> Outcome {
+    /// Runs the command, and holds its output back until it exits or `delay` has passed.
+    fn run(mut self, delay: Duration) -> Outcome {
         let start = Instant::now();
-        let (has_passed, output) = self.follow(shown).unwrap_or_else(|error| {
-            let _ = writeln!(shown, "cannot run {:?}: {error}", self.command);
+        let (has_passed, output) = self.follow(start + delay).unwrap_or_else(|error| {
+            println!("\n=== {}\ncannot run {:?}: {error}", self.name, self.command);
             (false, Vec::new())
         });
         let output = String::from_utf8_lossy(&output);
@@ -141,26 +147,28 @@ impl Job {
         Outcome { name: self.name, time: start.elapsed(), has_passed, skipped: skipped.collect() }
     }
 
-    /// Copies the output to `shown` until the process exits. Returns its success and its output.
-    fn follow(&mut self, shown: &mut impl Write) -> io::Result<(bool, Vec<u8>)> {
+    /// Returns whether the process has succeeded, and its output.
+    fn follow(&mut self, shown_from: Instant) -> io::Result<(bool, Vec<u8>)> {
         // Not a pipe: a process that a failed test leaves behind would keep that open for ever.
         let (file, path) = tempfile::Builder::new().append(true).tempfile()?.into_parts();
         let mut reader = File::open(path)?;
         let command = self.command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let mut process = command.spawn()?;
-        let mut output = Vec::new();
+        let mut output = format!("\n=== {}\n", self.name).into_bytes();
+        let mut shown = 0;
         loop {
             // Before the read, so that the last read has everything.
             let status = process.try_wait()?;
-            let known = output.len();
             reader.read_to_end(&mut output)?;
-            shown.write_all(&output[known..])?;
+            // A process that a signal ends cannot say so itself.
+            if let Some(status) = status.filter(|status| status.code().is_none()) {
+                writeln!(output, "\n{status}")?;
+            }
+            if status.is_some() || Instant::now() >= shown_from {
+                print!("{}", String::from_utf8_lossy(&output[shown..]));
+                shown = output.len();
+            }
             match status {
-                Some(status) if status.code().is_none() => {
-                    // A process that a signal ends cannot say so itself.
-                    writeln!(shown, "{status}")?;
-                    return Ok((false, output));
-                }
                 Some(status) => return Ok((status.success(), output)),
                 None => thread::sleep(POLL_INTERVAL),
             }

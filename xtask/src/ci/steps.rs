@@ -55,6 +55,8 @@ pub(super) const STEPS: [Step; 20] = [
     step("clippy", Stage::Compiles, || succeed(&mut clippy(&["--workspace", "--all-targets"]))),
     step("docs", Stage::Compiles, || {
         let mut doc = test_cargo(&["doc", "--workspace", "--no-deps", "--locked"]);
+        // With an example, cargo selects the features that clippy has checked the dependencies with.
+        doc.args(["--lib", "--bin", "kv-cli", "--bin", "hot-paths", "--example", "election"]);
         succeed(doc.env("RUSTDOCFLAGS", "-D warnings"))
     }),
     step("doctests", Stage::Compiles, || succeed(&mut doctests(&["--workspace"]))),
