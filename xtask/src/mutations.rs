@@ -1,9 +1,8 @@
 //! A copy of the sources that makes mistakes on purpose. The patches in `crates/raft-sim/mutations`
 //! put them there; the sources themselves have none.
 //!
-//! The copy is in the target directory, and cargo builds it there. Crates without a mistake, and
-//! without a dependency that has one, are the same for cargo as those of the workspace: it builds
-//! them once. `setup.patch` makes the others differ.
+//! The copy is in the target directory, and cargo builds it there. It shares only the external
+//! dependencies with the workspace.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -94,7 +93,7 @@ pub fn cargo(args: &[&str]) -> Result<Command, Failure> {
     let copy = target.join("mutations");
     make(metadata.workspace_root.as_std_path(), &copy)?;
     let mut cargo = workspace::test_cargo(args);
-    cargo.current_dir(copy).env("CARGO_TARGET_DIR", target);
+    workspace::share_dependencies(cargo.current_dir(&copy), target, &copy)?;
     Ok(cargo)
 }
 

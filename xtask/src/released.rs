@@ -116,11 +116,7 @@ pub fn programs(release: &str) -> Result<Programs, Failure> {
     // versions have are already compiled.
     let mut build = workspace::test_cargo(&["build", "--locked", "--workspace"]);
     build.args(["--bin", "kv-server", "--bin", "kv-cli", "--example", "election"]);
-    build.current_dir(&sources).env("CARGO_BUILD_BUILD_DIR", &target);
-    build.env("CARGO_TARGET_DIR", sources.join("target"));
-    // Cargo keeps apart what is compiled under a wrapper. Otherwise it would take the released
-    // crates for the current ones, which have the same names, relative paths and perhaps versions.
-    build.env("RUSTC_WORKSPACE_WRAPPER", "env");
+    workspace::share_dependencies(build.current_dir(&sources), &target, &sources)?;
     // To optimise them would take longer than the tests gain from it.
     build.args(["--config", "profile.dev.package.kv-server.opt-level=0"]);
     succeed(build.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env("CARGO_INCREMENTAL", "0"))?;
@@ -181,7 +177,8 @@ pub fn check_programs(release: &Release) -> Result<(), Failure> {
     // The versions that are already downloaded.
     fs::copy(root.join("Cargo.lock"), folder.join("Cargo.lock")).context(cannot_change)?;
     let mut check = workspace::test_cargo(&["check"]);
-    check.args(release.targets).current_dir(&folder).env("CARGO_TARGET_DIR", target);
+    check.args(release.targets).current_dir(&folder);
+    workspace::share_dependencies(&mut check, target.as_std_path(), &folder)?;
     succeed(check.args(release.programs.iter().flat_map(|program| ["--package", program])))
 }
 
@@ -230,9 +227,7 @@ fn unpack(release: &str, folder: &Path) -> Result<(), Failure> {
     archive.current_dir(root).args(["archive", "--format=tar", release]).stdout(Stdio::piped());
     let mut archive = archive.spawn().context(|| "cannot run git".into())?;
     let files = archive.stdout.take().map_or_else(Stdio::null, Stdio::from);
-    // The files get the current time. With that of the commit, cargo would take them for those of a
-    // later version that it has already built in the same folder.
-    let unpacked = succeed(Command::new("tar").arg("-xm").current_dir(folder).stdin(files));
+    let unpacked = succeed(Command::new("tar").arg("-x").current_dir(folder).stdin(files));
     let archived = archive.wait().context(|| "cannot wait for git".into())?;
     if !archived.success() {
         return Err(Failure::new(format!(

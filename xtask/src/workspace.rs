@@ -1,6 +1,8 @@
 //! Information from cargo: the members of the workspace, its root, and the programs it builds.
 
 use std::ffi::OsString;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -63,6 +65,27 @@ pub fn test_cargo(args: &[&str]) -> Command {
         command.arg("--config").arg(file);
     }
     command
+}
+
+/// Lets a cargo command for a copy of the sources use the build directory `target`, and so its
+/// compiled dependencies, but none of the members of another copy or of this workspace.
+///
+/// Those can have the same names, versions and relative paths. Cargo would then reuse one for the
+/// other, and would not even notice that their sources differ. But it keeps apart what is compiled
+/// under different wrappers, so each copy gets one, in its own `folder`.
+pub(crate) fn share_dependencies(
+    cargo: &mut Command,
+    target: &Path,
+    folder: &Path,
+) -> Result<(), Failure> {
+    let wrapper = folder.join("rustc-wrapper");
+    // Not `sh`, which drops variables such as CARGO_BIN_EXE_kv-server from the environment.
+    fs::write(&wrapper, "#!/usr/bin/env bash\nexec \"$@\"\n")
+        .and_then(|()| fs::set_permissions(&wrapper, Permissions::from_mode(0o755)))
+        .context(|| format!("cannot write {}", wrapper.display()))?;
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper).env("CARGO_BUILD_BUILD_DIR", target);
+    cargo.env("CARGO_TARGET_DIR", folder.join("target"));
+    Ok(())
 }
 
 /// Runs a command to its end, with its output on the terminal.
@@ -172,6 +195,23 @@ mod tests {
         let config = include_str!("../../.cargo/config.toml");
         let alias = config.lines().find(|line| line.starts_with("xtask = "));
         assert!(alias.is_some_and(|alias| !alias.contains("quiet")), "{alias:?}");
+    }
+
+    #[test]
+    fn copies_with_equal_names_and_versions_are_each_built_from_their_own_sources() {
+        let target = tempfile::tempdir().expect("a temporary folder");
+        for word in ["first", "second"] {
+            let copy = target.path().join(word);
+            fs::create_dir_all(copy.join("src")).expect("a folder");
+            let manifest = "[package]\nname = \"same\"\nedition = \"2024\"\n[workspace]\n";
+            fs::write(copy.join("Cargo.toml"), manifest).expect("a file");
+            let source = format!("fn main() {{ print!(\"{word}\") }}");
+            fs::write(copy.join("src/main.rs"), source).expect("a file");
+            let mut run = cargo(&["run", "--offline"]);
+            share_dependencies(run.current_dir(&copy), target.path(), &copy).expect("a wrapper");
+            let output = run.output().expect("cargo runs");
+            assert_eq!(String::from_utf8_lossy(&output.stdout), word, "{output:?}");
+        }
     }
 
     #[test]

@@ -16,8 +16,8 @@ const SKIPPED: &str = "skipped: ";
 /// The summary has one row for all jobs that succeed more quickly than this.
 const NEGLIGIBLE: Duration = Duration::from_secs(2);
 
-/// A concurrent job that takes longer than this shows its output as it appears. If it hangs, the log
-/// then names it and its last test.
+/// A concurrent job that takes longer than this shows its output as it appears. If it hangs, the
+/// log then names it and its last test.
 const SUSPICIOUS: Duration = Duration::from_mins(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

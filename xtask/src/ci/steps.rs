@@ -55,7 +55,7 @@ pub(super) const STEPS: [Step; 20] = [
     step("clippy", Stage::Compiles, || succeed(&mut clippy(&["--workspace", "--all-targets"]))),
     step("docs", Stage::Compiles, || {
         let mut doc = test_cargo(&["doc", "--workspace", "--no-deps", "--locked"]);
-        // With an example, cargo selects the features that clippy has checked the dependencies with.
+        // With an example, cargo selects the same features for the dependencies as for clippy.
         doc.args(["--lib", "--bin", "kv-cli", "--bin", "hot-paths", "--example", "election"]);
         succeed(doc.env("RUSTDOCFLAGS", "-D warnings"))
     }),
