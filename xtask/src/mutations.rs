@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use mutations::etcd::{BUGS, Finder};
-use mutations::{PATCHES, Patch, SETUP};
+use mutations::{FOUND_BY_TESTS, PATCHES, Patch, SETUP};
 
 use crate::failure::{Context, Failure};
 use crate::workspace::{self, succeed};
@@ -38,6 +38,15 @@ pub fn run_all_campaigns() -> Result<(), Failure> {
     if succeed(test("product_mutations")?.args(["--", "--skip", ETCD_TEST])).is_err() {
         failed.push("the tests of the patches");
     }
+    for (name, program, filter) in FOUND_BY_TESTS {
+        match find_by_test(name, program, filter) {
+            Ok(()) => println!("{name}: the test {filter} fails"),
+            Err(failure) => {
+                println!("{failure}");
+                failed.push(name);
+            }
+        }
+    }
     for campaign in CAMPAIGNS {
         println!("\n--- cargo xtask {campaign}");
         if succeed(Command::new(&xtask).args(campaign.split(' '))).is_err() {
@@ -57,16 +66,20 @@ pub fn find_etcd_bugs() -> Result<(), Failure> {
     succeed(simulations.args(["--", ETCD_TEST, "--nocapture"]))?;
     for (bug, name, finder) in BUGS {
         let Finder::Test(program, filter) = finder else { continue };
-        let mut test = test(program)?;
-        // A failure proves something only if the test passes without the mistake.
-        succeed(test.arg(filter))?;
-        let output = test.env(mutations::VARIABLE, name).output();
-        if output.context(|| "cannot run cargo".into())?.status.success() {
-            return Err(Failure::new(format!(
-                "the test {filter} does not find the mistake {name}"
-            )));
-        }
+        find_by_test(name, program, filter)?;
         println!("{bug}\n    {name}: the test {filter} fails");
+    }
+    Ok(())
+}
+
+/// Checks that a test fails with the mistake of this name.
+fn find_by_test(name: &str, program: &str, filter: &str) -> Result<(), Failure> {
+    let mut test = test(program)?;
+    // A failure proves something only if the test passes without the mistake.
+    succeed(test.arg(filter))?;
+    let output = test.env(mutations::VARIABLE, name).output();
+    if output.context(|| "cannot run cargo".into())?.status.success() {
+        return Err(Failure::new(format!("the test {filter} does not find the mistake {name}")));
     }
     Ok(())
 }

@@ -139,7 +139,14 @@ impl Arguments {
         Ok(match (self.seed, &self.mutations) {
             (Some(seed), _) => replay(seed, &campaign.overrides),
             (None, Some(names)) => {
-                let find = |mistake| campaign.hunting(mistake).run(|_| {}).failure;
+                let find = |mistake| {
+                    let hunting = campaign.hunting(mistake);
+                    let sound = Overrides { mistake: None, ..hunting.overrides.clone() };
+                    let failure = hunting.run(|_| {}).failure;
+                    failure.filter(|(seed, _)| {
+                        is_evidence(*seed, run(&Scenario::draw(*seed, &sound), false).result)
+                    })
+                };
                 hunt(names, campaign.from, find)?
             }
             (None, None) => explore(&campaign),
@@ -219,6 +226,13 @@ fn hunt<D: DriverMutations>(
     }
     show(&format!("{} of {} mistakes found", mistakes.len() - missed, mistakes.len()));
     Ok(missed == 0)
+}
+
+/// Returns whether a seed that fails with a mistake has found it, given its result without. A seed
+/// that fails in any case would seem to find every mistake.
+fn is_evidence(seed: u64, without: Result<(), Violation>) -> bool {
+    let report = |violation| show(&format!("seed {seed} fails without a mistake: {violation}"));
+    without.map_err(report).is_ok()
 }
 
 fn figures(summary: &Summary, jobs: usize) -> String {

@@ -33,7 +33,10 @@ pub(super) fn explore(campaign: &Campaign) -> bool {
 
 /// Makes the mistakes of these names, or every one there is. Returns whether all were found.
 pub(super) fn hunt(campaign: &Campaign, names: &[String]) -> Result<bool, String> {
-    let find = |mistake| Campaign { mistake: Some(mistake), ..*campaign }.run().failure;
+    let find = |mistake| {
+        let failure = Campaign { mistake: Some(mistake), ..*campaign }.run().failure;
+        failure.filter(|(seed, _)| super::is_evidence(*seed, run(&Plan::draw(*seed), false).result))
+    };
     super::hunt(names, campaign.from, find)
 }
 

@@ -18,7 +18,7 @@ use raft_sim::scenario::Overrides;
 use raft_sim::{Violation, server};
 
 /// Mistakes that take more than 250 short runs.
-const RARE: [&str; 29] = [
+const RARE: [&str; 28] = [
     "applied-while-installing",
     "campaign-while-bound",
     "cut-unsaved",
@@ -32,7 +32,6 @@ const RARE: [&str; 29] = [
     "lease-from-anything",
     "lease-without-drift",
     "lease-without-vote",
-    "loss-forgotten",
     "no-check-quorum",
     "old-snapshot-installed",
     "old-term-commit",

@@ -37,7 +37,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 20] = {
+pub const PATCHES: [Patch; 21] = {
     use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -59,6 +59,7 @@ pub const PATCHES: [Patch; 20] = {
         patch!("snapshots", Test),
         patch!("applying", Clusters),
         patch!("recovery", Clusters),
+        patch!("lost-entries", Test),
         patch!("reserved-votes", Model),
         patch!("log", Clusters),
         patch!("records", Test),
@@ -71,6 +72,11 @@ pub const PATCHES: [Patch; 20] = {
         patch!("client", Test),
     ]
 };
+
+/// The mistakes that stand for no bug of etcd, and that an ordinary test finds: the name of each,
+/// the test's program, and a part of the test's name.
+pub const FOUND_BY_TESTS: [(&str, &str, &str); 1] =
+    [("loss-forgotten", "raft", "a_leader_counts_only_what_a_damaged_log_shares")];
 
 /// One file of this folder.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +100,8 @@ pub enum Level {
     Nodes,
     /// The model checker, `raft-model`.
     Model,
-    /// A test that the patch itself brings along, or that [`etcd::BUGS`] names.
+    /// A test that the patch itself brings along, or that [`etcd::BUGS`] or [`FOUND_BY_TESTS`]
+    /// names.
     Test,
 }
 
