@@ -1,33 +1,9 @@
 //! The data directory of a node. Its peers detect by the directory's id that a node lost its data.
 
-use std::fmt;
 use std::path::PathBuf;
 
+pub use raft_lifecycle::DirectoryId;
 use serde::{Deserialize, Serialize};
-
-/// The id of a data directory: a random number that is created with the directory and never reused.
-/// The id of the log in it is a good choice, because the node's votes and acknowledged entries are
-/// lost together with the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct DirectoryId(u64);
-
-impl DirectoryId {
-    /// Creates the id with this number.
-    pub const fn new(id: u64) -> Self {
-        Self(id)
-    }
-
-    /// Returns the number.
-    pub const fn get(self) -> u64 {
-        self.0
-    }
-}
-
-impl fmt::Display for DirectoryId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// The data directory of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,23 +9,30 @@
 //! 3. A node that is not among the peers becomes a *guest* if it [knows more](is_ahead) of the same
 //!    history (Raft thesis, §4.1). A guest may send Raft messages and snapshots, and nothing else.
 //!    It is dropped when this node has caught up and the owner still has not made it a peer.
-//! 4. A caller that knew this node with another data directory belongs to an
-//!    [earlier founding](Finding::EarlierFounding) of the cluster.
+//! 4. A founder asks the callers that it has refused too. They may belong to an
+//!    [earlier founding](Finding::EarlierFounding) of its cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use pacing::Backoff;
-use raft_core::{NodeId, Position};
+use raft_core::{ClusterConfig, NodeId, Position};
+use raft_lifecycle::{
+    Caller, Founder, Intent, Marks, Objection, Party, Response, Roster, RosterPeer, Survey, admit, is_ahead, is_guest,
+    review, shows_removal,
+};
 
-use crate::event::{Refusal, RefusalCode};
-use crate::handshake::{Details, Hello};
+use crate::address_file::AddressFile;
+use crate::config::Config;
+use crate::handshake::{Details, Hello, Identity, Protocol, Purpose, reachable};
 use crate::link::{Link, Shared, SocketShutdown, lock};
-use crate::roster::{self, Roster};
+use crate::roster;
 use crate::security::Security;
+use crate::strangers::MAX_STRANGERS;
 
 /// The shortest and the longest time between two rounds of inquiries.
 const ROUND_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
@@ -42,13 +49,18 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(5);
 /// [`Network::start_discovering`]: crate::Network::start_discovering
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "released fields")]
 pub struct Discovery {
     /// The address at which peers reach this node (`host:port`). If the host is unspecified, as in
     /// `0.0.0.0:8080`, they use the IP address from which it connects. If empty, the listener's
     /// address is used.
     pub address: String,
-    /// Addresses to try for these peers, in addition to the configured ones.
+    /// The addresses of peers in the flags or settings. They are tried in addition to the
+    /// configured ones. One that has changed since the last start is tried *instead*, until the
+    /// peer is connected at its configured address.
     pub hints: Vec<(NodeId, String)>,
+    /// The hints with which the data directory was created, if they are known.
+    pub first_hints: Vec<(NodeId, String)>,
     /// Addresses of members whose ids are unknown.
     pub contacts: Vec<String>,
     /// The last log entry at startup.
@@ -58,26 +70,38 @@ pub struct Discovery {
     /// Whether the cluster was restored from a backup. It is then meant to replace any earlier
     /// cluster, so it never [yields](Finding::EarlierFounding) to one.
     pub is_restored: bool,
-    /// Whether no other node was ever added to this node's cluster. A connection from an older
-    /// release then proves that an earlier cluster exists, although that release cannot say so.
+    /// Has no effect.
     pub was_always_alone: bool,
     /// Whether the data directory was created by a rejoin, so that all members at that time know
     /// it.
     pub has_rejoined: bool,
+    /// Whether the node was added to its cluster after the founding.
+    pub has_joined: bool,
+    /// The names that the members have announced, at startup.
+    pub names: BTreeMap<NodeId, String>,
+    /// The configuration of the cluster at startup.
+    pub members: Option<Arc<ClusterConfig>>,
     /// How all connections of the network are protected.
     pub security: Security,
+    /// What the flags say about this node, if that is more than its configuration.
+    #[doc(hidden)]
+    pub intent: Option<Intent>,
+    /// What the node has stored about its cluster.
+    #[doc(hidden)]
+    pub marks: Marks,
 }
 
 /// Something that a node has learned about itself from its peers, after which it should stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Finding {
-    /// A cluster with the same id had this node as a member before its data directory was created.
-    /// So the node has lost its data, and may have bootstrapped a second cluster.
+    /// A cluster had this node as a member before its data directory was created. So the node has
+    /// lost its data, and may have bootstrapped a second cluster. Once the node has entries, only a
+    /// member that is connected to a majority of that cluster is believed.
     EarlierFounding {
         /// A member of the earlier cluster.
         peer: NodeId,
-        /// That member's address; empty if its release does not send one.
+        /// That member's address.
         address: String,
     },
     /// This node was removed from the cluster.
@@ -85,15 +109,6 @@ pub enum Finding {
         /// The member that reported this.
         peer: NodeId,
     },
-}
-
-/// Returns whether a node that is not among this node's peers may nevertheless be a member.
-///
-/// The log of a member holds the entry that added it. If this node has `applied` everything in that
-/// log and still does not know the other node, the other node was removed or has not been added
-/// yet.
-pub fn is_ahead(last_of_other: Position, applied: Position) -> bool {
-    last_of_other > applied
 }
 
 /// Reports a node's log progress to a network with discovery.
@@ -113,7 +128,29 @@ impl Progress {
         if let Some(discoverer) = &self.0.discoverer {
             let mut state = lock(&discoverer.state);
             // A snapshot takes the state beyond the log.
-            (state.applied, state.last) = (applied, state.last.max(applied));
+            state.last = state.last.max(applied);
+            state.applied = applied;
+        }
+    }
+
+    /// Records the latest configuration of the cluster.
+    pub fn note_members(&self, members: Arc<ClusterConfig>) {
+        if let Some(discoverer) = &self.0.discoverer {
+            lock(&discoverer.state).members = Some(members);
+        }
+    }
+
+    /// Records the names that the members have announced.
+    pub fn note_names(&self, names: BTreeMap<NodeId, String>) {
+        if let Some(discoverer) = &self.0.discoverer {
+            lock(&discoverer.state).names = names;
+        }
+    }
+
+    /// Records whether it is certain that no client has written to the state.
+    pub fn note_unwritten(&self, is_unwritten: bool) {
+        if let Some(discoverer) = &self.0.discoverer {
+            discoverer.is_unwritten.store(is_unwritten, Ordering::Relaxed);
         }
     }
 }
@@ -126,8 +163,15 @@ impl fmt::Debug for Progress {
 
 /// The state of discovery in a running network.
 pub(crate) struct Discoverer {
-    /// `last` and `applied` are kept up to date.
-    pub(crate) state: Mutex<Discovery>,
+    /// [`Progress`] keeps it up to date.
+    state: Mutex<Discovery>,
+    /// `None` unless this node has started as a founder, on an empty data directory.
+    founder: Option<Intent>,
+    is_unwritten: AtomicBool,
+    /// The callers that were not admitted since the last round, by their addresses.
+    callers: Mutex<BTreeMap<String, Caller>>,
+    addresses: AddressFile,
+    last_at_start: Position,
     on_finding: Box<dyn Fn(Finding) + Send + Sync>,
     socket_shutdown: SocketShutdown,
     stopped: Condvar,
@@ -143,9 +187,44 @@ pub(crate) struct Guest {
 }
 
 impl Discoverer {
-    pub(crate) fn new(state: Discovery, on_finding: Box<dyn Fn(Finding) + Send + Sync>) -> Self {
-        let (socket_shutdown, stopped) = Default::default();
-        Self { state: Mutex::new(state), on_finding, socket_shutdown, stopped }
+    pub(crate) fn new(
+        state: Discovery,
+        config: &Config,
+        on_finding: Box<dyn Fn(Finding) + Send + Sync>,
+    ) -> Self {
+        let intent = state.intent.clone().unwrap_or_else(|| {
+            let listed = config.peers.iter().cloned().collect();
+            let mut intent = Intent::new(config.node_id, config.cluster_id, listed);
+            intent.address = Some(state.address.clone()).filter(|it| !is_wildcard(it));
+            intent
+        });
+        let rejoins = config.directory.as_ref().is_some_and(|directory| directory.rejoins);
+        // Without a configuration, an empty founder looks like a node that waits to be added.
+        let is_voter = state.members.as_ref().map(|members| members.is_voter(config.node_id));
+        let is_founder = is_voter.unwrap_or(state.last != Position::ORIGIN)
+            && !(state.is_restored || state.has_joined || state.has_rejoined || rejoins);
+        let directory = config.directory.as_ref().map(|directory| &*directory.path);
+        Self {
+            founder: is_founder.then_some(intent),
+            is_unwritten: AtomicBool::new(false),
+            callers: Mutex::default(),
+            addresses: AddressFile::open(directory, &state.hints, &state.first_hints),
+            last_at_start: state.last,
+            state: Mutex::new(state),
+            on_finding,
+            socket_shutdown: SocketShutdown::default(),
+            stopped: Condvar::new(),
+        }
+    }
+
+    pub(crate) fn token(&self) -> Option<u64> {
+        lock(&self.state).marks.lineage.token
+    }
+
+    /// Returns where to call a peer that the owner has set to the address `recorded`.
+    pub(crate) fn address_of(&self, peer: NodeId, recorded: &str) -> String {
+        let applied = lock(&self.state).applied;
+        self.addresses.address(peer, recorded, applied.index)
     }
 
     /// Ends the thread. The network must be marked as stopped before.
@@ -172,69 +251,87 @@ impl Discoverer {
             last: last.into(),
             met_directory: shared.known_peers.directory_of(peer),
             reaches_majority: shared.links.reach_majority(),
+            token: self.token(),
         }
     }
 
-    /// Applies the rules to a caller of the same cluster, before the usual checks.
-    pub(crate) fn meet(
-        &self,
-        shared: &Arc<Shared>,
-        hello: &Hello,
-        remote: IpAddr,
-    ) -> Result<(), Refusal> {
-        let peer = NodeId::new(hello.from);
-        let address = hello.details.as_ref().map(|it| reachable(&it.address, remote));
-        // A node that rejoins knows that it had another directory.
-        let Discovery { is_restored, was_always_alone, has_rejoined, .. } = *lock(&self.state);
-        // So does one that has rejoined. Until its log brings the timeline, it would take a removed
-        // node, which still knows the lost directory, for a member of another founding.
-        let is_returning = shared.me.claim.rejoins
-            || has_rejoined && shared.known_peers.profile().timeline.is_none();
-        let gives_way = !is_restored && !is_returning;
-        if gives_way && shared.known_peers.is_of_earlier_founding(hello, was_always_alone) {
-            let address = address.unwrap_or_default();
-            (self.on_finding)(Finding::EarlierFounding { peer, address });
-            let sentence = format!(
-                "{} has lost its data directory and is stopping: see its log for how to recover",
-                shared.me.node_id
-            );
-            return Err(Refusal { code: RefusalCode::Cluster, sentence });
+    /// Returns what this node responds to an inquiry.
+    pub(crate) fn roster(&self, shared: &Shared) -> Roster {
+        let Discovery { applied, names, members, marks, .. } = lock(&self.state).clone();
+        // A node that has just joined has no configuration yet.
+        let members = members.filter(|members| !members.voters.is_empty());
+        let is_voter = |id| members.as_ref().map(|members| members.is_voter(id));
+        let mut roster = Roster::new(shared.me.node_id, "", shared.me.cluster_id);
+        roster.timeline = shared.known_peers.profile().timeline;
+        roster.applied = applied;
+        roster.directory = shared.me.claim.directory;
+        roster.is_voter = is_voter(shared.me.node_id);
+        roster.lineage = marks.lineage;
+        for link in shared.links.all().iter().filter(|link| !link.is_guest()) {
+            let mut peer = RosterPeer::new(link.peer, link.addresses());
+            peer.directory = shared.known_peers.directory_of(link.peer);
+            peer.was_met = peer.directory.is_some();
+            peer.is_connected = link.is_connected();
+            peer.is_voter = is_voter(link.peer);
+            peer.name = names.get(&link.peer).cloned();
+            roster.peers.push(peer);
         }
-        if let (Some(details), Some(address)) = (&hello.details, address) {
-            let timeline = hello.profile.and_then(|profile| profile.timeline);
-            self.consider_guest(shared, peer, &address, details.last.into(), timeline);
-        }
-        Ok(())
+        roster
     }
 
-    /// Makes `peer` a guest if it is no peer, and may be a member.
+    /// Makes a caller with this cluster's id a guest, if it is no peer and may be a member.
+    pub(crate) fn consider_caller(&self, shared: &Arc<Shared>, hello: &Hello, remote: IpAddr) {
+        if let Some(Details { address, last, .. }) = &hello.details {
+            let (peer, party) = (NodeId::new(hello.from), hello.credentials().party());
+            self.consider_guest(shared, peer, &reachable(address, remote), (*last).into(), &party);
+        }
+    }
+
     fn consider_guest(
         &self,
         shared: &Arc<Shared>,
         peer: NodeId,
         address: &str,
         last: Position,
-        timeline: Option<u64>,
+        party: &Party,
     ) {
         let applied = lock(&self.state).applied;
-        if is_of_timeline(shared, timeline) && is_ahead(last, applied) {
+        if is_guest(&shared.known_peers.party(peer), applied, party, last) {
             shared.add_guest(peer, address, Guest { last, needed_at: Instant::now() });
         }
     }
 
-    /// Makes inquiries while a peer is disconnected, until the network stops.
+    pub(crate) fn note_caller(&self, caller: Caller) {
+        let mut callers = lock(&self.callers);
+        if self.founder.is_some() && !caller.address.is_empty() && callers.len() < MAX_STRANGERS {
+            callers.insert(caller.address.clone(), caller);
+        }
+    }
+
+    /// Makes inquiries while something is amiss, until the network stops.
     pub(crate) fn run(&self, shared: &Arc<Shared>) {
         let mut backoff = Backoff::new(ROUND_PAUSES.0, ROUND_PAUSES.1);
         let mut missing_since = None;
         while self.pause(shared, backoff.next_wait()) {
             self.drop_guests(shared);
             let links = shared.links.all();
-            if links.iter().all(|link| link.is_connected()) {
+            self.follow_records(shared, &links);
+            let callers = std::mem::take(&mut *lock(&self.callers));
+            let addresses = self.addresses_to_ask(&links);
+            if addresses.is_empty() && callers.is_empty() {
                 backoff.reset();
                 missing_since = None;
                 continue;
             }
-            let rosters = self.inquire(shared, &links);
+            let responses = self.inquire(shared, addresses.iter().chain(callers.keys()).collect());
+            self.review(shared, callers.into_values(), &responses);
+            let rosters = responses.iter().filter_map(|(address, response)| match response {
+                Response::Running(roster) if addresses.contains(address) => Some(roster),
+                _ => None,
+            });
+            let Identity { node_id, cluster_id, .. } = shared.me;
+            let is_peer = |it: &&Roster| it.cluster_id == cluster_id && it.node_id != node_id;
+            let rosters: Vec<_> = rosters.filter(is_peer).collect();
             for roster in &rosters {
                 if self.learn(shared, roster) {
                     backoff.reset();
@@ -242,7 +339,8 @@ impl Discoverer {
             }
             // A member that is new is not known everywhere immediately, but somewhere.
             let is_alone = !shared.links.all().iter().any(|link| link.is_connected());
-            match rosters.iter().find(|roster| is_alone && self.excludes(shared, roster)) {
+            let (timeline, last) = (shared.known_peers.profile().timeline, lock(&self.state).last);
+            match rosters.iter().find(|it| is_alone && shows_removal(it, node_id, timeline, last)) {
                 Some(roster) => {
                     if missing_since.get_or_insert_with(Instant::now).elapsed() >= REMOVAL_GRACE {
                         (self.on_finding)(Finding::Removed { peer: roster.node_id });
@@ -253,6 +351,45 @@ impl Discoverer {
         }
     }
 
+    /// Lets the record of a peer count again once the peer was found there.
+    fn follow_records(&self, shared: &Shared, links: &[Arc<Link>]) {
+        let applied = lock(&self.state).applied;
+        for link in links.iter().filter(|link| !link.is_guest()) {
+            let is_found = link.is_connected() && *lock(&link.recorded) == link.address();
+            if is_found && applied.index >= self.last_at_start.index {
+                self.addresses.confirm(link.peer, applied.index);
+            }
+            shared.route(link);
+        }
+    }
+
+    /// Reports it if this founder belongs to another cluster than the one that it runs.
+    fn review(
+        &self,
+        shared: &Shared,
+        callers: impl Iterator<Item = Caller>,
+        responses: &[(String, Response)],
+    ) {
+        let (Some(intent), Some(directory)) = (&self.founder, shared.me.claim.directory) else {
+            return;
+        };
+        let mut survey = Survey::default();
+        callers.for_each(|caller| survey.note_caller(caller));
+        survey.record(responses.iter().cloned());
+        let Discovery { marks, last, .. } = lock(&self.state).clone();
+        let founder = Founder {
+            intent,
+            marks: &marks,
+            directory,
+            timeline: shared.known_peers.profile().timeline,
+            has_entries: last != Position::ORIGIN,
+            may_have_client_data: !self.is_unwritten.load(Ordering::Relaxed),
+        };
+        if let Some(Roster { node_id, address, .. }) = review(founder, &survey) {
+            (self.on_finding)(Finding::EarlierFounding { peer: *node_id, address: address.clone() });
+        }
+    }
+
     /// Returns false if the network stops.
     fn pause(&self, shared: &Shared, pause: Duration) -> bool {
         let state = lock(&self.state);
@@ -260,35 +397,58 @@ impl Discoverer {
         !shared.is_stopped()
     }
 
-    /// Returns the rosters of all nodes of this cluster that are known to respond.
-    fn inquire(&self, shared: &Shared, links: &[Arc<Link>]) -> Vec<Roster> {
-        let mut addresses: BTreeSet<String> =
-            links.iter().filter(|link| link.takes_inquiries()).map(|link| link.address()).collect();
-        {
-            let state = lock(&self.state);
-            addresses.extend(state.contacts.iter().cloned());
-            // The flags may name members that this node has not heard of.
-            let unknown =
-                state.hints.iter().filter(|(id, _)| !links.iter().any(|it| it.peer == *id));
-            addresses.extend(unknown.map(|(_, address)| address.clone()));
+    /// Returns the nodes that are likely to respond, if a peer is missing.
+    fn addresses_to_ask(&self, links: &[Arc<Link>]) -> BTreeSet<String> {
+        let state = lock(&self.state).clone();
+        // The flags may name members that this node has not heard of.
+        let unknown = state.hints.iter().filter(|(id, _)| links.iter().all(|it| it.peer != *id));
+        let mut addresses: BTreeSet<_> = unknown.map(|(_, address)| address.clone()).collect();
+        addresses.extend(state.contacts.iter().cloned());
+        addresses.retain(|address| links.iter().all(|link| link.address() != *address));
+        if !links.iter().all(|link| link.is_connected()) {
+            let peers = links.iter().filter(|link| link.takes_inquiries());
+            addresses.extend(peers.map(|link| link.address()));
+        } else if !is_successor(&state) {
+            addresses.clear();
         }
-        let timeout = shared.timing.handshake_timeout;
-        let ask = |address: &String| {
-            roster::ask(address, &shared.security, timeout, &self.socket_shutdown).ok()
+        addresses
+    }
+
+    fn inquire(&self, shared: &Shared, addresses: BTreeSet<&String>) -> Vec<(String, Response)> {
+        // The emptied members of its predecessor may not know where a restored cluster is.
+        let hello = if is_successor(&lock(&self.state)) {
+            let (protocol, nobody) = (Protocol::newest(Purpose::Inquiry), NodeId::new(0));
+            shared.me.hello(protocol, nobody, shared.known_peers.profile(), shared.details(nobody))
+        } else {
+            roster::anonymous_inquiry()
         };
-        let rosters = addresses.iter().filter_map(ask).filter(|roster| {
-            roster.cluster_id == shared.me.cluster_id && roster.node_id != shared.me.node_id
-        });
-        let rosters = rosters.collect();
+        let (security, timeout) = (&shared.security, shared.timing.handshake_timeout);
+        let ask = |address: &String| {
+            let response = roster::ask(address, security, &hello, timeout, &self.socket_shutdown);
+            (address.clone(), response.unwrap_or(Response::Silence))
+        };
+        let responses = addresses.into_iter().map(ask).collect();
         self.socket_shutdown.clear();
-        rosters
+        responses
     }
 
     /// Takes addresses from a roster. Returns whether one was new.
     fn learn(&self, shared: &Arc<Shared>, roster: &Roster) -> bool {
-        if roster.peer(shared.me.node_id).is_some() {
-            let Roster { node_id, address, applied, timeline, .. } = roster;
-            self.consider_guest(shared, *node_id, address, *applied, *timeline);
+        let own = roster.peer(shared.me.node_id);
+        let party = Party {
+            timeline: roster.timeline,
+            token: roster.lineage.token,
+            directory: roster.directory,
+            rejoins: false,
+            on_record: own.and_then(|own| own.directory),
+        };
+        let objection = admit(&shared.known_peers.party(roster.node_id), &party, true);
+        // The members of another cluster are not where this node should look for its own.
+        if matches!(objection, Err(Objection::Timeline | Objection::Token)) {
+            return false;
+        }
+        if own.is_some() {
+            self.consider_guest(shared, roster.node_id, &roster.address, roster.applied, &party);
         }
         let connected = roster.peers.iter().filter(|peer| peer.is_connected);
         let named = connected.filter_map(|peer| Some((peer.id, peer.addresses.first()?)));
@@ -299,15 +459,6 @@ impl Discoverer {
             }
         }
         is_new
-    }
-
-    /// Returns whether a node that knows all that this one knows does not count it as a member.
-    fn excludes(&self, shared: &Shared, roster: &Roster) -> bool {
-        let last = lock(&self.state).last;
-        last != Position::ORIGIN
-            && !is_ahead(last, roster.applied)
-            && is_of_timeline(shared, roster.timeline)
-            && roster.peer(shared.me.node_id).is_none()
     }
 
     fn drop_guests(&self, shared: &Shared) {
@@ -326,20 +477,11 @@ impl Discoverer {
     }
 }
 
-/// Returns whether a node of this timeline may follow the same history as this one. A node learns
-/// the timeline from its log, so this one may not have it yet.
-fn is_of_timeline(shared: &Shared, timeline: Option<u64>) -> bool {
-    let own = shared.known_peers.profile().timeline;
-    own.is_none() || own == timeline
+/// Returns true if the node has started a cluster in place of an earlier one.
+fn is_successor(state: &Discovery) -> bool {
+    state.is_restored && !state.has_joined && !state.marks.lineage.predecessors.is_empty()
 }
 
-/// Returns `address`, with `ip` in place of an unspecified host. `0.0.0.0` is where a node listens,
-/// never where it is reached.
-pub(crate) fn reachable(address: &str, ip: IpAddr) -> String {
-    match address.parse::<SocketAddr>() {
-        Ok(address) if address.ip().is_unspecified() => {
-            SocketAddr::new(ip.to_canonical(), address.port()).to_string()
-        }
-        _ => address.to_owned(),
-    }
+fn is_wildcard(address: &str) -> bool {
+    address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
 }

@@ -76,6 +76,9 @@ pub enum RefusalCode {
     Directory,
     /// 7: the accepting node cannot record the connecting node's data directory.
     NotNoted,
+    /// 8: the accepting node cannot admit the connecting node now, and does not know which of the
+    /// two is at fault.
+    Undecided,
     /// A reason that this release does not know.
     Other(u32),
 }
@@ -90,6 +93,7 @@ impl From<u32> for RefusalCode {
             5 => Self::Malformed,
             6 => Self::Directory,
             7 => Self::NotNoted,
+            8 => Self::Undecided,
             other => Self::Other(other),
         }
     }
@@ -105,6 +109,7 @@ impl From<RefusalCode> for u32 {
             RefusalCode::Malformed => 5,
             RefusalCode::Directory => 6,
             RefusalCode::NotNoted => 7,
+            RefusalCode::Undecided => 8,
             RefusalCode::Other(other) => other,
         }
     }

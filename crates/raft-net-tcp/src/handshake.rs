@@ -12,10 +12,12 @@
 
 use std::fmt;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use raft_core::{Index, NodeId, Position, Term};
+use raft_lifecycle::{Caller, Party};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wire::codec::{self, CodecError};
@@ -133,6 +135,63 @@ pub(crate) struct Details {
     pub(crate) met_directory: Option<DirectoryId>,
     /// The sender and the peers that it is connected to are a majority.
     pub(crate) reaches_majority: bool,
+    /// The hash of the cluster's token. Encoded after the other fields, and not by version 0.1.2.
+    #[serde(skip)]
+    pub(crate) token: Option<u64>,
+}
+
+/// What the other side of a handshake has said about itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Credentials<'a> {
+    pub(crate) claim: Claim,
+    pub(crate) profile: Option<Profile>,
+    pub(crate) details: Option<&'a Details>,
+}
+
+impl Credentials<'_> {
+    pub(crate) fn party(&self) -> Party {
+        Party {
+            timeline: self.profile.and_then(|profile| profile.timeline),
+            token: self.details.and_then(|details| details.token),
+            directory: self.claim.directory,
+            rejoins: self.claim.rejoins,
+            on_record: self.details.and_then(|details| details.met_directory),
+        }
+    }
+}
+
+impl Hello {
+    pub(crate) fn credentials(&self) -> Credentials<'_> {
+        Credentials { claim: self.claim, profile: self.profile, details: self.details.as_ref() }
+    }
+
+    /// Returns the sender as a caller that may know something about the receiver.
+    pub(crate) fn caller(&self, purpose: Purpose, remote: IpAddr) -> Option<Caller> {
+        let to = match (purpose, &self.details) {
+            (Purpose::Messages, _) => Some(NodeId::new(self.to)),
+            // Only a restored cluster that looks for its members says who is asking.
+            (Purpose::Inquiry, Some(_)) => None,
+            _ => return None,
+        };
+        Some(match &self.details {
+            Some(Details { address, last, .. }) => {
+                let has_entries = Position::from(*last) != Position::ORIGIN;
+                Caller::new(reachable(address, remote), to, has_entries)
+            }
+            None => Caller::new("", to, true),
+        })
+    }
+}
+
+/// Returns `address`, with `ip` in place of an unspecified host. `0.0.0.0` is where a node listens,
+/// never where it is reached.
+pub(crate) fn reachable(address: &str, ip: IpAddr) -> String {
+    match address.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_unspecified() => {
+            SocketAddr::new(ip.to_canonical(), address.port()).to_string()
+        }
+        _ => address.to_owned(),
+    }
 }
 
 /// A term and an index.
@@ -261,7 +320,8 @@ impl Identity {
     ) -> Vec<u8> {
         match (protocol.version, details) {
             (FIRST_WITH_PROFILE.., Some(details)) => {
-                encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details))
+                let token = details.token;
+                encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details, token))
             }
             (FIRST_WITH_PROFILE.., None) => encode(protocol, &(message, self.claim, profile)),
             (FIRST_WITH_DIRECTORY, _) => encode(protocol, &(message, self.claim)),
@@ -269,9 +329,8 @@ impl Identity {
         }
     }
 
-    /// Returns `peer`, which has the id that the caller claims, if this node accepts the caller. An
-    /// error is the refusal to send.
-    pub(crate) fn check_caller<P>(&self, hello: &Hello, peer: Option<P>) -> Result<P, Refusal> {
+    /// Checks that the caller means this node. An error is the refusal to send.
+    pub(crate) fn check_caller(&self, hello: &Hello) -> Result<(), Refusal> {
         let (me, from, to) = (self.node_id, NodeId::new(hello.from), NodeId::new(hello.to));
         let refuse = |code, sentence| Err(Refusal { code, sentence });
         if hello.cluster_id != self.cluster_id {
@@ -298,12 +357,6 @@ impl Identity {
                 format!("both ends of the connection are {me}: give each node its own id"),
             );
         }
-        let Some(peer) = peer else {
-            return refuse(
-                RefusalCode::Sender,
-                format!("{from} is not a peer of {me}: add it there, or correct its id"),
-            );
-        };
         if !is_address(&hello.client_address) {
             return refuse(
                 RefusalCode::Malformed,
@@ -312,7 +365,7 @@ impl Identity {
                 ),
             );
         }
-        Ok(peer)
+        Ok(())
     }
 }
 
@@ -430,20 +483,21 @@ fn read_rest(
 
 /// Decodes the bytes after a profile. Like an earlier release, this one ignores what it cannot use.
 fn read_details(rest: &[u8]) -> Option<Details> {
-    let (details, _): (Details, _) = codec::decode(rest.strip_prefix(&DETAILS_TAG)?).ok()?;
-    is_address(&details.address).then_some(details)
+    let (details, rest): (Details, _) = codec::decode(rest.strip_prefix(&DETAILS_TAG)?).ok()?;
+    let token = codec::decode(rest).ok().and_then(|(token, _)| token);
+    is_address(&details.address).then_some(Details { token, ..details })
 }
 
-/// Decodes a frame that [`encode`] has made for this purpose.
+/// Decodes a frame that [`encode`] has made for this purpose. Also returns the bytes that follow.
 pub(crate) fn read_message<T: DeserializeOwned>(
     purpose: Purpose,
     body: &[u8],
-) -> Result<T, HandshakeError> {
+) -> Result<(T, &[u8]), HandshakeError> {
     let (found, _, rest) = read_preamble(body)?;
     if found != purpose {
         return Err(other_reply(rest));
     }
-    codec::decode(rest).map(|(message, _)| message).map_err(|error| malformed(&error))
+    codec::decode(rest).map_err(|error| malformed(&error))
 }
 
 /// Tells a caller without TLS that this node requires it. The hello of a stranger is not decoded,

@@ -13,10 +13,9 @@ use wire::frame::{FrameError, FrameReader};
 use wire::transport::Transport;
 
 use crate::compression::{self, CompressionError};
-use crate::discovery::reachable;
-use crate::event::{NetEvent, Refusal};
+use crate::event::{NetEvent, Refusal, RefusalCode};
 use crate::format::{self, FormatError, Packet};
-use crate::handshake::{self, HandshakeError, Hello, Protocol, Purpose};
+use crate::handshake::{self, HandshakeError, Hello, Protocol, Purpose, reachable};
 use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
 use crate::introduction::Profile;
 use crate::link::{Link, Shared, lock};
@@ -119,7 +118,8 @@ fn serve(
     let stream = &**connection;
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
     let caller = match read_hello(shared, stream, &mut frames) {
-        Ok((Protocol { purpose: Purpose::Inquiry, .. }, Ok(_))) => {
+        Ok((Protocol { purpose: Purpose::Inquiry, .. }, Ok(hello))) => {
+            shared.note_caller(hello.caller(Purpose::Inquiry, remote.ip()));
             if let Err(error) = roster::respond(shared, stream) {
                 log::debug!("could not respond to the inquiry of {remote}: {error}");
             }
@@ -186,11 +186,9 @@ fn accept_requests(
     let member = (protocol.purpose == Purpose::Requests).then_some(NodeId::new(hello.from));
     let claimed = member.and_then(|id| shared.links.get(id));
     let checked = requests::check(shared, hello, member).and_then(|()| {
-        if member.is_none() {
-            return Ok(());
-        }
-        let link = shared.me.check_caller(hello, claimed.as_deref())?;
-        shared.known_peers.admit(link, hello.claim, hello.profile).map(drop)
+        let Some(peer) = member else { return Ok(()) };
+        shared.me.check_caller(hello)?;
+        shared.known_peers.admit(peer, claimed.as_deref(), hello.credentials()).map(drop)
     });
     if let Err(refusal) = checked {
         return refuse(
@@ -218,22 +216,23 @@ fn accept_caller(
     remote: SocketAddr,
     hello: &Hello,
 ) -> Option<Arc<Link>> {
-    let met = match &shared.discoverer {
-        // Only the peer's id is left to check if this passes.
-        Some(discoverer) if shared.me.check_caller(hello, Some(())).is_ok() => {
-            discoverer.meet(shared, hello, remote.ip())
-        }
-        _ => Ok(()),
-    };
-    let claimed = shared.links.get(NodeId::new(hello.from));
-    let checked = met.and_then(|()| shared.me.check_caller(hello, claimed.as_deref()));
-    let admitted = checked.and_then(|link| {
-        let admission = shared.known_peers.admit(link, hello.claim, hello.profile)?;
-        Ok((link.peer, admission))
-    });
-    let (peer, admission) = match admitted {
-        Ok(admitted) => admitted,
+    let peer = NodeId::new(hello.from);
+    let checked = shared.me.check_caller(hello);
+    if let (Some(discoverer), Ok(())) = (&shared.discoverer, &checked) {
+        discoverer.consider_caller(shared, hello, remote.ip());
+    }
+    let claimed = shared.links.get(peer);
+    let admitted = checked
+        .and_then(|()| claimed.as_ref().map_or(Ok(()), |link| check_place(link, hello)))
+        .and_then(|()| shared.known_peers.admit(peer, claimed.as_deref(), hello.credentials()));
+    let admission = match admitted {
+        Ok(admission) => admission,
         Err(refusal) => {
+            let caller = hello.caller(protocol.purpose, remote.ip());
+            if let Some(caller) = caller.as_ref().filter(|_| refusal.code == RefusalCode::Cluster) {
+                lock(&shared.strangers).note_foreign(peer, &caller.address);
+            }
+            shared.note_caller(caller);
             let claimed = claimed.as_ref().map(|link| link.peer);
             refuse(shared, claimed, protocol, stream, remote, &refusal);
             return None;
@@ -265,6 +264,25 @@ fn accept_caller(
     }
     log::debug!("{peer} connected from {remote}, for {:?}", protocol.purpose);
     Some(link)
+}
+
+/// Keeps a copy of a peer from taking its place, for as long as the peer itself is connected.
+fn check_place(link: &Link, hello: &Hello) -> Result<(), Refusal> {
+    let Some((Profile { run, .. }, details)) = hello.profile.zip(hello.details.as_ref()) else {
+        return Ok(());
+    };
+    match &*lock(&link.process) {
+        // A restart changes the run, but not the address.
+        Some((known, at)) if link.is_connected() && *known != run && *at != details.address => {
+            let sentence = format!(
+                "two processes are running as {}, and the one at {at} is connected: stop the one \
+                 with a copy of the other's data directory",
+                link.peer
+            );
+            Err(Refusal { code: RefusalCode::Undecided, sentence })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Logs an error if another process than this caller runs as the same peer.

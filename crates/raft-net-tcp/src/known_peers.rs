@@ -30,10 +30,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
 use raft_core::NodeId;
+use raft_lifecycle::{Objection, Party};
 
 use crate::directory::{Claim, Directory, DirectoryId};
 use crate::event::{Refusal, RefusalCode};
-use crate::handshake::Hello;
+use crate::handshake::Credentials;
 use crate::introduction::{Introduction, Profile};
 use crate::link::{Link, lock};
 use crate::peers_file::{self, MAX_FILE_BYTES, MAX_PEERS, Peers};
@@ -41,9 +42,6 @@ use crate::start_error::StartError;
 
 /// The name of the file in the data directory.
 pub const FILE: &str = "peers";
-
-/// The name of the new file until it replaces the old one.
-const NEW_FILE: &str = "peers.tmp";
 
 /// See the module.
 #[derive(Debug)]
@@ -53,6 +51,9 @@ pub(crate) struct KnownPeers(Mutex<State>);
 struct State {
     /// The profile of this node.
     own: Profile,
+    claim: Claim,
+    /// The hash of the cluster's token.
+    token: Option<u64>,
     /// The least feature level of an admitted peer.
     required_level: u32,
     /// The profile from each peer's latest connection; `None` for an earlier protocol version.
@@ -80,6 +81,7 @@ impl KnownPeers {
     pub(crate) fn open(
         directory: Option<&Directory>,
         introduction: Introduction,
+        token: Option<u64>,
     ) -> Result<Self, StartError> {
         let directories = match directory {
             Some(Directory { id, path, .. }) => {
@@ -91,6 +93,8 @@ impl KnownPeers {
         let own = Profile::of_new_run(introduction);
         Ok(Self(Mutex::new(State {
             own,
+            claim: Claim::of(directory),
+            token,
             required_level: 0,
             profiles: BTreeMap::new(),
             directories,
@@ -113,67 +117,41 @@ impl KnownPeers {
         lock(&self.0).directories.as_ref()?.peers.met.get(&peer).copied()
     }
 
-    /// Returns whether a caller with this cluster's id shows that the cluster existed before this
-    /// node's data directory, with this node as a member. No clock is needed for that.
-    pub(crate) fn is_of_earlier_founding(&self, hello: &Hello, was_always_alone: bool) -> bool {
-        let state = lock(&self.0);
-        let Some(PeerDirectories { peers, .. }) = &state.directories else { return false };
-        let timeline = hello.profile.and_then(|profile| profile.timeline);
-        let caller = peers.met.get(&NodeId::new(hello.from));
-        // A true peer may know this node with another directory too: if its own is an old copy.
-        let is_true_peer = timeline.is_some() && timeline == state.own.timeline
-            || caller.is_some() && caller == hello.claim.directory.as_ref();
-        if is_true_peer {
-            return false;
-        }
-        // A node that founded a cluster alone and has met no other cannot have missed a member.
-        let is_hermit = peers.met.is_empty() && state.own.timeline.is_some();
-        match &hello.details {
-            // If each knows the other with another directory, both have a claim. A leftover node
-            // must not stop a working cluster then.
-            Some(details) if details.met_directory.is_some_and(|met| met != peers.own) => {
-                caller.is_none() || details.reaches_majority
-            }
-            Some(_) => is_hermit && timeline.is_some(),
-            // Unless it was added, and is refused for its release: then it was never met either.
-            None => {
-                is_hermit && was_always_alone && feature_level(hello.profile) < state.required_level
-            }
-        }
+    /// Returns this node's side of a handshake with `peer`.
+    pub(crate) fn party(&self, peer: NodeId) -> Party {
+        lock(&self.0).party(peer)
     }
 
-    /// Admits a peer with this directory and profile. An error is the refusal to send to it.
+    /// Admits `peer`, which has this `link` if it is a peer or a guest. An error is the refusal to
+    /// send to it.
     pub(crate) fn admit(
         &self,
-        link: &Link,
-        claim: Claim,
-        profile: Option<Profile>,
+        peer: NodeId,
+        link: Option<&Link>,
+        credentials: Credentials<'_>,
     ) -> Result<Admission<'_>, Refusal> {
-        let peer = link.peer;
+        let Credentials { claim, profile, .. } = credentials;
         let mut state = lock(&self.0);
         // Checked under the lock: see `leave`.
-        if link.is_removed() {
-            return Err(removed(peer));
-        }
+        let is_peer = link.is_some_and(|link| !link.is_removed());
         let level = feature_level(profile);
-        if level < state.required_level {
+        if is_peer && level < state.required_level {
             return Err(level_too_low(peer, level, state.required_level));
         }
-        if let (Some(own), Some(theirs)) = (state.own.timeline, profile.and_then(|it| it.timeline))
-            && own != theirs
-        {
+        let (own, other) = (state.party(peer), credentials.party());
+        if let Err(objection) = raft_lifecycle::admit(&own, &other, is_peer) {
             // An earlier run may have admitted it, before this node knew its own timeline.
-            if let (Some(directories), Some(shown)) = (&mut state.directories, claim.directory)
-                && directories.peers.met.get(&peer) == Some(&shown)
+            if let Some(directories) = &mut state.directories
+                && objection == Objection::Timeline
+                && own.on_record.is_some_and(|known| Some(known) == claim.directory)
             {
                 directories.forget(peer);
             }
-            return Err(another_timeline(peer, theirs, own));
+            return Err(refusal(peer, objection, &own, &other));
         }
         if let (Some(directories), Some(shown)) = (&mut state.directories, claim.directory) {
             match directories.peers.met.get(&peer) {
                 Some(known) if *known == shown => {}
-                Some(_) if !claim.rejoins => return Err(another_directory(peer)),
                 known => {
                     let before = known.copied();
                     directories
@@ -258,6 +236,18 @@ impl KnownPeers {
     }
 }
 
+impl State {
+    fn party(&self, peer: NodeId) -> Party {
+        Party {
+            timeline: self.own.timeline,
+            token: self.token,
+            directory: self.claim.directory,
+            rejoins: self.claim.rejoins,
+            on_record: self.directories.as_ref().and_then(|it| it.peers.met.get(&peer).copied()),
+        }
+    }
+}
+
 /// What this node knows of the timeline of a peer that must connect again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KnownTimeline {
@@ -269,13 +259,43 @@ fn feature_level(profile: Option<Profile>) -> u32 {
     profile.map_or(0, |profile| profile.introduction().feature_level)
 }
 
-fn removed(peer: NodeId) -> Refusal {
-    Refusal {
-        code: RefusalCode::Sender,
-        sentence: format!(
-            "{peer} was just removed from the other node's peers: add it there again, or stop it"
+fn refusal(peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Refusal {
+    let (code, sentence) = match objection {
+        Objection::Timeline => {
+            let [theirs, own] = [other, own].map(|party| party.timeline.unwrap_or_default());
+            return another_timeline(peer, theirs, own);
+        }
+        Objection::Token => (
+            RefusalCode::Cluster,
+            format!(
+                "{peer} and the node that it contacted were founded with different tokens: give \
+                 all founders the same one, or correct the addresses"
+            ),
         ),
-    }
+        Objection::NoMember => (
+            RefusalCode::Sender,
+            format!("{peer} is not a peer of the other node: add it there, or correct its id"),
+        ),
+        Objection::Directory => (
+            RefusalCode::Directory,
+            format!(
+                "{peer} is known with another data directory than the one it has now, and may have \
+                 lost writes that it acknowledged: restore that directory, or let it rejoin"
+            ),
+        ),
+        Objection::Unproven => (
+            RefusalCode::Undecided,
+            format!("{peer} is not known to the other node, which has no state of a cluster yet"),
+        ),
+        Objection::OwnDirectory => (
+            RefusalCode::Undecided,
+            format!(
+                "{peer} knows the other node with another data directory: one of the two has an \
+                 empty or outdated one"
+            ),
+        ),
+    };
+    Refusal { code, sentence }
 }
 
 fn level_too_low(peer: NodeId, theirs: u32, required: u32) -> Refusal {
@@ -296,16 +316,6 @@ fn another_timeline(peer: NodeId, theirs: u64, own: u64) -> Refusal {
             "{peer} (timeline {theirs:016x}) and the node that it contacted ({own:016x}) come from \
              different bootstraps of the cluster, or different restores of a backup: stop the \
              nodes of the unwanted one, or correct the addresses"
-        ),
-    }
-}
-
-fn another_directory(peer: NodeId) -> Refusal {
-    Refusal {
-        code: RefusalCode::Directory,
-        sentence: format!(
-            "{peer} is known with another data directory than the one it has now, and may have \
-             lost writes that it acknowledged: restore that directory, or let it rejoin"
         ),
     }
 }
@@ -332,7 +342,7 @@ impl PeerDirectories {
             return Err(io::Error::other(why));
         }
         // The file first: if it cannot be written, the peer is not admitted.
-        replace(&self.directory, &peers_file::encode(&peers))?;
+        replace(&self.directory.join(FILE), &peers_file::encode(&peers))?;
         self.peers = peers;
         Ok(())
     }
@@ -350,13 +360,13 @@ impl PeerDirectories {
     }
 }
 
-/// Replaces the file with these bytes, durably and atomically.
-fn replace(directory: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = directory.join(NEW_FILE);
+/// Replaces a file with these bytes, durably and atomically.
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let new = path.with_extension("tmp");
     let mut file = private().write(true).create(true).truncate(true).open(&new)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    durable_fs::rename(&new, directory.join(FILE))
+    durable_fs::rename(&new, path)
 }
 
 /// Options for a file that only its owner may read, like all files of a data directory.

@@ -61,7 +61,8 @@
 //! - `snapshot` sends and receives snapshots, and `requests` has connections for the application's
 //!   own protocol.
 //! - `discovery` finds members that have joined or moved, with the `roster` of other nodes and the
-//!   `routes` to each peer.
+//!   flags in `address_file`. `strangers` remembers the nodes that were not admitted, and `reception`
+//!   responds while a node has no network yet. The rules that they apply are in `raft-lifecycle`.
 //! - `network` starts and stops the threads; `link` is the state that they share, and `links` the
 //!   set of peers.
 //!
@@ -72,6 +73,7 @@
 //! feature and see [`Security`]. Snapshot contents are opaque to this crate.
 
 pub mod compression;
+mod address_file;
 mod config;
 mod dial;
 mod direct_write;
@@ -93,25 +95,28 @@ mod outgoing;
 pub mod peers_file;
 mod pings;
 mod problem;
+mod reception;
 mod requests;
 mod roster;
-mod routes;
 mod security;
 mod snapshot;
 mod start_error;
 mod stats;
+mod strangers;
 mod wire_types;
 
+pub use address_file::FILE as ADDRESSES_FILE;
 pub use config::{Config, Limits, Snapshots, Timing};
 pub use directory::{Directory, DirectoryId};
-pub use discovery::{Discovery, Finding, Progress, is_ahead};
+pub use discovery::{Discovery, Finding, Progress};
 pub use event::{NetEvent, Refusal, RefusalCode};
 pub use introduction::Introduction;
 pub use known_peers::FILE as PEERS_FILE;
 pub use network::{Network, StatsReader};
+pub use raft_lifecycle::{Roster, RosterPeer, Routes, is_ahead};
+pub use reception::{Reception, await_caller};
 pub use requests::{Requests, connect_to_join};
-pub use roster::{RequestsError, Roster, RosterPeer, await_caller, inquire};
-pub use routes::Routes;
+pub use roster::{RequestsError, inquire, inquire_all};
 pub use security::Security;
 pub use snapshot::{SnapshotReceiver, SnapshotSender, SnapshotSink, SnapshotSource};
 pub use start_error::StartError;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use pacing::LogThrottle;
 use raft_core::NodeId;
+use raft_lifecycle::{Caller, Routes};
 
 use crate::config::{Config, Limits, Snapshots, Timing};
 use crate::dial::{self, Addresses};
@@ -27,10 +28,10 @@ use crate::outbox::Outbox;
 use crate::pings::Distance;
 use crate::problem::{LOG_INTERVAL, Problem};
 use crate::requests::Acceptor;
-use crate::routes::Routes;
 use crate::security::Security;
 use crate::snapshot::{InboundSnapshot, OutboundSnapshot, SnapshotReceiver};
 use crate::stats::{Counter, Counters};
+use crate::strangers::Strangers;
 
 /// The state of the whole network.
 pub(crate) struct Shared {
@@ -56,6 +57,7 @@ pub(crate) struct Shared {
     pub(crate) known_peers: KnownPeers,
     pub(crate) inbound_connections: InboundConnections,
     pub(crate) duplicates: Mutex<Duplicates>,
+    pub(crate) strangers: Mutex<Strangers>,
     pub(crate) connections_refused: Counter,
     pub(crate) messages_misaddressed: Counter,
     /// `None` stands for all unknown callers: the ids that they claim must not fill the memory.
@@ -98,6 +100,7 @@ impl Shared {
             known_peers,
             inbound_connections: InboundConnections::default(),
             duplicates: Mutex::default(),
+            strangers: Mutex::default(),
             connections_refused: Counter::default(),
             messages_misaddressed: Counter::default(),
             log_throttle: Mutex::new(LogThrottle::new(LOG_INTERVAL)),
@@ -110,6 +113,13 @@ impl Shared {
     /// Returns what this node adds to its profile in a handshake with `peer`.
     pub(crate) fn details(&self, peer: NodeId) -> Option<Details> {
         self.discoverer.as_ref().map(|discoverer| discoverer.details(self, peer))
+    }
+
+    /// Lets discovery ask a caller that was not admitted what it knows about this node.
+    pub(crate) fn note_caller(&self, caller: Option<Caller>) {
+        if let Some((caller, discoverer)) = caller.zip(self.discoverer.as_ref()) {
+            discoverer.note_caller(caller);
+        }
     }
 
     /// Passes the latest introduction of `peer` to the owner.
@@ -203,11 +213,15 @@ pub(crate) struct Link {
     pub(crate) peer: NodeId,
     /// Where the peer may listen.
     routes: Mutex<Routes>,
+    /// The address that the owner has set. A changed flag may outrank it.
+    pub(crate) recorded: Mutex<String>,
+    /// The run and the announced address of the process that this node has last connected to.
+    pub(crate) process: Mutex<Option<(u64, String)>>,
     /// `None` if the owner has made it a peer.
     pub(crate) guest: Mutex<Option<Guest>>,
     /// The latest handshake of the peer had no details.
     runs_earlier_release: AtomicBool,
-    /// The latest attempt to connect ended with a refusal by the peer.
+    /// The latest attempt to connect ended with a refusal, by either side.
     pub(crate) refuses: AtomicBool,
     is_removed: AtomicBool,
     pub(crate) outbox: Outbox,
@@ -230,6 +244,8 @@ impl Link {
         Self {
             peer,
             routes: Mutex::new(routes),
+            recorded: Mutex::default(),
+            process: Mutex::default(),
             guest: Mutex::new(guest),
             runs_earlier_release: AtomicBool::new(false),
             refuses: AtomicBool::new(false),

@@ -5,12 +5,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::thread::{self, JoinHandle};
 
 use raft_core::NodeId;
+use raft_lifecycle::Routes;
 
 use crate::discovery::Guest;
 use crate::link::{Link, Shared, lock};
 use crate::outbox::Outbox;
 use crate::outgoing;
-use crate::routes::Routes;
 use crate::start_error::StartError;
 
 /// The maximum number of guests: more than a cluster has members.
@@ -67,11 +67,25 @@ impl Shared {
             return self.add_link(&mut threads, peer, address, None);
         };
         *lock(&link.guest) = None;
-        if link.set_address(address, self.discoverer.is_some()) {
-            self.forget_problems(peer);
-            log::info!("{peer} moved to {address}");
-        }
+        address.clone_into(&mut lock(&link.recorded));
+        self.route(&link);
         Ok(())
+    }
+
+    /// Directs a link to its recorded address, or to the flag that outranks it.
+    pub(crate) fn route(&self, link: &Link) {
+        // Held throughout, so that an older record cannot be set after a newer one.
+        let recorded = lock(&link.recorded);
+        let address = self.address_of(link.peer, &recorded);
+        if link.set_address(&address, self.discoverer.is_some()) {
+            self.forget_problems(link.peer);
+            log::info!("{} moved to {address}", link.peer);
+        }
+    }
+
+    fn address_of(&self, peer: NodeId, recorded: &str) -> String {
+        let discoverer = self.discoverer.as_ref();
+        discoverer.map_or_else(|| recorded.to_owned(), |it| it.address_of(peer, recorded))
     }
 
     /// Connects to a node that the owner has not named, unless it is a peer or a guest already.
@@ -98,15 +112,13 @@ impl Shared {
         if self.is_stopped() {
             return Ok(());
         }
-        if let Some(discoverer) = &self.discoverer {
-            lock(&discoverer.state).was_always_alone = false;
-        }
-        let mut routes = Routes::new(address);
+        let mut routes = Routes::new(self.address_of(peer, address));
         for hint in self.discoverer.iter().flat_map(|discoverer| discoverer.hints(peer)) {
             routes.suggest(&hint, false);
         }
         let outbox = Outbox::new(self.limits, self.network_delay);
         let link = Arc::new(Link::new(peer, routes, guest, outbox));
+        address.clone_into(&mut lock(&link.recorded));
         // First, so that the thread finds its peer among the others.
         self.links.insert(Arc::clone(&link));
         let shared = Arc::clone(self);

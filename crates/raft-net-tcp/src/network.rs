@@ -54,6 +54,12 @@ impl StatsReader {
             messages_misaddressed: self.0.messages_misaddressed.get(),
         }
     }
+
+    /// Returns the nodes of other clusters that have called this one, or have responded at the
+    /// address of a peer, in the last minute: the id that each claims or takes, and its address.
+    pub fn foreign_nodes(&self) -> Vec<(NodeId, String)> {
+        lock(&self.0.strangers).recent()
+    }
 }
 
 impl fmt::Debug for StatsReader {
@@ -158,7 +164,7 @@ impl Network {
             discovery.address = listener.local_addr().unwrap_or(config.listen).to_string();
         }
         let security = discovery.security.clone();
-        let discoverer = Discoverer::new(discovery, Box::new(on_finding));
+        let discoverer = Discoverer::new(discovery, &config, Box::new(on_finding));
         Self::start_with(
             listener,
             config,
@@ -179,7 +185,8 @@ impl Network {
     ) -> Result<Self, StartError> {
         config.validate()?;
         let peers = config.peers.clone();
-        let known_peers = KnownPeers::open(config.directory.as_ref(), introduction)?;
+        let token = discoverer.as_ref().and_then(Discoverer::token);
+        let known_peers = KnownPeers::open(config.directory.as_ref(), introduction, token)?;
         let listen = config.listen;
         let cannot_listen = |source| StartError::Listen { address: listen, source };
         let local_address = listener.local_addr().map_err(cannot_listen)?;

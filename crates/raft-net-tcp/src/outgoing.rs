@@ -14,11 +14,12 @@ use wire::transport::Transport;
 
 use crate::compression::Compressor;
 use crate::dial;
-use crate::discovery::reachable;
 use crate::event::{NetEvent, Refusal, RefusalCode};
 use crate::format::{self, FormatError, Packet};
-use crate::handshake::{self, Acceptance, Answer, HandshakeError, Protocol, Purpose};
-use crate::link::{Link, Shared, SocketShutdown};
+use crate::handshake::{
+    self, Acceptance, Answer, Credentials, HandshakeError, Protocol, Purpose, reachable,
+};
+use crate::link::{Link, Shared, SocketShutdown, lock};
 use crate::outbox::Woken;
 use crate::pings::{Due, Pings};
 use crate::problem::Problem;
@@ -61,7 +62,14 @@ pub(crate) fn run(shared: &Shared, link: &Link) {
             backoff.reset();
         }
         report(shared, link, &address, &end);
-        link.refuses.store(matches!(end, AttemptEnd::Refused(_)), Ordering::Relaxed);
+        let refusal = match &end {
+            AttemptEnd::Refused(refusal) | AttemptEnd::NotWanted(refusal) => Some(refusal.code),
+            AttemptEnd::Lost { .. } | AttemptEnd::NotReached(_) => None,
+        };
+        link.refuses.store(refusal.is_some(), Ordering::Relaxed);
+        if refusal == Some(RefusalCode::Cluster) {
+            lock(&shared.strangers).note_foreign(link.peer, &address);
+        }
         if !end.has_found_peer() {
             link.try_elsewhere(&address);
         }
@@ -202,9 +210,13 @@ fn open_at(
         let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
         match shake_hands(shared, link, protocol, &*stream, &mut frames)? {
             Answer::Acceptance(Acceptance { client_address, claim, profile, details }) => {
-                let met = shared.known_peers.admit(link, claim, profile);
+                let credentials = Credentials { claim, profile, details: details.as_ref() };
+                let met = shared.known_peers.admit(link.peer, Some(link), credentials);
                 drop(met.map_err(ConnectError::NotWanted)?);
                 link.note_release(details.as_ref());
+                if purpose == Purpose::Messages {
+                    *lock(&link.process) = profile.zip(details).map(|(it, at)| (it.run, at.address));
+                }
                 shared.introduce(link.peer);
                 let client_address = client_address.map(|it| reachable(&it, address.ip()));
                 let reads_compressed = profile.is_some_and(|profile| profile.reads_compressed());
@@ -245,6 +257,7 @@ fn on_connected(shared: &Shared, link: &Link, address: &str, client_address: Opt
     link.counters.connected.store(true, Ordering::Relaxed);
     link.set_client_address(client_address.clone());
     shared.reset_log_throttle(peer);
+    lock(&shared.strangers).forget(address);
     shared.emit_of(link, NetEvent::Connected { peer, client_address });
 }
 

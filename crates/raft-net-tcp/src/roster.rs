@@ -1,75 +1,29 @@
-//! [`Roster`]: what a node knows of its cluster. Any node may [`inquire`], also one without a data
-//! directory, and an inquiry changes nothing.
+//! Inquiries: any node may ask another for its [`Roster`], also one without a data directory. An
+//! inquiry changes nothing.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Write};
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::{NodeId, Position};
+use raft_lifecycle::{DirectoryId, Lineage, Response, Roster, RosterPeer};
 use serde::{Deserialize, Serialize};
+use wire::codec;
 use wire::frame::FrameReader;
 use wire::transport::Transport;
 
 use crate::dial;
-use crate::discovery::reachable;
 use crate::handshake::{self, HandshakeError, Protocol, Purpose, WirePosition};
-use crate::link::{Link, Shared, SocketShutdown, lock};
+use crate::link::{Shared, SocketShutdown};
 use crate::security::Security;
 
 /// The largest encoded roster: enough for hundreds of peers.
 const MAX_ROSTER_BYTES: usize = 256 << 10;
 
-/// The pause between two checks for a caller.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
-
-/// A node's view of its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Roster {
-    /// The node.
-    pub node_id: NodeId,
-    /// The address at which it was queried.
-    pub address: String,
-    /// Its cluster.
-    pub cluster_id: u64,
-    /// Its timeline, if it knows one.
-    pub timeline: Option<u64>,
-    /// Its last applied entry. Of two rosters, the one with the later entry is more recent.
-    pub applied: Position,
-    /// The other members, and the nodes that are about to join.
-    pub peers: Vec<RosterPeer>,
-}
-
-/// A peer in a [`Roster`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RosterPeer {
-    /// Its id.
-    pub id: NodeId,
-    /// Its candidate addresses. If it is connected, the first is the one in use.
-    pub addresses: Vec<String>,
-    /// Whether its data directory is on record, so that it may have voted or acknowledged entries.
-    pub was_met: bool,
-    /// Whether the node is connected to it.
-    pub is_connected: bool,
-}
-
-impl Roster {
-    /// Returns the peer with this id.
-    pub fn peer(&self, id: NodeId) -> Option<&RosterPeer> {
-        self.peers.iter().find(|peer| peer.id == id)
-    }
-
-    /// Returns whether the node and the peers that it is connected to are a majority.
-    pub fn reaches_majority(&self) -> bool {
-        2 * (1 + self.peers.iter().filter(|peer| peer.is_connected).count()) > 1 + self.peers.len()
-    }
-}
-
-/// The order of the fields is the format. Later releases may append fields.
+/// What version 0.1.2 reads of a response. The order of the fields is the format.
 #[derive(Serialize, Deserialize)]
 struct WireRoster {
     node_id: u64,
@@ -78,6 +32,22 @@ struct WireRoster {
     applied: WirePosition,
     /// Id, addresses, whether it was met, whether it is connected.
     peers: Vec<(u64, Vec<String>, bool, bool)>,
+}
+
+/// Follows the roster. The order of the variants and fields is the format, and later releases may
+/// append to it.
+#[derive(Serialize, Deserialize)]
+enum WireState {
+    Running {
+        directory: Option<DirectoryId>,
+        is_voter: Option<bool>,
+        lineage: Lineage,
+        /// For each peer of the roster: its directory, whether it votes, and its name.
+        peers: Vec<(Option<DirectoryId>, Option<bool>, Option<String>)>,
+    },
+    New { id: u64, cluster_id: u64, token: Option<u64> },
+    Former,
+    Starting,
 }
 
 /// Why a node did not respond to an inquiry or accept a connection for requests.
@@ -113,8 +83,39 @@ pub fn inquire(
     security: &Security,
     timeout: Duration,
 ) -> Result<Roster, RequestsError> {
-    ask(address, security, timeout, &SocketShutdown::default())
-        .map_err(|why| explain(address, security, timeout, &why))
+    match ask(address, security, &anonymous_inquiry(), timeout, &SocketShutdown::default()) {
+        Ok(Response::Running(roster)) => Ok(roster),
+        Ok(_) => Err(RequestsError::Failed("it is not running as a member yet".to_owned())),
+        Err(why) => Err(explain(address, security, timeout, &why)),
+    }
+}
+
+/// Asks these addresses concurrently, so that hosts which are down cost one timeout together.
+/// Returns the response of each, or why there is none.
+#[doc(hidden)]
+pub fn inquire_all(
+    addresses: BTreeSet<String>,
+    security: &Security,
+    timeout: Duration,
+) -> Vec<(String, Result<Response, RequestsError>)> {
+    let ask = |address: &str| {
+        ask(address, security, &anonymous_inquiry(), timeout, &SocketShutdown::default())
+            .map_err(|why| explain(address, security, timeout, &why))
+    };
+    thread::scope(|scope| {
+        let start = |address: String| {
+            let target = address.clone();
+            (address, thread::Builder::new().spawn_scoped(scope, move || ask(&target)))
+        };
+        let inquiries: Vec<_> = addresses.into_iter().map(start).collect();
+        // A node that could not be asked is left out: it has not been silent.
+        let finished = inquiries.into_iter().map(|(at, thread)| Some((at, thread.ok()?.join().ok()?)));
+        finished.flatten().collect()
+    })
+}
+
+pub(crate) fn anonymous_inquiry() -> Vec<u8> {
+    handshake::anonymous_hello(Protocol::newest(Purpose::Inquiry), 0)
 }
 
 /// Turns the failure of a connection of a newer kind into an error.
@@ -142,24 +143,43 @@ pub(crate) fn explain(
 pub(crate) fn ask(
     address: &str,
     security: &Security,
+    hello: &[u8],
     timeout: Duration,
     socket_shutdown: &SocketShutdown,
-) -> Result<Roster, HandshakeError> {
-    let hello = handshake::anonymous_hello(Protocol::newest(Purpose::Inquiry), 0);
-    let (_, body) = exchange(address, security, &hello, timeout, socket_shutdown)?;
-    let WireRoster { node_id, cluster_id, timeline, applied, peers } =
-        handshake::read_message(Purpose::Inquiry, &body)?;
-    let peer = |(id, mut addresses, was_met, is_connected): (u64, Vec<String>, _, _)| {
+) -> Result<Response, HandshakeError> {
+    let (_, body) = exchange(address, security, hello, timeout, socket_shutdown)?;
+    let (wire, rest): (WireRoster, _) = handshake::read_message(Purpose::Inquiry, &body)?;
+    let mut roster = Roster::new(NodeId::new(wire.node_id), address, wire.cluster_id);
+    roster.timeline = wire.timeline;
+    roster.applied = wire.applied.into();
+    for (id, mut addresses, was_met, is_connected) in wire.peers {
         addresses.retain(|address| handshake::is_address(address));
-        RosterPeer { id: NodeId::new(id), addresses, was_met, is_connected }
-    };
-    Ok(Roster {
-        node_id: NodeId::new(node_id),
-        address: address.to_owned(),
-        cluster_id,
-        timeline,
-        applied: applied.into(),
-        peers: peers.into_iter().map(peer).collect(),
+        let mut peer = RosterPeer::new(NodeId::new(id), addresses);
+        peer.was_met = was_met;
+        peer.is_connected = is_connected;
+        roster.peers.push(peer);
+    }
+    if rest.is_empty() {
+        return Ok(Response::Running(roster));
+    }
+    Ok(match codec::decode(rest).map(|(state, _)| state) {
+        Ok(WireState::Running { directory, is_voter, lineage, peers }) => {
+            roster.directory = directory;
+            roster.is_voter = is_voter;
+            roster.lineage = lineage;
+            for (peer, (directory, is_voter, name)) in roster.peers.iter_mut().zip(peers) {
+                peer.directory = directory;
+                peer.is_voter = is_voter;
+                peer.name = name;
+            }
+            Response::Running(roster)
+        }
+        Ok(WireState::New { id, cluster_id, token }) => {
+            Response::New { id: NodeId::new(id), cluster_id, token }
+        }
+        Ok(WireState::Former) => Response::Former,
+        // A state of a later release is no permission to found a cluster.
+        Ok(WireState::Starting) | Err(_) => Response::Starting,
     })
 }
 
@@ -190,70 +210,40 @@ pub(crate) fn exchange(
     outcome
 }
 
-/// Responds to an inquiry.
-pub(crate) fn respond(shared: &Shared, mut stream: &dyn Transport) -> io::Result<()> {
+/// Responds to an inquiry at a running network.
+pub(crate) fn respond(shared: &Shared, stream: &dyn Transport) -> io::Result<()> {
     // Without discovery, a network does not know how recent its peers are.
     let Some(discoverer) = &shared.discoverer else { return Ok(()) };
-    let applied = lock(&discoverer.state).applied;
-    let peer = |link: &Link| {
-        let was_met = shared.known_peers.directory_of(link.peer).is_some();
-        (link.peer.get(), link.addresses(), was_met, link.is_connected())
-    };
-    let links = shared.links.all();
-    let roster = WireRoster {
-        node_id: shared.me.node_id.get(),
-        cluster_id: shared.me.cluster_id,
-        timeline: shared.known_peers.profile().timeline,
-        applied: applied.into(),
-        peers: links.iter().filter(|link| !link.is_guest()).map(|link| peer(link)).collect(),
-    };
-    stream.write_all(&handshake::encode(Protocol::newest(Purpose::Inquiry), &roster))
+    write_response(stream, Response::Running(discoverer.roster(shared)))
 }
 
-/// Listens for up to `timeout` for a node that connects to this one as its peer `own`, or as any
-/// peer if that is `None`. Returns that node's address, which is empty if its release does not send
-/// one. No connection is accepted.
-///
-/// This is how a node that starts alone with an empty data directory learns that it is already a
-/// member of a cluster, and must not bootstrap another.
-///
-/// # Errors
-///
-/// If the listener fails.
-pub fn await_caller(
-    listener: &TcpListener,
-    own: impl Into<Option<NodeId>>,
-    security: &Security,
-    timeout: Duration,
-) -> io::Result<Option<String>> {
-    let (own, end) = (own.into(), Instant::now() + timeout);
-    listener.set_nonblocking(true)?;
-    let mut caller = None;
-    while caller.is_none()
-        && let Some(left) = end.checked_duration_since(Instant::now())
-    {
-        let Ok((stream, remote)) = listener.accept() else {
-            thread::sleep(ACCEPT_PAUSE);
-            continue;
-        };
-        stream.set_nonblocking(false)?;
-        let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
-        // A caller that says nothing must leave time for the others.
-        let patience = left.min(timeout / 4);
-        let stream = security.accept(Arc::new(stream), patience);
-        let body = stream.and_then(|stream| handshake::read_frame(&*stream, &mut frames, patience));
-        if let Ok((protocol, Ok(hello))) = body.and_then(|body| handshake::read_hello(&body))
-            && protocol.purpose == Purpose::Messages
-            && own.is_none_or(|own| hello.to == own.get())
-        {
-            caller = match hello.details {
-                // A node with an empty log is new itself, and waits to be added.
-                Some(details) if Position::from(details.last) == Position::ORIGIN => None,
-                Some(details) => Some(reachable(&details.address, remote.ip())),
-                None => Some(String::new()),
+pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> io::Result<()> {
+    // Version 0.1.2 takes a roster without ids for that of an unrelated node, and ignores it.
+    let mut wire = WireRoster {
+        node_id: 0,
+        cluster_id: 0,
+        timeline: None,
+        applied: Position::ORIGIN.into(),
+        peers: Vec::new(),
+    };
+    let state = match response {
+        Response::Running(roster) => {
+            let split = |peer: RosterPeer| {
+                let RosterPeer { id, addresses, was_met, is_connected, .. } = peer;
+                let further = (peer.directory, peer.is_voter, peer.name);
+                ((id.get(), addresses, was_met, is_connected), further)
             };
+            let (peers, further) = roster.peers.into_iter().map(split).unzip();
+            let Roster { cluster_id, timeline, directory, is_voter, lineage, .. } = roster;
+            let (node_id, applied) = (roster.node_id.get(), roster.applied.into());
+            wire = WireRoster { node_id, cluster_id, timeline, applied, peers };
+            WireState::Running { directory, is_voter, lineage, peers: further }
         }
-    }
-    listener.set_nonblocking(false)?;
-    Ok(caller)
+        Response::New { id, cluster_id, token } => {
+            WireState::New { id: id.get(), cluster_id, token }
+        }
+        Response::Former => WireState::Former,
+        _ => WireState::Starting,
+    };
+    stream.write_all(&handshake::encode(Protocol::newest(Purpose::Inquiry), &(wire, state)))
 }

@@ -41,6 +41,11 @@ impl std::fmt::Debug for Diversion {
 #[cfg(not(feature = "tls"))]
 #[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "as with the feature")]
 impl Security {
+    /// Returns true if this node connects to others with TLS.
+    pub fn dials_tls(&self) -> bool {
+        false
+    }
+
     pub(crate) fn connect(
         &self,
         socket: Arc<TcpStream>,

@@ -176,6 +176,10 @@ impl<B: Backend> Worker<B> {
         if let Some(version) = self.reports.changed_version(self.backend.version()) {
             self.notify(Event::ClusterChanged(version));
         }
+        if let Some(names) = self.backend.changed_names() {
+            self.surroundings.progress.note_names(names);
+        }
+        self.surroundings.progress.note_unwritten(self.backend.is_unwritten());
         self.backend.flush()?;
         // Only now has the backend reported the members up to there.
         if let Some(applied) = self.unreported.take() {

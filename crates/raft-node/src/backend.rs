@@ -1,11 +1,12 @@
 //! [`Backend`]: a replicated state that keeps its own files, and answers its clients by itself.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Entries, Index, SendSnapshot, Snapshot};
+use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_net_tcp::SnapshotSource;
 
 use crate::problem::Problem;
@@ -86,6 +87,17 @@ pub trait Backend: Send + 'static {
     /// Returns the cluster version set by the applied entries.
     fn version(&self) -> ClusterVersion {
         ClusterVersion::default()
+    }
+
+    /// Returns the names that the members have announced, if they have changed since the last call.
+    /// An empty node with another name does not take a member's place.
+    fn changed_names(&mut self) -> Option<BTreeMap<NodeId, String>> {
+        None
+    }
+
+    /// Returns true if it is certain that no client has ever written to the state.
+    fn is_unwritten(&self) -> bool {
+        false
     }
 
     /// Returns true if [`snapshot`](Self::snapshot) can serve this request now. A backend that

@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 
 use handoff::Sender;
 use log::error;
-use raft_core::{Index, Message, NodeId, ReadLog, Write};
+use raft_core::{ClusterConfig, Index, Message, NodeId, ReadLog, Write};
 use raft_net_tcp::{Discovery, Network, Progress, Requests, SnapshotSender, StatsReader};
 use raft_storage::thread::{LogEvent, LogRequest, LogThread};
 use raft_storage::{FileDisk, Log};
@@ -150,6 +150,10 @@ impl<B: Backend> Runtime<B::Application> for Threads<B> {
         *known = peers.into_keys().collect();
     }
 
+    fn follow_members(&self, members: &Arc<ClusterConfig>) {
+        self.progress.note_members(Arc::clone(members));
+    }
+
     fn apply(&self, work: ApplyWork<B::Application>) {
         if let ApplyWork::Entries { .. } = work {
             self.has_history.store(true, Ordering::Relaxed);
@@ -222,6 +226,7 @@ impl<B: Backend> Engine<B> {
         let known = peers.network.peers.iter().map(|(id, _)| *id).collect();
         let known = Arc::new(Mutex::new(known));
         discovery.last = status.last;
+        discovery.members = Some(Arc::clone(&status.cluster));
         discovery.has_rejoined = status.boots >= FIRST_BOOTS;
         let network = peers::start(
             peers,

@@ -9,6 +9,7 @@
 //! A paced loop makes the cluster slow enough to watch: messages of peers wait for the next
 //! iteration.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
@@ -190,6 +191,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
     /// caller must finish.
     pub fn run(mut self) -> (Inbox<A>, R) {
         let mut events = Vec::new();
+        let mut members = None;
         loop {
             self.inbox.take(&mut events);
             let now = self.clock.now();
@@ -210,6 +212,10 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             }
             if let Some(observer) = &mut self.inbox.observer {
                 observer.end_iteration(now, self.replica.raft(), &self.effects);
+            }
+            let latest = self.replica.raft().cluster();
+            if members.as_deref() != Some(latest) {
+                self.runtime.follow_members(members.insert(Arc::new(latest.clone())));
             }
             if !self.carry_out() {
                 return (self.inbox, self.runtime);

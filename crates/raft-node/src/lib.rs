@@ -11,7 +11,6 @@
 //! Other crates provide the Raft algorithm (`raft-core`), the log (`raft-storage`) and the network
 //! (`raft-net-tcp`). To use a different log or network, build on `raft-core` directly.
 
-mod admission;
 mod apply;
 mod arrival;
 mod backend;
@@ -20,7 +19,9 @@ mod clock;
 mod engine;
 mod event_loop;
 mod histogram;
+mod inquirer;
 mod log_messages;
+mod markers;
 mod member;
 mod node;
 mod observer;
@@ -42,12 +43,15 @@ mod sync_times;
 mod timed_log;
 mod typed;
 
-pub use arrival::{Arrival, network_timing};
+#[expect(deprecated, reason = "released programs use it")]
+pub use arrival::Arrival;
 pub use backend::{Backend, SnapshotError, SnapshotFiles};
 pub use clock::Clock;
 pub use engine::{Engine, Meters, Parts};
 pub use event_loop::{EventLoop, EventSenders, Inbox, LoopTiming, queues};
 pub use histogram::Histogram;
+pub use inquirer::network_timing;
+pub use markers::{Resolution, resolve};
 pub use member::Member;
 pub use node::{
     BackupError, Changes, ClusterState, Metrics, Node, Pending, Recovery, Status, recover, restore,
@@ -56,6 +60,7 @@ pub use observer::Observer;
 pub use peers::PeerSettings;
 pub use problem::{Problem, ProblemHandler};
 pub use raft_core::{Command, Index, NodeId, RoleKind, Term};
+pub use raft_lifecycle::Bootstrap;
 pub use raft_net_tcp::Security;
 #[cfg(feature = "tls")]
 pub use raft_net_tcp::tls;
@@ -72,6 +77,13 @@ pub use state_store::{Batch, StateStore};
 pub use superseded::Superseded;
 pub use sync_times::SyncTimes;
 pub use typed::{Typed, TypedState};
+
+/// The parts of a start that `kv-server` shares. Not a stable API.
+#[doc(hidden)]
+pub mod life_cycle {
+    pub use crate::inquirer::Inquirer;
+    pub use crate::markers::Markers;
+}
 
 /// The membership and address logic, for `raft-node-sim`. Not a stable API.
 #[doc(hidden)]

@@ -11,15 +11,18 @@ use std::time::{Duration, Instant};
 use handoff::Sender;
 use pacing::LogThrottle;
 use raft_core::NodeId;
+use raft_lifecycle::{Rejections, Verdict};
 use raft_net_tcp::{Discovery, Finding, Introduction, NetEvent, Network, RefusalCode, StartError};
 
-use crate::admission::{Admission, GRACE, Verdict};
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ClusterVersion, Event};
 use crate::superseded::Superseded;
 
 /// The shortest time between two warnings that a peer refuses this node although it continues.
 const REFUSAL_PAUSE: Duration = Duration::from_mins(10);
+
+/// How long the members have to learn of a new one before it counts as removed.
+const GRACE: Duration = Duration::from_secs(5);
 
 /// Settings for the connections to peers.
 #[derive(Debug)]
@@ -55,7 +58,7 @@ pub(crate) fn start<A: Application>(
         dir: config.directory.as_ref().map(|directory| directory.path.clone()),
         has_history,
         peers: peers_now,
-        state: Arc::new(Mutex::new((Admission::default(), LogThrottle::new(REFUSAL_PAUSE)))),
+        state: Arc::new(Mutex::new((Rejections::default(), LogThrottle::new(REFUSAL_PAUSE)))),
         problems: problems.clone(),
     };
     let (to_loop, of_findings) = (inside.clone(), monitor.clone());
@@ -78,11 +81,8 @@ pub(crate) fn start<A: Application>(
             }
         };
     };
-    let introduction = Introduction::new(feature_level);
-    let introduction = match cluster.timeline {
-        Some(id) => introduction.with_timeline(id),
-        None => introduction,
-    };
+    let mut introduction = Introduction::new(feature_level);
+    introduction.timeline = cluster.timeline.or(discovery.marks.timeline);
     let network = Network::start_discovering(
         listener,
         config,
@@ -110,7 +110,7 @@ struct AdmissionMonitor {
     has_history: Arc<AtomicBool>,
     /// The other nodes to which this one connects.
     peers: Arc<Mutex<BTreeSet<NodeId>>>,
-    state: Arc<Mutex<(Admission, LogThrottle)>>,
+    state: Arc<Mutex<(Rejections, LogThrottle)>>,
     problems: ProblemHandler,
 }
 
@@ -182,8 +182,8 @@ impl AdmissionMonitor {
             return;
         }
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let (admission, warnings) = &mut *state;
-        match admission.refused(peer, members, now) {
+        let (rejections, warnings) = &mut *state;
+        match rejections.replaced(peer, members) {
             // This node may have acknowledged entries or votes that are not in this directory.
             Verdict::Stop => self.problems.halt(&Problem::RefusedByMajority { peer }),
             Verdict::Continue if warnings.is_due((), now) => {

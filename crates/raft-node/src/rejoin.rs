@@ -10,7 +10,8 @@
 //!    a member that had durably stored that term before. (A campaign of its own without any answer
 //!    has no consequences, and one that it won had the votes of nodes that were in its term.)
 //! 2. So the highest *current* term of all other members is at least that term. All of them must
-//!    answer, because a missing one may be the one with that term.
+//!    answer, because a missing one may be the one with that term. The exception is a member that
+//!    no other one has ever met, if it needed one of them for a majority.
 //! 3. The node stores a vote for itself in that term, so it cannot vote again in it or in earlier
 //!    ones. And it accepts the statement that its log is complete only from a leader of that term
 //!    or a later one; the proof of recovery (`raft-core/src/recovery.rs`) depends on this.
@@ -21,14 +22,14 @@
 //! start. The entries that only these two had are lost, and nothing can tell which ones those were.
 //!
 //! Registering the new directory cannot be undone. So a node first makes sure that all members
-//! respond ([`Arrival::await_members`](crate::Arrival::await_members)).
+//! respond to an inquiry.
 //!
 //! A marker file exists until everything is durable. If a crash interrupts the process, the next
 //! start begins again, whether it is asked to or not.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -37,17 +38,15 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use raft_core::{Body, Entries, HardState, Index, Message, NodeId, PersistId, Term, Write};
+use raft_lifecycle::Reason;
 use raft_net_tcp::{
     Config, Directory, DirectoryId, Discovery, Introduction, NetEvent, Network, PEERS_FILE,
-    Refusal, Security, StartError,
+    Refusal, RefusalCode, Security, StartError,
 };
 use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError};
 
+use crate::markers::{Markers, REJOINING, SUPERSEDED};
 use crate::startup::seed;
-use crate::superseded::Superseded;
-
-/// The marker of an unfinished return.
-const MARKER: &str = "rejoining";
 
 /// How often a member without an answer is asked.
 const MOST_QUESTIONS: u32 = 240;
@@ -95,9 +94,9 @@ impl Rejoin {
         if state_file.try_exists()? {
             return Err(RejoinError::StateIsThere { file: state_file.to_owned() });
         }
-        File::create(dir.join(MARKER))?.sync_all()?;
-        durable_fs::sync_directory(dir)?;
-        Superseded::unmark(dir)?;
+        let markers = Markers::new(dir);
+        markers.replace(REJOINING, "")?;
+        markers.remove(SUPERSEDED)?;
         remove_failed_attempt(dir, &disk)?;
         Ok(Some(Self {
             dir: dir.to_owned(),
@@ -111,7 +110,7 @@ impl Rejoin {
     pub fn is_unfinished(dir: &Path) -> bool {
         // If the marker cannot be checked, the normal start fails for the same reason and reports
         // it.
-        dir.join(MARKER).exists()
+        dir.join(REJOINING).exists()
     }
 
     /// Sets the address at which the other members reach this node. It may have changed.
@@ -158,12 +157,14 @@ impl Rejoin {
             Directory { id: DirectoryId::new(log.id()), path: dir.clone(), rejoins: true };
         let network = Config { directory: Some(directory), ..network };
         let mut discovery = Discovery::default();
-        (discovery.address, discovery.security) = (address, security);
+        discovery.address = address;
+        discovery.security = security;
+        let markers = Markers::new(&dir);
+        discovery.marks = markers.marks()?;
         let term = ask_all(network, discovery, feature_level, answer_timeout, later_peers)?;
         begin_again(own, &mut log, recovered.hard_state, term)?;
         drop(log);
-        fs::remove_file(dir.join(MARKER))?;
-        durable_fs::sync_directory(&dir)?;
+        markers.remove(REJOINING)?;
         warn!(
             "rejoining in term {term}: copying the data from the other members; this node will \
              not vote until it has caught up"
@@ -226,7 +227,9 @@ fn ask_all(
     let in_use = |source| StartError::Listen { address, source };
     let listener = TcpListener::bind(address).map_err(in_use)?;
     let terms = config.peers.iter().map(|(id, _)| (*id, None)).collect();
-    let introduction = Introduction::new(feature_level);
+    let mut introduction = Introduction::new(feature_level);
+    // Another cluster at a member's address must not register this directory.
+    introduction.timeline = discovery.marks.timeline;
     let network =
         Network::start_discovering(listener, config, introduction, discovery, on_event, drop)?;
     let answers = Answers { own, terms }.gather(&network, &events, answer_timeout, later_peers);
@@ -367,6 +370,25 @@ pub enum RejoinError {
     Network(StartError),
     /// A system call failed.
     Io(io::Error),
+}
+
+impl RejoinError {
+    /// Converts the reason why a node has not started after this `timeout`, if it is about a rejoin.
+    pub(crate) fn of(reason: &Reason, timeout: Duration) -> Option<Self> {
+        Some(match *reason {
+            Reason::MembersSilent(ref silent) => {
+                Self::Unanswered { silent: silent.keys().copied().collect(), timeout }
+            }
+            Reason::InUse { peer } => Self::InUse { peer },
+            Reason::NoMember { peer } => Self::NoMember { peer },
+            Reason::Alone => Self::Alone,
+            Reason::OtherCluster { peer, .. } => {
+                let refusal = Refusal { code: RefusalCode::Cluster, sentence: reason.to_string() };
+                Self::Refused { peer, refusal }
+            }
+            _ => return None,
+        })
+    }
 }
 
 impl From<OpenError> for RejoinError {

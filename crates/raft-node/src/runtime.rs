@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::Arc;
 
-use raft_core::{Index, Message, NodeId, ReadLog, Write};
+use raft_core::{ClusterConfig, Index, Message, NodeId, ReadLog, Write};
 use raft_net_tcp::SnapshotSender;
 
 use crate::replica::{Application, ApplyWork, ClusterVersion};
@@ -27,6 +28,8 @@ pub trait Runtime<A: Application>: Debug + Send {
     fn follow_cluster(&self, cluster: ClusterVersion);
     /// Connects to these nodes, at these addresses, and to no others.
     fn follow_peers(&self, peers: BTreeMap<NodeId, String>);
+    /// Notes the latest configuration, so that other nodes can be told who votes.
+    fn follow_members(&self, _members: &Arc<ClusterConfig>) {}
     /// Queues work for the apply thread.
     fn apply(&self, work: ApplyWork<A>);
     /// Sends error responses for failed requests.

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_core::{ClusterConfig, Config, NodeId};
+use raft_lifecycle::{Bootstrap, Intent};
 use raft_net_tcp::Security;
 
-use crate::arrival::network_timing;
+use crate::inquirer::network_timing;
 use crate::member::Member;
 use crate::problem::ProblemHandler;
 use crate::replica::LogRetention;
@@ -25,8 +26,8 @@ pub struct Settings {
     pub id: NodeId,
     /// All members with their addresses (`host:port`). The first start of a cluster sets its
     /// membership, so every node needs the same list. Later changes go through
-    /// [`Node`](crate::Node). These addresses are tried in addition to the recorded ones, so nodes
-    /// can move: each needs its own address and that of one running member.
+    /// [`Node`](crate::Node). An address that has changed since the last start replaces the
+    /// recorded one, so nodes can move: each needs its own address and that of one running member.
     pub members: BTreeMap<NodeId, Member>,
     /// The data directory. It is created if it does not exist.
     pub dir: PathBuf,
@@ -40,6 +41,10 @@ pub struct Settings {
     /// [`Rejoin`](crate::Rejoin). Ignored if there is a log. A node detects this automatically if
     /// another member is running.
     pub rejoins: bool,
+    /// When a node with an empty data directory may found the cluster. With anything but the
+    /// default, [`start`](crate::Node::start) blocks until the other nodes allow it, so start each
+    /// node on its own thread. Use [`Bootstrap::All`] wherever volumes can be lost.
+    pub bootstrap: Bootstrap,
     /// Whether this voter leaves leadership to the others, for example at a small third site. It
     /// declines transfers, and is elected only if the others elect nobody, usually because they
     /// lack entries that it has. It then leads until one of them has caught up.
@@ -93,6 +98,7 @@ impl Settings {
             listener: None,
             joins: false,
             rejoins: false,
+            bootstrap: Bootstrap::default(),
             never_leads: false,
             may_have_old_members: true,
             timeout: Duration::from_secs(5),
@@ -126,6 +132,17 @@ impl Settings {
     pub(crate) fn bootstrap_members(&self) -> ClusterConfig {
         let members = if self.joins { BTreeMap::new() } else { self.members.clone() };
         ClusterConfig::of_voters(members.into_keys())
+    }
+
+    /// Returns the place that the node takes if nothing contradicts it.
+    pub(crate) fn intent(&self) -> Intent {
+        let mut intent = Intent::new(self.id, self.cluster_id(), self.peers());
+        let is_wildcard = |it: &str| it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+        intent.address = Some(self.own_address()).filter(|address| !is_wildcard(address));
+        intent.bootstrap = self.bootstrap;
+        intent.rejoins = self.rejoins;
+        intent.is_added = self.joins;
+        intent
     }
 
     /// Returns the addresses of the other members, as these settings have them.

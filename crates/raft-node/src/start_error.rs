@@ -49,6 +49,9 @@ pub enum StartError {
         /// The file that marks the directory.
         marker: PathBuf,
     },
+    /// The data directory is empty, and the node cannot tell which cluster it belongs to. Start it
+    /// again later, or [`resolve`](crate::resolve) the doubt.
+    Undecided(String),
     /// The core rejects the settings or the contents of the log.
     Core(BootError),
     /// The network cannot be started, or a thread cannot be spawned.
@@ -84,10 +87,11 @@ impl fmt::Display for StartError {
             Self::Superseded { marker } => write!(
                 f,
                 "this data directory belongs to a second cluster with the same id, and holds \
-                 writes that the first one lacks: move it away to rejoin the first cluster, or \
-                 stop that cluster permanently and remove {}",
+                 writes that the first one lacks ({} marks it): move it away to rejoin the first \
+                 cluster, or keep it with raft_node::resolve",
                 marker.display()
             ),
+            Self::Undecided(why) => write!(f, "this empty node has not started: {why}"),
             Self::Core(error) => error.fmt(f),
             Self::Network(error) => error.fmt(f),
             Self::Io(error) => write!(f, "a system call failed during startup: {error}"),

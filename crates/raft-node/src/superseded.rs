@@ -5,18 +5,17 @@
 //! earlier one, it marks its directory and stops. No node serves from a marked directory again:
 //!
 //! - If no client has written to it, the next start discards it, and the node rejoins.
-//! - Otherwise only the operator can decide which of the two clusters counts.
+//! - Otherwise only the operator can [decide](crate::resolve) which of the two clusters counts.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use raft_core::{Index, Payload};
-use raft_net_tcp::PEERS_FILE;
+use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
 use raft_storage::{FileDisk, Log, META_FILE, Options};
 
-/// The marker. It holds the address of a member of the earlier cluster, if that is known.
-const MARKER: &str = "superseded";
+use crate::markers::{Markers, SUPERSEDED, remove};
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 1 << 20;
@@ -25,8 +24,7 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Superseded {
-    /// The file that marks the directory. To keep the later cluster, the operator stops the earlier
-    /// one and removes this file.
+    /// The file that marks the directory.
     pub marker: PathBuf,
     /// The address of a member of the earlier cluster, if it is known.
     pub contact: Option<String>,
@@ -40,15 +38,7 @@ impl Superseded {
     ///
     /// If the marker cannot be written.
     pub fn mark(dir: &Path, contact: &str) -> io::Result<()> {
-        let mut file = File::create(dir.join(MARKER))?;
-        writeln!(file, "{contact}")?;
-        file.sync_all()?;
-        durable_fs::sync_directory(dir)
-    }
-
-    /// Removes the mark, because the node is rejoining.
-    pub(crate) fn unmark(dir: &Path) -> io::Result<()> {
-        remove(&dir.join(MARKER))
+        Markers::new(dir).replace(SUPERSEDED, &format!("{contact}\n"))
     }
 
     /// Returns `None` unless `dir` is marked.
@@ -57,7 +47,7 @@ impl Superseded {
     ///
     /// If the marker cannot be read.
     pub fn find(dir: &Path) -> io::Result<Option<Self>> {
-        let marker = dir.join(MARKER);
+        let marker = dir.join(SUPERSEDED);
         // If the directory cannot be used, opening the log reports that in more detail.
         if !marker.exists() {
             return Ok(None);
@@ -79,26 +69,33 @@ impl Superseded {
         state_file: &Path,
         is_of_client: impl Fn(&[u8]) -> bool,
     ) -> io::Result<bool> {
-        let disk = FileDisk::create(&self.dir).map_err(io::Error::other)?;
-        // Without the meta file, an earlier attempt has checked the log, and was interrupted.
-        if self.dir.join(META_FILE).try_exists()? {
-            if is_written(disk, is_of_client)? {
-                return Ok(false);
-            }
-            remove(&self.dir.join(META_FILE))?;
-            durable_fs::sync_directory(&self.dir)?;
+        if self.is_written(is_of_client)? {
+            return Ok(false);
         }
+        self.discard(state_file).map(|()| true)
+    }
+
+    pub(crate) fn is_written(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
+        // Without the meta file, an earlier attempt has checked the log, and was interrupted.
+        if !self.dir.join(META_FILE).try_exists()? {
+            return Ok(false);
+        }
+        is_written(FileDisk::create(&self.dir).map_err(io::Error::other)?, is_of_client)
+    }
+
+    pub(crate) fn discard(&self, state_file: &Path) -> io::Result<()> {
+        remove(&self.dir.join(META_FILE))?;
+        durable_fs::sync_directory(&self.dir)?;
         // Only files of the node: the operator may keep others here.
         for item in fs::read_dir(&self.dir)? {
             let item = item?;
-            let is_ours = |name: &str| name == PEERS_FILE || raft_storage::is_file_of_log(name);
+            let is_ours = |name: &str| [PEERS_FILE, ADDRESSES_FILE].contains(&name) || raft_storage::is_file_of_log(name);
             if item.file_name().to_str().is_some_and(is_ours) {
                 remove(&item.path())?;
             }
         }
         remove(state_file)?;
-        durable_fs::sync_directory(&self.dir)?;
-        Ok(true)
+        durable_fs::sync_directory(&self.dir)
     }
 }
 
@@ -124,11 +121,4 @@ fn is_written(disk: FileDisk, is_of_client: impl Fn(&[u8]) -> bool) -> io::Resul
         }
     }
     Ok(false)
-}
-
-fn remove(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }

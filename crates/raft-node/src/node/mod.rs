@@ -4,6 +4,7 @@
 //! loop or, through `forwarding`, to the leader. `in_loop` is the node's part of the event loop,
 //! and `backend` its part of the apply thread.
 
+mod arrive;
 mod backend;
 mod backup;
 mod changes;

@@ -5,37 +5,31 @@ use std::net::{TcpListener, ToSocketAddrs};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
 
 use log::{error, info};
 use raft_core::{NodeId, Raft, RoleKind, Time};
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
-use raft_storage::{FileDisk, META_FILE, Options};
+use raft_storage::{FileDisk, Options};
 
 use super::Node;
+use super::arrive::{Start, arrive};
 use super::backend::{Outlets, StateBackend};
 use super::changes::Published;
 use super::dispatcher::{Dispatcher, Waiter};
 use super::in_loop::{InLoop, Response};
 use super::replicated::Replicated;
 use super::status::Progress;
-use crate::arrival::Arrival;
 use crate::clock::Clock;
 use crate::engine::{Engine, Parts};
 use crate::event_loop::unbounded_queues;
-use crate::member::{FEATURE_LEVEL, NodeCommand, TIMELINE};
+use crate::member::FEATURE_LEVEL;
 use crate::peers::PeerSettings;
-use crate::rejoin::Rejoin;
 use crate::replica::{Event, Replica, Request, RequestError};
 use crate::saved_state::{Checkpoint, StateFile};
 use crate::settings::Settings;
 use crate::start_error::StartError;
 use crate::startup::{OpenLogError, OpenedLog, boot, open_log, seed};
 use crate::state_store::StateStore;
-use crate::superseded::Superseded;
-
-/// How many of the longest election timeouts the other members have to answer a node that returns.
-const ANSWER_TIMEOUTS: u32 = 20;
 
 /// How many round trips must fit into the shortest election timeout.
 const ROUND_TRIPS_PER_ELECTION: u32 = 3;
@@ -47,22 +41,18 @@ impl<S: StateStore> Node<S> {
     ///
     /// # Errors
     ///
-    /// If the data directory or the address cannot be used.
+    /// If the data directory or the address cannot be used, or if the directory is empty and the
+    /// other nodes leave it in doubt which cluster the node belongs to.
     pub fn start(mut settings: Settings, empty: S) -> Result<Self, StartError> {
         let (id, file) = (settings.id, StateFile::new(&settings.dir));
         let unreadable = |source| StartError::State { file: file.path().to_owned(), source };
-        let mut listener = listen(&mut settings)?;
+        let listener = listen(&mut settings)?;
         let listen = listener.local_addr()?;
         let log_options = Options::new(id, settings.cluster_id(), &*settings.cluster);
         let has_database = Replicated::stored_checkpoint(&empty).map_err(unreadable)?.is_some();
-        if let Some((rejoin, arrival)) = arrive(&settings, &file, &listener, has_database)? {
-            // The network that asks the others listens as well, and shuts its socket.
-            drop(listener);
-            let network = settings.network(listen, arrival.peers);
-            let timeout = answer_timeout(&settings);
-            rejoin.finish(&log_options, network, FEATURE_LEVEL, timeout, |_| None)?;
-            listener = bind(&listen)?;
-        }
+        let Start { listener, inquirer, marks, enters } =
+            arrive(&settings, &file, listener, &log_options, has_database)?;
+        settings.joins |= enters;
         let members = settings.bootstrap_members();
         let checkpoint = Checkpoint::at_the_beginning(settings.cluster_id(), members);
         let mut replicated = Replicated { state: empty, checkpoint };
@@ -112,9 +102,14 @@ impl<S: StateStore> Node<S> {
             problems: settings.problems.clone(),
         };
         let mut discovery = Discovery::default();
-        (discovery.address, discovery.security) =
-            (settings.own_address(), settings.security.clone());
-        (discovery.hints, discovery.applied) = (settings.peers().into_iter().collect(), at.at);
+        discovery.address = settings.own_address();
+        discovery.security = settings.security.clone();
+        discovery.hints = settings.peers().into_iter().collect();
+        discovery.applied = at.at;
+        discovery.is_restored = !marks.lineage.predecessors.is_empty();
+        discovery.marks = marks;
+        // Until now, it has told empty nodes that this one has data.
+        drop(inquirer);
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, |_, _| {
             Ok(StateBackend::new(replicated, saved_bytes, &settings, file, outlets))
         })?;
@@ -222,52 +217,6 @@ fn replica<S: StateStore>(
     Ok((if settings.never_leads { replica.never_leading() } else { replica }, published))
 }
 
-/// Begins to rejoin if the node has lost its data directory. The arrival has the other members.
-fn arrive(
-    settings: &Settings,
-    file: &StateFile,
-    listener: &TcpListener,
-    has_database: bool,
-) -> Result<Option<(Rejoin, Arrival)>, StartError> {
-    let (id, dir) = (settings.id, &settings.dir);
-    let mut arrival =
-        Arrival::new(id, settings.cluster_id(), settings.peers(), settings.heartbeat_interval);
-    arrival.security = settings.security.clone();
-    let superseded = Superseded::find(dir)?;
-    if let Some(superseded) = &superseded {
-        let is_of_client = |command: &[u8]| {
-            !matches!(NodeCommand::decode(command), Ok(NodeCommand::Record { id: TIMELINE, .. }))
-        };
-        if !superseded.discard_unless_written(file.path(), is_of_client)? {
-            return Err(StartError::Superseded { marker: superseded.marker.clone() });
-        }
-        arrival.contacts.extend(superseded.contact.clone());
-    }
-    let is_unfinished = Rejoin::is_unfinished(dir);
-    if dir.join(META_FILE).exists() && !is_unfinished {
-        return Ok(None);
-    }
-    // A database that was loaded from a restored state file may have been interrupted.
-    if has_database && !file.path().exists() {
-        return Err(StartError::StateWithoutLog { dir: dir.clone() });
-    }
-    let is_known = settings.rejoins || is_unfinished || superseded.is_some();
-    if !arrival.was_member(|| listener.try_clone())? && !is_known {
-        return Ok(None);
-    }
-    // A state without a log is rejected, without waiting for the others.
-    if !file.path().exists() {
-        arrival.await_members(Some(answer_timeout(settings)))?;
-    }
-    let begun = Rejoin::begin(dir, file.path(), true, !arrival.peers.is_empty())?;
-    let begun = begun.map(|rejoin| rejoin.reached_at(settings.own_address()));
-    Ok(begun.map(|rejoin| (rejoin.secured(settings.security.clone()), arrival)))
-}
-
-fn answer_timeout(settings: &Settings) -> Duration {
-    ANSWER_TIMEOUTS * settings.election_timeout.1
-}
-
 fn listen(settings: &mut Settings) -> Result<TcpListener, StartError> {
     if let Some(listener) = settings.listener.take() {
         return Ok(listener);
@@ -276,7 +225,7 @@ fn listen(settings: &mut Settings) -> Result<TcpListener, StartError> {
     bind(&own.address)
 }
 
-fn bind(address: &(impl ToSocketAddrs + ToString)) -> Result<TcpListener, StartError> {
+pub(super) fn bind(address: &(impl ToSocketAddrs + ToString)) -> Result<TcpListener, StartError> {
     let refused = |source| StartError::Listen { address: address.to_string(), source };
     TcpListener::bind(address).map_err(refused)
 }

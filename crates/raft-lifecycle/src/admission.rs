@@ -1,0 +1,97 @@
+//! [`admit`]: the rules of the handshake between two nodes with the same cluster id.
+
+use raft_core::{NodeId, Position};
+
+use crate::intent::differ;
+use crate::roster::{DirectoryId, Roster};
+
+/// One side of a handshake. An earlier release leaves out what it does not know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Party {
+    /// Its timeline.
+    pub timeline: Option<u64>,
+    /// The hash of its cluster's token.
+    pub token: Option<u64>,
+    /// Its data directory.
+    pub directory: Option<DirectoryId>,
+    /// Whether the directory replaces a lost one.
+    pub rejoins: bool,
+    /// The directory that it has on record for the other side.
+    pub on_record: Option<DirectoryId>,
+}
+
+/// Why a node does not admit another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// They belong to different foundings or restores.
+    Timeline,
+    /// They were founded with different tokens.
+    Token,
+    /// The other node is not a member.
+    NoMember,
+    /// The other node is known with another directory.
+    Directory,
+    /// One of the two before, from a node that may belong to another timeline. It says nothing
+    /// about the other node, which must not stop because of it.
+    Unproven,
+    /// This node is known to the other one with another directory.
+    OwnDirectory,
+}
+
+/// Decides whether `own` admits `other`. If so, it records the other's directory first.
+///
+/// # Errors
+///
+/// The first objection that applies.
+pub fn admit(own: &Party, other: &Party, is_peer: bool) -> Result<(), Objection> {
+    // First: the members of another cluster say nothing about those of this one.
+    if differ(own.timeline, other.timeline) {
+        return Err(Objection::Timeline);
+    }
+    if differ(own.token, other.token) {
+        return Err(Objection::Token);
+    }
+    let can_judge = own.timeline.is_some() || other.timeline.is_none();
+    let judge = |objection| Err(if can_judge { objection } else { Objection::Unproven });
+    if !is_peer {
+        return judge(Objection::NoMember);
+    }
+    if differ(own.on_record, other.directory) && !other.rejoins {
+        return judge(Objection::Directory);
+    }
+    // Its entries would give an emptied node a history, and hide the loss.
+    if differ(other.on_record, own.directory) && !own.rejoins {
+        return Err(Objection::OwnDirectory);
+    }
+    Ok(())
+}
+
+/// Returns whether a node that is not among this node's peers may nevertheless be a member.
+///
+/// The log of a member holds the entry that added it. If this node has `applied` everything in that
+/// log and still does not know the other node, the other node was removed or has not been added
+/// yet.
+pub fn is_ahead(last_of_other: Position, applied: Position) -> bool {
+    last_of_other > applied
+}
+
+/// Returns whether `other` may connect although it is no peer, because it knows more of the same
+/// history (Raft thesis, §4.1).
+pub fn is_guest(own: &Party, applied: Position, other: &Party, last_of_other: Position) -> bool {
+    is_same_history(own.timeline, other.timeline)
+        && is_ahead(last_of_other, applied)
+        && admit(own, other, true).is_ok()
+}
+
+/// Returns whether a node that knows all that node `own` knows does not count it as a member.
+pub fn shows_removal(roster: &Roster, own: NodeId, timeline: Option<u64>, last: Position) -> bool {
+    last != Position::ORIGIN
+        && !is_ahead(last, roster.applied)
+        && is_same_history(timeline, roster.timeline)
+        && roster.peer(own).is_none()
+}
+
+/// A node learns the timeline from its log, so this one may not have it yet.
+fn is_same_history(own: Option<u64>, other: Option<u64>) -> bool {
+    own.is_none() || own == other
+}

@@ -1,0 +1,223 @@
+//! [`Cluster`]: the rosters that belong together, and what they say about this node.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use raft_core::NodeId;
+
+use crate::intent::{Intent, differ};
+use crate::marks::{Marks, Resolution};
+use crate::reason::Reason;
+use crate::roster::{DirectoryId, Roster, RosterPeer};
+use crate::survey::{Response, Survey};
+
+/// What a cluster is to this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing<'a> {
+    /// The record of this member matches the node's flags.
+    Member(&'a RosterPeer),
+    /// The node may be this member, but the record cannot be compared with its flags.
+    Doubtful(&'a RosterPeer),
+    /// It is the cluster of the node's flags, but does not list the node.
+    Outsider,
+    Stranger,
+}
+
+/// The nodes of one cluster id and timeline that have responded.
+#[derive(Debug)]
+pub(crate) struct Cluster<'a> {
+    /// The most recent roster.
+    pub(crate) source: &'a Roster,
+    /// The rosters of the last round.
+    pub(crate) current: Vec<&'a Roster>,
+    /// Also those of nodes that have fallen silent.
+    all: Vec<&'a Roster>,
+    pub(crate) standing: Standing<'a>,
+    /// The flags list one of its nodes.
+    pub(crate) is_listed: bool,
+    /// The node's own directory, if it has one.
+    directory: Option<DirectoryId>,
+}
+
+/// Groups the rosters of a survey.
+pub(crate) fn clusters<'a>(
+    intent: &Intent,
+    marks: &Marks,
+    survey: &'a Survey,
+    directory: Option<DirectoryId>,
+) -> Vec<Cluster<'a>> {
+    let rosters = survey.latest().filter_map(|(_, response, is_current)| match response {
+        Response::Running(roster) => Some((roster, is_current)),
+        _ => None,
+    });
+    let mut rosters: Vec<_> = rosters.collect();
+    // The first roster of a cluster becomes its source. Another process with this node's id does
+    // not list that id, so it is the last choice.
+    rosters.sort_by_key(|(roster, is_current)| {
+        let is_other = roster.node_id != intent.id || intent.is_id_derived;
+        Reverse((roster.timeline.is_some(), is_other, roster.applied, *is_current))
+    });
+    let mut clusters: Vec<Cluster<'a>> = Vec::new();
+    for (roster, is_current) in rosters {
+        let found = clusters.iter().position(|cluster| cluster.includes(roster));
+        let at = found.unwrap_or_else(|| {
+            clusters.push(Cluster {
+                source: roster,
+                current: Vec::new(),
+                all: Vec::new(),
+                standing: Standing::Stranger,
+                is_listed: false,
+                directory,
+            });
+            clusters.len() - 1
+        });
+        clusters[at].all.push(roster);
+        clusters[at].current.extend(is_current.then_some(roster));
+        clusters[at].is_listed |= intent.lists(&roster.address);
+    }
+    for cluster in &mut clusters {
+        cluster.standing = cluster.assess(intent, marks, survey);
+    }
+    clusters
+}
+
+impl<'a> Cluster<'a> {
+    fn includes(&self, roster: &Roster) -> bool {
+        let source = self.source;
+        if roster.cluster_id != source.cluster_id
+            || differ(roster.lineage.token, source.lineage.token)
+        {
+            return false;
+        }
+        if roster.timeline.is_some() {
+            return roster.timeline == source.timeline;
+        }
+        // It is behind, unless it is an emptied founder in the place of the real member.
+        let on_record = source.peer(roster.node_id).and_then(|peer| peer.directory);
+        !differ(on_record, roster.directory)
+    }
+
+    fn assess(&self, intent: &Intent, marks: &Marks, survey: &Survey) -> Standing<'a> {
+        let source = self.source;
+        let is_ignored = marks.resolution == Some(Resolution::Separate) && !self.is_listed;
+        let has_other_id = !intent.is_cluster_id_derived && source.cluster_id != intent.cluster_id;
+        if is_ignored || has_other_id || differ(intent.token, source.lineage.token) {
+            return Standing::Stranger;
+        }
+        // Every node that is alone at this address derives the same cluster id, so that proves
+        // nothing.
+        let is_named = !intent.is_cluster_id_derived
+            || !intent.listed.is_empty()
+                && (source.cluster_id == intent.cluster_id || self.succeeds(intent.cluster_id));
+        let Some(seat) = self.find_seat(intent, survey, is_named) else {
+            return if is_named { Standing::Outsider } else { Standing::Stranger };
+        };
+        if differ(intent.name.as_ref(), seat.name.as_ref()) {
+            return Standing::Stranger;
+        }
+        let is_here = intent.address.as_ref().is_some_and(|address| seat.is_at(address));
+        let is_confirmed = intent.rejoins || marks.resolution == Some(Resolution::Rejoin);
+        if is_named || is_confirmed || is_here && (self.is_listed || intent.name == seat.name) {
+            Standing::Member(seat)
+        } else {
+            Standing::Doubtful(seat)
+        }
+    }
+
+    /// Returns the member that this node may be.
+    fn find_seat(&self, intent: &Intent, survey: &Survey, is_named: bool) -> Option<&'a RosterPeer> {
+        let source = self.source;
+        let is_here = |peer: &&RosterPeer| intent.address.as_ref().is_some_and(|at| peer.is_at(at));
+        let may_be = |peer: &&RosterPeer| intent.is_id_derived || peer.id == intent.id;
+        let by_address = source.peers.iter().filter(may_be).find(is_here);
+        let called = self.all.iter().filter_map(|roster| survey.callers.get(&roster.address)?.to);
+        let by_call = || called.filter_map(|id| source.peer(id)).find(may_be);
+        // Every cluster has small ids, so an id alone means nothing to an unlisted one.
+        let by_id = || source.peer(intent.id).filter(|_| is_named || self.is_listed);
+        by_address.or_else(by_call).or_else(by_id)
+    }
+
+    /// Returns true if the cluster was restored or recovered in place of the one with this id.
+    pub(crate) fn succeeds(&self, cluster_id: u64) -> bool {
+        self.all.iter().any(|roster| roster.lineage.predecessors.contains(&cluster_id))
+    }
+
+    /// Returns the member that this node is.
+    pub(crate) fn seat(&self) -> Option<&'a RosterPeer> {
+        match self.standing {
+            Standing::Member(seat) => Some(seat),
+            _ => None,
+        }
+    }
+
+    /// Returns false while its founders wait for their first leader.
+    pub(crate) fn exists(&self) -> bool {
+        self.source.has_history()
+    }
+
+    pub(crate) fn reaches_majority(&self) -> bool {
+        self.current.iter().any(|roster| roster.reaches_majority())
+    }
+
+    /// Returns true if a node has this member on record with a directory that is not this node's.
+    pub(crate) fn knows_another_directory(&self, id: NodeId) -> bool {
+        let mut records = self.all.iter().filter_map(|roster| roster.peer(id));
+        // A record without an id may be that of the node's own directory.
+        records.any(|it| {
+            it.was_met && (self.directory.is_none() || differ(it.directory, self.directory))
+        })
+    }
+
+    /// Returns the members other than `own`, each at its most likely address.
+    pub(crate) fn members(&self, intent: &Intent, own: NodeId) -> BTreeMap<NodeId, String> {
+        let recorded = self.source.peers.iter().map(|peer| {
+            // The roster is more recent than the flags only about a member that it is connected to.
+            let is_in_flags = !peer.is_connected && !intent.is_id_derived;
+            let listed = intent.listed.get(&peer.id).filter(|_| is_in_flags);
+            (peer.id, listed.or(peer.addresses.first()).cloned().unwrap_or_default())
+        });
+        let mut members: BTreeMap<_, _> = recorded.collect();
+        members.insert(self.source.node_id, self.source.address.clone());
+        for roster in &self.current {
+            members.entry(roster.node_id).and_modify(|address| address.clone_from(&roster.address));
+        }
+        members.remove(&own);
+        members
+    }
+
+    pub(crate) fn has_responded(&self, id: NodeId) -> bool {
+        self.current.iter().any(|roster| roster.node_id == id)
+    }
+
+    /// Returns the members whose terms an emptied `seat` must learn, if all of them respond.
+    pub(crate) fn witnesses(
+        &self,
+        intent: &Intent,
+        survey: &Survey,
+        seat: &RosterPeer,
+    ) -> Result<BTreeMap<NodeId, String>, Reason> {
+        let is_in_use = |it: &&&Roster| it.peer(seat.id).is_some_and(|own| own.is_connected);
+        if let Some(roster) = self.current.iter().find(is_in_use) {
+            return Err(Reason::InUse { peer: roster.node_id });
+        }
+        let mut members = self.members(intent, seat.id);
+        let is_present = |id: NodeId, address: &String| {
+            self.has_responded(id) || survey.current.get(address) == Some(&Response::EarlierRelease)
+        };
+        // A node that nobody has met cannot have asked for a vote or sent an entry, unless it and
+        // the lost directory were a majority by themselves.
+        let never_ran = |peer: &RosterPeer| {
+            let was_met = |roster: &&Roster| roster.peer(peer.id).is_some_and(|it| it.was_met);
+            peer.is_voter.is_some()
+                && members.get(&peer.id).is_some_and(|address| !is_present(peer.id, address))
+                && !self.all.iter().any(was_met)
+        };
+        if !self.source.is_majority(false, |peer| peer.id == seat.id || never_ran(peer)) {
+            let exempt: Vec<_> = self.source.peers.iter().filter(|it| never_ran(it)).collect();
+            members.retain(|id, _| exempt.iter().all(|peer| peer.id != *id));
+        }
+        let mut silent = members.clone();
+        silent.retain(|id, address| !is_present(*id, address));
+        if silent.is_empty() { Ok(members) } else { Err(Reason::MembersSilent(silent)) }
+    }
+}

@@ -1,0 +1,396 @@
+//! [`decide`]: what a starting node does.
+
+use std::collections::BTreeMap;
+
+use raft_core::NodeId;
+
+use crate::cluster::{Cluster, Standing, clusters};
+use crate::intent::{Bootstrap, Intent, differ};
+use crate::marks::{Former, Marks, Resolution};
+use crate::reason::Reason;
+use crate::roster::{DirectoryId, Lineage, RosterPeer};
+use crate::survey::{Caller, Response, Survey};
+
+/// What a data directory holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Contents {
+    /// Nothing of a node, or only an interrupted attempt to rejoin.
+    Empty,
+    /// The log of a node.
+    Log {
+        /// Whether its cluster has, or had, other members.
+        has_peers: bool,
+    },
+    /// The log of a founder that another cluster has [claimed](crate::review).
+    Superseded {
+        /// Whether anything in it would be missed.
+        has_client_data: bool,
+    },
+    /// The files of another store, which the node can convert.
+    Convertible,
+}
+
+/// A node's place in a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Place {
+    /// The id of the node.
+    pub id: NodeId,
+    /// The id of the cluster.
+    pub cluster_id: u64,
+    /// The other members, with their addresses.
+    pub peers: BTreeMap<NodeId, String>,
+    /// The address of the member that has named the others, unless they come from the flags.
+    pub source: Option<String>,
+    /// What the node stores before it creates its log.
+    pub marks: Marks,
+}
+
+/// What a starting node does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Plan {
+    /// Continue with the log.
+    Resume,
+    /// Turn the log into that of a new cluster with one member, and decide again.
+    Recover,
+    /// Convert the other store's files.
+    TakeOver,
+    /// Remove the log and the state, and decide again.
+    Discard,
+    /// Move the log and the state aside, and decide again.
+    SetAside,
+    /// Start as one of the founders in the flags.
+    Found(Place),
+    /// Start without a configuration, in a seat that was never taken. The node votes, but cannot
+    /// campaign before it has the cluster's state.
+    Enter(Place),
+    /// Replace a lost data directory, with the terms of these members.
+    Rejoin(Place, BTreeMap<NodeId, String>),
+    /// Ask to be added: at this address, or at the contacts in the flags.
+    Join(Option<String>),
+    /// Ask the others, or ask them again, and decide again.
+    Wait(Reason),
+    /// Waiting cannot help.
+    Reject(Reason),
+}
+
+/// A plan, and the evidence that must outlive a restart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Decision {
+    /// What to do.
+    pub plan: Plan,
+    /// To be stored as [`Marks::former`] first.
+    pub former: Option<Former>,
+}
+
+impl From<Plan> for Decision {
+    fn from(plan: Plan) -> Self {
+        Self { plan, former: None }
+    }
+}
+
+/// Decides what a starting node does. Only an empty node needs the `survey`.
+pub fn decide(intent: &Intent, contents: Contents, marks: &Marks, survey: &Survey) -> Decision {
+    let plan = match contents {
+        // A restart with the same flags must not recover the node again and again.
+        Contents::Log { has_peers: true } if intent.recovers => Plan::Recover,
+        Contents::Log { .. } => Plan::Resume,
+        Contents::Superseded { has_client_data: false } => Plan::Discard,
+        Contents::Superseded { .. } if marks.resolution == Some(Resolution::Rejoin) => Plan::SetAside,
+        Contents::Superseded { .. } => Plan::Wait(Reason::Suspended),
+        Contents::Convertible => Plan::TakeOver,
+        Contents::Empty if intent.joins => Plan::Join(None),
+        Contents::Empty => return EmptyNode::new(intent, marks, survey, None).decide(),
+    };
+    plan.into()
+}
+
+/// A node without entries.
+pub(crate) struct EmptyNode<'a> {
+    intent: &'a Intent,
+    marks: &'a Marks,
+    survey: &'a Survey,
+    clusters: Vec<Cluster<'a>>,
+}
+
+/// A cluster, and the member of it that this node is.
+type Seat<'a> = (&'a Cluster<'a>, &'a RosterPeer);
+
+impl<'a> EmptyNode<'a> {
+    pub(crate) fn new(
+        intent: &'a Intent,
+        marks: &'a Marks,
+        survey: &'a Survey,
+        directory: Option<DirectoryId>,
+    ) -> Self {
+        Self { intent, marks, survey, clusters: clusters(intent, marks, survey, directory) }
+    }
+
+    pub(crate) fn decide(&self) -> Decision {
+        let mut addresses = self.survey.addresses(self.intent, self.marks).into_iter();
+        // Any node that was not asked yet may be the one that knows.
+        if addresses.any(|address| !self.survey.current.contains_key(&address)) {
+            return Plan::Wait(Reason::Asking).into();
+        }
+        self.weigh()
+    }
+
+    /// Applies the rules, from the strongest evidence to none.
+    pub(crate) fn weigh(&self) -> Decision {
+        let seats = self.clusters.iter().filter_map(|cluster| Some((cluster, cluster.seat()?)));
+        let (lost, vacant): (Vec<_>, Vec<_>) = seats.partition(|seat| self.was_taken(*seat));
+        // A leftover node of an earlier installation must not outrank the cluster that runs now.
+        let is_alive = |(cluster, seat): &&Seat<'_>| {
+            cluster.reaches_majority() || cluster.witnesses(self.intent, self.survey, seat).is_ok()
+        };
+        match lost.iter().filter(is_alive).collect::<Vec<_>>()[..] {
+            [] => {}
+            [seat] => return self.rejoin(*seat),
+            [(one, seat), (other, _), ..] => {
+                let addresses = [one, other].map(|cluster| cluster.source.address.clone());
+                return Self::as_former((one, seat), Plan::Wait(Reason::TwoClusters(addresses)));
+            }
+        }
+        if let Some(decision) = vacant.iter().find_map(|seat| self.take_vacant(*seat)) {
+            return decision;
+        }
+        if let Some(decision) = self.clusters.iter().find_map(|it| self.without_seat(it)) {
+            return decision;
+        }
+        if let Some(seat) = lost.first() {
+            return self.rejoin(*seat);
+        }
+        self.without_cluster().into()
+    }
+
+    /// Returns the mark that says that the node was a member, if it applies to these flags.
+    fn former(&self) -> Option<&Former> {
+        let Intent { id, cluster_id, is_added, .. } = *self.intent;
+        // The operator may have added the machine again, or to another cluster.
+        let applies = |it: &&Former| !is_added || (it.id, it.cluster_id) == (id, cluster_id);
+        self.marks.former.as_ref().filter(applies)
+    }
+
+    /// Returns true if the node must assume that it has voted or acknowledged entries in this seat.
+    fn was_taken(&self, (cluster, seat): Seat<'_>) -> bool {
+        let source = cluster.source;
+        let is_marked = self.former().is_some_and(|former| {
+            former.cluster_id == source.cluster_id && !differ(former.timeline, source.timeline)
+        });
+        // The nodes that have met it may be down. Only its own flags can vouch for a first start.
+        let is_first_start = self.intent.is_added
+            || self.is_own_founding((cluster, seat))
+            || cluster.succeeds(self.intent.cluster_id)
+            || self.is_announced(seat);
+        cluster.knows_another_directory(seat.id)
+            || cluster.exists() && (is_marked || self.intent.rejoins || !is_first_start)
+    }
+
+    fn is_own_founding(&self, (cluster, seat): Seat<'_>) -> bool {
+        let Intent { id, cluster_id, .. } = *self.intent;
+        (cluster.source.cluster_id, seat.id) == (cluster_id, id) && !self.intent.listed.is_empty()
+    }
+
+    /// Returns true if the cluster may expect this node to join. Joining finds that out.
+    fn is_announced(&self, seat: &RosterPeer) -> bool {
+        let may_be_learner = seat.is_voter.map_or(self.intent.is_id_derived, |it| !it);
+        self.intent.can_join && may_be_learner
+    }
+
+    fn rejoin(&self, (cluster, seat): Seat<'_>) -> Decision {
+        let plan = match cluster.witnesses(self.intent, self.survey, seat) {
+            Ok(witnesses) => Plan::Rejoin(self.place_in((cluster, seat)), witnesses),
+            Err(reason) => Plan::Wait(reason),
+        };
+        Self::as_former((cluster, seat), plan)
+    }
+
+    /// Decides about a seat that no responding node has seen taken.
+    fn take_vacant(&self, (cluster, seat): Seat<'_>) -> Option<Decision> {
+        let (intent, source) = (self.intent, cluster.source);
+        if !cluster.exists() || cluster.current.is_empty() || intent.is_added {
+            return None;
+        }
+        let is_founder = self.is_own_founding((cluster, seat));
+        // The mark is of another founding, and one of the two is a twin.
+        if is_founder && self.former().is_some() {
+            return None;
+        }
+        if !is_founder && self.is_announced(seat) {
+            return Some(Plan::Join(Some(source.address.clone())).into());
+        }
+        let mut silent = cluster.members(intent, seat.id);
+        silent.retain(|id, address| {
+            let is_empty = matches!(
+                self.survey.current.get(address),
+                Some(Response::New { .. } | Response::Former)
+            );
+            !cluster.has_responded(*id) && !is_empty
+        });
+        let plan = if intent.bootstrap != Bootstrap::Majority && !silent.is_empty() {
+            Plan::Wait(Reason::SeatUnconfirmed(silent))
+        } else if is_founder && source.lineage.predecessors.is_empty() {
+            let Place { marks, .. } = self.place_in((cluster, seat));
+            Plan::Found(Place { marks, ..self.place_in_flags() })
+        } else {
+            // Empty founders of a restored cluster must not elect one of themselves.
+            Plan::Enter(self.place_in((cluster, seat)))
+        };
+        Some(plan.into())
+    }
+
+    /// Decides about the cluster of the node's flags, if that does not list the node.
+    fn without_seat(&self, cluster: &Cluster<'_>) -> Option<Decision> {
+        let (intent, source) = (self.intent, cluster.source);
+        if cluster.standing != Standing::Outsider || !cluster.exists() || intent.is_added {
+            return None;
+        }
+        let reason = Reason::NoMember { peer: source.node_id };
+        let plan = if cluster.current.is_empty() {
+            return None;
+        } else if intent.can_join && !intent.rejoins {
+            Plan::Join(Some(source.address.clone()))
+        } else if cluster.reaches_majority() {
+            Plan::Reject(reason)
+        } else {
+            // A node that is behind may not have heard of this one yet.
+            Plan::Wait(reason)
+        };
+        let former = Former::new(intent.id, intent.cluster_id, &source.address);
+        Some(Decision { plan, former: Some(Former { timeline: source.timeline, ..former }) })
+    }
+
+    /// Decides for a node that no responding cluster has a place for.
+    fn without_cluster(&self) -> Plan {
+        let intent = self.intent;
+        if intent.rejoins || self.former().is_some() {
+            return self.rejoin_by_flags();
+        }
+        if intent.is_added {
+            return Plan::Enter(self.place_in_flags());
+        }
+        if let Some(reason) = self.sign_of_cluster() {
+            return Plan::Wait(reason);
+        }
+        let mut silent = intent.listed.clone();
+        silent.retain(|id, address| !self.is_new(*id, address));
+        let is_confirmed = self.marks.resolution == Some(Resolution::Rejoin);
+        match intent.bootstrap {
+            _ if is_confirmed => Plan::Wait(Reason::NoCluster),
+            Bootstrap::Never => Plan::Wait(Reason::NoCluster),
+            Bootstrap::All if !silent.is_empty() => Plan::Wait(Reason::FoundersSilent(silent)),
+            _ if !self.survey.has_listened => Plan::Wait(Reason::Asking),
+            _ => Plan::Found(self.place_in_flags()),
+        }
+    }
+
+    /// Decides for a node that was a member, although no roster says so.
+    fn rejoin_by_flags(&self) -> Plan {
+        let intent = self.intent;
+        let mut silent = intent.listed.clone();
+        silent.retain(|_, at| self.survey.current.get(at) != Some(&Response::EarlierRelease));
+        if silent.is_empty() && !intent.listed.is_empty() {
+            return Plan::Rejoin(self.place_in_flags(), intent.listed.clone());
+        }
+        match (self.former(), self.listed_stranger()) {
+            (Some(former), _) => Plan::Wait(Reason::WasMember { source: former.source.clone() }),
+            (None, Some(reason)) => Plan::Reject(reason),
+            _ if !silent.is_empty() => Plan::Wait(Reason::MembersSilent(silent)),
+            _ if self.survey.has_listened => Plan::Reject(Reason::Alone),
+            _ => Plan::Wait(Reason::Asking),
+        }
+    }
+
+    fn listed_stranger(&self) -> Option<Reason> {
+        let is_other = |it: &&Cluster<'_>| it.is_listed && it.exists() && it.seat().is_none();
+        let source = self.clusters.iter().find(is_other)?.source;
+        Some(Reason::OtherCluster {
+            peer: source.node_id,
+            address: source.address.clone(),
+            cluster_id: source.cluster_id,
+            expected: self.intent.cluster_id,
+        })
+    }
+
+    /// Returns why a founding could be a second one.
+    fn sign_of_cluster(&self) -> Option<Reason> {
+        let of_cluster = |cluster: &Cluster<'_>| {
+            let address = cluster.source.address.clone();
+            match cluster.standing {
+                _ if !cluster.exists() => None,
+                Standing::Doubtful(_) => Some(Reason::Claimed { address }),
+                // It has fallen silent before this node could take its place.
+                Standing::Member(_) | Standing::Outsider => Some(Reason::Unavailable { address }),
+                Standing::Stranger => None,
+            }
+        };
+        let of_listed = |(address, response, _): (&String, &Response, bool)| {
+            let address = Some(address.clone()).filter(|it| self.intent.lists(it))?;
+            match response {
+                Response::Former => Some(Reason::PeerWasMember { address }),
+                Response::Starting => Some(Reason::Unavailable { address }),
+                Response::Secured => Some(Reason::Secured { address }),
+                _ => None,
+            }
+        };
+        let of_caller = |caller: &Caller| {
+            self.is_unexplained(caller).then(|| Reason::Claimed { address: caller.address.clone() })
+        };
+        (self.clusters.iter().find_map(of_cluster))
+            .or_else(|| self.listed_stranger())
+            .or_else(|| self.survey.latest().find_map(of_listed))
+            .or_else(|| self.survey.callers.values().find_map(of_caller))
+    }
+
+    /// Returns true for a caller that may claim this node, and has not responded to an inquiry.
+    fn is_unexplained(&self, caller: &Caller) -> bool {
+        let intent = self.intent;
+        let is_for_this = caller.to.is_some_and(|to| to == intent.id || intent.is_id_derived);
+        // An earlier release can be a fellow founder, or a new node that waits to be added. If it
+        // knows this node with another directory, it says so in the handshake.
+        let is_harmless = caller.address.is_empty()
+            && (!intent.listed.is_empty() || !intent.is_cluster_id_derived);
+        let is_ignored = self.marks.resolution == Some(Resolution::Separate);
+        let has_responded = matches!(self.survey.current.get(&caller.address), Some(Response::Running(_)));
+        caller.has_entries && is_for_this && !is_harmless && !is_ignored && !has_responded
+    }
+
+    /// Returns true if this founder has responded that it takes part in the same founding.
+    fn is_new(&self, listed: NodeId, address: &str) -> bool {
+        let (id, cluster_id, token) = match self.survey.current.get(address) {
+            Some(Response::New { id, cluster_id, token }) => (*id, *cluster_id, *token),
+            Some(Response::Running(it)) => (it.node_id, it.cluster_id, it.lineage.token),
+            _ => return false,
+        };
+        (id, cluster_id) == (listed, self.intent.cluster_id) && !differ(token, self.intent.token)
+    }
+
+    fn place_in_flags(&self) -> Place {
+        let Intent { id, cluster_id, token, .. } = *self.intent;
+        let lineage = Lineage { token, ..Lineage::default() };
+        let resolution = self.marks.resolution.filter(|it| *it == Resolution::Separate);
+        let marks = Marks { resolution, lineage, ..Marks::default() };
+        Place { id, cluster_id, peers: self.intent.listed.clone(), source: None, marks }
+    }
+
+    fn place_in(&self, (cluster, seat): Seat<'_>) -> Place {
+        let source = cluster.source;
+        let lineage = source.lineage.clone();
+        Place {
+            id: seat.id,
+            cluster_id: source.cluster_id,
+            peers: cluster.members(self.intent, seat.id),
+            source: Some(source.address.clone()),
+            marks: Marks { timeline: source.timeline, lineage, ..Marks::default() },
+        }
+    }
+
+    fn as_former((cluster, seat): Seat<'_>, plan: Plan) -> Decision {
+        let source = cluster.source;
+        let former = Former::new(seat.id, source.cluster_id, &source.address);
+        Decision { plan, former: Some(Former { timeline: source.timeline, ..former }) }
+    }
+}

@@ -1,0 +1,160 @@
+//! [`Reason`]: why a node does not start yet.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use raft_core::NodeId;
+
+/// Why a node waits, or cannot start. It displays as a sentence without a remedy, because that
+/// depends on the program's flags.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reason {
+    /// It has not asked everyone yet, or still listens for callers.
+    Asking,
+    /// It may found only with all founders, and these have not responded that they are new.
+    FoundersSilent(BTreeMap<NodeId, String>),
+    /// It may not found, and no cluster has a place for it.
+    NoCluster,
+    /// It has lost its data directory, and these members have not responded.
+    MembersSilent(BTreeMap<NodeId, String>),
+    /// No responding member has met it, but these may have.
+    SeatUnconfirmed(BTreeMap<NodeId, String>),
+    /// A member is connected to another process with its id.
+    InUse {
+        /// The member.
+        peer: NodeId,
+    },
+    /// Its cluster does not list it.
+    NoMember {
+        /// The member that says so.
+        peer: NodeId,
+    },
+    /// It is to rejoin, but knows no other member.
+    Alone,
+    /// It has stored that it was a member, and that cluster does not respond.
+    WasMember {
+        /// The address of the node that has said so. Empty if that is unknown.
+        source: String,
+    },
+    /// A listed node belongs to an unrelated cluster.
+    OtherCluster {
+        /// The node.
+        peer: NodeId,
+        /// Its address.
+        address: String,
+        /// The id of its cluster.
+        cluster_id: u64,
+        /// The cluster id that the flags yield.
+        expected: u64,
+    },
+    /// A cluster expects a member here, whose record cannot be compared with the flags.
+    Claimed {
+        /// The address of one of its nodes. Empty if that is unknown.
+        address: String,
+    },
+    /// The nodes at these addresses belong to different clusters, and both have met this node.
+    TwoClusters([String; 2]),
+    /// A listed node knows of an existing cluster, but has none of its data.
+    PeerWasMember {
+        /// Its address.
+        address: String,
+    },
+    /// A node has data, but cannot be asked about it now.
+    Unavailable {
+        /// Its address.
+        address: String,
+    },
+    /// A listed node requires TLS, and this one has none.
+    Secured {
+        /// Its address.
+        address: String,
+    },
+    /// It has founded a second cluster, which has client data.
+    Suspended,
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Asking => write!(f, "it is asking the other nodes whether a cluster exists"),
+            Self::FoundersSilent(silent) => write!(
+                f,
+                "founding requires every founder to respond that it is new, but {} did not",
+                list(silent)
+            ),
+            Self::NoCluster => {
+                write!(f, "it must not found a cluster, and no running cluster lists it")
+            }
+            Self::MembersSilent(silent) => write!(
+                f,
+                "rejoining requires a response from every other member, but {} did not respond",
+                list(silent)
+            ),
+            Self::SeatUnconfirmed(silent) => write!(
+                f,
+                "its cluster exists, and only {} can tell whether this node has run before",
+                list(silent)
+            ),
+            Self::InUse { peer } => {
+                write!(f, "{peer} is connected to another process with this node id")
+            }
+            Self::NoMember { peer } => write!(f, "{peer} does not list this node as a member"),
+            Self::Alone => write!(f, "there is no other member to get the data from"),
+            Self::WasMember { source } => write!(
+                f,
+                "{} has shown that this node was a member of an existing cluster, and no node of \
+                 that cluster responds",
+                node_at(source)
+            ),
+            Self::OtherCluster { peer, address, cluster_id, expected } if cluster_id != expected => {
+                write!(
+                    f,
+                    "this node belongs to cluster {expected:#x}, but {peer} at {address} to \
+                     cluster {cluster_id:#x}"
+                )
+            }
+            Self::OtherCluster { peer, address, .. } => write!(
+                f,
+                "{peer} at {address} belongs to a cluster with the same addresses, but with \
+                 another token or other names"
+            ),
+            Self::Claimed { address } => write!(
+                f,
+                "{} expects a member of its cluster here, and this node cannot tell whether it is \
+                 that member",
+                node_at(address)
+            ),
+            Self::TwoClusters([one, other]) => write!(
+                f,
+                "the nodes at {one} and {other} belong to different clusters, and both have this \
+                 node as a member"
+            ),
+            Self::PeerWasMember { address } => {
+                write!(f, "the node at {address} knows that a cluster already exists")
+            }
+            Self::Unavailable { address } => {
+                write!(f, "the node at {address} has data, but is not running yet")
+            }
+            Self::Secured { address } => write!(
+                f,
+                "the node at {address} requires TLS, so this node cannot ask it whether a cluster \
+                 exists"
+            ),
+            Self::Suspended => write!(
+                f,
+                "it founded a second cluster after losing its data directory, and that cluster \
+                 has writes or members that the first one lacks"
+            ),
+        }
+    }
+}
+
+fn list(nodes: &BTreeMap<NodeId, String>) -> String {
+    let nodes = nodes.iter().map(|(id, address)| format!("{id} at {address}"));
+    nodes.collect::<Vec<_>>().join(", ")
+}
+
+fn node_at(address: &str) -> String {
+    if address.is_empty() { "another node".to_owned() } else { format!("the node at {address}") }
+}

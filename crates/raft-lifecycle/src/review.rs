@@ -1,0 +1,72 @@
+//! [`review`]: a founder that runs finds out that it was a member of a cluster before.
+//!
+//! An emptied founder cannot know that while the others are down. It starts as a founder, and may
+//! found a *twin* of its cluster. That looks just like a new installation which is called by a
+//! leftover node of an old one, so a cluster that has been founded needs strong evidence to yield.
+
+use crate::cluster::{Cluster, Standing, clusters};
+use crate::decision::{EmptyNode, Plan};
+use crate::intent::Intent;
+use crate::marks::{Marks, Resolution};
+use crate::roster::{DirectoryId, Roster};
+use crate::survey::{Response, Survey};
+
+/// A running node that has started as a founder, on an empty data directory.
+#[derive(Clone, Copy, Debug)]
+pub struct Founder<'a> {
+    /// Its flags.
+    pub intent: &'a Intent,
+    /// Its marks.
+    pub marks: &'a Marks,
+    /// Its data directory.
+    pub directory: DirectoryId,
+    /// Its timeline, if it has one.
+    pub timeline: Option<u64>,
+    /// Whether its log has an entry.
+    pub has_entries: bool,
+    /// False if it is known that no client has written to it.
+    pub may_have_client_data: bool,
+}
+
+/// Returns a node of the cluster that the founder belongs to, if that is not the one that it runs.
+/// The founder must then stop serving, and mark its directory as superseded.
+pub fn review<'a>(founder: Founder<'_>, survey: &'a Survey) -> Option<&'a Roster> {
+    let Founder { intent, marks, directory, .. } = founder;
+    if founder.has_entries {
+        let clusters = clusters(intent, marks, survey, Some(directory));
+        return clusters.iter().find(|it| is_original(founder, it)).map(|it| it.source);
+    }
+    // It has nothing to lose yet, so it decides as it would at a start.
+    let decision = EmptyNode::new(intent, marks, survey, Some(directory)).weigh();
+    let source = match (decision.former, decision.plan) {
+        (Some(former), _) => former.source,
+        (None, Plan::Enter(place)) => place.source?,
+        (None, Plan::Join(contact)) => contact?,
+        _ => return None,
+    };
+    match survey.current.get(&source)? {
+        Response::Running(roster) => Some(roster),
+        _ => None,
+    }
+}
+
+/// Returns true if the founder's own cluster is a twin of this one.
+fn is_original(founder: Founder<'_>, cluster: &Cluster<'_>) -> bool {
+    let is_comparable = founder.intent.address.is_some();
+    let seat = match cluster.standing {
+        Standing::Member(seat) if is_comparable => seat,
+        Standing::Member(seat) | Standing::Doubtful(seat) if !founder.may_have_client_data => seat,
+        _ => return false,
+    };
+    let misses_it = |roster: &&Roster| {
+        // The other timeline has never admitted the founder's directory, so it has met another.
+        roster.reaches_majority()
+            && roster.peer(seat.id).is_some_and(|it| it.was_met && !it.is_connected)
+    };
+    founder.marks.resolution != Some(Resolution::Separate)
+        && founder.timeline.is_some()
+        && cluster.exists()
+        && cluster.source.timeline != founder.timeline
+        && seat.directory != Some(founder.directory)
+        && cluster.current.iter().any(misses_it)
+}

@@ -1,0 +1,66 @@
+//! [`AddressFile`]: keeps the [`AddressBook`] in the data directory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use raft_core::{Index, NodeId};
+use raft_lifecycle::AddressBook;
+
+use crate::known_peers::replace;
+use crate::link::lock;
+
+/// The file in the data directory that has the addresses in the flags of the last start.
+pub const FILE: &str = "addresses";
+
+#[derive(Debug)]
+pub(crate) struct AddressFile {
+    path: Option<PathBuf>,
+    book: Mutex<AddressBook>,
+}
+
+impl AddressFile {
+    /// Compares the `hints` with those of the last start. Without a directory, none has changed.
+    pub(crate) fn open(
+        directory: Option<&Path>,
+        hints: &[(NodeId, String)],
+        first_hints: &[(NodeId, String)],
+    ) -> Self {
+        let Some(path) = directory.map(|directory| directory.join(FILE)) else {
+            return Self { path: None, book: Mutex::default() };
+        };
+        // If the file is lost, the flags count as changed. That makes no node call a stranger.
+        let stored = AddressBook::parse(&fs::read_to_string(&path).unwrap_or_default());
+        let mut book = stored.clone();
+        book.start(hints, first_hints);
+        let file = Self { path: Some(path), book: Mutex::new(book.clone()) };
+        if book != stored {
+            file.store(&book);
+        }
+        file
+    }
+
+    pub(crate) fn address(&self, peer: NodeId, recorded: &str, applied: Index) -> String {
+        lock(&self.book).address(peer, recorded, applied).to_owned()
+    }
+
+    /// See [`AddressBook::confirm`]. Only one thread calls this.
+    pub(crate) fn confirm(&self, peer: NodeId, applied: Index) {
+        let mut book = lock(&self.book);
+        let changed = book.confirm(peer, applied).then(|| book.clone());
+        // The event loop needs the lock, and must not wait for the disk.
+        drop(book);
+        changed.inspect(|book| self.store(book));
+    }
+
+    fn store(&self, book: &AddressBook) {
+        let Some(path) = &self.path else { return };
+        // A node must start on a full disk too.
+        if let Err(error) = replace(path, book.to_string().as_bytes()) {
+            log::warn!(
+                "cannot write {}: {error}; keep the addresses in the flags for the next start",
+                path.display()
+            );
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! [`Reception`]: serves the Raft port of a node that has no network yet.
+//!
+//! It responds to inquiries, so that other nodes need not guess from silence. It admits nobody, and
+//! notes who calls: members keep calling one that is gone.
+
+use std::io;
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use raft_core::NodeId;
+use raft_lifecycle::{Caller, Response};
+use wire::frame::FrameReader;
+
+use crate::handshake::{self, HandshakeError, Purpose};
+use crate::inbound_connections::MAX_UNIDENTIFIED;
+use crate::link::lock;
+use crate::roster::write_response;
+use crate::security::Security;
+
+/// The pause between two checks for a caller.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
+
+/// The time for each step of a caller.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves a listener until it is dropped. The listener stays open.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Reception {
+    desk: Arc<Desk>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Debug)]
+struct Desk {
+    security: Security,
+    response: Mutex<Response>,
+    callers: Mutex<Vec<Caller>>,
+    is_closed: AtomicBool,
+}
+
+impl Reception {
+    /// Starts to give this response to every inquiry.
+    ///
+    /// # Errors
+    ///
+    /// If the listener fails, or no thread can be started.
+    pub fn start(
+        listener: &TcpListener,
+        security: Security,
+        response: Response,
+    ) -> io::Result<Self> {
+        let listener = listener.try_clone()?;
+        listener.set_nonblocking(true)?;
+        let desk = Arc::new(Desk {
+            security,
+            response: Mutex::new(response),
+            callers: Mutex::default(),
+            is_closed: AtomicBool::new(false),
+        });
+        let shared = Arc::clone(&desk);
+        let thread = thread::Builder::new().name("raft-net-wait".into());
+        Ok(Self { desk, thread: Some(thread.spawn(move || accept(&shared, &listener))?) })
+    }
+
+    /// Changes the response.
+    pub fn respond_with(&self, response: Response) {
+        *lock(&self.desk.response) = response;
+    }
+
+    /// Returns the nodes that have called since the last time.
+    pub fn take_callers(&self) -> Vec<Caller> {
+        std::mem::take(&mut lock(&self.desk.callers))
+    }
+}
+
+impl Drop for Reception {
+    fn drop(&mut self) {
+        self.desk.is_closed.store(true, Ordering::Relaxed);
+        if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
+            // A panic has been reported by the thread itself.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn accept(desk: &Arc<Desk>, listener: &TcpListener) {
+    while !desk.is_closed.load(Ordering::Relaxed) {
+        let Ok((stream, remote)) = listener.accept() else {
+            thread::park_timeout(ACCEPT_PAUSE);
+            continue;
+        };
+        // Each connection holds a reference. A caller that says nothing must not block the others.
+        if Arc::strong_count(desk) <= MAX_UNIDENTIFIED {
+            let desk = Arc::clone(desk);
+            // A caller that is not served tries again.
+            let _ = thread::Builder::new().spawn(move || serve(&desk, stream, remote.ip()));
+        }
+    }
+    // A network sets the mode that it needs.
+    let _ = listener.set_nonblocking(false);
+}
+
+fn serve(desk: &Desk, stream: TcpStream, remote: IpAddr) -> Result<(), HandshakeError> {
+    stream.set_nonblocking(false)?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    let stream = desk.security.accept(Arc::new(stream), TIMEOUT)?;
+    let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
+    let body = handshake::read_frame(&*stream, &mut frames, TIMEOUT)?;
+    let (protocol, Ok(hello)) = handshake::read_hello(&body)? else { return Ok(()) };
+    if let Some(caller) = hello.caller(protocol.purpose, remote) {
+        let mut callers = lock(&desk.callers);
+        if callers.len() < MAX_UNIDENTIFIED && !callers.contains(&caller) {
+            callers.push(caller);
+        }
+    }
+    if protocol.purpose == Purpose::Inquiry {
+        let response = lock(&desk.response).clone();
+        write_response(&*stream, response)?;
+    }
+    Ok(())
+}
+
+/// Listens for up to `timeout` for a node that connects to this one as its peer `own`, or as any
+/// peer if that is `None`. Returns that node's address, which is empty if its release does not send
+/// one. No connection is accepted.
+///
+/// # Errors
+///
+/// If the listener fails.
+pub fn await_caller(
+    listener: &TcpListener,
+    own: impl Into<Option<NodeId>>,
+    security: &Security,
+    timeout: Duration,
+) -> io::Result<Option<String>> {
+    let (own, begun) = (own.into(), Instant::now());
+    let reception = Reception::start(listener, security.clone(), Response::Starting)?;
+    // A node with an empty log is new itself, and waits to be added.
+    let is_member = |caller: &Caller| {
+        caller.has_entries && caller.to.is_some_and(|to| own.is_none_or(|own| own == to))
+    };
+    while begun.elapsed() < timeout {
+        thread::sleep(ACCEPT_PAUSE);
+        if let Some(caller) = reception.take_callers().into_iter().find(is_member) {
+            return Ok(Some(caller.address));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,166 @@
+//! [`Inquirer`]: collects the evidence from which a starting node decides what to do.
+//!
+//! An empty directory cannot tell whether its node is new, but the other members can. They record
+//! the directory of each node that they meet, and they keep calling a member that is gone. Nothing
+//! here changes another node, so a volume that was only unmounted can still come back.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::TcpListener;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use log::warn;
+use raft_lifecycle::{
+    Caller, Contents, Decision, Intent, Marks, Plan, Reason, Resolution, Response, Survey, decide,
+};
+use raft_net_tcp::{Reception, RequestsError, Security, Timing, inquire_all};
+
+/// The longest pause between two attempts to connect to a peer that is down.
+const MAX_REDIAL: Duration = Duration::from_millis(500);
+
+/// For how many of those pauses a node listens before it founds a cluster.
+const REDIALS_BEFORE_FOUNDING: u32 = 3;
+
+/// The minimum time between two rounds of inquiries.
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
+
+/// The minimum time for each step of an inquiry. A name server may be slow.
+const MIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the network timing for this heartbeat interval. A peer that is down is redialled often
+/// enough to notice that when it starts on an empty data directory.
+pub fn network_timing(heartbeat_interval: Duration) -> Timing {
+    let timing = Timing::for_heartbeat(heartbeat_interval);
+    let backoff_max = timing.silence_timeout.min(MAX_REDIAL);
+    Timing { backoff_min: timing.backoff_min.min(backoff_max), backoff_max, ..timing }
+}
+
+/// Asks other nodes, and responds to them, until it is dropped.
+#[derive(Debug)]
+pub struct Inquirer {
+    /// `None` if the node does not listen.
+    reception: Option<Reception>,
+    security: Security,
+    survey: Survey,
+    /// The marks of the last round.
+    marks: Option<Marks>,
+    /// The maximum time for each step of an inquiry.
+    pub timeout: Duration,
+    listening: Duration,
+    listens_since: Instant,
+    next_round_at: Instant,
+    /// The addresses with which TLS has failed, which was logged.
+    tls_failures: BTreeSet<String>,
+}
+
+impl Inquirer {
+    /// Starts to respond on `listener` that the node is starting.
+    ///
+    /// # Errors
+    ///
+    /// If the listener fails, or no thread can be started.
+    pub fn start(
+        listener: Option<&TcpListener>,
+        security: &Security,
+        heartbeat_interval: Duration,
+    ) -> io::Result<Self> {
+        let timing = network_timing(heartbeat_interval);
+        let receive = |listener| Reception::start(listener, security.clone(), Response::Starting);
+        Ok(Self {
+            reception: listener.map(receive).transpose()?,
+            security: security.clone(),
+            survey: Survey::default(),
+            marks: None,
+            timeout: timing.handshake_timeout.max(MIN_TIMEOUT),
+            listening: REDIALS_BEFORE_FOUNDING * timing.backoff_max,
+            listens_since: Instant::now(),
+            next_round_at: Instant::now(),
+            tls_failures: BTreeSet::new(),
+        })
+    }
+
+    /// Adds a caller that was noticed in another way.
+    pub fn note_caller(&mut self, caller: Caller) {
+        self.survey.note_caller(caller);
+    }
+
+    /// Decides what the node does, after a round of inquiries if that needs one. If the node is to
+    /// wait, call this again: it paces itself.
+    pub fn decide(&mut self, intent: &Intent, contents: Contents, marks: &Marks) -> Decision {
+        thread::sleep(self.next_round_at.saturating_duration_since(Instant::now()));
+        self.next_round_at = Instant::now() + ROUND_PAUSE;
+        self.follow(marks);
+        if let Some(reception) = &self.reception {
+            reception.respond_with(response(intent, contents, marks));
+        }
+        let mut decision = decide(intent, contents, marks, &self.survey);
+        if contents == Contents::Empty && !intent.joins {
+            self.ask(intent, marks);
+            decision = decide(intent, contents, marks, &self.survey);
+        }
+        let listening_end = self.listens_since + self.listening;
+        if decision.plan == Plan::Wait(Reason::Asking) && Instant::now() < listening_end {
+            self.next_round_at = self.next_round_at.min(listening_end);
+        } else if !matches!(decision.plan, Plan::Wait(_) | Plan::Reject(_) | Plan::Join(_)) {
+            self.next_round_at = Instant::now();
+        }
+        decision
+    }
+
+    /// Starts over when the operator has overruled the evidence.
+    fn follow(&mut self, marks: &Marks) {
+        let is_overruled = self.marks.replace(marks.clone()).is_some_and(|before| {
+            marks.resolution == Some(Resolution::Separate)
+                && marks.former.is_none()
+                && (before.resolution != marks.resolution || before.former.is_some())
+        });
+        if is_overruled {
+            self.survey = Survey::default();
+        }
+    }
+
+    fn ask(&mut self, intent: &Intent, marks: &Marks) {
+        self.take_callers();
+        let addresses = self.survey.addresses(intent, marks);
+        let outcomes = inquire_all(addresses, &self.security, self.timeout);
+        let responses = outcomes.into_iter().map(|(address, outcome)| {
+            let response = match outcome {
+                Ok(response) => response,
+                Err(RequestsError::Unsupported) => Response::EarlierRelease,
+                Err(RequestsError::Tls(_)) if !self.security.dials_tls() => Response::Secured,
+                Err(RequestsError::Tls(why)) => {
+                    // Otherwise the operator would only learn that the node does not respond.
+                    if self.tls_failures.insert(address.clone()) {
+                        warn!("cannot connect to {address}: {why}");
+                    }
+                    Response::Silence
+                }
+                Err(_) => Response::Silence,
+            };
+            (address, response)
+        });
+        self.survey.record(responses.collect::<Vec<_>>());
+        if self.listens_since.elapsed() >= self.listening {
+            self.survey.finish_listening();
+        }
+        self.take_callers();
+    }
+
+    fn take_callers(&mut self) {
+        for caller in self.reception.iter().flat_map(Reception::take_callers) {
+            self.survey.note_caller(caller);
+        }
+    }
+}
+
+/// Returns what a node that does not run yet tells others.
+fn response(intent: &Intent, contents: Contents, marks: &Marks) -> Response {
+    match contents {
+        Contents::Empty if !intent.rejoins && marks.former.is_none() => {
+            Response::New { id: intent.id, cluster_id: intent.cluster_id, token: intent.token }
+        }
+        Contents::Empty | Contents::Superseded { .. } => Response::Former,
+        _ => Response::Starting,
+    }
+}

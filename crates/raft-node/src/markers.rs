@@ -1,0 +1,222 @@
+//! [`Markers`]: the small files that say how a data directory relates to its cluster.
+//!
+//! | file | says |
+//! | --- | --- |
+//! | `identity` | the node's [`Marks`] |
+//! | `joined` | the node was no founder, and which id it has asked for |
+//! | `rejoining` | a [`Rejoin`] is unfinished |
+//! | `superseded` | the directory is [`Superseded`] |
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+pub use raft_lifecycle::Resolution;
+use raft_lifecycle::{Contents, Former, Intent, Marks};
+use raft_net_tcp::PEERS_FILE;
+use raft_storage::{FileDisk, META_FILE};
+
+use crate::rejoin::Rejoin;
+use crate::superseded::Superseded;
+
+const IDENTITY: &str = "identity";
+const JOINED: &str = "joined";
+pub(crate) const REJOINING: &str = "rejoining";
+pub(crate) const SUPERSEDED: &str = "superseded";
+
+/// Reads and writes the markers of one data directory. Every change is durable on return.
+#[derive(Clone, Debug)]
+pub struct Markers {
+    dir: PathBuf,
+}
+
+/// Tells the node in `dir` what it cannot find out: whether it is a member of the cluster that
+/// claims it. The node may be waiting, or stopped.
+///
+/// [`Resolution::Separate`] lets an empty node found a cluster, and lets a [`Superseded`] one
+/// continue. Use it only if the other cluster is unrelated, or gone for good.
+///
+/// # Errors
+///
+/// If the directory has a node that is in no doubt, or cannot be written.
+pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> {
+    let markers = Markers::new(dir.as_ref());
+    let is_rejoining = Rejoin::is_unfinished(&markers.dir);
+    if is_rejoining && resolution == Resolution::Separate {
+        let why = "it has begun to rejoin: to start over, empty the directory";
+        return Err(io::Error::new(ErrorKind::InvalidInput, why));
+    }
+    if markers.has_usable_log() {
+        let why = "it has its data and is not suspended, so there is nothing to resolve";
+        return Err(io::Error::new(ErrorKind::InvalidInput, why));
+    }
+    let mut marks = markers.marks()?;
+    marks.resolution = Some(resolution);
+    if resolution != Resolution::Separate {
+        return markers.store(&marks);
+    }
+    marks.former = None;
+    markers.store(&marks)?;
+    markers.remove(SUPERSEDED)
+}
+
+#[expect(clippy::missing_errors_doc, reason = "each fails if the disk does")]
+impl Markers {
+    /// The files that hold no data, and do not keep a backup from being restored.
+    pub const WITHOUT_DATA: [&str; 1] = [IDENTITY];
+
+    /// Returns the markers of `dir`, which need not exist.
+    pub fn new(dir: &Path) -> Self {
+        Self { dir: dir.to_owned() }
+    }
+
+    /// Returns true if the directory has a log that a node can resume.
+    pub fn has_usable_log(&self) -> bool {
+        let has = |name| self.dir.join(name).exists();
+        has(META_FILE) && !has(REJOINING) && !has(SUPERSEDED)
+    }
+
+    /// Returns true if the node has met another one, or has asked to join one.
+    pub fn has_met_others(&self) -> bool {
+        self.dir.join(PEERS_FILE).exists() || self.has_joined()
+    }
+
+    /// Returns what the directory holds. Reads the whole log of a superseded one, and tells its
+    /// commands apart with `is_of_client`.
+    pub fn contents(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<Contents> {
+        Ok(match Superseded::find(&self.dir)? {
+            Some(it) => Contents::Superseded { has_client_data: it.is_written(is_of_client)? },
+            None if self.has_usable_log() => Contents::Log { has_peers: self.has_met_others() },
+            None => Contents::Empty,
+        })
+    }
+
+    /// Returns true if the directory is [`Superseded`].
+    pub fn is_superseded(&self) -> bool {
+        self.dir.join(SUPERSEDED).exists()
+    }
+
+    /// Reads the marks.
+    pub fn marks(&self) -> io::Result<Marks> {
+        self.read(IDENTITY)?.unwrap_or_default().parse().map_err(|why| {
+            let file = self.dir.join(IDENTITY);
+            let why = format!(
+                "{} is damaged ({why}): if the directory has its data, remove this file",
+                file.display()
+            );
+            io::Error::new(ErrorKind::InvalidData, why)
+        })
+    }
+
+    /// Reads the marks of a node without a usable log.
+    pub fn marks_of_empty(&self, intent: &Intent) -> io::Result<Marks> {
+        let mut marks = self.marks()?;
+        // Version 0.1.2 has left no other trace of an interrupted rejoin.
+        if Rejoin::is_unfinished(&self.dir) {
+            marks.former.get_or_insert_with(|| Former::new(intent.id, intent.cluster_id, ""));
+        }
+        Ok(marks)
+    }
+
+    /// Replaces the marks.
+    pub fn store(&self, marks: &Marks) -> io::Result<()> {
+        match marks.to_string() {
+            text if text.is_empty() => self.remove(IDENTITY),
+            text => self.replace(IDENTITY, &text),
+        }
+    }
+
+    /// Stores that the node was a member.
+    pub fn remember(&self, former: Former) -> io::Result<()> {
+        let mut marks = self.marks()?;
+        // Any member may be the source, and a waiting node must not write all the time.
+        let cluster = |it: &Former| (it.id, it.cluster_id, it.timeline, it.source.is_empty());
+        if marks.former.as_ref().map(cluster) == Some(cluster(&former)) {
+            return Ok(());
+        }
+        marks.former = Some(former);
+        self.store(&marks)
+    }
+
+    /// Replaces the marks of a node that takes a place, but keeps the evidence that it had one. A
+    /// crash may come before the log exists.
+    pub fn store_keeping_former(&self, mut marks: Marks) -> io::Result<()> {
+        marks.former = self.marks()?.former;
+        self.store(&marks)
+    }
+
+    /// Empties a superseded directory, so that its node is a former member. `save` is called before
+    /// the first file is removed.
+    pub fn discard(
+        &self,
+        intent: &Intent,
+        state_file: &Path,
+        save: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Some(superseded) = Superseded::find(&self.dir)? else { return Ok(()) };
+        let mut marks = Marks::default();
+        let source = superseded.contact.clone().unwrap_or_default();
+        marks.former = Some(Former::new(intent.id, intent.cluster_id, source));
+        marks.resolution = self.marks()?.resolution;
+        save()?;
+        self.store(&marks)?;
+        superseded.discard(state_file)?;
+        self.remove(JOINED)?;
+        self.remove(SUPERSEDED)
+    }
+
+    /// Returns true if the node learns the members from its log, because it was no founder.
+    pub fn has_joined(&self) -> bool {
+        self.dir.join(JOINED).exists()
+    }
+
+    /// Returns the id that an attempt to join has asked for.
+    pub fn joined_as(&self) -> io::Result<Option<u64>> {
+        Ok(self.read(JOINED)?.and_then(|id| id.trim().parse().ok()))
+    }
+
+    /// Stores under which id the node joins, or that it is a founder.
+    pub fn set_joined(&self, id: Option<u64>) -> io::Result<()> {
+        id.map_or_else(|| self.remove(JOINED), |id| self.replace(JOINED, &format!("{id}\n")))
+    }
+
+    fn read(&self, name: &str) -> io::Result<Option<String>> {
+        // If the directory cannot be used, opening the log reports that in more detail.
+        let file = self.dir.join(name);
+        let bytes = file.exists().then(|| fs::read(&file)).transpose()?;
+        Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+    }
+
+    pub(crate) fn replace(&self, name: &str, text: &str) -> io::Result<()> {
+        FileDisk::create(&self.dir).map_err(io::Error::other)?;
+        let (file, partial) = (self.dir.join(name), self.dir.join(format!("{name}.tmp")));
+        let mut written = File::create(&partial)?;
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+            written.set_permissions(fs::Permissions::from_mode(0o600))?;
+            // An operator may be root, and the node must be able to read the file. Only root can
+            // give a file away, and only root needs to.
+            let _ = fchown(&written, Some(fs::metadata(&self.dir)?.uid()), None);
+        }
+        written.write_all(text.as_bytes())?;
+        written.sync_all()?;
+        durable_fs::rename(partial, file)
+    }
+
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        let file = self.dir.join(name);
+        if !file.exists() {
+            return Ok(());
+        }
+        remove(&file)?;
+        durable_fs::sync_directory(&self.dir)
+    }
+}
+
+pub(crate) fn remove(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
