@@ -3,7 +3,7 @@
 use kv_proto::RpcError;
 use kv_proto::retry::Attempt;
 
-use crate::error::{ConnectionError, with_hint};
+use crate::error::{ConnectionError, waiting_reason, with_hint};
 use crate::pin::{Mismatch, OpenError};
 
 /// An attempt gets at most this fraction of the remaining time, so that a hanging node leaves time
@@ -78,8 +78,8 @@ impl Failure {
         match self {
             // The end of the call cuts the last attempt short, which says nothing about the server.
             Self::TimedOut => 0,
-            Self::NotSent(_) => 1,
-            Self::Mismatch(_) => 2,
+            Self::NotSent(reason) if waiting_reason(reason).is_none() => 1,
+            Self::NotSent(_) | Self::Mismatch(_) => 2,
             // A redirect only says that a leader exists, not why that leader did not answer.
             Self::Rejected(RpcError::NotLeader { .. }) => 3,
             Self::DeadEnd(_) => 4,

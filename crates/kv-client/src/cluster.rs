@@ -18,7 +18,7 @@ use crate::auth::auth;
 use crate::client::Client;
 use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
-use crate::error::{Error, with_hint};
+use crate::error::{Error, waiting_reason, with_hint};
 use crate::pin::{Mismatch, Pin};
 use crate::version::{HEALTH_SINCE_VERSION, USERS_SINCE_VERSION};
 
@@ -46,6 +46,13 @@ pub struct NodeRow {
     pub status: Result<NodeStatus, String>,
     /// How the node's state diverges from that of other nodes, if it has detected a divergence.
     pub difference: Option<Difference>,
+}
+
+impl NodeRow {
+    /// Returns what the node waits for, if it is running but has not started to serve.
+    pub fn waiting_reason(&self) -> Option<&str> {
+        waiting_reason(self.status.as_ref().err()?)
+    }
 }
 
 impl Client {
@@ -276,7 +283,9 @@ impl Survey {
             if let Some(denial) = self.denial {
                 return Err(Error::Server(denial));
             }
-            let (address, reason) = self.silent.pop_first().unwrap_or_default();
+            // A waiting node explains more than a silent one, and may be waiting for that one.
+            let best = self.silent.into_iter().min_by_key(|(_, why)| waiting_reason(why).is_none());
+            let (address, reason) = best.unwrap_or_default();
             let reason = with_hint(&reason);
             return Err(Error::Unavailable { waited: deadline.allowed(), address, reason });
         };

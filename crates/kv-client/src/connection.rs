@@ -27,7 +27,7 @@ use crate::answer::Answer;
 use crate::config::Config;
 use crate::deadline::Deadline;
 pub use crate::error::ConnectionError;
-use crate::error::plain;
+use crate::error::{plain, waiting, waiting_reason};
 use crate::pin::{AwaitedTimeline, OpenError, Pin, TIMELINE_REQUEST};
 use crate::version::expect_version;
 
@@ -157,6 +157,7 @@ impl Connection {
                 Ok(connection) => return Ok(connection),
                 // An answer of a server explains more than the silence of another address.
                 Err(_) if matches!(failure, ConnectionError::Refused(_)) => {}
+                Err(_) if waiting_reason(&failure.to_string()).is_some() => {}
                 Err(error) => failure = error,
             }
         }
@@ -190,6 +191,11 @@ impl Connection {
             read_frame(&*stream, &mut frames, deadline, ServerHello::decode_with_timeline)?;
         let welcome = match hello {
             ServerHello::Welcome(welcome) => welcome,
+            ServerHello::Refused(error @ kv_proto::Error::NoLeader) => {
+                let reason =
+                    read_frame(&*stream, &mut frames, deadline, ServerHello::decode_waiting);
+                return Err(reason.map_or(ConnectionError::Refused(error), |it| waiting(&it)));
+            }
             ServerHello::Refused(error) => return Err(ConnectionError::Refused(error)),
         };
         frames.set_max_body_bytes(welcome.limits.max_response_frame_bytes());

@@ -64,6 +64,11 @@ impl Error {
         }
     }
 
+    /// Returns what the node waits for, if the call has failed because it has not started yet.
+    pub fn waiting_reason(&self) -> Option<&str> {
+        if let Self::Unavailable { reason, .. } = self { waiting_reason(reason) } else { None }
+    }
+
     /// Returns the exit code for a process that fails with this error.
     pub fn exit_code(&self) -> ExitCode {
         match self {
@@ -84,10 +89,24 @@ impl From<RpcError> for Error {
 /// The beginning of the message for every failure of TLS.
 const TLS: &str = "TLS: ";
 
+/// The beginning of the message for a node that has not started. The error types are exhaustive, so
+/// it cannot have a variant.
+const WAITING: &str = "the node is waiting: ";
+
+/// Returns the error for a node that has not started, for this reason.
+pub(crate) fn waiting(reason: &str) -> ConnectionError {
+    ConnectionError::Unreachable(format!("{WAITING}{}", reason.replace(char::is_control, " ")))
+}
+
+/// The reverse of [`waiting`], for the message of any error.
+pub(crate) fn waiting_reason(message: &str) -> Option<&str> {
+    message.strip_prefix(WAITING)
+}
+
 /// Adds what to check to the reason why an address is unreachable.
 pub(crate) fn with_hint(reason: &str) -> String {
-    // A failure of TLS has its own remedy, and shows that a server is running.
-    if reason.starts_with(TLS) {
+    // Both have their own remedy, and show that a server is running.
+    if reason.starts_with(TLS) || reason.starts_with(WAITING) {
         return reason.into();
     }
     format!("{reason}; is a server running, and is this its client address?")
@@ -123,7 +142,7 @@ impl std::error::Error for Error {}
 /// The reason why a connection could not be opened, or was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectionError {
-    /// Nothing is listening on the address, or there is no route to it.
+    /// Nothing is listening on the address, there is no route to it, or the node has not started.
     Unreachable(String),
     /// The server rejected the connection or the request, or the request is too large to send.
     Refused(kv_proto::Error),

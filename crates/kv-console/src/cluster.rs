@@ -131,7 +131,7 @@ pub(crate) fn doctor(node: &impl Node) -> Result {
         Ok((Endpoint { address, cluster_id, status, health }, difference, details))
     });
     let mut cluster = ClusterStatus { cluster_id: header.cluster_id, nodes: Vec::new() };
-    let mut survey = Survey { cluster_id: header.cluster_id, endpoints: Vec::new() };
+    let mut survey = Survey { cluster_id: header.cluster_id, ..Survey::default() };
     let mut all_details = Vec::new();
     for (member, report) in own.members.into_iter().zip(reports) {
         cluster.nodes.push(match report {

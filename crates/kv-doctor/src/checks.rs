@@ -8,7 +8,7 @@ use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, Setting};
 
 use crate::finding::Finding;
 use crate::metrics::{Metrics, Offset};
-use crate::survey::Survey;
+use crate::survey::{Survey, WAITING_REMEDY};
 use crate::units::{setting_text, size_text};
 
 /// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
@@ -103,6 +103,10 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
     let committed = up().map(|node| node.commit_index).max().unwrap_or_default();
     for row in &cluster.nodes {
         let id = Some(row.member.id);
+        if let Some(reason) = row.waiting_reason() {
+            findings.push(Finding::new(id, format!("waiting: {reason}"), WAITING_REMEDY));
+            continue;
+        }
         let node = match &row.status {
             Ok(node) => node,
             Err(reason) => {

@@ -11,6 +11,9 @@ use kv_client::kv_proto::{DiskState, NodeStatus, Role};
 
 use crate::finding::Finding;
 
+pub(crate) const WAITING_REMEDY: &str =
+    "the node starts by itself when that is resolved; a restart does not help";
+
 /// The responses of one endpoint.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
@@ -46,6 +49,8 @@ pub struct Survey {
     pub cluster_id: u64,
     /// Those that have responded.
     pub endpoints: Vec<Endpoint>,
+    /// The addresses of those that have not started, each with what it waits for.
+    pub waiting: Vec<(String, String)>,
 }
 
 impl Survey {
@@ -89,6 +94,13 @@ impl Survey {
                      unavailable",
                     "wait for the node to catch up, and check that it can reach the leader",
                 ));
+            }
+        }
+        for (address, reason) in &self.waiting {
+            // A member that was also reached under another name has been reported.
+            if cluster.nodes.iter().all(|row| row.waiting_reason() != Some(reason)) {
+                let problem = format!("the node at {address} is waiting: {reason}");
+                findings.push(Finding::new(None, problem, WAITING_REMEDY));
             }
         }
         findings.extend(self.held_back_level());
@@ -239,7 +251,8 @@ mod tests {
             difference: None,
         };
         let cluster = ClusterStatus { cluster_id: 7, nodes: endpoints.iter().map(row).collect() };
-        let findings = Survey { cluster_id: 7, endpoints }.findings(&cluster).into_iter();
+        let findings =
+            Survey { cluster_id: 7, endpoints, ..Survey::default() }.findings(&cluster).into_iter();
         findings.map(|it| if it.is_critical { "!" } else { "" }.to_owned() + &it.problem).collect()
     }
 

@@ -1,6 +1,7 @@
 //! Answers whether the node is healthy, in etcd's words: its clients and probes compare them.
 
 use std::fmt::Write;
+use std::iter::{once, repeat};
 
 use hyper::StatusCode;
 use kv_proto::admin::Alarm;
@@ -43,7 +44,11 @@ pub(crate) async fn health<N: Node>(
     node: &Questions<N>,
     parameters: Parameters<'_>,
 ) -> (StatusCode, String) {
-    let reason = problem(node, parameters).await;
+    verdict(problem(node, parameters).await)
+}
+
+/// Returns the response to `/health` of a node that is unhealthy for `reason`, or healthy.
+pub(crate) fn verdict(reason: Option<String>) -> (StatusCode, String) {
     let (status, word) = match &reason {
         None => (StatusCode::OK, "true"),
         Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "false"),
@@ -82,6 +87,42 @@ pub(crate) async fn probe<N: Node>(
     only: Option<&str>,
     parameters: Parameters<'_>,
 ) -> Option<(StatusCode, String)> {
+    let names = check_names(probe, only, parameters)?;
+    let report = node.report().await.map_err(|why| why.to_string());
+    let mut checks: Vec<Check> = Vec::new();
+    for name in names {
+        let outcome = match name {
+            "linearizable_read" => node.confirm_read().await.map_err(|why| why.to_string()),
+            name => check(probe, name, &report),
+        };
+        checks.push((name, outcome));
+    }
+    Some(render(checks, parameters))
+}
+
+/// Like [`probe`], for a node that has not started and waits for `reason`.
+pub(crate) fn probe_waiting(
+    reason: &str,
+    probe: Probe,
+    only: Option<&str>,
+    parameters: Parameters<'_>,
+) -> Option<(StatusCode, String)> {
+    // No check of readiness can pass without a node. The reason may be long, so it appears once.
+    let reasons = once(reason).chain(repeat("the node has not started"));
+    let check = |(name, why): (_, &str)| match probe {
+        Probe::Live => (name, Ok(())),
+        Probe::Ready => (name, Err(why.to_owned())),
+    };
+    let checks = check_names(probe, only, parameters)?.into_iter().zip(reasons).map(check);
+    Some(render(checks.collect(), parameters))
+}
+
+/// Returns the checks that a request asks for, or `None` if `only` is no check.
+fn check_names(
+    probe: Probe,
+    only: Option<&str>,
+    parameters: Parameters<'_>,
+) -> Option<Vec<&'static str>> {
     let names: &[&str] = match probe {
         Probe::Live => &["serializable_read"],
         Probe::Ready => {
@@ -95,15 +136,10 @@ pub(crate) async fn probe<N: Node>(
         Some(only) => **name == only,
         None => !parameters.is("exclude", name),
     };
-    let report = node.report().await.map_err(|why| why.to_string());
-    let mut checks: Vec<Check> = Vec::new();
-    for name in names.iter().filter(is_asked) {
-        let outcome = match *name {
-            "linearizable_read" => node.confirm_read().await.map_err(|why| why.to_string()),
-            name => check(probe, name, &report),
-        };
-        checks.push((name, outcome));
-    }
+    Some(names.iter().filter(is_asked).copied().collect())
+}
+
+fn render(checks: Vec<Check>, parameters: Parameters<'_>) -> (StatusCode, String) {
     let mut text = String::new();
     let is_fine = checks.iter().all(|(_, outcome)| outcome.is_ok());
     if !is_fine || parameters.has("verbose") {
@@ -116,7 +152,7 @@ pub(crate) async fn probe<N: Node>(
         }
     }
     let status = if is_fine { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    Some((status, text + if is_fine { "ok\n" } else { "" }))
+    (status, text + if is_fine { "ok\n" } else { "" })
 }
 
 /// Carries out a check that needs only the report.

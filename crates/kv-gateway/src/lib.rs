@@ -17,6 +17,8 @@
 //! `calls` submits etcd requests to it in batches, and `leader` forwards those that only the leader
 //! can execute. The node's other threads forward theirs through a [`Relay`].
 //!
+//! Until the node has started, [`Waiting`] responds in its place.
+//!
 //! These connections count toward `kv-server`'s client limit. Request headers are limited to 64 KiB
 //! and must arrive within [`Settings::head_timeout`]. Bodies are read only for etcd's API, up to 2
 //! MiB per message. At most [`MAX_QUESTIONS`] queries about the node are pending at a time, and
@@ -47,6 +49,7 @@ mod routes;
 mod settings;
 mod shared_event;
 mod socket;
+mod waiting;
 mod watches;
 
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
@@ -66,6 +69,7 @@ pub use report::{
 pub use response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 pub use settings::Settings;
 pub use shared_event::SharedEvent;
+pub use waiting::Waiting;
 pub use watches::{SharedReply, Unfetched, WatchAnswer, WatchCall, WatchSender};
 
 /// The configuration of property tests. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` override it.

@@ -28,8 +28,17 @@ pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 
 /// Returns the whole page.
 pub(crate) fn encode(report: Report, process: Process, meters: Arc<Meters>) -> String {
+    text_of(Numbers { report, process, meters })
+}
+
+/// Returns the page of a node that has not started.
+pub(crate) fn encode_waiting(version: &'static str, process: Process) -> String {
+    text_of(WaitingNumbers { version, process })
+}
+
+fn text_of(numbers: impl Collector) -> String {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Numbers { report, process, meters }));
+    registry.register_collector(Box::new(numbers));
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = prometheus_text::encode(&mut text, &registry);
@@ -56,8 +65,7 @@ impl Collector for Numbers {
         let mut page = Page(encoder);
         let Report { node_id, version, raft, peers, log, store, commits, clients, .. } =
             &self.report;
-        let labels = [("version", *version)];
-        page.labelled(Gauge, "kv_build_info", "The version of the binary", once((labels, 1)))?;
+        page.build_info(version)?;
         let cluster_version = CLUSTER_VERSION.trim_end_matches(".0");
         for (name, label) in [
             ("etcd_server_version", ("server_version", VERSION)),
@@ -82,14 +90,38 @@ impl Collector for Numbers {
     }
 }
 
+/// Enough for the alert about a node without a leader, and for those about the process.
+#[derive(Debug)]
+struct WaitingNumbers {
+    version: &'static str,
+    process: Process,
+}
+
+impl Collector for WaitingNumbers {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut page = Page(encoder);
+        page.build_info(self.version)?;
+        page.has_leader(false)?;
+        page.process(&self.process)
+    }
+}
+
 /// Writes metrics. Where there are two names, the second one is etcd's.
 struct Page<'a>(DescriptorEncoder<'a>);
 
 impl Page<'_> {
-    fn raft(&mut self, raft: &RaftReport) -> fmt::Result {
-        let has_leader = u64::from(raft.leader.is_some());
+    fn build_info(&mut self, version: &str) -> fmt::Result {
+        let labels = [("version", version)];
+        self.labelled(Gauge, "kv_build_info", "The version of the binary", once((labels, 1)))
+    }
+
+    fn has_leader(&mut self, has_leader: bool) -> fmt::Result {
         let help = "Whether the node knows a leader";
-        self.gauge(&["kv_raft_has_leader", "etcd_server_has_leader"], help, has_leader)?;
+        self.gauge(&["kv_raft_has_leader", "etcd_server_has_leader"], help, has_leader.into())
+    }
+
+    fn raft(&mut self, raft: &RaftReport) -> fmt::Result {
+        self.has_leader(raft.leader.is_some())?;
         self.gauge(
             &["kv_raft_is_leader", "etcd_server_is_leader"],
             "Whether the node is the leader",

@@ -23,8 +23,8 @@ use crate::origin::{self, Origins, Refusal};
 use crate::process::Process;
 use crate::settings::Settings;
 
-const TEXT: &str = "text/plain; charset=utf-8";
-const JSON: &str = "application/json";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const JSON: &str = "application/json";
 
 /// Answers requests with the help of the node.
 pub(crate) struct Routes<N: Node> {
@@ -250,7 +250,7 @@ impl<N: Node> Routes<N> {
     }
 }
 
-fn method_not_allowed(allowed: &'static str) -> Response<Body> {
+pub(crate) fn method_not_allowed(allowed: &'static str) -> Response<Body> {
     let mut refused = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
     refused.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     refused
@@ -262,7 +262,7 @@ fn not_found() -> Response<Body> {
     response(StatusCode::NOT_FOUND, TEXT, why)
 }
 
-fn response(
+pub(crate) fn response(
     status: StatusCode,
     content_type: &'static str,
     text: impl Into<Bytes>,

@@ -1,7 +1,8 @@
 //! The handshake: one frame in each direction, before any request.
 //!
 //! Its layout is the same in every protocol version, so that peers without a common version can
-//! still report the mismatch. Only a welcome may have trailing, version-specific fields.
+//! still report the mismatch. Only a welcome may have trailing, version-specific fields. A node
+//! that has not started adds a frame to its rejection: see [`ServerHello::write_waiting`].
 
 use serde::{Deserialize, Serialize};
 use wire::codec;
@@ -170,6 +171,29 @@ impl ServerHello {
             }
             _ => Err(Error::malformed("trailing bytes after a handshake")),
         }
+    }
+
+    /// Appends the response of a node that has not started: a rejection with [`Error::NoLeader`],
+    /// which sends a client of any version to another node, and a second frame with the reason.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`write`](Self::write).
+    pub fn write_waiting(reason: &str, out: &mut Vec<u8>) -> Result<(), Error> {
+        let mut frames = Vec::new();
+        Self::Refused(Error::NoLeader).write(&mut frames)?;
+        write_frame(&mut frames, &reason, &[])?;
+        out.append(&mut frames);
+        Ok(())
+    }
+
+    /// Decodes the reason of [`write_waiting`](Self::write_waiting) from the second frame.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Malformed`] if the body is not a string.
+    pub fn decode_waiting(body: &[u8]) -> Result<String, Error> {
+        Ok(codec::decode_all(body)?)
     }
 
     fn may_have_timeline(&self) -> bool {

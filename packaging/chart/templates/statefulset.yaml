@@ -107,8 +107,8 @@ spec:
               containerPort: 2380
             - name: metrics
               containerPort: 2381
-          # The port opens when the node has read its data, or when all members have responded to a
-          # node without data.
+          # The port opens first, so a node that waits for its cluster or reads its data is live.
+          # Releases up to 0.1.2 open it only afterwards, and need the high threshold.
           startupProbe:
             httpGet:
               path: /livez

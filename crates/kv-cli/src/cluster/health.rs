@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use kv_client::{Client, ClusterStatus, Config};
+use kv_client::{Client, ClusterStatus, Config, Error};
 use kv_doctor::{Endpoint, Survey};
 
 /// How long to wait for each response of a node.
@@ -16,20 +16,29 @@ pub(crate) fn survey(client: &Client, cluster: &ClusterStatus) -> Survey {
     let addresses = client.endpoints().all().iter().filter(|it| !down.contains(it));
     let config = &client.config();
     let ask_all = || {
-        let endpoints = thread::scope(|scope| {
-            let askers = addresses.clone().map(|it| scope.spawn(move || ask(it, config)));
+        let mut survey = Survey { cluster_id: cluster.cluster_id, ..Survey::default() };
+        thread::scope(|scope| {
+            let askers = addresses.clone().map(|it| scope.spawn(move || (it, ask(it, config))));
             let askers: Vec<_> = askers.collect();
-            askers.into_iter().filter_map(|asker| asker.join().ok()?).collect()
+            for (address, result) in askers.into_iter().filter_map(|asker| asker.join().ok()) {
+                match result {
+                    Ok(endpoint) => survey.endpoints.push(endpoint),
+                    Err(error) => {
+                        let reason = error.waiting_reason();
+                        survey.waiting.extend(reason.map(|it| (address.clone(), it.to_owned())));
+                    }
+                }
+            }
         });
-        Survey { cluster_id: cluster.cluster_id, endpoints }
+        survey
     };
     let survey = ask_all();
     if survey.has_two_leaders() { ask_all() } else { survey }
 }
 
-fn ask(address: &str, config: &Config) -> Option<Endpoint> {
-    let client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT)).ok()?;
-    let (status, health) = (client.status(address).ok()?, client.health(address).ok()?.reply);
+fn ask(address: &str, config: &Config) -> Result<Endpoint, Error> {
+    let client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT))?;
+    let (status, health) = (client.status(address)?, client.health(address)?.reply);
     let (cluster_id, status) = (status.header.cluster_id, status.reply.node);
-    Some(Endpoint { address: address.to_owned(), cluster_id, status, health })
+    Ok(Endpoint { address: address.to_owned(), cluster_id, status, health })
 }

@@ -91,7 +91,7 @@ fn cells(row: &NodeRow) -> [String; 9] {
     let leader = status.and_then(|status| status.leader);
     [
         row.member.id.to_string(),
-        role(row).into(),
+        row.waiting_reason().map_or(role(row), |_| "waiting").into(),
         number(|status| status.term),
         leader.map_or_else(|| NOTHING.into(), |leader| leader.to_string()),
         number(|status| status.commit_index),
@@ -119,7 +119,9 @@ fn summary(cluster: &ClusterStatus, has_quorum: bool) -> String {
     };
     let mut lines = vec![format!("{up} of {all} nodes up; {leads}")];
     for row in &cluster.nodes {
-        if let Err(reason) = &row.status {
+        if let Some(reason) = row.waiting_reason() {
+            lines.push(format!("node {} is waiting: {reason}", row.member.id));
+        } else if let Err(reason) = &row.status {
             lines.push(format!("node {} is down: {reason}", row.member.id));
         }
         if let Some(trouble) = row.status.as_ref().ok().and_then(|node| trouble(node.disk)) {
@@ -290,6 +292,9 @@ struct JsonNode {
     is_outvoted: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
+    /// What the node waits for. Its role is "down", as scripts expect of a node that cannot serve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting: Option<String>,
 }
 
 impl<'a> JsonStatus<'a> {
@@ -328,6 +333,7 @@ impl From<&NodeRow> for JsonNode {
             differs_from: row.difference.as_ref().map(|difference| difference.others.clone()),
             is_outvoted: row.difference.as_ref().map(|difference| difference.is_outvoted),
             reason: row.status.as_ref().err().cloned(),
+            waiting: row.waiting_reason().map(str::to_owned),
         }
     }
 }

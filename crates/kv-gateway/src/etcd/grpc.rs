@@ -144,6 +144,11 @@ pub(crate) fn answer(result: Result<Bytes>) -> Response<Body> {
     }
 }
 
+/// Returns the response to a call that no node can execute, for this reason.
+pub(crate) fn grpc_unavailable(reason: String) -> Response<Body> {
+    answer(Err(Status::with_text(Code::Unavailable, reason)))
+}
+
 /// Returns the whole answer to a request that HTTP/2 has no room for, if it is one of gRPC.
 pub(crate) fn explain_refusal(exceeded: Exceeded, request: &Fields) -> Option<HeaderMap> {
     if !has_grpc_type(request) {

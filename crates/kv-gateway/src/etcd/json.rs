@@ -141,21 +141,30 @@ impl<N: Node> Etcd<N> {
             self.meters().sent_bytes.inc_by(answer.len() as u64);
             metered.finish(Ok(Body::Whole(answer.into())))
         };
-        let (status, body) = match answer.await {
-            Ok(body) => (StatusCode::OK, body),
-            Err(status) => {
-                let Status { code, message } = &status;
-                // Clients of different versions read different fields.
-                let error = json!({ "error": message, "message": message, "code": *code as u16 });
-                (http_status(*code), Body::Whole(error.to_string().into()))
-            }
-        };
-        let mut response = Response::new(body);
-        *response.status_mut() = status;
-        let json = HeaderValue::from_static("application/json");
-        response.headers_mut().insert(CONTENT_TYPE, json);
-        response
+        respond(answer.await)
     }
+}
+
+/// Returns the response to a call that no node can execute, for this reason.
+pub(crate) fn json_unavailable(reason: String) -> Response<Body> {
+    respond(Err(Status::with_text(Code::Unavailable, reason)))
+}
+
+fn respond(result: Result<Body>) -> Response<Body> {
+    let (status, body) = match result {
+        Ok(body) => (StatusCode::OK, body),
+        Err(status) => {
+            let Status { code, message } = &status;
+            // Clients of different versions read different fields.
+            let error = json!({ "error": message, "message": message, "code": *code as u16 });
+            (http_status(*code), Body::Whole(error.to_string().into()))
+        }
+    };
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    let json = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(CONTENT_TYPE, json);
+    response
 }
 
 async fn read_body(body: Incoming) -> Result<Bytes> {

@@ -72,8 +72,8 @@ use crate::response_memory::ResponseMemory;
 use crate::settings::Settings;
 
 pub(crate) use self::auth::{grpc_token, token};
-pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, is_grpc};
-pub(crate) use self::json::method as json_method;
+pub(crate) use self::grpc::{Call as GrpcCall, explain_refusal, grpc_unavailable, is_grpc};
+pub(crate) use self::json::{json_unavailable, method as json_method};
 pub(crate) use self::meters::{CODE_NAMES, Meters};
 
 /// The version of etcd whose API the node follows. Clients compare it with the version that they

@@ -4,7 +4,7 @@ use kv_gateway::HttpVersion;
 
 /// What a client speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(crate) enum Protocol {
     /// Frames, which begin with the length of the client's hello.
     Native,
     /// HTTP, which `kv-gateway` serves.
@@ -12,14 +12,14 @@ pub(super) enum Protocol {
 }
 
 /// The beginning of every connection with HTTP/2.
-const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Returns `None` while there are too few bytes to decide.
 ///
 /// HTTP begins with the letters of a method. As a length, two letters would stand for more than a
 /// hello can have (`MAX_HELLO_BYTES`). TLS begins with the bytes 22 and 3, which would be possible,
 /// but not with the third byte of any version: a hello has a zero there.
-pub(super) fn protocol(first: &[u8]) -> Option<Protocol> {
+pub(crate) fn protocol(first: &[u8]) -> Option<Protocol> {
     let [one, two, ..] = first else { return None };
     if !one.is_ascii_alphabetic() || !two.is_ascii_alphabetic() {
         return Some(Protocol::Native);

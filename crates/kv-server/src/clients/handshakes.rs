@@ -321,7 +321,7 @@ impl Pending {
 }
 
 /// Tells a client in its own protocol that it must use TLS.
-fn plaintext_rejection(protocol: Protocol) -> Vec<u8> {
+pub(crate) fn plaintext_rejection(protocol: Protocol) -> Vec<u8> {
     match protocol {
         Protocol::Native => {
             let mut frame = Vec::new();

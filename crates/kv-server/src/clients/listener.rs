@@ -29,7 +29,7 @@ pub struct Listener {
     socket: Socket,
     file: Option<PathBuf>,
     /// Clients need no TLS here, even if the node has a certificate.
-    pub(super) accepts_plaintext: bool,
+    pub(crate) accepts_plaintext: bool,
 }
 
 impl Listener {
@@ -49,7 +49,7 @@ impl Listener {
         self.socket.local_addr().ok()?.as_socket()
     }
 
-    pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+    pub(crate) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
         self.socket.set_nonblocking(true)?;
         // The standard library sets a queue of 128 connections. A second `listen` changes that.
         self.socket.listen(BACKLOG)?;
@@ -57,7 +57,7 @@ impl Listener {
     }
 
     /// Returns a non-blocking connection, and the address of its client or [`NO_ADDRESS`].
-    pub(super) fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+    pub(crate) fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (socket, peer) = self.socket.accept()?;
         socket.set_nonblocking(true)?;
         Ok((socket.into(), peer.as_socket().unwrap_or(NO_ADDRESS)))

@@ -4,7 +4,7 @@ mod notify;
 mod signals;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +39,8 @@ use crate::replica::{Event, KvApplication, Notice, Replica, RequestId};
 use crate::secure::{Agent, AgentThread};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
-    Ports, Recovery, StartError, by_address, descriptors, directory, discovery, listen_to_peers,
-    network_config, recover, rejoin, restart_if_superseded, store_options,
+    Lobby, Ports, Recovery, StartError, by_address, descriptors, directory, discovery,
+    listen_to_peers, network_config, recover, rejoin, restart_if_superseded, store_options,
 };
 use crate::state::apply::{KvBackend, ReportRequest, ServerParts};
 use crate::state::completeness::Completeness;
@@ -104,13 +104,23 @@ impl Server {
     ///
     /// If the directory cannot be used, a port is taken, or the system refuses a thread.
     pub fn start(settings: &Settings) -> Result<Self, StartError> {
+        Self::start_in(settings, Lobby::open(&settings.metrics_bind)?)
+    }
+
+    /// Like [`start`](Self::start), for a node that has waited in `lobby`. That responds to probes
+    /// until the node does.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`start`](Self::start).
+    pub fn start_in(settings: &Settings, lobby: Lobby) -> Result<Self, StartError> {
         rejoin::prepare(settings)?;
+        lobby.close_client_ports();
         // Ports are opened first and threads started last, so a port that is in use leaves no
         // thread behind.
         let raft_listener = listen_to_peers(settings.raft_bind)?;
         let listeners = settings.client_binds.iter().map(listen).collect::<Result<_, _>>()?;
-        let probes = settings.metrics_bind.iter().copied().map(listen_to_probes);
-        let probes = probes.collect::<Result<Vec<_>, _>>()?;
+        let probes = lobby.share_probes(&settings.metrics_bind)?;
         let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
             recover(settings)?;
         let (tls, protection, agent) = secure_ports(settings, &store)?;
@@ -198,6 +208,7 @@ impl Server {
         };
         let parts = GatewayParts { arrivals, reporter, tokens, pins, steps, report_requests };
         let gateway = parts.start(settings, identity, &engine, &clients, &calls)?;
+        drop(lobby);
         let events = engine.events();
         let maintenance = start_maintenance(settings, &calls, news, events, &watches)?;
         let certificates = agent.map(|it| it.start(calls, events, clients.replies().auth));
@@ -461,10 +472,6 @@ fn describe(dir: &Path, replica: &Replica) -> String {
 fn listen(bind: &ClientBind) -> Result<Listener, StartError> {
     Listener::bind(bind)
         .map_err(|source| StartError::ClientPort { address: bind.to_string(), source })
-}
-
-fn listen_to_probes(address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|source| StartError::MetricsPort { address, source })
 }
 
 /// Returns the handler that explains a problem to the operator, with the way out, and halts the

@@ -5,13 +5,15 @@
 //! member that has lost it. `recovery` opens the log and the store, and creates the replica.
 //! `peers` has the network settings, and `start_error` the reasons why a node does not start.
 //! `descriptors` limits the number of clients, and `ports` says how well they are protected.
-//! `takeover` starts a node on the data directory of an etcd.
+//! `takeover` starts a node on the data directory of an etcd. `lobby` responds to probes and
+//! clients until the node has started.
 
 mod arrival;
 pub(crate) mod by_address;
 mod contact;
 pub(crate) mod descriptors;
 mod join;
+mod lobby;
 mod peers;
 mod ports;
 mod recovery;
@@ -21,6 +23,7 @@ mod takeover;
 
 pub use arrival::arrive;
 pub(crate) use arrival::restart_if_superseded;
+pub use lobby::Lobby;
 pub(crate) use peers::{directory, discovery, listen_to_peers, network_config};
 pub(crate) use ports::Ports;
 pub use recovery::boot;

@@ -1,0 +1,304 @@
+//! [`Lobby`]: responds on the ports of a node that has not started yet.
+//!
+//! A node may wait for its cluster without a time limit. Meanwhile an orchestrator must not restart
+//! it, clients must go to other nodes, and the operator must learn what it waits for:
+//!
+//! | caller | response |
+//! | --- | --- |
+//! | `/livez`, `/metrics` | 200 |
+//! | `/readyz`, `/health`, any other HTTP request | 503, with the reason |
+//! | a gRPC call | `Unavailable`, with the reason |
+//! | a gRPC client that waits for the server's settings | none, so that it does not use this node |
+//! | a native client | a temporary failure in place of the welcome, so it pins no cluster id |
+//!
+//! Traffic is light, so each connection has a thread. The lobby never reads the node's state, and
+//! does not log.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant, SystemTime};
+
+use kv_gateway::{HttpVersion, Waiting};
+use kv_proto::ServerHello;
+use mio::{Events, Poll, Token, Waker};
+use wire::transport::Transport;
+
+use super::StartError;
+use crate::clients::{HELLO_TIMEOUT, HTTP_2, Listener, Protocol, plaintext_rejection, protocol};
+use crate::config::{ClientBind, ClientPortTls, Settings};
+
+/// The reason of a node that waits for nothing but itself.
+const STARTING: &str = "starting";
+
+/// The maximum number of connections to the probe ports, and to the client ports. One more closes
+/// the oldest, so that idle connections cannot make a liveness probe fail.
+const MAX_CONNECTIONS: usize = 32;
+
+/// A longer reason is truncated. Even in the widest encoding, it fits into a handshake frame.
+const MAX_REASON_CHARS: usize = 1000;
+
+/// The maximum number of bytes that are read to find a client's first request.
+const MAX_FIRST_BYTES: usize = 16 << 10;
+
+/// How long a client may take to continue what it has begun to send, or to disconnect.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause after a failure to accept a connection, for example for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+const LISTENERS: Token = Token(0);
+const STOP: Token = Token(1);
+
+/// The ports of a node that has not started yet. Dropping it closes them.
+#[derive(Debug)]
+pub struct Lobby {
+    notice: Arc<Notice>,
+    /// Each with the address that was asked for.
+    probes: Vec<(SocketAddr, TcpListener)>,
+    _probe_acceptor: Option<Acceptor>,
+    clients: Mutex<Option<(Vec<ClientBind>, Acceptor)>>,
+}
+
+/// What every connection is told.
+#[derive(Debug)]
+struct Notice {
+    reason: Mutex<String>,
+    started_at: SystemTime,
+}
+
+impl Lobby {
+    /// Binds the addresses of `--metrics-bind`, and serves probes on them.
+    ///
+    /// # Errors
+    ///
+    /// If a port is taken, or the system refuses a thread.
+    pub fn open(probes: &[SocketAddr]) -> Result<Self, StartError> {
+        let probes = probes.iter().map(|address| Ok((*address, listen_to_probes(*address)?)));
+        let probes = probes.collect::<Result<Vec<_>, StartError>>()?;
+        let reason = Mutex::new(STARTING.to_owned());
+        let notice = Arc::new(Notice { reason, started_at: SystemTime::now() });
+        let listeners = probes.iter().map(|(_, it)| it.try_clone().map(Listener::from));
+        let acceptor = Acceptor::start(listeners.collect::<Result<_, _>>()?, None, &notice)?;
+        Ok(Self { notice, probes, _probe_acceptor: acceptor, clients: Mutex::default() })
+    }
+
+    /// Sets what the node waits for. With `settings`, it also opens the client ports unless it has
+    /// done so. Ports that are taken or lack their certificate stay closed: the start reports that.
+    pub fn wait_for(&self, reason: &str, settings: Option<&Settings>) {
+        // It may quote a peer, which must not add lines to a probe or control a terminal.
+        let line = reason.chars().map(|it| if it.is_control() { ' ' } else { it });
+        *lock(&self.notice.reason) = line.take(MAX_REASON_CHARS).collect();
+        let mut clients = lock(&self.clients);
+        if clients.is_none() {
+            *clients = settings.and_then(|settings| self.open_client_ports(settings));
+        }
+    }
+
+    fn open_client_ports(&self, settings: &Settings) -> Option<(Vec<ClientBind>, Acceptor)> {
+        let host = settings.client_address.host();
+        let tls = settings.tls.client_port(&settings.data_dir, host).ok()?;
+        let listen = |bind: &ClientBind| Some((bind.clone(), Listener::bind(bind).ok()?));
+        let (binds, listeners) = settings.client_binds.iter().filter_map(listen).unzip();
+        Some((binds, Acceptor::start(listeners, tls, &self.notice).ok()??))
+    }
+
+    /// Returns true if the lobby listens on this address, so that the node will be able to.
+    pub(crate) fn holds(&self, address: &SocketAddr) -> bool {
+        let clients = lock(&self.clients);
+        let clients = clients.iter().flat_map(|(binds, _)| binds).filter_map(ClientBind::tcp);
+        clients.chain(self.probes.iter().map(|(at, _)| at)).any(|at| at == address)
+    }
+
+    /// Ends the wait, and closes the client ports so that the node can bind them.
+    pub(crate) fn close_client_ports(&self) {
+        self.wait_for(STARTING, None);
+        *lock(&self.clients) = None;
+    }
+
+    /// Returns listeners for the node's probes. They share their sockets with the lobby, so no
+    /// connection is refused when that is dropped.
+    pub(crate) fn share_probes(&self, all: &[SocketAddr]) -> Result<Vec<TcpListener>, StartError> {
+        let mut held: Vec<_> = self.probes.iter().collect();
+        let share = |address: &SocketAddr| match held.iter().position(|(at, _)| at == address) {
+            Some(index) => Ok(held.remove(index).1.try_clone()?),
+            None => listen_to_probes(*address),
+        };
+        all.iter().map(share).collect()
+    }
+}
+
+fn listen_to_probes(address: SocketAddr) -> Result<TcpListener, StartError> {
+    TcpListener::bind(address).map_err(|source| StartError::MetricsPort { address, source })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The thread that accepts connections. Dropping it closes its listeners; connections that were
+/// accepted still get their response.
+#[derive(Debug)]
+struct Acceptor {
+    stop: Waker,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Acceptor {
+    /// Returns `None` if there is no listener.
+    fn start(
+        listeners: Vec<Listener>,
+        tls: Option<ClientPortTls>,
+        notice: &Arc<Notice>,
+    ) -> io::Result<Option<Self>> {
+        if listeners.is_empty() {
+            return Ok(None);
+        }
+        let (poll, notice) = (Poll::new()?, Arc::clone(notice));
+        listeners.iter().try_for_each(|it| it.register(poll.registry(), LISTENERS))?;
+        let stop = Waker::new(poll.registry(), STOP)?;
+        let run = move || accept(poll, &listeners, tls.as_ref(), &notice);
+        let thread = thread::Builder::new().name("lobby".into()).spawn(run)?;
+        Ok(Some(Self { stop, thread: Some(thread) }))
+    }
+}
+
+impl Drop for Acceptor {
+    fn drop(&mut self) {
+        if let Some(thread) = self.thread.take().filter(|_| self.stop.wake().is_ok()) {
+            // A panic has been reported, and has closed the listeners too.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn accept(
+    mut poll: Poll,
+    listeners: &[Listener],
+    tls: Option<&ClientPortTls>,
+    notice: &Arc<Notice>,
+) {
+    let mut open: VecDeque<(Weak<TcpStream>, JoinHandle<_>)> = VecDeque::new();
+    let (mut events, mut timeout) = (Events::with_capacity(listeners.len() + 1), None);
+    loop {
+        // It fails only if a signal interrupts it.
+        let _ = poll.poll(&mut events, timeout.take());
+        if events.iter().any(|event| event.token() == STOP) {
+            return;
+        }
+        // One connection for each listener, so that a flood cannot delay the stop.
+        for listener in listeners {
+            let socket = match listener.accept() {
+                Ok((socket, _)) => Arc::new(socket),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
+                Err(_) => {
+                    timeout = timeout.or(Some(ACCEPT_PAUSE));
+                    continue;
+                }
+            };
+            timeout = Some(Duration::ZERO);
+            open.retain(|(_, thread)| !thread.is_finished());
+            if open.len() >= MAX_CONNECTIONS
+                && let Some((oldest, thread)) = open.pop_front()
+            {
+                let _ = oldest.upgrade().map(|socket| socket.shutdown(Shutdown::Both));
+                let _ = thread.join();
+            }
+            let (weak, notice, tls) = (Arc::downgrade(&socket), Arc::clone(notice), tls.cloned());
+            let accepts_plaintext =
+                listener.accepts_plaintext || tls.as_ref().is_none_or(|tls| tls.accepts_plaintext);
+            let run = move || respond(&socket, tls.as_ref(), accepts_plaintext, &notice);
+            // Without a thread the connection is closed, and its client tries again.
+            let thread = thread::Builder::new().name("lobby-client".into()).spawn(run);
+            open.extend(thread.map(|thread| (weak, thread)));
+        }
+    }
+}
+
+/// Tells one client, in its own protocol, that the node is waiting.
+fn respond(
+    socket: &Arc<TcpStream>,
+    tls: Option<&ClientPortTls>,
+    accepts_plaintext: bool,
+    notice: &Notice,
+) -> io::Result<()> {
+    socket.set_nonblocking(false)?;
+    socket.set_read_timeout(Some(HELLO_TIMEOUT))?;
+    socket.set_write_timeout(Some(HELLO_TIMEOUT))?;
+    let mut peeked = [0; 32];
+    let count = socket.peek(&mut peeked)?;
+    let stream: Arc<dyn Transport> = match tls {
+        Some(tls) if wire_tls::begins_handshake(&peeked[..count]) => {
+            tls.server.accept(Arc::clone(socket))?.complete(HELLO_TIMEOUT)?
+        }
+        _ => Arc::clone(socket) as _,
+    };
+    let mut input = Vec::new();
+    let protocol = read_until(&*stream, &mut input, HELLO_TIMEOUT, protocol)?;
+    if !stream.is_encrypted() && !accepts_plaintext {
+        return send_last(&*stream, &plaintext_rejection(protocol));
+    }
+    let reason = lock(&notice.reason).clone();
+    let Protocol::Http(http) = protocol else {
+        let mut frames = Vec::new();
+        ServerHello::write_waiting(&reason, &mut frames).map_err(io::Error::other)?;
+        return send_last(&*stream, &frames);
+    };
+    if http == HttpVersion::Http2 {
+        // gRPC's libraries take a server's settings for readiness, and send it a share of their
+        // calls from then on. etcd's client would not retry the writes among them.
+        read_until(&*stream, &mut input, PAUSE_TIMEOUT, |it| has_request(it).then_some(()))?;
+    }
+    let (version, started_at) = (env!("CARGO_PKG_VERSION"), notice.started_at);
+    Waiting { reason, version, started_at }.serve(stream, http, input, HELLO_TIMEOUT)
+}
+
+/// Appends to `input` until `find` has a result.
+fn read_until<T>(
+    stream: &dyn Transport,
+    input: &mut Vec<u8>,
+    timeout: Duration,
+    find: impl Fn(&[u8]) -> Option<T>,
+) -> io::Result<T> {
+    let (deadline, mut buffer) = (Instant::now() + timeout, [0; 1024]);
+    loop {
+        if let Some(found) = find(input) {
+            return Ok(found);
+        }
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() || input.len() >= MAX_FIRST_BYTES {
+            return Err(ErrorKind::TimedOut.into());
+        }
+        stream.socket().set_read_timeout(Some(left))?;
+        match stream.receive(&mut buffer) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Ok(count) => input.extend_from_slice(&buffer[..count]),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Returns true if the beginning of an HTTP/2 connection has a HEADERS frame (RFC 9113, 4.1).
+fn has_request(input: &[u8]) -> bool {
+    const FRAME_HEADER_BYTES: usize = 9;
+    const HEADERS: u8 = 1;
+    let mut at = HTTP_2.len();
+    while let Some(&[high, middle, low, kind, ..]) = input.get(at..) {
+        if kind == HEADERS {
+            return true;
+        }
+        at += FRAME_HEADER_BYTES + u32::from_be_bytes([0, high, middle, low]) as usize;
+    }
+    false
+}
+
+/// Sends `bytes`, and lets the client disconnect first. Closing a socket with unread input would
+/// reset the connection, and the client could lose them.
+fn send_last(mut stream: &dyn Transport, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes)?;
+    stream.end_sending()?;
+    read_until(stream, &mut Vec::new(), PAUSE_TIMEOUT, |_| None)
+}
