@@ -75,4 +75,4 @@ pub use embedded::{Embedded, EmbeddedError};
 pub use kv_client;
 pub use output::{logging, stdio};
 pub use server::{Server, SignalThread, Stopper};
-pub use startup::{Lobby, arrive};
+pub use startup::{Arrived, StartError, arrive};

@@ -14,7 +14,7 @@ use kv_server::etcd_mode::{self, Start, Translation};
 use kv_server::stdio::{self, print_error};
 use kv_server::{
     Command, LogCommand, NodeOptions, Options, Server, Settings, SignalThread, SnapshotCommand,
-    demo, logging, offline,
+    StartError, demo, logging, offline,
 };
 
 /// The exit code for flags that contradict each other; clap uses the same one for unknown flags.
@@ -84,25 +84,15 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let node = match kv_server::arrive(options.node) {
-        Ok(node) => node,
-        Err(error) => {
-            print_error(&error);
-            stdio::finish();
-            return ExitCode::FAILURE;
-        }
-    };
-    let code = match Settings::try_from(node) {
-        Ok(settings) => match serve(&settings, signals) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                print_error(&error);
-                ExitCode::FAILURE
-            }
-        },
-        Err(error) => {
+    let code = match serve(options.node, signals) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(StartError::Flags(error)) => {
             print_error(&configuration.explain(&error.to_string()));
             ExitCode::from(USAGE)
+        }
+        Err(error) => {
+            print_error(&error);
+            ExitCode::FAILURE
         }
     };
     stdio::finish();
@@ -152,6 +142,7 @@ fn offline(command: Command) -> ExitCode {
             return ExitCode::from(USAGE);
         }
         Command::ResetRootPassword { dir } => offline::reset_root::run(&dir, out),
+        Command::Resolve(options) => offline::resolve::run(&options, out),
         Command::Downgrade { dir } => offline::downgrade::run(&dir, out),
         Command::Restore(options) => offline::restore::run(options, out),
         Command::Recover(options) => {
@@ -169,8 +160,6 @@ fn offline(command: Command) -> ExitCode {
     }
 }
 
-type Outcome = Result<(), Box<dyn std::error::Error>>;
-
 /// Reports a panic like the standard library, but without waiting for the reader of standard error.
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
@@ -184,17 +173,19 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
 }
 
 /// Serves until a signal asks to stop.
-fn serve(settings: &Settings, signals: SignalThread) -> Outcome {
-    let server = Server::start(settings)?;
+fn serve(options: NodeOptions, signals: SignalThread) -> Result<(), StartError> {
+    let arrived = kv_server::arrive(options)?;
+    let settings = &arrived.settings.clone();
+    let server = Server::start_arrived(arrived)?;
     signals.control(&server);
     // A collector of etcd's log expects nothing but JSON, on both outputs.
     if !settings.has_etcd_layout() {
         print_addresses(&server, settings);
     }
-    server.follow_start(settings)?;
+    server.notify_when_ready()?;
     let outcome = server.wait();
     signals.finish();
-    Ok(outcome?)
+    outcome.map_err(|error| error.to_string().into())
 }
 
 /// Prints the addresses of the node to standard output.

@@ -125,7 +125,12 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the member that this node may be.
-    fn find_seat(&self, intent: &Intent, survey: &Survey, is_named: bool) -> Option<&'a RosterPeer> {
+    fn find_seat(
+        &self,
+        intent: &Intent,
+        survey: &Survey,
+        is_named: bool,
+    ) -> Option<&'a RosterPeer> {
         let source = self.source;
         let is_here = |peer: &&RosterPeer| intent.address.as_ref().is_some_and(|at| peer.is_at(at));
         let may_be = |peer: &&RosterPeer| intent.is_id_derived || peer.id == intent.id;

@@ -99,7 +99,9 @@ pub fn decide(intent: &Intent, contents: Contents, marks: &Marks, survey: &Surve
         Contents::Log { has_peers: true } if intent.recovers => Plan::Recover,
         Contents::Log { .. } => Plan::Resume,
         Contents::Superseded { has_client_data: false } => Plan::Discard,
-        Contents::Superseded { .. } if marks.resolution == Some(Resolution::Rejoin) => Plan::SetAside,
+        Contents::Superseded { .. } if marks.resolution == Some(Resolution::Rejoin) => {
+            Plan::SetAside
+        }
         Contents::Superseded { .. } => Plan::Wait(Reason::Suspended),
         Contents::Convertible => Plan::TakeOver,
         Contents::Empty if intent.joins => Plan::Join(None),
@@ -354,7 +356,8 @@ impl<'a> EmptyNode<'a> {
         let is_harmless = caller.address.is_empty()
             && (!intent.listed.is_empty() || !intent.is_cluster_id_derived);
         let is_ignored = self.marks.resolution == Some(Resolution::Separate);
-        let has_responded = matches!(self.survey.current.get(&caller.address), Some(Response::Running(_)));
+        let has_responded =
+            matches!(self.survey.current.get(&caller.address), Some(Response::Running(_)));
         caller.has_entries && is_for_this && !is_harmless && !is_ignored && !has_responded
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 /// Ids are never used again. A host whose id was removed takes the one that is this much higher, so
 /// that it cannot take the id of another host.
-const HOST_GENERATION: usize = 1000;
+pub const HOST_GENERATION: u16 = 1000;
 
 /// What the flags of a joining node say about its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,11 +18,15 @@ pub enum WantedId {
 }
 
 /// Returns the id to ask for, or `None` for a founder that was removed: it was meant to leave.
-pub fn choose_id(wanted: WantedId, members: &BTreeSet<u64>, removed: &BTreeSet<u64>) -> Option<u64> {
+pub fn choose_id(
+    wanted: WantedId,
+    members: &BTreeSet<u64>,
+    removed: &BTreeSet<u64>,
+) -> Option<u64> {
     let is_free = |id: &u64| !removed.contains(id);
     match wanted {
         WantedId::Any => members.union(removed).max().map_or(Some(1), |last| last.checked_add(1)),
-        WantedId::OfHost(id) => (id..=u64::MAX).step_by(HOST_GENERATION).find(is_free),
+        WantedId::OfHost(id) => (id..=u64::MAX).step_by(HOST_GENERATION.into()).find(is_free),
         WantedId::OfFounder(id) => Some(id).filter(is_free),
     }
 }

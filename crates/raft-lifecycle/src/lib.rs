@@ -37,7 +37,7 @@ pub use address_book::AddressBook;
 pub use admission::{Objection, Party, admit, is_ahead, is_guest, shows_removal};
 pub use decision::{Contents, Decision, Place, Plan, decide};
 pub use intent::{Bootstrap, Intent};
-pub use joining::{WantedId, choose_id};
+pub use joining::{HOST_GENERATION, WantedId, choose_id};
 pub use marks::{Former, Marks, Resolution};
 pub use reason::Reason;
 pub use rejections::{Rejections, Verdict};

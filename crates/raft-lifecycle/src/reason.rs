@@ -107,7 +107,9 @@ impl fmt::Display for Reason {
                  that cluster responds",
                 node_at(source)
             ),
-            Self::OtherCluster { peer, address, cluster_id, expected } if cluster_id != expected => {
+            Self::OtherCluster { peer, address, cluster_id, expected }
+                if cluster_id != expected =>
+            {
                 write!(
                     f,
                     "this node belongs to cluster {expected:#x}, but {peer} at {address} to \

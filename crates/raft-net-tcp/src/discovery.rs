@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 use pacing::Backoff;
 use raft_core::{ClusterConfig, NodeId, Position};
 use raft_lifecycle::{
-    Caller, Founder, Intent, Marks, Objection, Party, Response, Roster, RosterPeer, Survey, admit, is_ahead, is_guest,
-    review, shows_removal,
+    Caller, Founder, Intent, Marks, Objection, Party, Response, Roster, RosterPeer, Survey, admit,
+    is_ahead, is_guest, review, shows_removal,
 };
 
 use crate::address_file::AddressFile;
@@ -386,7 +386,10 @@ impl Discoverer {
             may_have_client_data: !self.is_unwritten.load(Ordering::Relaxed),
         };
         if let Some(Roster { node_id, address, .. }) = review(founder, &survey) {
-            (self.on_finding)(Finding::EarlierFounding { peer: *node_id, address: address.clone() });
+            (self.on_finding)(Finding::EarlierFounding {
+                peer: *node_id,
+                address: address.clone(),
+            });
         }
     }
 

@@ -72,8 +72,8 @@
 //! misconfiguration, not against an attacker who can reach the port. For that, enable the `tls`
 //! feature and see [`Security`]. Snapshot contents are opaque to this crate.
 
-pub mod compression;
 mod address_file;
+pub mod compression;
 mod config;
 mod dial;
 mod direct_write;

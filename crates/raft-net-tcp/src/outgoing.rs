@@ -215,7 +215,8 @@ fn open_at(
                 drop(met.map_err(ConnectError::NotWanted)?);
                 link.note_release(details.as_ref());
                 if purpose == Purpose::Messages {
-                    *lock(&link.process) = profile.zip(details).map(|(it, at)| (it.run, at.address));
+                    *lock(&link.process) =
+                        profile.zip(details).map(|(it, at)| (it.run, at.address));
                 }
                 shared.introduce(link.peer);
                 let client_address = client_address.map(|it| reachable(&it, address.ip()));

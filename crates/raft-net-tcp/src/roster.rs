@@ -45,7 +45,11 @@ enum WireState {
         /// For each peer of the roster: its directory, whether it votes, and its name.
         peers: Vec<(Option<DirectoryId>, Option<bool>, Option<String>)>,
     },
-    New { id: u64, cluster_id: u64, token: Option<u64> },
+    New {
+        id: u64,
+        cluster_id: u64,
+        token: Option<u64>,
+    },
     Former,
     Starting,
 }
@@ -109,7 +113,8 @@ pub fn inquire_all(
         };
         let inquiries: Vec<_> = addresses.into_iter().map(start).collect();
         // A node that could not be asked is left out: it has not been silent.
-        let finished = inquiries.into_iter().map(|(at, thread)| Some((at, thread.ok()?.join().ok()?)));
+        let finished =
+            inquiries.into_iter().map(|(at, thread)| Some((at, thread.ok()?.join().ok()?)));
         finished.flatten().collect()
     })
 }

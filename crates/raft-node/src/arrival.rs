@@ -79,12 +79,14 @@ impl Arrival {
     ///
     /// If the timeout expires or the node is not a member.
     pub fn await_members(&mut self, timeout: Option<Duration>) -> Result<(), RejoinError> {
-        let (mut inquirer, mut intent, begun) = (self.inquirer(None)?, self.intent(), Instant::now());
+        let (mut inquirer, mut intent, begun) =
+            (self.inquirer(None)?, self.intent(), Instant::now());
         intent.rejoins = true;
         loop {
             let reason = match inquirer.decide(&intent, Contents::Empty, &Marks::default()).plan {
                 Plan::Rejoin(place, _) => {
-                    let ask = |at: String| raft_net_tcp::inquire(&at, &self.security, inquirer.timeout);
+                    let ask =
+                        |at: String| raft_net_tcp::inquire(&at, &self.security, inquirer.timeout);
                     self.source = place.source.map(ask).and_then(Result::ok);
                     self.cluster_id = place.cluster_id;
                     self.peers = place.peers;

@@ -137,7 +137,8 @@ impl Settings {
     /// Returns the place that the node takes if nothing contradicts it.
     pub(crate) fn intent(&self) -> Intent {
         let mut intent = Intent::new(self.id, self.cluster_id(), self.peers());
-        let is_wildcard = |it: &str| it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+        let is_wildcard =
+            |it: &str| it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
         intent.address = Some(self.own_address()).filter(|address| !is_wildcard(address));
         intent.bootstrap = self.bootstrap;
         intent.rejoins = self.rejoins;

@@ -89,7 +89,9 @@ impl Superseded {
         // Only files of the node: the operator may keep others here.
         for item in fs::read_dir(&self.dir)? {
             let item = item?;
-            let is_ours = |name: &str| [PEERS_FILE, ADDRESSES_FILE].contains(&name) || raft_storage::is_file_of_log(name);
+            let is_ours = |name: &str| {
+                [PEERS_FILE, ADDRESSES_FILE].contains(&name) || raft_storage::is_file_of_log(name)
+            };
             if item.file_name().to_str().is_some_and(is_ours) {
                 remove(&item.path())?;
             }

@@ -63,7 +63,6 @@ impl Options {
         if let (Some((_, dir)), None) = (default_dir, found.origin("data-dir")) {
             options.node.member.data_dir = dir.into();
         }
-        options.node.join_unless_listed();
         Ok((options, found))
     }
 }
@@ -105,6 +104,11 @@ pub enum Command {
     /// ('kv-server snapshot verify') with the one shown here. Afterwards, start the node with its
     /// usual flags.
     Recover(RecoverOptions),
+    /// Tell a waiting or suspended node whether it belongs to the cluster that claims it
+    ///
+    /// A node that cannot find this out waits, and names this command. Run it on the node's
+    /// machine, as a user who may write its data directory. The node need not be restarted.
+    Resolve(ResolveOptions),
     /// Prepare a stopped node for an earlier release
     ///
     /// This release converts the state in a data directory when it first starts there. The command
@@ -156,6 +160,25 @@ pub enum SnapshotCommand {
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
+}
+
+/// The flags of `resolve`.
+#[derive(Clone, Debug, Args)]
+#[command(group = clap::ArgGroup::new("resolution").required(true))]
+pub struct ResolveOptions {
+    /// The data directory of the node
+    #[arg(value_name = "DIR")]
+    pub dir: PathBuf,
+
+    /// The node is that cluster's member, and gets its data from there. Data that it has now is
+    /// kept in a subdirectory
+    #[arg(long, group = "resolution")]
+    pub rejoin: bool,
+
+    /// That cluster is unrelated, or gone for good. An empty node may found a new one, and a
+    /// suspended node serves its data again
+    #[arg(long, group = "resolution")]
+    pub separate: bool,
 }
 
 /// The flags of `demo`.

@@ -34,6 +34,12 @@ impl FromStr for Members {
     }
 }
 
+impl FromIterator<(u64, Address)> for Members {
+    fn from_iter<I: IntoIterator<Item = (u64, Address)>>(members: I) -> Self {
+        Self { addresses: members.into_iter().collect(), id: None }
+    }
+}
+
 impl Members {
     /// Creates a cluster with one member.
     pub fn single(id: u64, address: Address) -> Self {
@@ -48,6 +54,12 @@ impl Members {
     /// Returns all members in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &Address)> {
         self.addresses.iter().map(|(id, address)| (*id, address))
+    }
+
+    /// Returns the members other than `own`, as the network takes them.
+    pub(crate) fn others(&self, own: u64) -> impl Iterator<Item = (NodeId, String)> {
+        let others = self.iter().filter(move |(id, _)| *id != own);
+        others.map(|(id, address)| (NodeId::new(id), address.to_string()))
     }
 
     /// Returns the ids as text.

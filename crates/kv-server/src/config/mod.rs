@@ -12,6 +12,7 @@ mod members;
 mod node_id;
 mod options;
 mod origins;
+mod place;
 mod settings;
 mod timing;
 mod tls;
@@ -19,14 +20,16 @@ mod tls;
 pub(crate) use announcement::Announcement;
 pub use client_bind::{ClientBind, Place};
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
-pub(crate) use command_line::{DemoOptions, RecoverOptions, RestoreOptions, RevisionOptions};
+pub(crate) use command_line::{
+    DemoOptions, RecoverOptions, ResolveOptions, RestoreOptions, RevisionOptions,
+};
 pub use members::Members;
 pub(crate) use members::cluster_id_of;
 pub(crate) use node_id::host_name;
 pub use options::NodeOptions;
 pub use origins::Origins;
 pub use settings::Settings;
-pub(crate) use settings::{JOINED_FILE, MemberSettings, SettingsError, state_file};
+pub(crate) use settings::{MemberSettings, SettingsError, state_file};
 pub use timing::{Timing, TimingMode};
 pub use tls::ClientPortTls;
 pub(crate) use tls::{Automatic, CREDENTIALS_DIR, NODE_HOST, TLS_DIR, automatic_files};

@@ -21,6 +21,14 @@ pub struct NodeIdFlag {
     pub is_of_host: bool,
 }
 
+impl NodeIdFlag {
+    /// Returns true if this host would take the id `other` after its removal.
+    pub(crate) fn is_of_same_host(self, other: u64) -> bool {
+        let distance = other.checked_sub(self.id);
+        distance.is_some_and(|it| it.is_multiple_of(raft_lifecycle::HOST_GENERATION.into()))
+    }
+}
+
 impl From<u64> for NodeIdFlag {
     fn from(id: u64) -> Self {
         Self { id, is_of_host: false }

@@ -7,6 +7,7 @@ use addresses::Address;
 use clap::{ArgAction, Args};
 use flags::{Size, whole};
 use kv_proto::{ClusterSettings, Setting};
+use raft_node::Bootstrap;
 use raft_node::replica::LogRetention;
 
 use super::announcement::AnnouncementOptions;
@@ -27,10 +28,19 @@ pub struct NodeOptions {
     pub member: MemberOptions,
 
     /// Cluster ID, as shown by 'kv-cli -o json status'. Needed only with an empty data directory,
-    /// in two cases: this node's address has changed, or the other nodes run an older release
-    /// [default: a hash of --cluster]
+    /// if the other nodes run version 0.1.1 or earlier [default: a hash of --cluster]
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]
     pub cluster_id: Option<u64>,
+
+    /// When a node with an empty data directory may found the cluster, if no other node knows of
+    /// one: with a 'majority' of the nodes in --cluster, only when 'all' of them are new, or 'never'.
+    /// Use 'all' wherever volumes can be lost
+    #[arg(long, value_name = "WHEN", default_value_t)]
+    pub bootstrap: Bootstrap,
+
+    /// Text that tells this cluster from others with the same --cluster
+    #[arg(long, value_name = "TEXT", hide = true)]
+    pub cluster_token: Option<String>,
 
     /// Address to listen on for clients. Repeat the flag to add more, such as 127.0.0.1:2379
     /// or unix:PATH. With TLS, `http://HOST:PORT` and unix:PATH also serve clients without it, and
@@ -65,8 +75,8 @@ pub struct NodeOptions {
     #[arg(value_parser = whole(1..=u16::MAX))]
     pub client_port_offset: u16,
 
-    /// Rejoin after losing the data directory; never bootstrap a new cluster. Usually unnecessary,
-    /// because the other members detect the loss. Either way, all of them must be running
+    /// Rejoin after losing the data directory, or exit if another member is down. Usually
+    /// unnecessary, because the other members detect the loss
     #[arg(long)]
     pub rejoin: bool,
 
@@ -127,10 +137,6 @@ pub struct NodeOptions {
     /// Format of log messages
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t, help_heading = "Logging")]
     pub log_format: LogFormat,
-
-    /// What the node has found out since it read its flags.
-    #[arg(skip)]
-    pub(crate) arrived: Arrived,
 }
 
 /// The flags for behaviour that etcd's tools and installers expect.
@@ -140,51 +146,29 @@ pub struct EtcdOptions {
     #[arg(long, hide = true, requires = "bind")]
     pub(crate) etcd_layout: bool,
 
-    /// Take over etcd's data as the only member of the cluster
-    #[arg(long, hide = true, requires = "etcd_layout")]
-    pub(crate) take_over_alone: bool,
+    /// Become the only member of a new cluster, with this node's data or with etcd's
+    #[arg(long, hide = true, requires = "etcd_layout", alias = "take-over-alone")]
+    pub(crate) force_new_cluster: bool,
 
     /// Keep the alarm of --quota raised until it is disarmed
     #[arg(long, hide = true)]
     pub(crate) keep_alarms: bool,
 }
 
-/// What a node has found out about its place in the cluster.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Arrived {
-    /// The list of `--cluster`, after the members of the data directory have taken its place.
-    pub(crate) listed: Option<Members>,
-    /// A running member has named the members, so the list is up to date.
-    pub(crate) knows_members: bool,
-    /// The process is this node alone, so it may replace itself with a new run.
-    pub(crate) restarts_itself: bool,
-    /// The id comes from a host name, so the node may take another one if it was removed.
-    pub(crate) has_id_of_host: bool,
-}
-
 impl NodeOptions {
-    /// Makes a host whose number is beyond `--cluster` join through it. All pods of a StatefulSet
-    /// have one command line, and the list of founders must not grow with them.
-    pub(super) fn join_unless_listed(&mut self) {
+    /// Returns true for a host whose number is beyond `--cluster`. All pods of a StatefulSet have
+    /// one command line, and the list of founders must not grow with them.
+    pub(crate) fn is_beyond_list(&self) -> bool {
         let NodeIdFlag { id, is_of_host } = self.member.node_id;
         let is_beyond = |members: &Members| members.iter().all(|(listed, _)| listed < id);
-        if is_of_host && self.member.cluster.as_ref().is_some_and(is_beyond) {
-            self.join_through_listed();
-        }
+        is_of_host && self.member.cluster.as_ref().is_some_and(is_beyond)
     }
 
-    /// Turns `--cluster` into `--join`. The node keeps the address that the list gives it.
-    pub(crate) fn join_through_listed(&mut self) {
-        let Some(members) = self.member.cluster.take() else { return };
-        for (id, address) in members.iter() {
-            if id == self.member.node_id.id {
-                self.member.bind.get_or_insert_with(|| address.clone());
-                self.member.advertise = Some(address.clone());
-            } else if !self.join.contains(address) {
-                self.join.push(address.clone());
-            }
-        }
-        self.cluster_id = None;
+    /// Returns the addresses through which the node joins; none for a founder.
+    pub(crate) fn contacts(&self) -> Vec<Address> {
+        let listed = self.member.cluster.iter().filter(|_| self.is_beyond_list());
+        let listed = listed.flat_map(Members::iter).map(|(_, address)| address);
+        self.join.iter().chain(listed).cloned().collect()
     }
 
     /// Returns the values that the flags give to the cluster's settings.

@@ -8,30 +8,45 @@ use std::time::Duration;
 
 use addresses::{Address, AddressError};
 use flags::Size;
-use kv_proto::ClusterSettings;
+use kv_proto::{ClusterSettings, NewMember};
 use kv_store::{MANIFEST_FILE, released};
 use raft_core::ClusterConfig;
+use raft_node::Bootstrap;
+use raft_node::life_cycle::Markers;
 use raft_node::replica::LogRetention;
 
 use super::announcement::Announcement;
 use super::client_bind::{ClientBind, Place};
 use super::members::Members;
-use super::options::{Arrived, EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
+use super::options::{EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
 use super::tls::{CREDENTIALS_DIR, TlsSettings};
 use crate::output::halt::Halt;
 
 /// The settings of a node. Their values do not contradict each other.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they stand for independent flags")]
 pub struct Settings {
     /// The id of this node.
     pub node_id: u64,
     /// All members of the cluster.
     pub members: Members,
-    /// The addresses of `--join`.
+    /// The list of `--cluster`. The members come from the log or the cluster if they can.
+    pub(crate) listed: Option<Members>,
+    /// The addresses through which the node joins.
     pub(crate) contacts: Vec<Address>,
-    /// What the node has found out about its place in the cluster.
-    pub(crate) arrived: Arrived,
+    /// The role that it asks for when it joins.
+    pub(crate) role: NewMember,
+    /// When it may found the cluster.
+    pub(crate) bootstrap: Bootstrap,
+    /// The id comes from a host name, so the node may take another one if it was removed.
+    pub(crate) is_id_of_host: bool,
+    pub(crate) is_cluster_id_given: bool,
+    pub(crate) cluster_token: Option<String>,
+    /// The distance of the client port from the Raft port, at members of an earlier release.
+    pub(crate) client_port_offset: u16,
+    /// The process is this node alone, so it may replace itself with a new run.
+    pub(crate) restarts_itself: bool,
     /// What ends the node after a fatal problem.
     pub(crate) halt: Halt,
     /// The controls of the demo that the node is a part of.
@@ -81,14 +96,11 @@ pub(crate) fn state_file(dir: &Path) -> PathBuf {
     dir.join(if released::is_in(dir) { released::FILE } else { MANIFEST_FILE })
 }
 
-/// The file in the data directory of a node that joined a running cluster.
-pub(crate) const JOINED_FILE: &str = "joined";
-
 impl Settings {
     /// Returns the members with which the cluster began. A node that joined later does not know
     /// them: it learns of the members from the log.
     pub(crate) fn bootstrap_members(&self) -> ClusterConfig {
-        let is_founder = !self.data_dir.join(JOINED_FILE).exists();
+        let is_founder = !Markers::new(&self.data_dir).has_joined();
         if is_founder { self.members.to_config() } else { ClusterConfig::default() }
     }
 
@@ -122,8 +134,13 @@ impl Settings {
 
     /// Returns the directory with the credentials of `root`, if the node keeps them.
     pub fn credentials(&self) -> Option<PathBuf> {
-        let is_kept = self.tls.automatic().is_ok_and(|it| it.is_some());
-        (is_kept && self.tls.do_all_serve_clients()).then(|| self.data_dir.join(CREDENTIALS_DIR))
+        let is_kept = self.is_secure() && self.tls.do_all_serve_clients();
+        is_kept.then(|| self.data_dir.join(CREDENTIALS_DIR))
+    }
+
+    /// Returns true if the node issues its own certificates.
+    pub(crate) fn is_secure(&self) -> bool {
+        self.tls.automatic().is_ok_and(|it| it.is_some())
     }
 
     /// Returns the path of the state file.
@@ -166,15 +183,34 @@ impl TryFrom<NodeOptions> for Settings {
     type Error = SettingsError;
 
     fn try_from(options: NodeOptions) -> Result<Self, SettingsError> {
+        Self::new(options, None)
+    }
+}
+
+impl Settings {
+    /// Validates the flags. `place` is the node's id and the members, if the flags do not decide
+    /// them.
+    pub(crate) fn new(
+        options: NodeOptions,
+        place: Option<(u64, Members)>,
+    ) -> Result<Self, SettingsError> {
         let timing = timing(&options.timing);
         timing.validate()?;
-        let flags = options.cluster_settings();
+        let (flags, contacts) = (options.cluster_settings(), options.contacts());
+        let listed = options.member.cluster.clone();
         let is_mapped = options.member.advertise.is_some();
-        let MemberSettings { node_id, bind, members, data_dir } =
-            MemberSettings::try_from(options.member)?;
+        let is_id_of_host = options.member.node_id.is_of_host;
+        let member = match place.clone() {
+            Some((id, members)) => {
+                MemberOptions { node_id: id.into(), cluster: Some(members), ..options.member }
+            }
+            None if options.is_beyond_list() => MemberOptions { cluster: None, ..options.member },
+            None => options.member,
+        };
+        let MemberSettings { node_id, bind, members, data_dir } = member.try_into()?;
         let members = match options.cluster_id {
-            Some(id) => members.with_cluster_id(id),
-            None => members,
+            Some(id) if place.is_none() => members.with_cluster_id(id),
+            _ => members,
         };
         let mut client_binds = options.client_bind;
         // With only Unix sockets, the node still needs an address to name.
@@ -213,8 +249,19 @@ impl TryFrom<NodeOptions> for Settings {
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             client_threads: options.client_threads.unwrap_or_else(usable_cores),
             members,
-            contacts: options.join,
-            arrived: options.arrived,
+            listed,
+            contacts,
+            role: match options.replace {
+                Some(old) => NewMember::ReplacementOf(old),
+                None if options.learner => NewMember::Learner,
+                None => NewMember::Voter,
+            },
+            bootstrap: options.bootstrap,
+            is_id_of_host,
+            is_cluster_id_given: options.cluster_id.is_some(),
+            cluster_token: options.cluster_token,
+            client_port_offset: options.client_port_offset,
+            restarts_itself: false,
             halt: Halt::default(),
             demo: None,
             data_dir,

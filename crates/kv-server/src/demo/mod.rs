@@ -178,7 +178,7 @@ fn greeting(
 fn run_node(flags: &[OsString]) -> Result<ExitCode, Box<dyn Error>> {
     let words = [OsString::from("kv-server")].into_iter().chain(flags.iter().cloned());
     let token = env::vars_os().filter(|(name, _)| name == TOKEN_VARIABLE);
-    let mut node = Options::load(words, token).map_err(|_| "invalid flags")?.0.node;
+    let node = Options::load(words, token).map_err(|_| "invalid flags")?.0.node;
     // It begins first, because a node that joins may wait for a member that has exited.
     let partition = Partition::default();
     let demo = env::var(DEMO_VARIABLE).ok().map(|it| (DemoControl(it), partition.clone()));
@@ -189,10 +189,13 @@ fn run_node(flags: &[OsString]) -> Result<ExitCode, Box<dyn Error>> {
         // The data is thrown away, so there is nothing to shut down gracefully.
         std::process::exit(0)
     });
-    if node.tls.is_secure() {
-        node = arrive(node)?;
-    }
-    let _server = Server::start(&Settings { demo, ..Settings::try_from(node)? })?;
+    let _server = if node.tls.is_secure() {
+        let mut arrived = arrive(node)?;
+        arrived.settings.demo = demo;
+        Server::start_arrived(arrived)?
+    } else {
+        Server::start(&Settings { demo, ..Settings::try_from(node)? })?
+    };
     stdio::print(&"");
     watcher.join().map_err(|_| "cannot read standard input".into())
 }

@@ -26,7 +26,7 @@ const FLAGS: &[(Fate, &str)] = &[
          election-timeout auto-compaction-mode auto-compaction-retention quota-backend-bytes \
          max-txn-ops max-request-bytes max-concurrent-streams auth-token auth-token-ttl cors \
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
-         print-config? check-config?",
+         initial-cluster-token print-config? check-config?",
     ),
     (
         Tls("listen-client-urls"),
@@ -50,7 +50,6 @@ const FLAGS: &[(Fate, &str)] = &[
         Ignored("the check is always on"),
         "strict-reconfig-check? pre-vote? corrupt-check-time compact-hash-check-time",
     ),
-    (Ignored("a new cluster gets a random id"), "initial-cluster-token"),
     (Ignored("watches report progress every five seconds"), "watch-progress-notify-interval"),
     (Ignored("JSON is always served"), "enable-grpc-gateway?"),
     (Ignored("passwords are hashed with cost 10"), "bcrypt-cost"),

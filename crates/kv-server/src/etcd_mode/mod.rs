@@ -9,18 +9,14 @@ mod given;
 mod translate;
 
 use std::ffi::OsString;
-use std::io;
 use std::path::Path;
 
 use kv_proto::FEATURE_LEVEL;
-use raft_net_tcp::PEERS_FILE;
-use raft_node::{Rejoin, Superseded};
-use raft_storage::{FileDisk, LogIdentity, META_FILE};
+use raft_node::life_cycle::Markers;
+use raft_storage::{FileDisk, LogIdentity};
 
 use self::given::Given;
 use self::translate::translate;
-use crate::config::{JOINED_FILE, Options, RecoverOptions, RevisionOptions, Settings};
-use crate::offline::recover;
 use crate::startup::has_etcd_data;
 
 /// What the process does.
@@ -44,7 +40,6 @@ pub struct Translation {
 }
 
 /// Translates the command line if it is meant for etcd, and returns it as it is otherwise.
-/// `--force-new-cluster` takes effect here.
 ///
 /// # Errors
 ///
@@ -70,36 +65,12 @@ pub fn prepare(
     }
     let data_dir = given.data_dir();
     let stored = stored_identity(&data_dir);
-    let translation = translate(&given, stored.as_ref(), has_etcd_data(&data_dir))?;
-    let is_dry_run = given.is_on("print-config") || given.is_on("check-config");
-    // A restart with the flag must not recover the same node again and again.
-    let has_others = stored.is_some_and(|stored| {
-        stored.description.contains(',')
-            || [PEERS_FILE, JOINED_FILE].iter().any(|name| data_dir.join(name).exists())
-    });
-    let is_needed = has_others || recover::is_unfinished(&data_dir);
-    if !given.is_on("force-new-cluster") || is_dry_run || !is_needed {
-        return Ok(Start::Node(translation));
-    }
-    // A wrong flag must change nothing.
-    let Ok((options, _)) = Options::load(translation.arguments.clone(), []) else {
-        // The start reports it.
-        return Ok(Start::Node(translation));
-    };
-    Settings::try_from(options.node).map_err(|why| why.to_string())?;
-    let revision = RevisionOptions { bump_revision: None };
-    let options = RecoverOptions { data_dir, yes: true, revision };
-    recover::run(&options, &mut io::empty(), &mut io::stderr())
-        .map_err(|why| format!("--force-new-cluster: {why}"))?;
-    translate(&given, stored_identity(&options.data_dir).as_ref(), false).map(Start::Node)
+    translate(&given, stored.as_ref(), has_etcd_data(&data_dir)).map(Start::Node)
 }
 
 /// Returns whom the data directory belongs to, unless the node must find its cluster again. A
 /// directory that cannot be read is reported when the node starts.
 fn stored_identity(dir: &Path) -> Option<LogIdentity> {
-    let is_usable = dir.join(META_FILE).exists()
-        && !Rejoin::is_unfinished(dir)
-        && Superseded::find(dir).is_ok_and(|marker| marker.is_none());
-    let disk = is_usable.then(|| FileDisk::create(dir))?;
+    let disk = Markers::new(dir).has_usable_log().then(|| FileDisk::create(dir))?;
     disk.and_then(|disk| raft_storage::identity(&disk)).ok()?
 }

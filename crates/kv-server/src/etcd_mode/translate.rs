@@ -19,6 +19,9 @@ use crate::config::Members;
 /// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
 const MAX_REQUEST_BYTES: u64 = 3 << 19;
 
+/// etcd's default for `--initial-cluster-token`.
+const DEFAULT_TOKEN: &str = "etcd-cluster";
+
 /// etcd's default for `--quota-backend-bytes`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
@@ -280,6 +283,9 @@ impl<'a> Translator<'a> {
         self.flag("bind", listener.bind());
         self.flag("advertise", &advertised.address);
         self.flag("peer-urls", joined(own.iter().map(|url| &url.text)));
+        if self.given.is_on("force-new-cluster") {
+            self.switch("force-new-cluster");
+        }
         // As in etcd, the other flags that begin with `initial` count only at the first start.
         if let Some(stored) = stored {
             self.flag("node-id", stored.node_id.get());
@@ -288,9 +294,6 @@ impl<'a> Translator<'a> {
         }
         // The takeover finds the members in etcd's files.
         if has_etcd_data {
-            if self.given.is_on("force-new-cluster") {
-                self.switch("take-over-alone");
-            }
             return Ok(());
         }
         if members.is_empty() {
@@ -318,6 +321,8 @@ impl<'a> Translator<'a> {
             )),
             "new" => {
                 self.flag("node-id", position + 1);
+                let token = self.given.get("initial-cluster-token");
+                self.flag("cluster-token", token.unwrap_or(DEFAULT_TOKEN));
                 self.flag("cluster", joined(members.iter().map(address)));
                 Ok(())
             }

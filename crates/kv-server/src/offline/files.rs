@@ -6,6 +6,7 @@ use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use raft_node::life_cycle::Markers;
 use raft_storage::{LOCK_FILE, META_FILE};
 
 use super::OfflineError;
@@ -114,7 +115,8 @@ const TRASH_OF_USER: &str = ".Trash-";
 pub(super) fn first_in_use(dir: &Path) -> io::Result<Option<OsString>> {
     for item in fs::read_dir(dir)? {
         let item = item?;
-        if !is_of_system(&item)? {
+        let is_mark = Markers::WITHOUT_DATA.iter().any(|name| item.file_name() == *name);
+        if !is_mark && !is_of_system(&item)? {
             return Ok(Some(item.file_name()));
         }
     }

@@ -16,6 +16,7 @@ mod files;
 pub mod log;
 pub mod recover;
 pub mod reset_root;
+pub mod resolve;
 pub mod restore;
 pub mod snapshot;
 

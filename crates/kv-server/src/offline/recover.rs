@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 
 use kv_store::{Position as StorePosition, Retention, Store, Timeline, released};
 use raft_core::{Index, Payload};
+use raft_lifecycle::Marks;
+use raft_node::life_cycle::Markers;
 use raft_storage::{
     Disk, FileDisk, LOCK_FILE, Log, LogIdentity, META_FILE, OpenError, Options, Recovered, Verified,
 };
@@ -80,9 +82,10 @@ pub fn run(
         out,
         "node {node} is now the only member of the new cluster {:016x}, which begins after {}; the \
          old files are in {aside}\n\
-         start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
-         Never start the other members of the old cluster again. To get back to three nodes, save \
-         a snapshot of this one and restore it on three new nodes.",
+         start it with its usual flags, or with: kv-server --node-id {node} --bind {address} \
+         --data-dir {}\n\
+         Never start the other members on their old data. On empty data directories, and with their \
+         usual flags, they join the new cluster.",
         new.identity.cluster_id,
         new.recovered.last,
         dir.display(),
@@ -211,6 +214,11 @@ impl<'a> Survivor<'a> {
         let node = self.identity.node_id.get();
         let cluster_id = origin.cluster_id(&members, "");
         origin.create_log(&partial, node, &members, cluster_id)?;
+        let mut marks = Marks::default();
+        let unwritable = |error| OfflineError::io("copy the marks of", self.dir, error);
+        marks.lineage = Markers::new(self.dir).marks().map_err(unwritable)?.lineage;
+        marks.lineage.succeed(self.identity.cluster_id);
+        Markers::new(&partial).store(&marks).map_err(unwritable)?;
         // Without its keyring, a secure node would start in plaintext.
         copy_keyring(self.dir, &partial).map_err(OfflineError::Refused)?;
         FileDisk::create(partial.join(OLD))?;

@@ -13,6 +13,8 @@ use std::path::Path;
 
 use kv_proto::Revision;
 use kv_store::snapshot::Restore;
+use raft_lifecycle::Marks;
+use raft_node::life_cycle::Markers;
 use raft_storage::FileDisk;
 
 use super::bootstrap::{ClusterOrigin, record_bump};
@@ -56,6 +58,9 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     let bump = revision.bump_revision.map(Bump::By).or(summary.time.map(Bump::Since));
     record_bump(&partial, bump, Revision::new(summary.revision))?;
     origin.create_log(&partial, node_id, &members, cluster_id)?;
+    // An emptied node may have waited here. What it has learned is about the old cluster.
+    let cleared = Markers::new(&dir).store(&Marks::default());
+    cleared.map_err(|error| OfflineError::io("write to", &dir, error))?;
     files::move_up(&partial, &dir)?;
     writeln!(
         out,

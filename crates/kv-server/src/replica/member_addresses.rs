@@ -1,6 +1,6 @@
 //! [`MemberAddresses`]: the addresses of the members of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use addresses::Address;
 use kv_proto::{Member, MemberRecords, Wanted};
@@ -11,6 +11,9 @@ use crate::config::Members;
 #[derive(Clone, Debug)]
 pub struct MemberAddresses {
     members: BTreeMap<u64, Member>,
+    /// The members that have sent their client address. A record may be that of the cluster from
+    /// which this one was copied.
+    introduced: BTreeSet<u64>,
 }
 
 impl MemberAddresses {
@@ -19,8 +22,11 @@ impl MemberAddresses {
         let member = |(id, address): (u64, &Address)| {
             (id, Member { id, raft_address: address.to_string(), client_address: None })
         };
-        let mut addresses = Self { members: members.iter().map(member).collect() };
+        let mut addresses =
+            Self { members: members.iter().map(member).collect(), introduced: BTreeSet::new() };
         addresses.learn(own, client_address);
+        // Its own address may be a wildcard, which its record replaces.
+        addresses.introduced.clear();
         addresses
     }
 
@@ -28,6 +34,7 @@ impl MemberAddresses {
     pub(crate) fn learn(&mut self, id: u64, client_address: String) {
         if let Some(member) = self.members.get_mut(&id) {
             member.client_address = Some(client_address);
+            self.introduced.insert(id);
         }
     }
 
@@ -43,7 +50,7 @@ impl MemberAddresses {
             if !record.raft_address.is_empty() {
                 member.raft_address.clone_from(&record.raft_address);
             }
-            if !record.client_address.is_empty() {
+            if !record.client_address.is_empty() && !self.introduced.contains(id) {
                 member.client_address = Some(record.client_address.clone());
             }
         }

@@ -23,5 +23,5 @@ mod prepare;
 mod saved;
 
 pub(crate) use self::agent::{Agent, AgentThread};
-pub(crate) use self::prepare::{Prepared, prepare};
+pub(crate) use self::prepare::{await_member, prepare};
 pub(crate) use self::saved::copy_keyring;

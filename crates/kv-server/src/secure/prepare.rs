@@ -8,14 +8,14 @@
 //! | `--tls accept` | a provisional authority, for a move from plaintext |
 
 use std::io::Read;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use addresses::Address;
 use kv_proto::keyring::Keyring;
 use log::warn;
-use raft_net_tcp::PEERS_FILE;
+use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, META_FILE};
 use wire_tls::Step;
 
@@ -24,30 +24,21 @@ use super::files::{Facts, Files};
 use super::issue;
 use super::join_token::JoinToken;
 use super::saved::{Saved, keyring_file};
-use crate::config::{JOINED_FILE, Members, NODE_HOST, NodeOptions, Settings};
+use crate::config::{Members, NODE_HOST, NodeOptions, Settings};
 
 /// The pause between two attempts to use a join token.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// How long a node waits before it logs why, and between two such lines.
-const QUIET_TIME: Duration = Duration::from_secs(1);
-const REMINDER_PAUSE: Duration = Duration::from_secs(30);
-
-/// How a node continues its start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Prepared {
-    /// It looks for its place in the cluster.
-    Continues,
-    /// There is nothing to look for: it founds a cluster, or its flags will be rejected.
-    Starts,
-}
-
 /// Completes the TLS options of a node that is secure, or is to become so. With a join token, it
-/// waits until a member responds.
-pub(crate) fn prepare(options: &mut NodeOptions) -> Result<Prepared, String> {
+/// waits until a member responds, and tells `wait` why. Returns true if the node is to found the
+/// cluster's authority.
+pub(crate) fn prepare(
+    options: &mut NodeOptions,
+    wait: &mut dyn FnMut(&str),
+) -> Result<bool, String> {
     let dir = options.member.data_dir.clone();
     if !options.tls.is_secure() && !keyring_file(&dir).exists() {
-        return Ok(Prepared::Continues);
+        return Ok(false);
     }
     if options.tls.names_certificates() {
         return Err(format!(
@@ -56,9 +47,10 @@ pub(crate) fn prepare(options: &mut NodeOptions) -> Result<Prepared, String> {
         ));
     }
     options.tls.set_secure();
-    let Ok(flags) = options.tls.load() else { return Ok(Prepared::Starts) };
+    // The error is reported with the other flags.
+    let Ok(flags) = options.tls.load() else { return Ok(false) };
     let before = Saved::read(&dir)?;
-    let (mut saved, mut step, mut prepared) = (before.clone(), flags.step, Prepared::Continues);
+    let (mut saved, mut step) = (before.clone(), flags.step);
     if let Some(token) = options.tls.join_token().filter(|_| !saved.is_founded()) {
         // It would resume its own cluster, and give that the keys of another.
         if dir.join(META_FILE).exists() {
@@ -68,7 +60,8 @@ pub(crate) fn prepare(options: &mut NodeOptions) -> Result<Prepared, String> {
                 dir.display()
             ));
         }
-        saved = Saved { keyring: fetch(options, &token.expose().parse()?)?, ..Saved::default() };
+        saved =
+            Saved { keyring: fetch(options, &token.expose().parse()?, wait)?, ..Saved::default() };
     }
     let founds = !saved.is_founded()
         && step == Step::Require
@@ -77,10 +70,6 @@ pub(crate) fn prepare(options: &mut NodeOptions) -> Result<Prepared, String> {
     if saved.is_founded() {
         // The log holds private keys by now.
         step = if step == Step::Accept { Step::Dial } else { step };
-    } else if founds && !dir.join(META_FILE).exists() && !options.rejoin {
-        let Ok(settings) = Settings::try_from(options.clone()) else { return Ok(Prepared::Starts) };
-        reject_former_member(&settings)?;
-        prepared = Prepared::Starts;
     } else if !founds {
         check_step(&saved, step, dir.join(META_FILE).exists())?;
     }
@@ -95,7 +84,7 @@ pub(crate) fn prepare(options: &mut NodeOptions) -> Result<Prepared, String> {
         warn!("{why}");
     }
     options.tls.use_automatic(&dir, step, founds)?;
-    Ok(prepared)
+    Ok(founds)
 }
 
 /// Returns true if the node has, or had, other members.
@@ -106,8 +95,8 @@ fn has_others(options: &NodeOptions) -> bool {
         identity.description.parse::<Members>().ok()
     };
     let mut lists = options.member.cluster.clone().into_iter().chain(stored());
-    !options.join.is_empty()
-        || [PEERS_FILE, JOINED_FILE].iter().any(|name| dir.join(name).exists())
+    !options.contacts().is_empty()
+        || Markers::new(dir).has_met_others()
         || lists.any(|members| members.iter().count() > 1)
 }
 
@@ -132,14 +121,17 @@ fn check_step(saved: &Saved, step: Step, has_log: bool) -> Result<(), String> {
 }
 
 /// Obtains the keyring from a member.
-fn fetch(options: &NodeOptions, token: &JoinToken) -> Result<Keyring, String> {
+fn fetch(
+    options: &NodeOptions,
+    token: &JoinToken,
+    wait: &mut dyn FnMut(&str),
+) -> Result<Keyring, String> {
     let listed = options.member.cluster.iter().flat_map(Members::iter);
     let others = listed.filter(|(id, _)| *id != options.member.node_id.id).map(|(_, it)| it);
     let contacts: Vec<&Address> = options.join.iter().chain(others).collect();
     if contacts.is_empty() {
         return Err("--join-token needs the Raft address of a member: add --join".into());
     }
-    let mut remind_at = Instant::now() + QUIET_TIME;
     loop {
         let mut obstacles = Vec::new();
         for contact in &contacts {
@@ -151,21 +143,18 @@ fn fetch(options: &NodeOptions, token: &JoinToken) -> Result<Keyring, String> {
                 }
             }
         }
-        if Instant::now() >= remind_at {
-            warn!("waiting to join the cluster: {}", obstacles.join("; "));
-            remind_at = Instant::now() + REMINDER_PAUSE;
-        }
+        wait(&format!("waiting to join the cluster: {}", obstacles.join("; ")));
         thread::sleep(PAUSE);
     }
 }
 
-/// Fails if a member of a secure cluster is calling this node's address. A founder that has lost
-/// its data directory would otherwise found a second cluster. It has lost its certificate too, so
-/// all it can see of the caller is the host name in the TLS handshake.
-fn reject_former_member(settings: &Settings) -> Result<(), String> {
+/// Listens for a member of a secure cluster that is calling this node's address. A founder that has
+/// lost its data directory has lost its certificate too, so all it can see of the caller is the host
+/// name in the TLS handshake.
+pub(crate) fn await_member(settings: &Settings) -> Result<Option<IpAddr>, String> {
     let redial = raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
     // A port that is in use is reported when the node starts.
-    let Ok(listener) = TcpListener::bind(settings.raft_bind) else { return Ok(()) };
+    let Ok(listener) = TcpListener::bind(settings.raft_bind) else { return Ok(None) };
     listener.set_nonblocking(true).map_err(|why| why.to_string())?;
     let end = Instant::now() + 3 * redial;
     while Instant::now() < end {
@@ -181,14 +170,9 @@ fn reject_former_member(settings: &Settings) -> Result<(), String> {
         {
             hello.extend(&buffer[..count]);
             if hello.windows(NODE_HOST.len()).any(|it| it == NODE_HOST.as_bytes()) {
-                return Err(format!(
-                    "{} is empty, but a node at {} expects a member here: to rejoin its cluster, \
-                     add --join and a --join-token from 'kv-cli join-token'",
-                    settings.data_dir.display(),
-                    caller.ip()
-                ));
+                return Ok(Some(caller.ip()));
             }
         }
     }
-    Ok(())
+    Ok(None)
 }

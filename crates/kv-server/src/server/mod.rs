@@ -39,8 +39,8 @@ use crate::replica::{Event, KvApplication, Notice, Replica, RequestId};
 use crate::secure::{Agent, AgentThread};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
-    Lobby, Ports, Recovery, StartError, by_address, descriptors, directory, discovery,
-    listen_to_peers, network_config, recover, rejoin, restart_if_superseded, store_options,
+    Arrived, Lobby, Ports, RaftPort, Recovery, StartError, descriptors, directory, discovery,
+    network_config, recover, restart_if_superseded, store_options,
 };
 use crate::state::apply::{KvBackend, ReportRequest, ServerParts};
 use crate::state::completeness::Completeness;
@@ -104,26 +104,32 @@ impl Server {
     ///
     /// If the directory cannot be used, a port is taken, or the system refuses a thread.
     pub fn start(settings: &Settings) -> Result<Self, StartError> {
-        Self::start_in(settings, Lobby::open(&settings.metrics_bind)?)
+        let lobby = Lobby::open(&settings.metrics_bind)?;
+        Self::start_with(settings, lobby, RaftPort::open(settings)?)
     }
 
-    /// Like [`start`](Self::start), for a node that has waited in `lobby`. That responds to probes
-    /// until the node does.
+    /// Like [`start`](Self::start), for a node that has [found its place](crate::arrive). Its ports
+    /// respond until the node does.
     ///
     /// # Errors
     ///
     /// Same as [`start`](Self::start).
-    pub fn start_in(settings: &Settings, lobby: Lobby) -> Result<Self, StartError> {
-        rejoin::prepare(settings)?;
+    pub fn start_arrived(
+        Arrived { settings, lobby, raft_port }: Arrived,
+    ) -> Result<Self, StartError> {
+        Self::start_with(&settings, lobby, raft_port)
+    }
+
+    fn start_with(settings: &Settings, lobby: Lobby, port: RaftPort) -> Result<Self, StartError> {
         lobby.close_client_ports();
         // Ports are opened first and threads started last, so a port that is in use leaves no
         // thread behind.
-        let raft_listener = listen_to_peers(settings.raft_bind)?;
         let listeners = settings.client_binds.iter().map(listen).collect::<Result<_, _>>()?;
         let probes = lobby.share_probes(&settings.metrics_bind)?;
         let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
             recover(settings)?;
         let (tls, protection, agent) = secure_ports(settings, &store)?;
+        let discovery = discovery(settings, &store, agent.as_ref())?;
         let data = describe(&settings.data_dir, &replica);
         let (senders, inbox, steps) = loop_queues(settings);
         let (reports, report_requests) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
@@ -163,13 +169,13 @@ impl Server {
             settings: in_force.clone(),
             peers: peers.clone(),
         };
-        let (discovery, pins) = (discovery(settings, &store, agent.as_ref()), store.pins().clone());
+        let pins = store.pins().clone();
         let parts = Parts {
             replica,
             clock,
             log,
             peers: PeerSettings {
-                listener: raft_listener,
+                listener: port.listener,
                 network,
                 feature_level: FEATURE_LEVEL,
                 longest_round_trip: settings.timing.longest_round_trip(),
@@ -195,6 +201,8 @@ impl Server {
             });
             Ok(backend)
         };
+        // Until now, it has told empty nodes that this one has data.
+        drop(port.inquirer);
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
         let calls = connect_nodes(identity, &engine, &clients, &http);
         let reporter = Reporter {
@@ -225,14 +233,12 @@ impl Server {
         })
     }
 
-    /// Starts what a node needs that is a process of its own: it keeps looking for its cluster
-    /// while its log is empty, and tells a service manager when it has caught up.
+    /// Tells a service manager when the node has caught up.
     ///
     /// # Errors
     ///
     /// If the system refuses a thread.
-    pub fn follow_start(&self, settings: &Settings) -> io::Result<()> {
-        by_address::keep_searching(settings, self.engine.events().clone())?;
+    pub fn notify_when_ready(&self) -> io::Result<()> {
         notify::when_ready(self.engine.events().clone())
     }
 
@@ -479,13 +485,13 @@ fn listen(bind: &ClientBind) -> Result<Listener, StartError> {
 fn problem_handler(settings: &Settings) -> ProblemHandler {
     let own = NodeId::new(settings.node_id);
     let (members, dir) = (settings.members.clone(), settings.data_dir.clone());
-    let restarts_itself = settings.arrived.restarts_itself;
+    let restarts_itself = settings.restarts_itself;
     let halt = settings.halt.clone();
     let tell = move |problem: &Problem| {
         let explained = log_messages::problem(problem, own, &members, &dir);
         if problem.is_fatal() {
             if restarts_itself {
-                restart_if_superseded(&dir, own);
+                restart_if_superseded(&dir);
             }
             return halt.because(&explained);
         }

@@ -33,8 +33,10 @@ pub(super) struct View {
     pub(super) members: Vec<Member>,
     pub(super) records: BTreeMap<u64, MemberRecord>,
     /// The member that has responded, and its leader.
-    node: Member,
+    pub(super) node: Member,
     leader: Option<u64>,
+    /// The roster of the contact, unless it was asked at its client port.
+    pub(super) roster: Option<Roster>,
     connection: Connection,
 }
 
@@ -47,6 +49,7 @@ impl View {
         security: &Security,
     ) -> Result<Self, ConnectionError> {
         let (view, roster) = Self::of_contact(contact, offset, security)?;
+        let view = Self { roster: roster.clone(), ..view };
         let leader = view.members.iter().find(|it| Some(it.id) == view.leader);
         let Some(leader) = leader.filter(|leader| leader.id != view.node.id) else {
             return Ok(view);
@@ -67,7 +70,7 @@ impl View {
             connected => Self::at_raft_port(connected, address),
         };
         let is_leader = |it: &Self| (it.cluster_id, it.node.id) == (view.cluster_id, leader.id);
-        Ok(of_leader.ok().filter(is_leader).unwrap_or(view))
+        Ok(Self { roster, ..of_leader.ok().filter(is_leader).unwrap_or(view) })
     }
 
     fn of_contact(
@@ -150,6 +153,7 @@ impl View {
             records,
             node: node.member,
             leader: node.leader,
+            roster: None,
             connection,
         })
     }

@@ -1,22 +1,16 @@
 //! How this node listens for the other nodes, connects to them, and identifies itself.
 
-use std::net::{SocketAddr, TcpListener};
-
 use kv_store::{Store, Timeline};
 use raft_core::NodeId;
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
+use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, Log};
 
-use super::start_error::StartError;
-use crate::config::Settings;
+use super::StartError;
+use crate::config::{Members, Settings};
 use crate::secure::Agent;
 use crate::snapshots::position;
-
-/// Opens the port for the other nodes.
-pub(crate) fn listen_to_peers(address: SocketAddr) -> Result<TcpListener, StartError> {
-    let in_use = |source| raft_net_tcp::StartError::Listen { address, source };
-    Ok(TcpListener::bind(address).map_err(in_use)?)
-}
+use crate::state::state_machine::member_names;
 
 /// Returns the identity of the data directory for the other nodes. It is that of the log, because
 /// the log holds the entries and votes that this node has acknowledged.
@@ -32,8 +26,7 @@ pub(crate) fn network_config(
     directory: Option<Directory>,
 ) -> raft_net_tcp::Config {
     let own = NodeId::new(settings.node_id);
-    let peers = settings.members.iter().filter(|(id, _)| *id != settings.node_id);
-    let peers = peers.map(|(id, address)| (NodeId::new(id), address.to_string())).collect();
+    let peers = settings.members.others(settings.node_id).collect();
     let mut config = raft_net_tcp::Config::new(own, cluster_id, settings.raft_bind, peers);
     config.client_address = settings.client_address.to_string();
     config.directory = directory;
@@ -43,24 +36,44 @@ pub(crate) fn network_config(
     config
 }
 
-/// Returns what the flags and the state say about where the members are.
-pub(crate) fn discovery(settings: &Settings, store: &Store, agent: Option<&Agent>) -> Discovery {
-    let listed = settings.arrived.listed.as_ref().unwrap_or(&settings.members).iter();
-    let others = listed.filter(|(id, _)| *id != settings.node_id);
+/// Returns what the flags, the directory and the state say about the members.
+pub(crate) fn discovery(
+    settings: &Settings,
+    store: &Store,
+    agent: Option<&Agent>,
+) -> Result<Discovery, StartError> {
+    let (own, markers) = (settings.node_id, Markers::new(&settings.data_dir));
+    let identity = raft_storage::identity(&FileDisk::existing(&settings.data_dir)?)?;
+    let first = identity.and_then(|identity| identity.description.parse::<Members>().ok());
     let mut discovery = Discovery::default();
     discovery.address = settings.own_address().to_string();
     discovery.security = settings.tls.security();
     if let Some(agent) = agent {
         discovery.security = agent.enrolling(discovery.security);
     }
-    discovery.hints = others.map(|(id, address)| (NodeId::new(id), address.to_string())).collect();
+    let hints = settings.listed.as_ref().unwrap_or(&settings.members).others(own);
+    // A host that has joined again is listed under the id that it had.
+    discovery.hints = hints.filter(|(_, address)| *address != discovery.address).collect();
+    discovery.first_hints = first.iter().flat_map(|first| first.others(own)).collect();
     discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
     discovery.applied = position(store.position());
-    discovery.was_always_alone = store.member_records().0.is_empty();
+    discovery.names = member_names(store);
+    discovery.has_joined = markers.has_joined();
     // An upgraded cluster looks like a restored one, and has as much right to stay.
     discovery.is_restored =
         matches!(store.cluster().timeline, Timeline::Awaited | Timeline::Named(_));
-    discovery
+    discovery.marks = markers.marks()?;
+    // The emptied members of the cluster in its flags take their places in this one.
+    let of_flags = settings.listed.as_ref().map(Members::cluster_id);
+    let is_successor = |id: &u64| discovery.is_restored && *id != settings.members.cluster_id();
+    if let Some(id) = of_flags.filter(is_successor) {
+        discovery.marks.lineage.succeed(id);
+    }
+    let mut intent = settings.intent();
+    // The flag says nothing about a node that has its log.
+    intent.rejoins = false;
+    discovery.intent = Some(intent);
+    Ok(discovery)
 }
 
 #[cfg(test)]

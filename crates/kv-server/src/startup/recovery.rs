@@ -10,7 +10,8 @@ use kv_store::{Retention, Store, StoreError, released};
 use log::{error, info};
 use raft_core::{Boot, ClusterConfig, Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
-use raft_node::{Clock, OpenLogError, seed};
+use raft_node::life_cycle::Markers;
+use raft_node::{Clock, OpenLogError, Rejoin, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Repaired};
 
 use super::start_error::StartError;
@@ -61,6 +62,13 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     if offline::restore::is_unfinished(&settings.data_dir) {
         let dir = settings.data_dir.display().to_string();
         return Err(StartError::UnfinishedRestore { dir });
+    }
+    let markers = Markers::new(&settings.data_dir);
+    if markers.is_superseded() || Rejoin::is_unfinished(&settings.data_dir) {
+        let dir = settings.data_dir.display();
+        return Err(
+            format!("{dir} belongs to a member of a cluster: start it with kv-server").into()
+        );
     }
     let options = log_options(settings, &disk)?;
     let (log, recovered) = open(settings, &disk, &options)?;

@@ -1,20 +1,23 @@
-//! A member that lost its data directory returns. [`raft_node::Rejoin`] says why that
-//! is safe.
+//! A member that lost its data directory returns. [`raft_node::Rejoin`] says why that is safe.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use addresses::Address;
 use kv_proto::FEATURE_LEVEL;
 use raft_core::NodeId;
-use raft_net_tcp::RefusalCode;
-use raft_node::{Arrival, Rejoin};
+use raft_lifecycle::Place;
+use raft_node::life_cycle::Markers;
+use raft_node::{Rejoin, RejoinError};
 
+use super::StartError;
+use super::contact::View;
 use super::peers::network_config;
 use super::recovery::log_options;
-use super::start_error::{RejoinError, StartError};
 use crate::cluster::peers;
 use crate::config::Settings;
 
-/// How many of the longest election timeouts the other members have to answer.
+/// How many of the longest election timeouts the other members have to respond.
 const ANSWER_TIMEOUTS: u32 = 20;
 
 /// Returns how long the other members have to respond.
@@ -22,66 +25,60 @@ pub(super) fn answer_timeout(settings: &Settings) -> Duration {
     ANSWER_TIMEOUTS * settings.timing.election_timeout_max
 }
 
-/// Returns what a node with an empty data directory knows of its cluster.
-pub(super) fn arrival(settings: &Settings) -> Arrival {
-    let network = network_config(settings, settings.members.cluster_id(), None);
-    let peers = network.peers.into_iter().collect();
-    let heartbeat_interval = settings.timing.heartbeat_interval;
-    let mut arrival = Arrival::new(network.node_id, network.cluster_id, peers, heartbeat_interval);
-    arrival.security = settings.tls.security();
-    arrival
-}
-
-/// Creates the data directory of a member that lost it, if it rejoins or was interrupted doing so.
-///
-/// # Errors
-///
-/// If another member does not answer in time, or the directory cannot be made.
-pub(crate) fn prepare(settings: &Settings) -> Result<(), StartError> {
-    let explain = |error| explain(settings, error);
-    let has_peers = settings.members.iter().count() > 1;
-    let (dir, state_file) = (&settings.data_dir, settings.state_file());
-    let begun = Rejoin::begin(dir, &state_file, settings.rejoins, has_peers).map_err(explain)?;
-    let Some(rejoin) = begun else { return Ok(()) };
-    let options = log_options(settings, rejoin.disk())?;
-    let network = network_config(settings, options.cluster_id, None);
-    let timeout = answer_timeout(settings);
-    // The flags name the members of long ago. One that has joined since may have the highest term,
-    // and one that was removed never answers. Earlier releases name them at their client ports.
-    let (mut known_index, security) = (0, settings.tls.security());
-    let later_peers = |address: &str| {
-        if settings.arrived.knows_members || security.dials_tls() {
-            return None;
+/// Creates the log of a member that has lost it, with the highest term of the `witnesses`. Returns
+/// the settings of that member.
+pub(super) fn run(
+    settings: &Settings,
+    place: Place,
+    witnesses: BTreeMap<NodeId, String>,
+) -> Result<Settings, StartError> {
+    let mut settings = settings.clone();
+    settings.move_to(&place)?;
+    settings.rejoins = true;
+    let (dir, security) = (&settings.data_dir, settings.tls.security());
+    let markers = Markers::new(dir);
+    if let Some(source) = &place.source {
+        let contact = source.parse::<Address>().map_err(|error| error.to_string())?;
+        let view = View::of(&contact, settings.client_port_offset, &security);
+        let view =
+            view.map_err(|why| StartError::NoMemberList { contact, why: why.to_string() })?;
+        if view.has_changed() {
+            markers.set_joined(Some(settings.node_id))?;
         }
-        let membership =
-            peers::ask(address, options.cluster_id, timeout).filter(|it| it.index > known_index)?;
+    }
+    let is_current = place.source.is_some() || security.dials_tls();
+    markers.store_keeping_former(place.marks)?;
+    let Some(rejoin) = Rejoin::begin(dir, &settings.state_file(), true, true)? else {
+        return Err("the data directory has changed during the start: start again"
+            .to_owned()
+            .into());
+    };
+    let options = log_options(&settings, rejoin.disk())?;
+    let mut network = network_config(&settings, options.cluster_id, None);
+    network.peers = witnesses.into_iter().collect();
+    let timeout = answer_timeout(&settings);
+    // The flags name the members of long ago. One that has joined since may have the highest term,
+    // and one that was removed never responds. Earlier releases name them at their client ports.
+    let mut known_index = 0;
+    let later_peers = |address: &str| {
+        let membership = (!is_current).then(|| peers::ask(address, options.cluster_id, timeout))?;
+        let membership = membership.filter(|it| it.index > known_index)?;
         known_index = membership.index;
         Some(peers::addresses(settings.node_id, &settings.members, &membership))
     };
     let rejoin = rejoin.reached_at(settings.own_address().to_string()).secured(security.clone());
-    rejoin.finish(&options, network, FEATURE_LEVEL, timeout, later_peers).map_err(explain)
+    rejoin.finish(&options, network, FEATURE_LEVEL, timeout, later_peers)?;
+    Ok(settings)
 }
 
-/// Adds the flags and addresses that an operator needs.
-pub(super) fn explain(settings: &Settings, error: raft_node::RejoinError) -> StartError {
-    let name = |id: NodeId| match settings.members.address(id.get()) {
-        Some(address) => format!("{id} at {address}"),
-        None => id.to_string(),
-    };
-    match error {
-        raft_node::RejoinError::StateIsThere { file } => RejoinError::StateIsThere { file }.into(),
-        raft_node::RejoinError::Alone => RejoinError::Alone.into(),
-        raft_node::RejoinError::Unanswered { silent, timeout } => {
-            let silent = silent.into_iter().map(name).collect::<Vec<_>>().join(", ");
-            RejoinError::Unanswered { silent, timeout }.into()
+impl From<RejoinError> for StartError {
+    fn from(error: RejoinError) -> Self {
+        match error {
+            RejoinError::StateIsThere { file } => Self::LogMissing { file },
+            RejoinError::Log(error) => error.into(),
+            RejoinError::Network(error) => error.into(),
+            RejoinError::Io(error) => error.into(),
+            other => Self::Rejoin(other),
         }
-        raft_node::RejoinError::Refused { peer, refusal } => {
-            let is_misnamed = refusal.code == RefusalCode::Cluster;
-            RejoinError::Refused { peer, sentence: refusal.sentence, is_misnamed }.into()
-        }
-        raft_node::RejoinError::Log(error) => error.into(),
-        raft_node::RejoinError::Network(error) => error.into(),
-        raft_node::RejoinError::Io(error) => error.into(),
-        other => RejoinError::Other(other).into(),
     }
 }

@@ -4,12 +4,16 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use addresses::Address;
 use kv_store::StoreError;
-use raft_core::{BootError, NodeId};
+use raft_core::BootError;
+use raft_lifecycle::Reason;
 use raft_net_tcp::StartError as NetworkError;
+use raft_node::RejoinError;
 use raft_storage::{Damage, OpenError, RepairError};
+
+use crate::config::SettingsError;
 
 /// The remedy for a missing or damaged file that the node needs.
 const REPLACE: &str = "Nothing was changed. Put the right file back or, if all other nodes are \
@@ -18,6 +22,8 @@ const REPLACE: &str = "Nothing was changed. Put the right file back or, if all o
 /// The reason why a server did not start.
 #[derive(Debug)]
 pub enum StartError {
+    /// The flags contradict each other.
+    Flags(SettingsError),
     /// The port for clients cannot be opened.
     ClientPort {
         /// Its address, or its path.
@@ -73,8 +79,24 @@ pub enum StartError {
         /// The log begins after this index.
         log_start: u64,
     },
-    /// The node cannot rejoin its cluster.
+    /// The directory has this state file, but no log.
+    LogMissing {
+        /// The state file.
+        file: PathBuf,
+    },
+    /// With `--rejoin`, the node does not wait for this any longer.
+    CannotRejoin(Reason),
+    /// A member did not give its term to a node that rejoins.
     Rejoin(RejoinError),
+    /// A member did not name the others to a node that rejoins.
+    NoMemberList {
+        /// Its address.
+        contact: Address,
+        /// The error.
+        why: String,
+    },
+    /// Another reason: a sentence with the remedy.
+    Other(String),
     /// The members of the cluster in the state cannot be decoded.
     Members(String),
     /// The core refuses the recovered state.
@@ -83,6 +105,13 @@ pub enum StartError {
     Network(NetworkError),
     /// Another system call has failed.
     Io(io::Error),
+}
+
+impl StartError {
+    /// Returns true if the cause is another node, which may respond at the next attempt.
+    pub(super) fn is_temporary(&self) -> bool {
+        matches!(self, Self::Rejoin(_) | Self::NoMemberList { .. })
+    }
 }
 
 impl From<OpenError> for StartError {
@@ -115,9 +144,9 @@ impl From<NetworkError> for StartError {
     }
 }
 
-impl From<RejoinError> for StartError {
-    fn from(error: RejoinError) -> Self {
-        Self::Rejoin(error)
+impl From<String> for StartError {
+    fn from(why: String) -> Self {
+        Self::Other(why)
     }
 }
 
@@ -146,7 +175,8 @@ impl fmt::Display for StartError {
                 f,
                 "cannot listen for probes on {address}: {source}; choose another --metrics-bind"
             ),
-            Self::Certificate(why) => f.write_str(why),
+            Self::Flags(error) => error.fmt(f),
+            Self::Certificate(why) | Self::Other(why) => f.write_str(why),
             Self::Open(OpenError::DamagedMeta { file, rule }) => write!(
                 f,
                 "{file} is damaged ({rule}), so the owner of this log is unknown. {REPLACE}"
@@ -194,7 +224,29 @@ impl fmt::Display for StartError {
             Self::StateMissing { file, log_start } => {
                 write_no_state(f, &format!("{} is missing", file.display()), *log_start)
             }
-            Self::Rejoin(error) => error.fmt(f),
+            Self::LogMissing { file } => write!(
+                f,
+                "the data directory contains {} without a log, so writes that this node \
+                 acknowledged may be missing. {REPLACE}",
+                file.display()
+            ),
+            Self::CannotRejoin(reason) => {
+                let remedy = match reason {
+                    Reason::Alone => {
+                        "restore a backup, or start an empty node without --rejoin. If other nodes \
+                         have joined since, add --join with the address of one of them"
+                    }
+                    Reason::OtherCluster { .. } => "correct --cluster and --cluster-id",
+                    Reason::NoMember { .. } => "it can only join with a new ID, with --join",
+                    Reason::InUse { .. } => "stop that process, or give this node its own ID",
+                    _ => "start the others first, then try again",
+                };
+                write!(f, "--rejoin has failed: {reason}: {remedy}")
+            }
+            Self::Rejoin(error) => write!(f, "this node cannot rejoin yet: {error}"),
+            Self::NoMemberList { contact, why } => {
+                write!(f, "this node cannot rejoin yet: {contact} did not list the members: {why}")
+            }
             Self::Members(why) => {
                 write!(f, "{why}; move all files state.* aside, or use the release that wrote it")
             }
@@ -227,76 +279,3 @@ fn write_no_state(f: &mut fmt::Formatter<'_>, wrong: &str, log_start: u64) -> fm
 }
 
 impl std::error::Error for StartError {}
-
-/// The reason why a member cannot rejoin.
-#[derive(Debug)]
-pub enum RejoinError {
-    /// The directory has a state file without a log.
-    StateIsThere {
-        /// The state file.
-        file: PathBuf,
-    },
-    /// The cluster has no other member from which the node could get its data.
-    Alone,
-    /// Some members did not respond.
-    Unanswered {
-        /// The members without an answer, with their addresses.
-        silent: String,
-        /// How long they had.
-        timeout: Duration,
-    },
-    /// A member rejected this node.
-    Refused {
-        /// The member.
-        peer: NodeId,
-        /// Its reason.
-        sentence: String,
-        /// The reason is another cluster id.
-        is_misnamed: bool,
-    },
-    /// Another reason, which needs no flags to explain it.
-    Other(raft_node::RejoinError),
-}
-
-impl fmt::Display for RejoinError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::StateIsThere { file } => write!(
-                f,
-                "--rejoin needs an empty data directory, but it contains {} without a log: move \
-                 the data directory aside",
-                file.display()
-            ),
-            Self::Other(why) => write!(f, "this node cannot rejoin: {why}"),
-            Self::Alone => write!(
-                f,
-                "--rejoin copies the data from other members, but this cluster has none: restore a \
-                 backup, or start an empty node without --rejoin. If other nodes have joined \
-                 since, add --join with the address of one of them"
-            ),
-            Self::Unanswered { silent, timeout } => write!(
-                f,
-                "--rejoin needs a response from every other member, but {silent} did not respond \
-                 within {timeout:?}: start the others first, then try again"
-            ),
-            Self::Refused { peer, sentence, is_misnamed } => {
-                write!(
-                    f,
-                    "--rejoin needs a response from every other member, but {peer} rejected this \
-                     node: {}",
-                    sentence.escape_debug()
-                )?;
-                if *is_misnamed {
-                    write!(
-                        f,
-                        ". If the cluster was restored, or its addresses have changed, add the \
-                         --cluster-id that 'kv-cli -o json status' shows for {peer}"
-                    )?;
-                }
-                Ok(())
-            }
-        }
-    }
-}
-
-impl std::error::Error for RejoinError {}

@@ -1,6 +1,7 @@
 //! [`KvBackend`]: the store behind the apply thread of the node. Applies committed entries, and
 //! answers the waiting requests.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ use crate::state::completeness::Completeness;
 use crate::state::history_reach::HistoryReach;
 use crate::state::reads::{Keys, ReadRequest, Reads};
 use crate::state::revision_times::RevisionTimes;
-use crate::state::state_machine::{StateMachine, version};
+use crate::state::state_machine::{StateMachine, member_names, version};
 use crate::watches::WatchThread;
 
 /// The most answers that are collected before they are sent.
@@ -69,6 +70,8 @@ pub struct KvBackend {
     tokens: Tokens,
     /// The users and roles that other threads know.
     known_auth: Arc<Auth>,
+    /// The encoded profiles whose names the network has.
+    known_profiles: Vec<u8>,
     watches: Option<WatchThread>,
     outbound: OutboundSnapshots,
     events: Sender<Event>,
@@ -146,6 +149,7 @@ impl KvBackend {
             passwords: Passwords::start(replies.clone(), clock)?,
             tokens: Tokens::default(),
             known_auth: Arc::default(),
+            known_profiles: Vec::new(),
             state_machine: StateMachine::new(store, identity),
             replies,
             batch: Vec::new(),
@@ -634,6 +638,20 @@ impl Backend for KvBackend {
 
     fn version(&self) -> ClusterVersion {
         version(self.state_machine.store())
+    }
+
+    fn changed_names(&mut self) -> Option<BTreeMap<NodeId, String>> {
+        let store = self.state_machine.store();
+        if self.known_profiles == store.encoded_member_profiles() {
+            return None;
+        }
+        self.known_profiles = store.encoded_member_profiles().to_vec();
+        Some(member_names(store))
+    }
+
+    fn is_unwritten(&self) -> bool {
+        let store = self.state_machine.store();
+        store.revision() == kv_proto::Revision::FRESH && store.auth().changes() == 0
     }
 
     fn snapshot(&mut self, request: &SendSnapshot) -> Result<(Snapshot, Pieces), String> {

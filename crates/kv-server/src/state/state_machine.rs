@@ -3,6 +3,8 @@
 //! The apply thread has one, and so does a simulator. It handles calls in order, and this order
 //! makes reads linearizable.
 
+use std::collections::BTreeMap;
+
 use kv_proto::admin::ReportTopic;
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
@@ -10,7 +12,7 @@ use kv_proto::{
     Revision, RpcError, RpcReply, StatusReply, Transaction, Write,
 };
 use kv_store::{AHEAD, Need, PendingRange, Position, Store, StoreError};
-use raft_core::{Entries, Entry, Index, Payload};
+use raft_core::{Entries, Entry, Index, NodeId, Payload};
 use raft_node::ClusterVersion;
 
 use crate::admission::{range_reply_bytes, reply_bytes};
@@ -362,4 +364,10 @@ fn command(entry: &Entry) -> Option<&[u8]> {
         Payload::Command(command) => Some(command),
         Payload::Noop | Payload::Config(_) => None,
     }
+}
+
+/// Returns the names that the members have announced.
+pub(crate) fn member_names(store: &Store) -> BTreeMap<NodeId, String> {
+    let profiles = store.member_profiles().0.into_iter();
+    profiles.map(|(id, profile)| (NodeId::new(id), profile.name)).collect()
 }

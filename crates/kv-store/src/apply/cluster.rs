@@ -58,6 +58,11 @@ impl Store {
         MemberProfiles::decode(self.tables.get(PROFILES)).unwrap_or_default()
     }
 
+    /// The encoded [`member_profiles`](Self::member_profiles), which are cheap to compare.
+    pub fn encoded_member_profiles(&self) -> &[u8] {
+        self.tables.get(PROFILES)
+    }
+
     fn describe(&mut self, id: u64, profile: MemberProfile) -> Result<(), RpcError> {
         let mut profiles = self.member_profiles();
         profiles.0.insert(id, profile);

@@ -101,14 +101,19 @@ pub(super) fn arrive(
             Plan::Wait(Reason::Suspended) | Plan::SetAside => {
                 return Err(StartError::Superseded { marker: dir.join(SUPERSEDED) });
             }
-            Plan::Reject(reason) if begun.elapsed() >= QUIET_TIME => return Err(error(&reason, timeout)),
+            Plan::Reject(reason) if begun.elapsed() >= QUIET_TIME => {
+                return Err(error(&reason, timeout));
+            }
             Plan::Wait(reason) | Plan::Reject(reason) => reason,
             _ => break false,
         };
         // The program has asked for these waits.
         let is_wanted = matches!(
             reason,
-            Reason::Asking | Reason::FoundersSilent(_) | Reason::NoCluster | Reason::SeatUnconfirmed(_)
+            Reason::Asking
+                | Reason::FoundersSilent(_)
+                | Reason::NoCluster
+                | Reason::SeatUnconfirmed(_)
         );
         if !is_wanted && begun.elapsed() >= timeout {
             return Err(error(&reason, timeout));
@@ -125,5 +130,6 @@ fn is_of_client(command: &[u8]) -> bool {
 }
 
 fn error(reason: &Reason, timeout: Duration) -> StartError {
-    RejoinError::of(reason, timeout).map_or_else(|| StartError::Undecided(reason.to_string()), Into::into)
+    RejoinError::of(reason, timeout)
+        .map_or_else(|| StartError::Undecided(reason.to_string()), Into::into)
 }

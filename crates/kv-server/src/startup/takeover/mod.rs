@@ -20,51 +20,48 @@ mod offer;
 
 use std::net::TcpListener;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use etcd_file::{Member, WalSummary};
-use log::{info, warn};
-use pacing::LogThrottle;
+use log::info;
 use raft_core::NodeId;
 use raft_net_tcp::Roster;
+use raft_node::life_cycle::Markers;
 
 use self::offer::{Offer, Offering, Response, TIMEOUT};
-use super::arrival::list;
-use super::join;
-use crate::config::{NodeOptions, Settings};
+use super::waiting::Waiting;
+use crate::config::{Members, Settings};
 use crate::offline::etcd::{Database, convert, is_unfinished, raft_address};
 
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// How long a node waits before it logs why, and between two such lines.
-const QUIET_TIME: Duration = Duration::from_secs(2);
-const REMINDER_PAUSE: Duration = Duration::from_secs(30);
+/// Returns true if a node without a log starts from etcd's files.
+pub(super) fn is_due(settings: &Settings) -> bool {
+    let dir = &settings.data_dir;
+    // A node that has lost only its log must not fall back to etcd's data.
+    let has_own_state = settings.state_file().exists() && !is_unfinished(dir);
+    settings.etcd.etcd_layout && layout::has_etcd_data(dir) && !has_own_state
+}
 
-/// Returns the flags of a member of the cluster that has taken over. The founder has a log by then.
-/// Waits for the other members without a time limit.
-pub(super) fn run(mut options: NodeOptions) -> Result<NodeOptions, String> {
-    let settings = Settings::try_from(options.clone()).map_err(|why| why.to_string())?;
-    // A node that has lost only its log must not fall back to etcd's data. Its start reports it.
-    if settings.state_file().exists() && !is_unfinished(&settings.data_dir) {
-        return Ok(options);
-    }
+/// Makes the node a member of the cluster that has taken over. The founder has a log by then. Waits
+/// for the other members without a time limit.
+pub(super) fn run(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<(), String> {
     let shown = settings.data_dir.display();
-    let (id, cluster_id, members) = take_over(&settings, options.etcd.take_over_alone)
+    let (id, cluster_id, members) = take_over(settings, waiting)
         .map_err(|why| format!("cannot take over etcd's data in {shown}: {why}"))?;
-    let members = list(members.into_iter())?;
     // As for etcd, the recorded address counts, and not the flags of a first start.
-    options.member.advertise = members.address(id).cloned();
-    (options.member.node_id, options.cluster_id) = (id.into(), Some(cluster_id));
-    options.member.cluster = Some(members);
-    Ok(options)
+    let parse = |(id, address): (u64, String)| address.parse().map(|address| (id, address));
+    let members = members.into_iter().map(parse).collect::<Result<Members, _>>();
+    settings.place(id, members.map_err(|why| format!("{why}"))?.with_cluster_id(cluster_id));
+    Ok(())
 }
 
 /// The id of this node, that of its cluster, and the Raft addresses of the members.
 type Place = (u64, u64, Vec<(u64, String)>);
 
-fn take_over(settings: &Settings, is_alone: bool) -> Result<Place, String> {
-    let dir = &settings.data_dir;
+fn take_over(settings: &Settings, waiting: &mut Waiting<'_>) -> Result<Place, String> {
+    let (dir, is_alone) = (&settings.data_dir, settings.etcd.force_new_cluster);
     // Its lock keeps etcd from starting meanwhile.
     let mut database = Database::open(dir)?;
     let (wal, applied_index) = (database.wal()?, database.applied_index);
@@ -92,7 +89,7 @@ fn take_over(settings: &Settings, is_alone: bool) -> Result<Place, String> {
     let _offering = offering.map_err(cannot_listen)?;
     let running = match caller {
         Some(roster) => Some(roster),
-        None => await_members(settings, &members, offer).inspect_err(|_| {
+        None => await_members(settings, &members, offer, waiting).inspect_err(|_| {
             // The others need this offer to come to the same conclusion.
             thread::sleep(if members.len() > 1 { TIMEOUT } else { Duration::ZERO });
         })?,
@@ -108,7 +105,7 @@ fn take_over(settings: &Settings, is_alone: bool) -> Result<Place, String> {
         "the member at {} has taken over: this node gets its data from the cluster",
         roster.address
     );
-    join::mark(dir, own.id).map_err(failed)?;
+    Markers::new(dir).set_joined(Some(own.id)).map_err(failed)?;
     let others = roster.peers.iter().filter(|peer| peer.id.get() != own.id);
     let others = others.filter_map(|peer| Some((peer.id.get(), peer.addresses.first()?.clone())));
     let known = [(roster.node_id.get(), roster.address.clone()), (own.id, raft_address(&own)?)];
@@ -139,11 +136,11 @@ fn await_members(
     settings: &Settings,
     members: &[Member],
     own: Offer,
+    waiting: &mut Waiting<'_>,
 ) -> Result<Option<Roster>, String> {
     let has_run = |member: &&Member| !member.name.is_empty();
     let others: Vec<_> =
         members.iter().filter(has_run).filter(|it| it.id != own.wal.member_id).collect();
-    let (begun, mut reminders) = (Instant::now(), LogThrottle::new(REMINDER_PAUSE));
     loop {
         // Concurrently, so that hosts which are down cost one timeout together.
         let found: Vec<_> = thread::scope(|scope| {
@@ -170,13 +167,12 @@ fn await_members(
             }
             obstacles.push(format!("{} is converting its database", chosen.name.escape_debug()));
         }
-        if begun.elapsed() >= QUIET_TIME && reminders.is_due((), Instant::now()) {
-            warn!(
-                "the takeover waits for all members: {}. If one no longer exists, restore a \
-                 snapshot with etcdutl 3.6 or later, and start on that",
-                obstacles.join("; ")
-            );
-        }
+        let why = format!(
+            "the takeover waits for all members: {}. If one no longer exists, restore a snapshot \
+             with etcdutl 3.6 or later, and start on that",
+            obstacles.join("; ")
+        );
+        waiting.because(&why, Some(settings));
         thread::sleep(PAUSE);
     }
 }

@@ -1,0 +1,68 @@
+//! A node's place in its cluster: the one that its flags suggest, and the one that it takes.
+
+use std::collections::BTreeMap;
+
+use raft_core::NodeId;
+use raft_lifecycle::{Intent, Place};
+
+use super::members::{Members, cluster_id_of};
+use super::settings::Settings;
+use crate::cluster::own_address::is_anywhere;
+
+impl Settings {
+    /// Returns what the flags say about the node's place.
+    pub(crate) fn intent(&self) -> Intent {
+        let (own, profile) = (self.own_address(), self.announcement.profile.as_ref());
+        // With etcd's flags, the ids follow from a list that installers rewrite.
+        let has_etcd_flags = profile.is_some_and(|profile| !profile.peer_urls.is_empty());
+        let mut intent = self.intent_as_member();
+        intent.is_added = false;
+        intent.is_id_derived = self.is_id_of_host || has_etcd_flags;
+        intent.is_cluster_id_derived = !self.is_cluster_id_given || has_etcd_flags;
+        intent.address = (!is_anywhere(&own)).then(|| own.to_string());
+        intent.name = profile.map(|profile| profile.name.clone());
+        intent.token = self.cluster_token.as_deref().map(cluster_id_of);
+        intent.bootstrap = self.bootstrap;
+        intent.can_join = true;
+        intent.joins = !self.contacts.is_empty();
+        intent.recovers = self.etcd.force_new_cluster;
+        intent
+    }
+
+    /// Returns the intent of a node whose ids are certain, and that gets its state from the others.
+    pub(crate) fn intent_as_member(&self) -> Intent {
+        let listed = self.members.others(self.node_id).collect();
+        let mut intent = Intent::new(NodeId::new(self.node_id), self.members.cluster_id(), listed);
+        intent.rejoins = self.rejoins;
+        intent.is_added = true;
+        intent
+    }
+
+    /// Makes this node the member `id`.
+    pub(crate) fn place(&mut self, id: u64, members: Members) {
+        self.node_id = id;
+        self.members = members;
+    }
+
+    /// Takes a place that other nodes have named.
+    pub(crate) fn move_to(&mut self, place: &Place) -> Result<(), String> {
+        let id = place.id.get();
+        self.place(id, self.members_with(id, place.cluster_id, &place.peers)?);
+        Ok(())
+    }
+
+    /// Returns the members of a cluster in which this node has the id `own`.
+    pub(crate) fn members_with(
+        &self,
+        own: u64,
+        cluster_id: u64,
+        peers: &BTreeMap<NodeId, String>,
+    ) -> Result<Members, String> {
+        let parse = |(id, address): (&NodeId, &String)| match address.parse() {
+            Ok(address) => Ok((id.get(), address)),
+            Err(why) => Err(format!("the address of {id} is invalid: {why}")),
+        };
+        let members = peers.iter().map(parse).chain([Ok((own, self.own_address()))]);
+        Ok(members.collect::<Result<Members, _>>()?.with_cluster_id(cluster_id))
+    }
+}

@@ -1,0 +1,49 @@
+//! `resolve`: tells a waiting or suspended node whether it belongs to the cluster that claims it.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use raft_node::Resolution;
+use raft_storage::{FileDisk, LOCK_FILE};
+
+use super::{OfflineError, files};
+use crate::config::ResolveOptions;
+
+/// The directory for the files of a second cluster, followed by a number.
+const SET_ASIDE: &str = "before-rejoin";
+
+/// The same directory until it is complete.
+const PARTIAL: &str = "before-rejoin.partial";
+
+/// Stores the operator's decision. The node acts on it immediately, or at its next start.
+///
+/// # Errors
+///
+/// If the node is in no doubt, or its directory cannot be written.
+pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), OfflineError> {
+    let dir = &options.dir;
+    let (resolution, effect) = if options.rejoin {
+        (Resolution::Rejoin, "will rejoin the cluster that claims it")
+    } else {
+        (Resolution::Separate, "will ignore clusters that its flags do not list")
+    };
+    raft_node::resolve(dir, resolution).map_err(|error| {
+        OfflineError::Refused(format!("cannot resolve {}: {error}", dir.display()))
+    })?;
+    Ok(writeln!(out, "the node in {} {effect}", dir.display())?)
+}
+
+/// Makes a data directory within `dir` that has the same files, and returns it.
+pub(crate) fn copy_aside(dir: &Path) -> Result<PathBuf, OfflineError> {
+    let partial = dir.join(PARTIAL);
+    files::remove(&partial)?;
+    FileDisk::create(&partial)?;
+    // Copies, because the log reuses its files. A second cluster has not run for long.
+    files::copy_all(dir, &partial, |name| name != LOCK_FILE)?;
+    files::sync(&partial)?;
+    let names = (1..u32::MAX).map(|number| dir.join(format!("{SET_ASIDE}-{number}")));
+    let aside = names.into_iter().find(|it| !it.exists()).unwrap_or_else(|| partial.clone());
+    files::rename(&partial, &aside)?;
+    files::sync(dir)?;
+    Ok(aside)
+}

@@ -1,0 +1,276 @@
+//! [`arrive`]: inspects the data directory and the other nodes, lets [`raft_lifecycle::decide`]
+//! choose a plan, and executes it. A plan that does not start the node leads to the next decision.
+
+use std::io;
+use std::net::TcpListener;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::time::Duration;
+
+use log::warn;
+use raft_lifecycle::{Caller, Contents, Intent, Place, Plan, Reason};
+use raft_node::life_cycle::{Inquirer, Markers};
+use raft_storage::FileDisk;
+
+use super::join::{self, Joined};
+use super::twin::{self, is_of_client};
+use super::waiting::{Waiting, explain};
+use super::{Lobby, StartError, placement, rejoin, takeover};
+use crate::config::{Members, NodeOptions, RecoverOptions, RevisionOptions, Settings};
+use crate::offline::{recover, restore};
+use crate::output::stdio;
+use crate::secure;
+
+/// How long the address of a probe port may take to resolve.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A node that has its place in a cluster, and the ports that it has opened so far.
+#[derive(Debug)]
+pub struct Arrived {
+    /// The settings of the node in that place.
+    pub settings: Settings,
+    pub(crate) lobby: Lobby,
+    pub(crate) raft_port: RaftPort,
+}
+
+/// The Raft port of a node that has no network yet.
+#[derive(Debug)]
+pub(crate) struct RaftPort {
+    pub(crate) listener: TcpListener,
+    pub(crate) inquirer: Inquirer,
+}
+
+impl RaftPort {
+    pub(crate) fn open(settings: &Settings) -> Result<Self, StartError> {
+        let address = settings.raft_bind;
+        let in_use = |source| raft_net_tcp::StartError::Listen { address, source };
+        let listener = TcpListener::bind(address).map_err(in_use)?;
+        let (security, timing) = (settings.tls.security(), &settings.timing);
+        let inquirer = Inquirer::start(Some(&listener), &security, timing.heartbeat_interval)?;
+        Ok(Self { listener, inquirer })
+    }
+}
+
+/// Returns when the node may open its log, or create one. It may wait for other nodes or for the
+/// operator without a time limit, and says why. The process must be this node alone.
+///
+/// # Errors
+///
+/// If the flags contradict each other, a port is taken, the data directory must not be used, or
+/// the cluster rejects the node.
+pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
+    // An address that cannot be resolved is reported with the other flags.
+    let resolve = |it| addresses::resolve(&format!("{it}"), LOOK_UP_TIMEOUT).ok().map(|it| it[0]);
+    let lobby = Lobby::open(&options.metrics_bind.iter().filter_map(resolve).collect::<Vec<_>>())?;
+    let mut waiting = Waiting::new(&lobby);
+    takeover::layout::check(&options.member.data_dir, options.etcd.etcd_layout)?;
+    let founds_secure = secure::prepare(&mut options, &mut |why| waiting.because(why, None))?;
+    let mut settings = placement::settings(&options, &mut waiting)?;
+    settings.restarts_itself = true;
+    let markers = Markers::new(&settings.data_dir);
+    let start = Start { intent: settings.intent(), settings, markers, waiting };
+    let (settings, raft_port) = start.run(founds_secure)?;
+    Ok(Arrived { settings, lobby, raft_port })
+}
+
+/// A start in progress.
+struct Start<'a> {
+    settings: Settings,
+    intent: Intent,
+    markers: Markers,
+    waiting: Waiting<'a>,
+}
+
+impl Start<'_> {
+    fn run(mut self, founds_secure: bool) -> Result<(Settings, RaftPort), StartError> {
+        let mut contents = self.inspect()?;
+        let secure_caller = match contents {
+            Contents::Empty if founds_secure => secure::await_member(&self.settings)?,
+            _ => None,
+        };
+        let mut port = RaftPort::open(&self.settings)?;
+        if let Some(ip) = secure_caller {
+            port.inquirer.note_caller(Caller::new(ip.to_string(), Some(self.intent.id), true));
+        }
+        if contents == Contents::Empty {
+            self.check_client_ports()?;
+        }
+        loop {
+            self.check_unchanged(contents)?;
+            let mut plan = self.decide(&mut port, &self.intent, contents)?;
+            if let Plan::Join(contact) = &plan {
+                plan = match join::join(&self.settings, contact.as_deref())? {
+                    Joined::Added(id, members) => {
+                        self.settings.place(id, members);
+                        break;
+                    }
+                    Joined::Member(intent) => self.decide(&mut port, &intent, contents)?,
+                    Joined::Removed(peer) => Plan::Wait(Reason::NoMember { peer }),
+                    Joined::NotYet(why) => {
+                        let why = format!("waiting to join the cluster: {why}");
+                        self.waiting.because(&why, Some(&self.settings));
+                        continue;
+                    }
+                };
+            }
+            match plan {
+                Plan::Found(place) => break self.take(place, false)?,
+                Plan::Enter(place) => break self.take(place, true)?,
+                Plan::Rejoin(place, witnesses) => {
+                    // The network that asks for the terms needs the port.
+                    drop(port);
+                    let outcome = rejoin::run(&self.settings, place, witnesses);
+                    port = RaftPort::open(&self.settings)?;
+                    match outcome {
+                        Ok(settings) => break self.settings = settings,
+                        Err(error) if self.settings.rejoins || !error.is_temporary() => {
+                            return Err(error);
+                        }
+                        Err(error) => {
+                            self.waiting.because(&error.to_string(), Some(&self.settings))
+                        }
+                    }
+                }
+                Plan::TakeOver => {
+                    drop(port);
+                    takeover::run(&mut self.settings, &mut self.waiting)?;
+                    port = RaftPort::open(&self.settings)?;
+                    self.intent = self.settings.intent_as_member();
+                    contents = self.markers.contents(|_| true)?;
+                }
+                Plan::Recover => break self.recover()?,
+                Plan::Discard | Plan::SetAside => {
+                    twin::give_up(&self.settings, &self.intent, plan == Plan::SetAside)?;
+                    contents = self.inspect()?;
+                }
+                Plan::Wait(Reason::Asking) => {}
+                Plan::Wait(reason) => self.wait(&reason, false, contents)?,
+                Plan::Reject(reason) => self.wait(&reason, true, contents)?,
+                _ => break,
+            }
+        }
+        Ok((self.settings, port))
+    }
+
+    fn inspect(&self) -> Result<Contents, StartError> {
+        let (settings, dir) = (&self.settings, &self.settings.data_dir);
+        // Opening the directory reports these two, unless the node finishes the recovery itself.
+        if recover::is_unfinished(dir) || restore::is_unfinished(dir) {
+            return Ok(Contents::Log { has_peers: recover::is_unfinished(dir) });
+        }
+        Ok(match self.markers.contents(|command| is_of_client(command, settings))? {
+            Contents::Log { has_peers } => {
+                Contents::Log { has_peers: has_peers || settings.members.iter().count() > 1 }
+            }
+            Contents::Empty if takeover::is_due(settings) => Contents::Convertible,
+            Contents::Empty if settings.state_file().exists() => {
+                return Err(StartError::LogMissing { file: settings.state_file() });
+            }
+            contents => contents,
+        })
+    }
+
+    fn decide(
+        &self,
+        port: &mut RaftPort,
+        intent: &Intent,
+        contents: Contents,
+    ) -> Result<Plan, StartError> {
+        let marks = self.markers.marks_of_empty(intent)?;
+        let decision = port.inquirer.decide(intent, contents, &marks);
+        decision.former.map(|former| self.markers.remember(former)).transpose()?;
+        Ok(decision.plan)
+    }
+
+    /// Takes a place that needs no terms. `has_joined` says that the log will name the members.
+    fn take(&mut self, place: Place, has_joined: bool) -> Result<(), StartError> {
+        self.markers.set_joined(has_joined.then_some(place.id.get()))?;
+        self.markers.store(&place.marks)?;
+        if has_joined {
+            self.settings.move_to(&place)?;
+        }
+        Ok(())
+    }
+
+    fn wait(
+        &mut self,
+        reason: &Reason,
+        is_final: bool,
+        contents: Contents,
+    ) -> Result<(), StartError> {
+        let why = explain(reason, &self.settings);
+        // An operator who has typed --rejoin is waiting for the outcome.
+        if self.settings.rejoins && contents == Contents::Empty {
+            let is_late = self.waiting.elapsed() >= rejoin::answer_timeout(&self.settings);
+            if is_late || is_final && self.waiting.is_long() {
+                return Err(StartError::CannotRejoin(reason.clone()));
+            }
+        }
+        self.waiting.because(&why, Some(&self.settings));
+        Ok(())
+    }
+
+    /// Restarts if a volume was mounted meanwhile, or the operator has ended a suspension. The
+    /// settings follow from the log.
+    fn check_unchanged(&self, contents: Contents) -> Result<(), StartError> {
+        if matches!(contents, Contents::Log { .. }) {
+            return Ok(());
+        }
+        let was_superseded = matches!(contents, Contents::Superseded { .. });
+        if self.markers.has_usable_log() || self.markers.is_superseded() != was_superseded {
+            warn!("{} has changed: restarting", self.settings.data_dir.display());
+            return Err(restart().into());
+        }
+        Ok(())
+    }
+
+    /// Makes this node the only member of a new cluster, as etcd's `--force-new-cluster` does.
+    fn recover(&mut self) -> Result<(), StartError> {
+        let data_dir = self.settings.data_dir.clone();
+        let revision = RevisionOptions { bump_revision: None };
+        let options = RecoverOptions { data_dir, yes: true, revision };
+        recover::run(&options, &mut io::empty(), &mut io::stderr())
+            .map_err(|why| format!("--force-new-cluster: {why}"))?;
+        let identity = raft_storage::identity(&FileDisk::existing(&options.data_dir)?)?;
+        if let Some(identity) = identity {
+            let id = identity.node_id.get();
+            let members = Members::single(id, self.settings.own_address());
+            self.settings.place(id, members.with_cluster_id(identity.cluster_id));
+        }
+        Ok(())
+    }
+
+    /// A member that is recorded and cannot start would have to be removed by hand.
+    fn check_client_ports(&self) -> Result<(), StartError> {
+        self.settings.client_ports().try_for_each(|address| {
+            let taken = |source| StartError::ClientPort { address: address.to_string(), source };
+            TcpListener::bind(address).map(drop).map_err(taken)
+        })
+    }
+}
+
+/// Replaces the process with a new run of itself if its data directory has just been superseded.
+/// That run decides whether the node can rejoin. Returns only if there is no new run.
+pub(crate) fn restart_if_superseded(dir: &Path) {
+    if Markers::new(dir).is_superseded() {
+        warn!(
+            "this node was previously a member with a different data directory than {}: restarting",
+            dir.display()
+        );
+        let error = restart();
+        warn!("cannot restart: {error}");
+    }
+}
+
+/// Like a crash, this leaves no thread that could still respond to a client or a peer.
+fn restart() -> io::Error {
+    let program = match std::env::current_exe() {
+        Ok(program) => program,
+        Err(error) => return error,
+    };
+    stdio::finish();
+    let mut arguments = std::env::args_os();
+    // The name decides how the flags are read.
+    let name = arguments.next().unwrap_or_default();
+    std::process::Command::new(program).arg0(name).args(arguments).exec()
+}

@@ -1,0 +1,105 @@
+//! [`Waiting`]: tells probes, clients and the log why a node has not started yet.
+
+use std::time::{Duration, Instant};
+
+use log::warn;
+use raft_lifecycle::Reason;
+
+use super::Lobby;
+use crate::config::Settings;
+
+/// How long a node waits before it logs why, and between two lines with different reasons.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+
+/// The time between two lines with the same reason.
+const REMINDER_PAUSE: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct Waiting<'a> {
+    lobby: &'a Lobby,
+    since: Option<Instant>,
+    /// The last line in the log.
+    logged: Option<(String, Instant)>,
+}
+
+impl<'a> Waiting<'a> {
+    pub(super) fn new(lobby: &'a Lobby) -> Self {
+        Self { lobby, since: None, logged: None }
+    }
+
+    /// Returns how long the node has been waiting.
+    pub(super) fn elapsed(&self) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Returns true if the wait is longer than those of nodes that start together.
+    pub(super) fn is_long(&self) -> bool {
+        self.elapsed() >= QUIET_TIME
+    }
+
+    /// Notes the current reason. With `settings`, clients are told as well.
+    pub(super) fn because(&mut self, why: &str, settings: Option<&Settings>) {
+        self.since.get_or_insert_with(Instant::now);
+        self.lobby.wait_for(why, settings.filter(|_| self.is_long()));
+        let is_due = self.logged.as_ref().is_none_or(|(line, at)| {
+            at.elapsed() >= if line == why { REMINDER_PAUSE } else { QUIET_TIME }
+        });
+        if is_due && self.is_long() {
+            warn!("{why}");
+            self.logged = Some((why.to_owned(), Instant::now()));
+        }
+    }
+}
+
+/// Explains why a node waits, with the remedy.
+pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
+    let dir = settings.data_dir.display();
+    let resolve = |flag| format!("'kv-server resolve {dir} --{flag}'");
+    let rejoin = if settings.is_secure() {
+        "start it with --join and a --join-token from 'kv-cli join-token'".to_owned()
+    } else {
+        format!("run {}", resolve("rejoin"))
+    };
+    let separate = resolve("separate");
+    let state = match reason {
+        Reason::Suspended => "is suspended",
+        Reason::MembersSilent(_) | Reason::InUse { .. } | Reason::WasMember { .. } => {
+            "has lost its data directory and is waiting to rejoin"
+        }
+        _ => "has an empty data directory and is waiting",
+    };
+    let remedy = match reason {
+        Reason::FoundersSilent(_) => "Start all founders with the same list of members".into(),
+        Reason::NoCluster => {
+            "Start the other members or, to found a new cluster, use --bootstrap all".into()
+        }
+        Reason::MembersSilent(_) | Reason::SeatUnconfirmed(_) => format!(
+            "Start the others first. If one is lost for good, remove it with 'kv-cli member \
+             remove' or, without a quorum, run 'kv-server recover' on a node that has the data. If \
+             their cluster is a leftover, stop it and run {separate}"
+        ),
+        Reason::InUse { .. } => "Stop that process, or give this node its own ID".into(),
+        Reason::NoMember { .. } => "To add it as a new member, start it with --join".into(),
+        Reason::Alone => "Add --join with the address of a member, or restore a backup".into(),
+        Reason::WasMember { .. } => format!(
+            "Start that cluster, or put this node's volume back. If the cluster is gone for good, \
+             {separate} lets this node found a new one"
+        ),
+        Reason::OtherCluster { address, .. } => format!(
+            "To become a member of that cluster, start this node with --join {address}. Otherwise \
+             correct the list of members, or stop that node and then restart this one"
+        ),
+        Reason::Claimed { .. } => {
+            format!("If it is, {rejoin}. If that cluster is unrelated, run {separate}")
+        }
+        Reason::TwoClusters(_) => "Stop the nodes of the unwanted one".into(),
+        Reason::PeerWasMember { .. } => "That node says how it knows, and what to do".into(),
+        Reason::Secured { .. } => "Give this node the same TLS flags".into(),
+        Reason::Suspended => format!(
+            "Nothing was discarded. To rejoin the first cluster and keep this data in a \
+             subdirectory, {rejoin}. To keep serving this data instead, run {separate}"
+        ),
+        _ => return format!("this node {state}: {reason}"),
+    };
+    format!("this node {state}: {reason}. {remedy}")
+}
