@@ -10,6 +10,10 @@ use crate::roster::{DirectoryId, Roster};
 pub struct Party {
     /// Its timeline.
     pub timeline: Option<u64>,
+    /// It is a founder that has only heard of its timeline, and has no entry yet.
+    pub is_latecomer: bool,
+    /// Its log is known to have no entry.
+    pub is_empty: bool,
     /// The hash of its cluster's token.
     pub token: Option<u64>,
     /// Its data directory.
@@ -31,8 +35,8 @@ pub enum Objection {
     NoMember,
     /// The other node is known with another directory.
     Directory,
-    /// One of the two before, from a node that may belong to another timeline. It says nothing
-    /// about the other node, which must not stop because of it.
+    /// One of the two has no timeline, so they may belong to different ones. The other node must
+    /// not stop because of this.
     Unproven,
     /// This node is known to the other one with another directory.
     OwnDirectory,
@@ -50,6 +54,10 @@ pub fn admit(own: &Party, other: &Party, is_peer: bool) -> Result<(), Objection>
     }
     if differ(own.token, other.token) {
         return Err(Objection::Token);
+    }
+    // With other empty founders, it could be a majority that founds the cluster again.
+    if own.is_latecomer && (other.is_empty || other.timeline.is_none()) && !other.rejoins {
+        return Err(Objection::Unproven);
     }
     let can_judge = own.timeline.is_some() || other.timeline.is_none();
     let judge = |objection| Err(if can_judge { objection } else { Objection::Unproven });

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use raft_core::NodeId;
+use raft_core::{NodeId, Position};
 
 use crate::intent::{Intent, differ};
 use crate::marks::{Marks, Resolution};
@@ -137,8 +137,10 @@ impl<'a> Cluster<'a> {
         let by_address = source.peers.iter().filter(may_be).find(is_here);
         let called = self.all.iter().filter_map(|roster| survey.callers.get(&roster.address)?.to);
         let by_call = || called.filter_map(|id| source.peer(id)).find(may_be);
-        // Every cluster has small ids, so an id alone means nothing to an unlisted one.
-        let by_id = || source.peer(intent.id).filter(|_| is_named || self.is_listed);
+        // Every cluster has small ids, and the successor of a cluster gives them out again.
+        let shares_ids =
+            is_named && source.cluster_id == intent.cluster_id || !is_named && self.is_listed;
+        let by_id = || source.peer(intent.id).filter(|_| shares_ids);
         by_address.or_else(by_call).or_else(by_id)
     }
 
@@ -158,6 +160,15 @@ impl<'a> Cluster<'a> {
     /// Returns false while its founders wait for their first leader.
     pub(crate) fn exists(&self) -> bool {
         self.source.has_history()
+    }
+
+    /// Fails if the responding nodes have only heard of the cluster themselves, and have neither
+    /// its data nor its records.
+    pub(crate) fn check_state(&self) -> Result<(), Reason> {
+        if self.source.timeline.is_some() && self.source.applied == Position::ORIGIN {
+            return Err(Reason::PeerWasMember { address: self.source.address.clone() });
+        }
+        Ok(())
     }
 
     pub(crate) fn reaches_majority(&self) -> bool {
@@ -201,10 +212,13 @@ impl<'a> Cluster<'a> {
         survey: &Survey,
         seat: &RosterPeer,
     ) -> Result<BTreeMap<NodeId, String>, Reason> {
-        let is_in_use = |it: &&&Roster| it.peer(seat.id).is_some_and(|own| own.is_connected);
+        let is_in_use = |it: &&&Roster| {
+            it.node_id == seat.id || it.peer(seat.id).is_some_and(|own| own.is_connected)
+        };
         if let Some(roster) = self.current.iter().find(is_in_use) {
             return Err(Reason::InUse { peer: roster.node_id });
         }
+        self.check_state()?;
         let mut members = self.members(intent, seat.id);
         let is_present = |id: NodeId, address: &String| {
             self.has_responded(id) || survey.current.get(address) == Some(&Response::EarlierRelease)

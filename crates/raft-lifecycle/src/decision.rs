@@ -232,7 +232,9 @@ impl<'a> EmptyNode<'a> {
             );
             !cluster.has_responded(*id) && !is_empty
         });
-        let plan = if intent.bootstrap != Bootstrap::Majority && !silent.is_empty() {
+        let plan = if let Err(reason) = cluster.check_state() {
+            Plan::Wait(reason)
+        } else if intent.bootstrap != Bootstrap::Majority && !silent.is_empty() {
             Plan::Wait(Reason::SeatUnconfirmed(silent))
         } else if is_founder && source.lineage.predecessors.is_empty() {
             let Place { marks, .. } = self.place_in((cluster, seat));
@@ -262,7 +264,8 @@ impl<'a> EmptyNode<'a> {
             Plan::Wait(reason)
         };
         let former = Former::new(intent.id, intent.cluster_id, &source.address);
-        Some(Decision { plan, former: Some(Former { timeline: source.timeline, ..former }) })
+        let former = Former { timeline: source.timeline, ..former };
+        Some(Decision { plan, former: self.marks.former.is_none().then_some(former) })
     }
 
     /// Decides for a node that no responding cluster has a place for.

@@ -17,7 +17,8 @@ pub enum WantedId {
     OfFounder(u64),
 }
 
-/// Returns the id to ask for, or `None` for a founder that was removed: it was meant to leave.
+/// Returns the id to ask for. Returns `None` for a founder that was removed, because it was meant to
+/// leave, or whose id another machine has taken.
 pub fn choose_id(
     wanted: WantedId,
     members: &BTreeSet<u64>,
@@ -27,6 +28,6 @@ pub fn choose_id(
     match wanted {
         WantedId::Any => members.union(removed).max().map_or(Some(1), |last| last.checked_add(1)),
         WantedId::OfHost(id) => (id..=u64::MAX).step_by(HOST_GENERATION.into()).find(is_free),
-        WantedId::OfFounder(id) => Some(id).filter(is_free),
+        WantedId::OfFounder(id) => Some(id).filter(|id| is_free(id) && !members.contains(id)),
     }
 }

@@ -97,7 +97,7 @@ impl fmt::Display for Reason {
                 list(silent)
             ),
             Self::InUse { peer } => {
-                write!(f, "{peer} is connected to another process with this node id")
+                write!(f, "{peer} shows that another process runs with this node id")
             }
             Self::NoMember { peer } => write!(f, "{peer} does not list this node as a member"),
             Self::Alone => write!(f, "there is no other member to get the data from"),
@@ -133,7 +133,7 @@ impl fmt::Display for Reason {
                  node as a member"
             ),
             Self::PeerWasMember { address } => {
-                write!(f, "the node at {address} knows that a cluster already exists")
+                write!(f, "the node at {address} knows that a cluster exists, but lacks its data")
             }
             Self::Unavailable { address } => {
                 write!(f, "the node at {address} has data, but is not running yet")

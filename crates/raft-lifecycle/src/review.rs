@@ -52,18 +52,24 @@ pub fn review<'a>(founder: Founder<'_>, survey: &'a Survey) -> Option<&'a Roster
 
 /// Returns true if the founder's own cluster is a twin of this one.
 fn is_original(founder: Founder<'_>, cluster: &Cluster<'_>) -> bool {
-    let is_comparable = founder.intent.address.is_some();
-    let seat = match cluster.standing {
-        Standing::Member(seat) if is_comparable => seat,
-        Standing::Member(seat) | Standing::Doubtful(seat) if !founder.may_have_client_data => seat,
-        _ => return false,
+    let (Standing::Member(seat) | Standing::Doubtful(seat)) = cluster.standing else {
+        return false;
+    };
+    // What cannot be compared supports no claim against client data.
+    let is_same_member = match &founder.intent.address {
+        Some(address) => {
+            seat.is_at(address)
+                && (founder.intent.name == seat.name || !founder.may_have_client_data)
+        }
+        None => !founder.may_have_client_data,
     };
     let misses_it = |roster: &&Roster| {
         // The other timeline has never admitted the founder's directory, so it has met another.
         roster.reaches_majority()
             && roster.peer(seat.id).is_some_and(|it| it.was_met && !it.is_connected)
     };
-    founder.marks.resolution != Some(Resolution::Separate)
+    is_same_member
+        && founder.marks.resolution != Some(Resolution::Separate)
         && founder.timeline.is_some()
         && cluster.exists()
         && cluster.source.timeline != founder.timeline

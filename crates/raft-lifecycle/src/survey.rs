@@ -81,9 +81,9 @@ impl Survey {
         // The flags name the members of long ago. One that has joined since may have the highest
         // term, or be the only one that has met this node.
         let clusters = clusters(intent, marks, self, None);
-        for (cluster, seat) in clusters.iter().filter_map(|it| Some((it, it.seat()?))) {
-            let others = cluster.source.peers.iter().filter(|peer| peer.id != seat.id);
-            addresses.extend(others.flat_map(|peer| &peer.addresses));
+        // The other addresses of its own seat are asked too: another process may have taken it.
+        for cluster in clusters.iter().filter(|cluster| cluster.seat().is_some()) {
+            addresses.extend(cluster.source.peers.iter().flat_map(|peer| &peer.addresses));
         }
         let is_other = |it: &&String| !it.is_empty() && Some(*it) != intent.address.as_ref();
         addresses.into_iter().filter(is_other).cloned().collect()

@@ -204,11 +204,14 @@ impl Discoverer {
         let is_founder = is_voter.unwrap_or(state.last != Position::ORIGIN)
             && !(state.is_restored || state.has_joined || state.has_rejoined || rejoins);
         let directory = config.directory.as_ref().map(|directory| &*directory.path);
+        // A new directory has no last start, so its flags have not changed.
+        let is_new = state.last == Position::ORIGIN;
+        let first_hints = if is_new { &state.hints } else { &state.first_hints };
         Self {
             founder: is_founder.then_some(intent),
             is_unwritten: AtomicBool::new(false),
             callers: Mutex::default(),
-            addresses: AddressFile::open(directory, &state.hints, &state.first_hints),
+            addresses: AddressFile::open(directory, &state.hints, first_hints),
             last_at_start: state.last,
             state: Mutex::new(state),
             on_finding,
@@ -219,6 +222,12 @@ impl Discoverer {
 
     pub(crate) fn token(&self) -> Option<u64> {
         lock(&self.state).marks.lineage.token
+    }
+
+    /// See [`Party::is_latecomer`].
+    pub(crate) fn is_latecomer(&self) -> bool {
+        let state = lock(&self.state);
+        self.founder.is_some() && state.marks.timeline.is_some() && state.last == Position::ORIGIN
     }
 
     /// Returns where to call a peer that the owner has set to the address `recorded`.
@@ -440,6 +449,8 @@ impl Discoverer {
         let own = roster.peer(shared.me.node_id);
         let party = Party {
             timeline: roster.timeline,
+            is_latecomer: false,
+            is_empty: roster.applied == Position::ORIGIN,
             token: roster.lineage.token,
             directory: roster.directory,
             rejoins: false,

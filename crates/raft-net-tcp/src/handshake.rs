@@ -152,6 +152,8 @@ impl Credentials<'_> {
     pub(crate) fn party(&self) -> Party {
         Party {
             timeline: self.profile.and_then(|profile| profile.timeline),
+            is_latecomer: false,
+            is_empty: self.details.is_some_and(|it| Position::from(it.last) == Position::ORIGIN),
             token: self.details.and_then(|details| details.token),
             directory: self.claim.directory,
             rejoins: self.claim.rejoins,

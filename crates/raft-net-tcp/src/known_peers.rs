@@ -33,6 +33,7 @@ use raft_core::NodeId;
 use raft_lifecycle::{Objection, Party};
 
 use crate::directory::{Claim, Directory, DirectoryId};
+use crate::discovery::Discoverer;
 use crate::event::{Refusal, RefusalCode};
 use crate::handshake::Credentials;
 use crate::introduction::{Introduction, Profile};
@@ -54,6 +55,8 @@ struct State {
     claim: Claim,
     /// The hash of the cluster's token.
     token: Option<u64>,
+    /// The timeline of this node is not yet that of its state.
+    is_latecomer: bool,
     /// The least feature level of an admitted peer.
     required_level: u32,
     /// The profile from each peer's latest connection; `None` for an earlier protocol version.
@@ -81,7 +84,7 @@ impl KnownPeers {
     pub(crate) fn open(
         directory: Option<&Directory>,
         introduction: Introduction,
-        token: Option<u64>,
+        discoverer: Option<&Discoverer>,
     ) -> Result<Self, StartError> {
         let directories = match directory {
             Some(Directory { id, path, .. }) => {
@@ -94,7 +97,8 @@ impl KnownPeers {
         Ok(Self(Mutex::new(State {
             own,
             claim: Claim::of(directory),
-            token,
+            token: discoverer.and_then(Discoverer::token),
+            is_latecomer: discoverer.is_some_and(Discoverer::is_latecomer),
             required_level: 0,
             profiles: BTreeMap::new(),
             directories,
@@ -208,6 +212,7 @@ impl KnownPeers {
         reconnect: impl Fn(NodeId, KnownTimeline),
     ) {
         let mut state = lock(&self.0);
+        state.is_latecomer = false;
         if state.own.timeline == Some(id) {
             return;
         }
@@ -240,6 +245,9 @@ impl State {
     fn party(&self, peer: NodeId) -> Party {
         Party {
             timeline: self.own.timeline,
+            is_latecomer: self.is_latecomer,
+            // No rule asks this of the deciding side.
+            is_empty: false,
             token: self.token,
             directory: self.claim.directory,
             rejoins: self.claim.rejoins,
@@ -285,7 +293,9 @@ fn refusal(peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Re
         ),
         Objection::Unproven => (
             RefusalCode::Undecided,
-            format!("{peer} is not known to the other node, which has no state of a cluster yet"),
+            format!(
+                "{peer} or the other node has no state yet, so they may belong to different clusters"
+            ),
         ),
         Objection::OwnDirectory => (
             RefusalCode::Undecided,

@@ -185,8 +185,8 @@ impl Network {
     ) -> Result<Self, StartError> {
         config.validate()?;
         let peers = config.peers.clone();
-        let token = discoverer.as_ref().and_then(Discoverer::token);
-        let known_peers = KnownPeers::open(config.directory.as_ref(), introduction, token)?;
+        let known_peers =
+            KnownPeers::open(config.directory.as_ref(), introduction, discoverer.as_ref())?;
         let listen = config.listen;
         let cannot_listen = |source| StartError::Listen { address: listen, source };
         let local_address = listener.local_addr().map_err(cannot_listen)?;

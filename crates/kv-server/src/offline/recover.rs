@@ -82,10 +82,9 @@ pub fn run(
         out,
         "node {node} is now the only member of the new cluster {:016x}, which begins after {}; the \
          old files are in {aside}\n\
-         start it with its usual flags, or with: kv-server --node-id {node} --bind {address} \
-         --data-dir {}\n\
-         Never start the other members on their old data. On empty data directories, and with their \
-         usual flags, they join the new cluster.",
+         start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
+         Its usual flags work too. Never start the other members on their old data: with their \
+         usual flags and empty data directories, they join the new cluster.",
         new.identity.cluster_id,
         new.recovered.last,
         dir.display(),

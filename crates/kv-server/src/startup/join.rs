@@ -83,6 +83,8 @@ fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError>
     intent.is_added = markers.joined_as()? == Some(id) && !settings.rejoins;
     intent.rejoins = !intent.is_added;
     intent.address = Some(own.to_string());
+    // Only an operator who says --join has chosen the cluster, whatever it calls this member.
+    intent.name = settings.intent().name.filter(|_| settings.contacts.is_empty());
     // Members of an earlier release are not asked for this later.
     if view.roster.is_none() && view.has_changed() && intent.rejoins {
         markers.remember(Former::new(intent.id, intent.cluster_id, ""))?;

@@ -56,7 +56,7 @@ fn place_of_log(
     // A host that was removed has joined again, and has another id than its name says.
     let has_returned = named.is_of_host
         && named.id != id
-        && (named.is_of_same_host(id) || markers.has_joined() && at_name == stored.address(id));
+        && (named.is_of_same_host(id) || at_name == stored.address(id));
     let has_joined = has_returned || markers.has_joined() || !options.contacts().is_empty();
     let is_alone = !has_joined && stored.iter().count() == 1;
     let own = match listed {

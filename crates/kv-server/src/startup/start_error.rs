@@ -226,8 +226,8 @@ impl fmt::Display for StartError {
             }
             Self::LogMissing { file } => write!(
                 f,
-                "the data directory contains {} without a log, so writes that this node \
-                 acknowledged may be missing. {REPLACE}",
+                "{} is missing, so {} is a state without a log. {REPLACE}",
+                file.with_file_name(raft_storage::META_FILE).display(),
                 file.display()
             ),
             Self::CannotRejoin(reason) => {

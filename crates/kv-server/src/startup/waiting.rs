@@ -93,7 +93,9 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
             format!("If it is, {rejoin}. If that cluster is unrelated, run {separate}")
         }
         Reason::TwoClusters(_) => "Stop the nodes of the unwanted one".into(),
-        Reason::PeerWasMember { .. } => "That node says how it knows, and what to do".into(),
+        Reason::PeerWasMember { .. } => {
+            "Start the members that have the data. That node's log says more".into()
+        }
         Reason::Secured { .. } => "Give this node the same TLS flags".into(),
         Reason::Suspended => format!(
             "Nothing was discarded. To rejoin the first cluster and keep this data in a \

@@ -1,0 +1,194 @@
+//! A machine: its command line, its volume and its process.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::{NodeId, Position};
+use raft_lifecycle::{
+    AddressBook, Caller, DirectoryId, Intent, Marks, Party, Rejections, Routes, Survey, WantedId,
+};
+
+/// The address of a machine is its number.
+pub(crate) fn address(machine: usize) -> String {
+    machine.to_string()
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Flags {
+    pub(crate) intent: Intent,
+    /// `--cluster`, with this node, if it has that flag.
+    pub(crate) list: BTreeMap<NodeId, String>,
+    pub(crate) contacts: Vec<String>,
+    pub(crate) wanted: WantedId,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Volume {
+    pub(crate) log: Option<Log>,
+    pub(crate) marks: Marks,
+    /// The address of the node that has claimed it.
+    pub(crate) superseded: Option<String>,
+    pub(crate) book: AddressBook,
+}
+
+/// How a log was created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Founded,
+    Joined,
+    Rejoined,
+    Restored,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Log {
+    pub(crate) directory: DirectoryId,
+    pub(crate) id: NodeId,
+    pub(crate) cluster_id: u64,
+    pub(crate) origin: Origin,
+    /// The members with which it was created.
+    pub(crate) first: BTreeMap<NodeId, String>,
+    pub(crate) met: BTreeMap<NodeId, DirectoryId>,
+    pub(crate) term: u64,
+    pub(crate) is_recovering: bool,
+    pub(crate) state: State,
+    /// Counts its changes, so that the oracle can tell an old copy.
+    pub(crate) version: u64,
+}
+
+/// What a cluster has committed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct State {
+    pub(crate) at: Position,
+    pub(crate) timeline: Option<u64>,
+    /// Empty for a node that learns the members from the leader.
+    pub(crate) members: BTreeMap<NodeId, Member>,
+    pub(crate) removed: BTreeSet<u64>,
+    pub(crate) writes: BTreeSet<u64>,
+    /// The cluster that it really belongs to. Only the oracle reads this.
+    pub(crate) history: Option<usize>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Member {
+    /// `None` for a founder that has not moved.
+    pub(crate) address: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) is_learner: bool,
+    /// It was added in advance, and has not started.
+    pub(crate) is_announced: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) enum Process {
+    #[default]
+    Stopped,
+    /// Without a log, or suspended.
+    Starting {
+        survey: Survey,
+        rounds: u32,
+    },
+    Running(Network),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Network {
+    pub(crate) routes: BTreeMap<NodeId, Routes>,
+    /// The machine at which each peer has accepted this node.
+    pub(crate) connected: BTreeMap<NodeId, usize>,
+    /// The nodes that are no peers but know more, with their addresses.
+    pub(crate) guests: BTreeMap<NodeId, String>,
+    pub(crate) callers: Vec<Caller>,
+    pub(crate) rejections: Rejections,
+    pub(crate) last_at_start: Position,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Machine {
+    pub(crate) flags: Option<Flags>,
+    pub(crate) volume: Volume,
+    pub(crate) process: Process,
+    /// Machines reach each other if they are on the same side.
+    pub(crate) side: u8,
+}
+
+impl Machine {
+    pub(crate) fn flags(&self) -> &Flags {
+        self.flags.as_ref().expect("it was started")
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        self.volume.log.as_ref().expect("it has a log")
+    }
+
+    pub(crate) fn log_mut(&mut self) -> &mut Log {
+        self.volume.log.as_mut().expect("it has a log")
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        matches!(self.process, Process::Running(_))
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        let Process::Running(network) = &self.process else { panic!("it does not run") };
+        network
+    }
+
+    pub(crate) fn network_mut(&mut self) -> &mut Network {
+        let Process::Running(network) = &mut self.process else { panic!("it does not run") };
+        network
+    }
+
+    pub(crate) fn timeline(&self) -> Option<u64> {
+        self.log().state.timeline.or(self.volume.marks.timeline)
+    }
+
+    pub(crate) fn party(&self, other: NodeId) -> Party {
+        let (log, marks) = (self.log(), &self.volume.marks);
+        Party {
+            timeline: self.timeline(),
+            is_latecomer: log.origin == Origin::Founded
+                && marks.timeline.is_some()
+                && log.is_blank(),
+            is_empty: log.is_blank(),
+            token: marks.lineage.token,
+            directory: Some(log.directory),
+            rejoins: false,
+            on_record: log.met.get(&other).copied(),
+        }
+    }
+
+    /// Returns the other members, at their recorded addresses.
+    pub(crate) fn recorded_peers(&self) -> BTreeMap<NodeId, String> {
+        let (log, list) = (self.log(), &self.flags().list);
+        let given = |id| list.get(id).or_else(|| log.first.get(id)).cloned().unwrap_or_default();
+        let mut peers: BTreeMap<_, _> = if log.state.members.is_empty() {
+            log.first.keys().map(|id| (*id, given(id))).collect()
+        } else {
+            let members = log.state.members.iter();
+            members.map(|(id, it)| (*id, it.address.clone().unwrap_or_else(|| given(id)))).collect()
+        };
+        peers.remove(&log.id);
+        peers
+    }
+}
+
+impl Log {
+    pub(crate) fn is_blank(&self) -> bool {
+        self.state.at == Position::ORIGIN
+    }
+}
+
+impl State {
+    pub(crate) fn of_founders(founders: impl Iterator<Item = NodeId>) -> Self {
+        Self { members: founders.map(|id| (id, Member::default())).collect(), ..Self::default() }
+    }
+
+    pub(crate) fn is_voter(&self, id: NodeId) -> bool {
+        self.members.get(&id).is_some_and(|member| !member.is_learner)
+    }
+
+    pub(crate) fn is_majority(&self, has: impl Fn(NodeId) -> bool) -> bool {
+        let voters = || self.members.keys().filter(|id| self.is_voter(**id));
+        2 * voters().filter(|id| has(**id)).count() > voters().count()
+    }
+}

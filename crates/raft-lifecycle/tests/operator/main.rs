@@ -1,0 +1,52 @@
+//! A careless operator runs two installations on the same few machines.
+//!
+//! Every decision about who belongs where is made by the code of this crate. Around it is a model:
+//! `machine` has flags and volumes, `world` starts nodes and connects them, and Raft is one atomic
+//! step in which a majority commits. `operator` causes the trouble, and `oracle` knows the truth.
+//!
+//! `SEEDS=0..100000` selects the seeds. A single seed, as in `SEEDS=7..8`, prints its events.
+
+mod machine;
+mod operator;
+mod oracle;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use operator::Operator;
+
+fn seeds(default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("SEEDS") else { return default };
+    let (from, to) = text.split_once("..").expect("SEEDS=FROM..TO");
+    from.parse().unwrap()..to.parse().unwrap()
+}
+
+#[test]
+fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
+    let (seeds, mut reached) = (seeds(0..3000), BTreeMap::<_, u64>::new());
+    let count = seeds.end - seeds.start;
+    for seed in seeds {
+        let mut operator = Operator::new(seed, count == 1);
+        if let Err(violation) = operator.run() {
+            panic!("SEEDS={seed}..{}: {violation}", seed + 1);
+        }
+        for (what, times) in operator.world.oracle.reached {
+            *reached.entry(what).or_default() += times;
+        }
+    }
+    for (what, times) in &reached {
+        println!("{times:10}  {what}");
+    }
+    let missed: Vec<_> = oracle::PATHS.iter().filter(|it| !reached.contains_key(*it)).collect();
+    assert!(count < 1000 || missed.is_empty(), "never reached: {missed:?}");
+}
+
+#[test]
+fn a_fresh_installation_founds_one_cluster_in_every_start_order() {
+    for seed in 0..2000 {
+        if let Err(violation) = Operator::new(seed, false).install_carefully() {
+            panic!("seed {seed}: {violation}");
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! The operator, who reads no message and has two installations on the same machines.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use raft_core::NodeId;
+use raft_lifecycle::{Bootstrap, DirectoryId, Intent, Marks, WantedId};
+
+use crate::machine::{Flags, Log, Member, Origin, Process, State, Volume, address};
+use crate::oracle::Checked;
+use crate::world::World;
+
+/// The machines that the installations share. As many again are for a copy of a cluster.
+pub(crate) const MACHINES: usize = 7;
+
+/// The rounds in which a cluster must settle.
+const SETTLING_ROUNDS: usize = 12;
+
+/// How the nodes of an installation are started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Style {
+    /// With numbers for ids, and without names.
+    Numbered,
+    /// The same, with the wildcard address of a container.
+    Container,
+    /// With the chart's command line.
+    Pods,
+    /// With etcd's flags: names, and a token.
+    Etcd,
+}
+
+/// The flags for each machine of an installation, founders first.
+type Installation = Vec<(usize, Flags)>;
+
+pub(crate) struct Operator {
+    pub(crate) world: World,
+    random: u64,
+    installations: [Installation; 2],
+    /// Snapshots of volumes.
+    shelf: Vec<Volume>,
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+impl Operator {
+    pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
+        let world = World::new(2 * MACHINES, is_traced);
+        let mut operator =
+            Self { world, random: seed, installations: [vec![], vec![]], shelf: vec![] };
+        let first = operator.plan_installation("a", 0);
+        // A second installation of a chart has the very same flags.
+        let offset = [0, 0, 1, 2][operator.below(4)];
+        let is_same = operator.below(3) == 0;
+        let second = if is_same { first.clone() } else { operator.plan_installation("b", offset) };
+        operator.installations = [first, second];
+        operator
+    }
+
+    /// `SplitMix64`.
+    fn below(&mut self, limit: usize) -> usize {
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        usize::try_from((mixed ^ (mixed >> 31)) % limit as u64).unwrap()
+    }
+
+    fn plan_installation(&mut self, label: &str, offset: usize) -> Installation {
+        let style = [Style::Numbered, Style::Container, Style::Pods, Style::Etcd][self.below(4)];
+        let founders = if style == Style::Container { 1 } else { [1, 3, 3, 3, 5][self.below(5)] };
+        let size = (founders + self.below(3)).min(MACHINES - offset);
+        let bootstrap = [Bootstrap::Majority, Bootstrap::All][self.below(2)];
+        let token = (style == Style::Etcd).then_some(hash([label, "default"][self.below(2)]));
+        let id = |place: usize| NodeId::new(place as u64 + 1);
+        let list: BTreeMap<_, _> = (0..founders).map(|it| (id(it), address(offset + it))).collect();
+        let flags = |place: usize| {
+            let mut listed = list.clone();
+            listed.remove(&id(place));
+            let mut intent = Intent::new(id(place), hash(&list), listed);
+            intent.is_id_derived = matches!(style, Style::Pods | Style::Etcd);
+            intent.is_cluster_id_derived = true;
+            intent.address = Some(address(offset + place)).filter(|_| style != Style::Container);
+            intent.name = match style {
+                Style::Pods => Some(format!("kv-{place}")),
+                Style::Etcd => Some(format!("{label}-{place}")),
+                Style::Numbered | Style::Container => None,
+            };
+            intent.token = token.filter(|_| place < founders);
+            intent.bootstrap = bootstrap;
+            intent.can_join = true;
+            intent.joins = place >= founders;
+            let wanted = match style {
+                Style::Pods => WantedId::OfHost(id(place).get()),
+                _ if intent.joins => WantedId::Any,
+                _ => WantedId::OfFounder(id(place).get()),
+            };
+            let contacts = list.values().filter(|_| intent.joins).cloned().collect();
+            let has_list = style == Style::Pods || !intent.joins;
+            let list = if has_list { list.clone() } else { BTreeMap::new() };
+            (offset + place, Flags { intent, list, contacts, wanted })
+        };
+        let installation: Installation = (0..size).map(flags).collect();
+        self.world
+            .trace(offset, || format!("{label}: {style:?}, {founders} of {size}, {bootstrap}"));
+        installation
+    }
+
+    fn start(&mut self, installation: usize, place: usize) {
+        let (at, flags) = self.installations[installation][place].clone();
+        self.world.trace(at, || format!("starts as node {place} of installation {installation}"));
+        self.world.machines[at].flags = Some(flags);
+        self.world.start(at);
+    }
+
+    /// Lets every machine take some steps, in any order.
+    fn pass(&mut self, rounds: usize) -> Checked {
+        for _ in 0..rounds {
+            let (first, stride) = (self.below(2 * MACHINES), [1, 3, 5, 9, 11, 13][self.below(6)]);
+            for turn in 0..2 * MACHINES {
+                self.world.step((first + turn * stride) % (2 * MACHINES))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the nodes of an installation in any order, with any pauses.
+    fn start_all(&mut self, installation: usize, count: usize) -> Checked {
+        let mut places: Vec<usize> = (0..count).collect();
+        while !places.is_empty() {
+            let place = places.swap_remove(self.below(places.len()));
+            self.start(installation, place);
+            let rounds = [0, 0, 1, 5][self.below(4)];
+            self.pass(rounds)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn install_carefully(&mut self) -> Checked {
+        let size = self.installations[0].len();
+        self.start_all(0, size)?;
+        self.pass(SETTLING_ROUNDS)?;
+        match &self.world.oracle.histories[..] {
+            [only] if only.state.members.values().filter(|it| !it.is_learner).count() == size => {
+                Ok(())
+            }
+            histories => Err(format!("no cluster of {size} voters: {histories:?}")),
+        }
+    }
+
+    pub(crate) fn run(&mut self) -> Checked {
+        let count = self.installations[0].len() - usize::from(self.below(5) == 0);
+        self.start_all(0, count)?;
+        self.pass(6)?;
+        for _ in 0..5 + self.below(25) {
+            for _ in 0..2 {
+                let (at, write) = (self.below(MACHINES), self.world.unique());
+                self.change(at, |state| _ = state.writes.insert(write))?;
+            }
+            self.blunder()?;
+            let rounds = [0, 0, 1, 2, 6][self.below(5)];
+            self.pass(rounds)?;
+        }
+        self.check_service()
+    }
+
+    fn change(&mut self, at: usize, change: impl FnOnce(&mut State)) -> Checked {
+        if self.world.machines[at].is_running() {
+            self.world.commit(at, change)?;
+        }
+        Ok(())
+    }
+
+    fn mount(&mut self, at: usize, volume: Volume) -> Volume {
+        self.world.trace(at, || format!("gets the volume {volume:?}"));
+        self.world.stop(at);
+        std::mem::replace(&mut self.world.machines[at].volume, volume)
+    }
+
+    fn restart(&mut self, at: usize) {
+        if self.world.machines[at].flags.is_some() {
+            self.world.trace(at, || "restarts".into());
+            self.world.start(at);
+        }
+    }
+
+    fn blunder(&mut self) -> Checked {
+        let installation = usize::from(self.below(4) == 0);
+        let size = self.installations[installation].len();
+        let place = self.below(size);
+        let (at, other) = (self.installations[installation][place].0, self.below(MACHINES));
+        match self.below(24) {
+            0..=2 => {
+                self.world.trace(at, || "is stopped".into());
+                self.world.stop(at);
+            }
+            3..=5 => self.start(installation, place),
+            6..=9 => {
+                let lost = self.mount(at, Volume::default());
+                self.shelf.push(lost);
+                self.start(installation, place);
+            }
+            10 => self.shelf.push(self.world.machines[at].volume.clone()),
+            11 if !self.shelf.is_empty() => {
+                let snapshot = self.below(self.shelf.len());
+                self.mount(at, self.shelf[snapshot].clone());
+                self.start(installation, place);
+            }
+            12 => {
+                let volume = self.mount(at, Volume::default());
+                let volume = self.mount(other, volume);
+                if at != other {
+                    self.mount(at, volume);
+                }
+                self.restart(at);
+                self.restart(other);
+            }
+            13 => {
+                for at in 0..MACHINES {
+                    self.world.machines[at].side = u8::from(self.below(3) == 0);
+                }
+                let sides: Vec<_> = self.world.machines.iter().map(|it| it.side).collect();
+                self.world.trace(0, || format!("partition {sides:?}"));
+            }
+            14 => self.heal(),
+            // A power failure, or a new installation: some volumes are gone, and others overlooked.
+            15..=17 => {
+                (0..MACHINES).for_each(|at| self.world.stop(at));
+                let (founders, kept) = (self.installations[installation].clone(), self.below(4));
+                for (at, flags) in founders {
+                    if self.below(4) >= kept && (!flags.intent.joins || self.below(3) == 0) {
+                        self.mount(at, Volume::default());
+                    }
+                }
+                self.start_all(installation, size)?;
+            }
+            18 | 19 => self.remove(other, at)?,
+            20 => {
+                let member = Member {
+                    address: Some("nowhere".into()),
+                    is_learner: true,
+                    is_announced: true,
+                    name: None,
+                };
+                self.change(at, |state| {
+                    if !state.removed.contains(&99) {
+                        state.members.insert(NodeId::new(99), member);
+                    }
+                })?;
+            }
+            21 => self.recover(at),
+            22 => self.restore(installation, other),
+            23 => self.copy(at),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn heal(&mut self) {
+        self.world.trace(0, || "the partition ends".into());
+        self.world.machines.iter_mut().for_each(|machine| machine.side = 0);
+    }
+
+    /// Has the node at `at` remove the member at `victim`.
+    fn remove(&mut self, at: usize, victim: usize) -> Checked {
+        let (leader, victim) = (&self.world.machines[at], &self.world.machines[victim]);
+        let Some(id) = victim.volume.log.as_ref().map(|log| log.id) else { return Ok(()) };
+        if !leader.is_running() || leader.log().id == id {
+            return Ok(());
+        }
+        let mut after = leader.log().state.clone();
+        let is_up =
+            |peer| peer == leader.log().id || leader.network().connected.contains_key(&peer);
+        if after.members.remove(&id).is_none() || !after.is_majority(is_up) {
+            return Ok(());
+        }
+        self.change(at, |state| {
+            state.members.remove(&id);
+            state.removed.insert(id.get());
+        })
+    }
+
+    /// Returns a volume for a member of a new cluster with this state.
+    fn successor(
+        &mut self,
+        id: NodeId,
+        cluster_id: u64,
+        first: BTreeMap<NodeId, String>,
+        state: State,
+    ) -> Volume {
+        let term = state.at.term.get();
+        let log =
+            Log { first, term, state, ..self.world.new_log(id, cluster_id, Origin::Restored) };
+        Volume { log: Some(log), ..Volume::default() }
+    }
+
+    /// Returns the first state of a new cluster with these members and the data of the node at `at`.
+    fn backup(
+        &mut self,
+        at: usize,
+        members: impl Iterator<Item = NodeId>,
+        token: Option<u64>,
+    ) -> Option<State> {
+        let old = &self.world.machines[at].volume.log.as_ref().filter(|log| !log.is_blank())?.state;
+        let mut state =
+            State { at: old.at, writes: old.writes.clone(), ..State::of_founders(members) };
+        state.history = Some(self.world.oracle.begin(&state, token));
+        Some(state)
+    }
+
+    fn recover(&mut self, at: usize) {
+        let volume = &self.world.machines[at].volume;
+        let Some(Log { id, cluster_id, .. }) = volume.log else { return };
+        let mut marks = Marks::default();
+        marks.lineage = volume.marks.lineage.clone();
+        marks.lineage.succeed(cluster_id);
+        let Some(state) = self.backup(at, [id].into_iter(), marks.lineage.token) else { return };
+        let new_id = self.world.unique();
+        let volume = self.successor(id, new_id, BTreeMap::from([(id, address(at))]), state);
+        self.mount(at, Volume { marks, ..volume });
+        self.restart(at);
+    }
+
+    /// Restores a backup of the node at `source` on some of the founders, and empties the rest.
+    fn restore(&mut self, installation: usize, source: usize) {
+        let list = self.installations[installation][0].1.list.clone();
+        let Some(state) = self.backup(source, list.keys().copied(), None) else { return };
+        let cluster_id = self.world.unique();
+        for (place, (id, at)) in list.iter().enumerate() {
+            let volume = self.successor(*id, cluster_id, list.clone(), state.clone());
+            let is_restored = place == 0 || self.below(2) == 0;
+            self.mount(at.parse().unwrap(), if is_restored { volume } else { Volume::default() });
+            self.start(installation, place);
+        }
+    }
+
+    /// Starts copies of a cluster's volumes on other machines, with all their addresses in the flags.
+    fn copy(&mut self, of: usize) {
+        let Some(state) = self.world.machines[of].volume.log.as_ref().map(|log| log.state.clone())
+        else {
+            return;
+        };
+        let Some(number) = state.history else { return };
+        let latest = self.world.oracle.histories[number].state.clone();
+        let intact = self.world.oracle.intact_majority(&self.world.machines, number);
+        let places: BTreeMap<_, _> = (intact.into_iter().flatten())
+            .map(|at| (self.world.machines[at].log().id, at))
+            .collect();
+        if self.world.machines[MACHINES..].iter().any(|it| it.flags.is_some())
+            || !places.keys().eq(latest.members.keys())
+        {
+            return;
+        }
+        let list: BTreeMap<_, _> =
+            places.iter().map(|(id, at)| (*id, address(at + MACHINES))).collect();
+        let history = Some(self.world.oracle.begin(&latest, None));
+        for (id, at) in places {
+            let mut volume = self.world.machines[at].volume.clone();
+            let log = volume.log.as_mut().unwrap();
+            log.state.history = history;
+            // Only so that the oracle does not take the copies for old ones.
+            let apart =
+                |directory: &mut DirectoryId| *directory = DirectoryId::new(directory.get() << 32);
+            log.met.values_mut().chain([&mut log.directory]).for_each(apart);
+            let mut listed = list.clone();
+            listed.remove(&id);
+            let mut intent = Intent::new(id, log.cluster_id, listed);
+            intent.address = Some(address(at + MACHINES));
+            let flags =
+                Flags { intent, list: list.clone(), contacts: vec![], wanted: WantedId::Any };
+            self.world.machines[at + MACHINES].flags = Some(flags);
+            self.mount(at + MACHINES, volume);
+            self.restart(at + MACHINES);
+        }
+    }
+
+    /// Starts every machine that is down, and checks that each intact majority serves.
+    fn check_service(&mut self) -> Checked {
+        self.heal();
+        for at in 0..MACHINES {
+            if matches!(self.world.machines[at].process, Process::Stopped) {
+                self.restart(at);
+            }
+        }
+        self.pass(SETTLING_ROUNDS)?;
+        let before: Vec<u64> = self.world.oracle.histories.iter().map(|it| it.commits).collect();
+        self.pass(3)?;
+        let World { machines, oracle, .. } = &mut self.world;
+        for (number, commits) in before.into_iter().enumerate() {
+            let Some(intact) = oracle.intact_majority(machines, number) else { continue };
+            if oracle.histories[number].commits == commits {
+                return Err(format!(
+                    "an intact majority serves: {intact:?} of history {number} do not"
+                ));
+            }
+            oracle.reach("an intact majority serves");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,321 @@
+//! Knows what no node can know, and checks four rules:
+//!
+//! 1. No node with client data is emptied or ended.
+//! 2. No node serves or changes another cluster's data.
+//! 3. No acknowledged write is lost.
+//! 4. An intact majority serves without an operator.
+//!
+//! Each exception is one of the cases that `docs/design.md` lists as undetectable. It is recognised
+//! from the machines themselves, never from what a node has concluded, and it is counted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::NodeId;
+use raft_lifecycle::{Bootstrap, DirectoryId};
+
+use crate::machine::{Flags, Log, Machine, Origin, Process, State, address};
+use crate::operator::MACHINES;
+
+pub(crate) type Checked<T = ()> = Result<T, String>;
+
+/// What a run of many seeds must reach.
+pub(crate) const PATHS: [&str; 13] = [
+    "a copy of a cluster commits",
+    "a removed founder waits",
+    "a twin is suspended",
+    "a twin without client data is discarded",
+    "an intact majority serves",
+    "enters a restored cluster",
+    "joins",
+    "rejoins",
+    "rejoins without a member that never ran",
+    "stops as removed or replaced",
+    "undetectable: an old copy of a volume loses writes",
+    "undetectable: emptied founders found again",
+    "waits in doubt",
+];
+
+/// One cluster, from its founding, restore or copy on.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// Its last commit.
+    pub(crate) state: State,
+    pub(crate) commits: u64,
+    token: Option<u64>,
+    /// The directory that holds each seat.
+    holders: BTreeMap<NodeId, DirectoryId>,
+    /// A node has started on an old copy of a volume, or on the clone of one that runs.
+    has_old_copy: bool,
+    /// A node that had never met a member has accepted an empty directory in its place.
+    has_impostor: bool,
+    /// Writes were lost, so it may have two lines of commits.
+    is_forked: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Oracle {
+    pub(crate) histories: Vec<History>,
+    pub(crate) reached: BTreeMap<&'static str, u64>,
+    /// The latest version of each directory.
+    versions: BTreeMap<DirectoryId, u64>,
+    /// The flags with which each directory was first started.
+    first_flags: BTreeMap<DirectoryId, Flags>,
+    /// The founders that could have known better, and why.
+    careless: BTreeMap<DirectoryId, &'static str>,
+    /// The directories that were started from an old copy, or changed in two places.
+    rolled_back: BTreeSet<DirectoryId>,
+}
+
+fn check(holds: bool, rule: &str, detail: impl FnOnce() -> String) -> Checked {
+    if holds { Ok(()) } else { Err(format!("{rule}: {}", detail())) }
+}
+
+fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
+    one.is_some() && other.is_some() && one != other
+}
+
+impl Oracle {
+    pub(crate) fn reach(&mut self, what: &'static str) {
+        *self.reached.entry(what).or_default() += 1;
+    }
+
+    /// Returns the number of a new history.
+    pub(crate) fn begin(&mut self, state: &State, token: Option<u64>) -> usize {
+        self.histories.push(History { state: state.clone(), token, ..History::default() });
+        self.histories.len() - 1
+    }
+
+    fn is_current(&self, log: &Log) -> bool {
+        log.version >= self.versions.get(&log.directory).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn started(&mut self, machine: &Machine) {
+        self.first_flags.entry(machine.log().directory).or_insert_with(|| machine.flags().clone());
+        self.note_if_old(machine.log());
+    }
+
+    fn note_if_old(&mut self, log: &Log) {
+        if !self.is_current(log) {
+            self.rolled_back.insert(log.directory);
+        }
+        for (number, history) in self.histories.iter_mut().enumerate() {
+            let is_of_it = log.state.history == Some(number)
+                || history.holders.values().any(|it| *it == log.directory);
+            history.has_old_copy |= is_of_it && self.rolled_back.contains(&log.directory);
+        }
+    }
+
+    pub(crate) fn changes(&mut self, log: &mut Log) {
+        self.note_if_old(log);
+        let latest = self.versions.entry(log.directory).or_default();
+        *latest += 1;
+        log.version = *latest;
+    }
+
+    /// Notes whether a node that starts as a founder could have known of an existing cluster.
+    pub(crate) fn becomes_founder(&mut self, machines: &[Machine], at: usize) {
+        let intent = &machines[at].flags().intent;
+        let listed = || intent.listed.values().map(|it| &machines[it.parse::<usize>().unwrap()]);
+        let is_up =
+            |it: &Machine| it.side == machines[at].side && !matches!(it.process, Process::Stopped);
+        let has_data = |it: &Machine| it.volume.log.as_ref().is_some_and(|log| !log.is_blank());
+        let why = if listed().any(|it| is_up(it) && has_data(it)) {
+            "a listed node with data was running"
+        } else if intent.bootstrap == Bootstrap::Never {
+            "it must never found"
+        } else if intent.bootstrap == Bootstrap::All && !listed().all(is_up) {
+            "not all founders were there"
+        } else {
+            return;
+        };
+        self.careless.insert(machines[at].log().directory, why);
+    }
+
+    /// Notes that the node at `at` admits the one at `other`.
+    pub(crate) fn admits(&mut self, machines: &[Machine], at: usize, other: usize) {
+        let (own, other) = (machines[at].log(), machines[other].log());
+        for (number, history) in self.histories.iter_mut().enumerate() {
+            let is_of_it = own.state.history == Some(number)
+                || history.state.timeline.is_some()
+                    && history.state.timeline == machines[at].timeline();
+            let is_impostor = differ(history.holders.get(&other.id), Some(&other.directory));
+            history.has_impostor |= is_of_it && is_impostor && !own.met.contains_key(&other.id);
+        }
+    }
+
+    /// Checks a node that replaces the directory of a member at `witness`.
+    pub(crate) fn registers(&mut self, machines: &[Machine], at: usize, witness: usize) -> Checked {
+        let Some(number) = machines[witness].log().state.history else { return Ok(()) };
+        self.check_belongs(machines, at, &machines[witness].log().state, number)?;
+        let log = machines[at].log();
+        self.histories[number].holders.insert(log.id, log.directory);
+        Ok(())
+    }
+
+    /// Checks that an empty node has no way to tell this cluster from its own.
+    fn check_belongs(
+        &self,
+        machines: &[Machine],
+        at: usize,
+        state: &State,
+        number: usize,
+    ) -> Checked {
+        let (flags, id) = (&self.first_flags[&machines[at].log().directory], machines[at].log().id);
+        // An operator who says --join has chosen the cluster.
+        if !flags.contacts.is_empty() {
+            return Ok(());
+        }
+        let name = state.members.get(&id).and_then(|member| member.name.as_ref());
+        let is_other = differ(flags.intent.token, self.histories[number].token)
+            || differ(flags.intent.name.as_ref(), name);
+        let is_comparable = !flags.intent.listed.is_empty() || flags.intent.address.is_some();
+        check(!is_other && is_comparable, "no node serves another cluster's data", || {
+            format!("machine {at} becomes {id} of history {number}")
+        })
+    }
+
+    pub(crate) fn calls(&self, at: usize, target: &str) -> Checked {
+        let is_original = target.parse::<usize>().is_ok_and(|target| target < MACHINES);
+        check(at < MACHINES || !is_original, "no node changes another cluster's data", || {
+            format!("the copy at {at} calls the original at {target}")
+        })
+    }
+
+    /// Checks a commit on these nodes, the last of which leads.
+    pub(crate) fn commits(
+        &mut self,
+        machines: &[Machine],
+        nodes: &[usize],
+        state: &mut State,
+    ) -> Checked {
+        let leader = &machines[nodes[nodes.len() - 1]];
+        let logs = || nodes.iter().map(|at| machines[*at].log());
+        let number = if let Some(number) = state.history {
+            number
+        } else {
+            let why = logs().find_map(|log| self.careless.get(&log.directory));
+            check(why.is_none(), "no acknowledged write is lost", || {
+                format!("{nodes:?} found a second cluster, although {}", why.unwrap())
+            })?;
+            if self.histories.iter().any(|it| !it.state.writes.is_empty()) {
+                self.reach("undetectable: emptied founders found again");
+            }
+            self.begin(state, leader.volume.marks.lineage.token)
+        };
+        state.history = Some(number);
+        for (at, log) in nodes.iter().zip(logs()) {
+            self.note_if_old(log);
+            check(
+                !differ(log.state.history, state.history),
+                "no node changes another cluster's data",
+                || format!("history {number} replaces {:?} on machine {at}", log.state.history),
+            )?;
+            if log.state.history.is_none() && self.histories[number].commits > 0 {
+                self.check_belongs(machines, *at, &leader.log().state, number)?;
+            }
+        }
+        if nodes[0] >= MACHINES {
+            self.reach("a copy of a cluster commits");
+        }
+        let history = &mut self.histories[number];
+        history.has_old_copy |= logs().any(|log| self.rolled_back.contains(&log.directory));
+        history.holders.extend(logs().map(|log| (log.id, log.directory)));
+        history.commits += 1;
+        let is_lost = !history.is_forked && history.state.at.index > state.at.index
+            || !history.is_forked && !state.writes.is_superset(&history.state.writes);
+        history.state.clone_from(state);
+        if !is_lost {
+            return Ok(());
+        }
+        history.is_forked = true;
+        let excuse = if history.has_old_copy {
+            "undetectable: an old copy of a volume loses writes"
+        } else if history.has_impostor {
+            "undetectable: a peer that never met a member accepts it emptied"
+        } else {
+            return Err(format!("no acknowledged write is lost: {nodes:?} commit without some"));
+        };
+        self.reach(excuse);
+        Ok(())
+    }
+
+    pub(crate) fn discards(&mut self, machine: &Machine) -> Checked {
+        self.reach("a twin without client data is discarded");
+        check(
+            machine.log().state.writes.is_empty(),
+            "no node with client data is emptied",
+            String::new,
+        )
+    }
+
+    /// Checks a node that stops serving because of another cluster.
+    pub(crate) fn suspends(&mut self, machines: &[Machine], at: usize) -> Checked {
+        let (log, intent) = (machines[at].log(), &machines[at].flags().intent);
+        if log.is_blank() {
+            return Ok(());
+        }
+        // Nothing tells it from a twin if the majority of another cluster runs, and misses a member
+        // that is just like it.
+        let misses_it = |other: &Machine| {
+            let Log { id, state, met, .. } = other.log();
+            let is_like_it = |(member, recorded): (&NodeId, &String)| {
+                let name = state.members.get(member).and_then(|it| it.name.as_ref());
+                let routes = other.network().routes.get(member);
+                let is_here = *recorded == address(at)
+                    || routes.is_some_and(|it| it.all().contains(&address(at)));
+                met.contains_key(member) && is_here && !differ(name, intent.name.as_ref())
+            };
+            let is_connected = |peer| peer == *id || other.network().connected.contains_key(&peer);
+            state.history != log.state.history
+                && (state.members.is_empty() || state.is_majority(is_connected))
+                && !differ(other.volume.marks.lineage.token, intent.token)
+                && other.recorded_peers().iter().any(is_like_it)
+        };
+        let is_twin = log.origin == Origin::Founded
+            && (intent.address.is_some() || log.state.writes.is_empty())
+            && machines.iter().filter(|it| it.is_running()).any(misses_it);
+        self.reach("a twin is suspended");
+        check(is_twin, "no node with client data is ended", || format!("machine {at} is suspended"))
+    }
+
+    /// Checks a node that exits because it is no longer a member.
+    pub(crate) fn ends(&mut self, machine: &Machine) -> Checked {
+        self.reach("stops as removed or replaced");
+        let log = machine.log();
+        let Some(history) = log.state.history.map(|it| &self.histories[it]) else { return Ok(()) };
+        let is_out = !history.state.members.contains_key(&log.id)
+            || differ(history.holders.get(&log.id), Some(&log.directory));
+        check(
+            is_out || history.has_old_copy || history.has_impostor,
+            "no node with client data is ended",
+            || format!("{} of history {:?} exits", log.id, log.state.history),
+        )
+    }
+
+    /// Returns the machines of a history's members that have their volumes, flags and addresses, if
+    /// they are a majority.
+    pub(crate) fn intact_majority(
+        &self,
+        machines: &[Machine],
+        number: usize,
+    ) -> Option<Vec<usize>> {
+        let history = &self.histories[number];
+        let is_intact = |at: &usize| {
+            let machine = &machines[*at];
+            machine.volume.log.as_ref().is_some_and(|log| {
+                let member = history.state.members.get(&log.id);
+                let recorded = member.and_then(|it| it.address.as_ref().or(log.first.get(&log.id)));
+                log.state.history == Some(number)
+                    && history.holders.get(&log.id) == Some(&log.directory)
+                    && self.is_current(log)
+                    && recorded == Some(&address(*at))
+                    && machine.is_running()
+                    && self.first_flags[&log.directory].list == machine.flags().list
+            })
+        };
+        let intact: Vec<usize> = (0..machines.len()).filter(is_intact).collect();
+        let has = |id| intact.iter().any(|at| machines[*at].log().id == id);
+        let is_sound = !history.has_old_copy && !history.has_impostor;
+        (is_sound && history.state.is_majority(has)).then_some(intact)
+    }
+}

@@ -1,0 +1,526 @@
+//! Executes what this crate decides, as `raft-net-tcp` and `kv-server` do.
+
+use std::collections::BTreeMap;
+
+use raft_core::{Index, NodeId, Position, Term};
+use raft_lifecycle::{
+    Caller, Contents, DirectoryId, Former, Founder, Intent, Marks, Objection, Place, Plan, Reason,
+    Response, Roster, RosterPeer, Routes, Survey, Verdict, admit, choose_id, decide, is_guest,
+    review, shows_removal,
+};
+
+use crate::machine::{Log, Machine, Member, Network, Origin, Process, State, Volume, address};
+use crate::oracle::{Checked, Oracle};
+
+/// After this many rounds, every member has tried each of its addresses for a peer.
+const LISTENING_ROUNDS: u32 = 3;
+
+pub(crate) struct World {
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) oracle: Oracle,
+    next_id: u64,
+    is_traced: bool,
+}
+
+impl World {
+    pub(crate) fn new(size: usize, is_traced: bool) -> Self {
+        let machines = (0..size).map(|_| Machine::default()).collect();
+        Self { machines, oracle: Oracle::default(), next_id: 1000, is_traced }
+    }
+
+    pub(crate) fn trace(&self, at: usize, what: impl FnOnce() -> String) {
+        if self.is_traced {
+            println!("{at}: {}", what());
+        }
+    }
+
+    /// Returns a number that stands for a random one.
+    pub(crate) fn unique(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    fn reach(&self, from: usize, address: &str) -> Option<usize> {
+        let to = address.parse::<usize>().ok().filter(|to| *to != from)?;
+        (self.machines[to].side == self.machines[from].side).then_some(to)
+    }
+
+    pub(crate) fn start(&mut self, at: usize) {
+        self.stop(at);
+        let machine = &mut self.machines[at];
+        let (Some(log), None) = (&machine.volume.log, &machine.volume.superseded) else {
+            machine.process = Process::Starting { survey: Survey::default(), rounds: 0 };
+            return;
+        };
+        // The log rejects the flags of another founder.
+        let flags = machine.flags();
+        let is_here = log.first.get(&log.id) == Some(&address(at));
+        let is_host =
+            flags.intent.is_id_derived && (is_here || log.id.get() % 1000 == flags.intent.id.get());
+        if flags.contacts.is_empty() && log.id != flags.intent.id && !is_host {
+            return;
+        }
+        let others = |all: &BTreeMap<NodeId, String>| {
+            let is_other = |(id, it): &(NodeId, String)| *id != log.id && *it != address(at);
+            all.clone().into_iter().filter(is_other).collect::<Vec<_>>()
+        };
+        let (hints, first) =
+            (others(&flags.list), others(if log.is_blank() { &flags.list } else { &log.first }));
+        let network = Network { last_at_start: log.state.at, ..Network::default() };
+        machine.volume.book.start(&hints, &first);
+        machine.process = Process::Running(network);
+        self.oracle.started(&self.machines[at]);
+    }
+
+    pub(crate) fn stop(&mut self, at: usize) {
+        self.machines[at].process = Process::Stopped;
+        for machine in self.machines.iter_mut().filter(|it| it.is_running()) {
+            machine.network_mut().connected.retain(|_, to| *to != at);
+        }
+    }
+
+    /// Lets a machine do what it does in about one heartbeat.
+    pub(crate) fn step(&mut self, at: usize) -> Checked {
+        match self.machines[at].process {
+            Process::Stopped => return Ok(()),
+            Process::Starting { .. } => return self.continue_start(at),
+            Process::Running(_) => {}
+        }
+        for (peer, recorded) in self.peers(at) {
+            if self.machines[at].is_running() {
+                self.call(at, peer, &recorded)?;
+            }
+        }
+        if self.machines[at].is_running() {
+            self.discover(at)?;
+        }
+        if self.machines[at].is_running() {
+            self.commit(at, |_| {})?;
+        }
+        Ok(())
+    }
+
+    fn respond(&self, from: usize, address: &str) -> Response {
+        let Some(at) = self.reach(from, address) else { return Response::Silence };
+        let Machine { volume, process, .. } = &self.machines[at];
+        match process {
+            Process::Stopped => Response::Silence,
+            Process::Running(_) => Response::Running(self.roster(at)),
+            Process::Starting { .. } if volume.log.is_some() || volume.marks.former.is_some() => {
+                Response::Former
+            }
+            Process::Starting { .. } => {
+                let Intent { id, cluster_id, token, .. } = self.machines[at].flags().intent;
+                Response::New { id, cluster_id, token }
+            }
+        }
+    }
+
+    fn roster(&self, at: usize) -> Roster {
+        let machine = &self.machines[at];
+        let (log, network) = (machine.log(), machine.network());
+        let is_voter = |id| (!log.state.members.is_empty()).then(|| log.state.is_voter(id));
+        let mut roster = Roster::new(log.id, address(at), log.cluster_id);
+        roster.timeline = machine.timeline();
+        roster.applied = log.state.at;
+        roster.directory = Some(log.directory);
+        roster.is_voter = is_voter(log.id);
+        roster.lineage = machine.volume.marks.lineage.clone();
+        if log.origin == Origin::Restored && !machine.flags().list.is_empty() {
+            roster.lineage.succeed(machine.flags().intent.cluster_id);
+        }
+        for (id, recorded) in machine.recorded_peers() {
+            let addresses = network.routes.get(&id).map_or_else(|| vec![recorded], Routes::all);
+            let mut peer = RosterPeer::new(id, addresses);
+            peer.directory = log.met.get(&id).copied();
+            peer.was_met = peer.directory.is_some();
+            peer.is_connected = network.connected.contains_key(&id);
+            peer.is_voter = is_voter(id);
+            peer.name = log.state.members.get(&id).and_then(|member| member.name.clone());
+            roster.peers.push(peer);
+        }
+        roster
+    }
+
+    fn continue_start(&mut self, at: usize) -> Checked {
+        let intent = self.machines[at].flags().intent.clone();
+        let mut plan = self.decide(at, &intent);
+        if let Plan::Join(contact) = plan {
+            let contacts =
+                contact.map_or(self.machines[at].flags().contacts.clone(), |it| vec![it]);
+            let Some(intent) = self.join(at, &contacts)? else { return Ok(()) };
+            plan = self.decide(at, &intent);
+        }
+        match plan {
+            Plan::Found(place) => {
+                let founders = place.peers.keys().copied().chain([place.id]);
+                let state = State::of_founders(founders);
+                self.create_log(at, place, Origin::Founded, state);
+                self.oracle.becomes_founder(&self.machines, at);
+            }
+            Plan::Enter(place) => {
+                self.oracle.reach("enters a restored cluster");
+                self.create_log(at, place, Origin::Joined, State::default());
+            }
+            Plan::Rejoin(place, witnesses) => self.rejoin(at, place, &witnesses)?,
+            Plan::Discard => {
+                self.oracle.discards(&self.machines[at])?;
+                let volume = std::mem::take(&mut self.machines[at].volume);
+                let former = Former::new(intent.id, intent.cluster_id, volume.superseded.unwrap());
+                self.machines[at].volume.marks.former = Some(former);
+            }
+            Plan::Wait(Reason::Claimed { .. }) => self.oracle.reach("waits in doubt"),
+            Plan::Wait(_) | Plan::Reject(_) => {}
+            other => panic!("{other:?}"),
+        }
+        Ok(())
+    }
+
+    /// Runs one round of inquiries, and stores the evidence.
+    fn decide(&mut self, at: usize, intent: &Intent) -> Plan {
+        let process = std::mem::take(&mut self.machines[at].process);
+        let Process::Starting { mut survey, rounds } = process else { panic!("it has started") };
+        let volume = &self.machines[at].volume;
+        let contents = volume.log.as_ref().map_or(Contents::Empty, |log| {
+            let has_grown = !log.state.members.keys().eq(log.first.keys());
+            Contents::Superseded { has_client_data: !log.state.writes.is_empty() || has_grown }
+        });
+        let addresses = survey.addresses(intent, &volume.marks);
+        survey.record(addresses.into_iter().map(|it| (it.clone(), self.respond(at, &it))));
+        if rounds >= LISTENING_ROUNDS {
+            survey.finish_listening();
+        }
+        let decision = decide(intent, contents, &volume.marks, &survey);
+        self.trace(at, || format!("{decision:?}"));
+        let machine = &mut self.machines[at];
+        machine.process = Process::Starting { survey, rounds: rounds + 1 };
+        machine.volume.marks.former = decision.former.or(machine.volume.marks.former.take());
+        decision.plan
+    }
+
+    pub(crate) fn new_log(&mut self, id: NodeId, cluster_id: u64, origin: Origin) -> Log {
+        Log {
+            directory: DirectoryId::new(self.unique()),
+            id,
+            cluster_id,
+            origin,
+            first: BTreeMap::new(),
+            met: BTreeMap::new(),
+            term: 0,
+            is_recovering: origin == Origin::Rejoined,
+            state: State::default(),
+            version: 0,
+        }
+    }
+
+    fn create_log(&mut self, at: usize, place: Place, origin: Origin, state: State) {
+        let mut log = Log { state, ..self.new_log(place.id, place.cluster_id, origin) };
+        log.first = place.peers;
+        log.first.insert(place.id, address(at));
+        self.machines[at].volume =
+            Volume { log: Some(log), marks: place.marks, ..Volume::default() };
+        self.start(at);
+    }
+
+    /// Returns the intent of the member that the node is, unless it was added or must wait.
+    fn join(&mut self, at: usize, contacts: &[String]) -> Checked<Option<Intent>> {
+        let reachable = contacts.iter().filter_map(|contact| self.reach(at, contact));
+        let mut running = reachable.filter(|it| self.machines[*it].is_running());
+        let Some(contact) = running.find(|it| !self.machines[*it].log().is_blank()) else {
+            return Ok(None);
+        };
+        let (roster, state) = (self.roster(contact), self.machines[contact].log().state.clone());
+        let mut peers = self.machines[contact].recorded_peers();
+        peers.insert(roster.node_id, roster.address.clone());
+        let here = peers.iter().find(|(_, it)| **it == address(at)).map(|(id, _)| *id);
+        let members = peers.keys().map(|id| id.get()).collect();
+        let chosen = choose_id(self.machines[at].flags().wanted, &members, &state.removed);
+        let Some(id) = here.or(chosen.map(NodeId::new)) else {
+            self.oracle.reach("a removed founder waits");
+            return Ok(None);
+        };
+        if peers.remove(&id).is_some() && !state.members[&id].is_announced {
+            let mut intent = Intent::new(id, roster.cluster_id, peers);
+            let flags = &self.machines[at].flags().intent;
+            intent.rejoins = true;
+            intent.name = flags.name.clone().filter(|_| !flags.joins);
+            return Ok(Some(intent));
+        }
+        let member = Member { address: Some(address(at)), is_learner: true, ..Member::default() };
+        if self.commit(contact, |state| _ = state.members.insert(id, member))? {
+            self.oracle.reach("joins");
+            let mut log = self.new_log(id, roster.cluster_id, Origin::Joined);
+            log.first = peers;
+            log.first.insert(id, address(at));
+            let mut marks = Marks::default();
+            marks.timeline = self.machines[contact].timeline();
+            marks.lineage = roster.lineage;
+            self.machines[at].volume = Volume { log: Some(log), marks, ..Volume::default() };
+            self.start(at);
+        }
+        Ok(None)
+    }
+
+    fn rejoin(&mut self, at: usize, place: Place, witnesses: &BTreeMap<NodeId, String>) -> Checked {
+        self.oracle.reach("rejoins");
+        if witnesses.len() < place.peers.len() {
+            self.oracle.reach("rejoins without a member that never ran");
+        }
+        self.create_log(at, place, Origin::Rejoined, State::default());
+        let machines = witnesses.values().filter_map(|address| self.reach(at, address));
+        let latest = machines.max_by_key(|it| self.machines[*it].log().state.at).unwrap();
+        self.oracle.registers(&self.machines, at, latest)?;
+        for (id, address) in witnesses {
+            let witness = self.reach(at, address).expect("it has just responded");
+            let (own, other) =
+                (self.machines[at].log().clone(), self.machines[witness].log().clone());
+            self.record(witness, own.id, own.directory);
+            self.record(at, *id, other.directory);
+            self.machines[at].log_mut().term = own.term.max(other.term);
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, at: usize, peer: NodeId, directory: DirectoryId) {
+        let log = self.machines[at].log_mut();
+        if log.met.insert(peer, directory) != Some(directory) {
+            self.oracle.changes(log);
+        }
+    }
+
+    fn peers(&self, at: usize) -> BTreeMap<NodeId, String> {
+        let mut peers = self.machines[at].network().guests.clone();
+        peers.extend(self.machines[at].recorded_peers());
+        peers
+    }
+
+    /// Makes one attempt to connect to a peer, or keeps the connection.
+    fn call(&mut self, at: usize, peer: NodeId, recorded: &str) -> Checked {
+        let machine = &mut self.machines[at];
+        let applied = machine.log().state.at;
+        let configured = machine.volume.book.address(peer, recorded, applied.index).to_owned();
+        let hint = machine.flags().list.get(&peer).cloned().unwrap_or_default();
+        let network = machine.network_mut();
+        let was_connected = network.connected.remove(&peer).is_some();
+        let routes = network.routes.entry(peer).or_insert_with(|| {
+            let mut routes = Routes::new(&configured);
+            routes.suggest(&hint, false);
+            routes
+        });
+        routes.configure(&configured, was_connected);
+        let target = routes.current().to_owned();
+        let is_replayed = applied >= network.last_at_start;
+        self.oracle.calls(at, &target)?;
+        let accepted_at = match self.reach(at, &target) {
+            Some(to) => self.shake_hands(at, peer, to)?.then_some(to),
+            None => None,
+        };
+        let machine = &mut self.machines[at];
+        let Process::Running(network) = &mut machine.process else { return Ok(()) };
+        let Some(to) = accepted_at else {
+            network.routes.get_mut(&peer).unwrap().fail(&target);
+            return Ok(());
+        };
+        network.connected.insert(peer, to);
+        network.rejections.accepted(peer);
+        if target == recorded && is_replayed {
+            machine.volume.book.confirm(peer, applied.index);
+        }
+        Ok(())
+    }
+
+    fn note_caller(&mut self, at: usize, caller: Caller) {
+        match &mut self.machines[at].process {
+            Process::Stopped => {}
+            Process::Starting { survey, .. } => survey.note_caller(caller),
+            Process::Running(network) => network.callers.push(caller),
+        }
+    }
+
+    /// Returns true if the node at `to` is `peer`, and the two admit each other.
+    fn shake_hands(&mut self, at: usize, peer: NodeId, to: usize) -> Checked<bool> {
+        let (caller, called) = (&self.machines[at], &self.machines[to]);
+        let Log { id, cluster_id, directory, .. } = *caller.log();
+        let (last, own) = (caller.log().state.at, caller.party(peer));
+        let noted = Caller::new(address(at), Some(peer), last != Position::ORIGIN);
+        if !called.is_running() || (called.log().id, called.log().cluster_id) != (peer, cluster_id)
+        {
+            self.note_caller(to, noted);
+            return Ok(false);
+        }
+        let other = called.party(id);
+        let is_elsewhere = called.network().connected.get(&id).is_some_and(|it| *it != at);
+        if is_guest(&other, called.log().state.at, &own, last) {
+            self.machines[to].network_mut().guests.entry(id).or_insert_with(|| address(at));
+        }
+        let objection = admit(&other, &own, self.peers(to).contains_key(&id)).err();
+        if is_elsewhere || objection.is_some() {
+            self.note_caller(to, noted);
+            if let Some(objection) = objection.filter(|_| !is_elsewhere) {
+                self.is_rejected(at, peer, to, objection)?;
+            }
+            return Ok(false);
+        }
+        self.oracle.admits(&self.machines, to, at);
+        self.record(to, id, directory);
+        let network = self.machines[to].network_mut();
+        let is_connected = network.connected.contains_key(&id);
+        network.routes.get_mut(&id).map(|routes| routes.suggest(&address(at), is_connected));
+        if admit(&own, &other, true).is_err() {
+            return Ok(false);
+        }
+        self.oracle.admits(&self.machines, at, to);
+        self.record(at, peer, other.directory.unwrap());
+        Ok(true)
+    }
+
+    fn is_rejected(&mut self, at: usize, peer: NodeId, to: usize, objection: Objection) -> Checked {
+        let members = self.machines[at].recorded_peers();
+        let log = self.machines[at].log();
+        let has_history = !log.is_blank() || log.is_recovering;
+        let rejections = &mut self.machines[at].network_mut().rejections;
+        let must_stop = match objection {
+            Objection::Directory if !has_history => return self.give_way(at, address(to)),
+            Objection::Directory if members.contains_key(&peer) => {
+                rejections.replaced(peer, members.len() + 1) == Verdict::Stop
+            }
+            _ => false,
+        };
+        if must_stop {
+            self.trace(at, || "stops: its directory was replaced".into());
+            self.oracle.ends(&self.machines[at])?;
+            self.stop(at);
+        }
+        Ok(())
+    }
+
+    fn give_way(&mut self, at: usize, claimant: String) -> Checked {
+        self.trace(at, || format!("gives way to {claimant}"));
+        self.oracle.suspends(&self.machines, at)?;
+        self.machines[at].volume.superseded = Some(claimant);
+        self.start(at);
+        Ok(())
+    }
+
+    /// Asks the other nodes if something is amiss.
+    fn discover(&mut self, at: usize) -> Checked {
+        let callers = std::mem::take(&mut self.machines[at].network_mut().callers);
+        let machine = &self.machines[at];
+        let (log, network, flags) = (machine.log(), machine.network(), machine.flags());
+        let is_missing = |peer: &NodeId| !network.connected.contains_key(peer);
+        let mut addresses: Vec<String> = Vec::new();
+        if log.origin == Origin::Restored || self.peers(at).keys().any(is_missing) {
+            addresses.extend(network.routes.values().map(|routes| routes.current().to_owned()));
+            addresses.extend(flags.list.values().chain(&flags.contacts).cloned());
+        }
+        let ask = |address: &String| (address.clone(), self.respond(at, address));
+        let responses: BTreeMap<_, _> = addresses.iter().map(ask).collect();
+        if log.origin == Origin::Founded && log.state.is_voter(log.id) {
+            let mut survey = Survey::default();
+            callers.iter().for_each(|caller| survey.note_caller(caller.clone()));
+            survey.record(
+                responses.clone().into_iter().chain(callers.iter().map(|it| ask(&it.address))),
+            );
+            let mut intent = flags.intent.clone();
+            intent.id = log.id;
+            intent.cluster_id = log.cluster_id;
+            intent.listed = machine.recorded_peers();
+            intent.listed.retain(|id, _| log.first.contains_key(id));
+            let founder = Founder {
+                intent: &intent,
+                marks: &machine.volume.marks,
+                directory: log.directory,
+                timeline: machine.timeline(),
+                has_entries: !log.is_blank(),
+                may_have_client_data: !log.state.writes.is_empty(),
+            };
+            if let Some(claimant) = review(founder, &survey) {
+                return self.give_way(at, claimant.address.clone());
+            }
+        }
+        let is_restored = log.origin == Origin::Restored;
+        for (address, response) in responses {
+            if let Some(to) = self.reach(at, &address).filter(|_| is_restored) {
+                self.note_caller(to, Caller::new(crate::machine::address(at), None, true));
+            }
+            if let (Response::Running(roster), true) = (response, self.machines[at].is_running()) {
+                self.learn(at, &roster)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn learn(&mut self, at: usize, roster: &Roster) -> Checked {
+        let machine = &mut self.machines[at];
+        let (log, timeline) = (machine.log(), machine.timeline());
+        if roster.cluster_id != log.cluster_id || roster.node_id == log.id {
+            return Ok(());
+        }
+        let is_alone = machine.network().connected.is_empty();
+        if is_alone && shows_removal(roster, log.id, timeline, log.state.at) {
+            self.trace(at, || "stops: it was removed".into());
+            self.oracle.ends(&self.machines[at])?;
+            self.stop(at);
+        } else if timeline.is_none() || roster.timeline == timeline {
+            let network = machine.network_mut();
+            for peer in roster.peers.iter().filter(|peer| peer.is_connected) {
+                let is_connected = network.connected.contains_key(&peer.id);
+                let routes = network.routes.get_mut(&peer.id);
+                routes.map(|routes| routes.suggest(&peer.addresses[0], is_connected));
+            }
+        }
+        Ok(())
+    }
+
+    /// Elects the node at `at` if a majority would, and commits `change` on every node that it
+    /// reaches. Returns false without such a majority.
+    pub(crate) fn commit(&mut self, at: usize, change: impl FnOnce(&mut State)) -> Checked<bool> {
+        let leader = self.machines[at].log();
+        let is_mutual = |to: &usize| {
+            let back = self.machines[*to].network().connected.get(&leader.id);
+            back == Some(&at) && self.machines[*to].side == self.machines[at].side
+        };
+        let connected = self.machines[at].network().connected.iter();
+        let followers = connected.filter(|(id, _)| leader.state.members.contains_key(id));
+        let mut nodes: Vec<usize> = followers.map(|(_, to)| *to).filter(is_mutual).collect();
+        nodes.push(at);
+        let logs = || nodes.iter().map(|it| self.machines[*it].log());
+        let votes = |id| logs().any(|it| it.id == id && !it.is_recovering);
+        let is_behind = logs().any(|it| it.state.at > leader.state.at);
+        if is_behind
+            || !leader.state.is_voter(leader.id)
+            || !votes(leader.id)
+            || !leader.state.is_majority(votes)
+        {
+            return Ok(false);
+        }
+        let term = logs().map(|log| log.term).max().unwrap() + 1;
+        let mut state = leader.state.clone();
+        state.at = Position::new(Term::new(term), Index::new(state.at.index.get() + 1));
+        for node in &nodes {
+            let machine = &self.machines[*node];
+            let member = state.members.get_mut(&machine.log().id).unwrap();
+            member.name = machine.flags().intent.name.clone().or(member.name.take());
+            member.is_learner = false;
+            if member.address.is_some()
+                || leader.first.get(&machine.log().id) != Some(&address(*node))
+            {
+                member.address = Some(address(*node));
+            }
+        }
+        state.timeline = state.timeline.or_else(|| Some(self.unique()));
+        change(&mut state);
+        self.oracle.commits(&self.machines, &nodes, &mut state)?;
+        self.trace(at, || format!("commits on {nodes:?}: {state:?}"));
+        for node in nodes {
+            let machine = &mut self.machines[node];
+            machine.network_mut().guests.clear();
+            let log = machine.log_mut();
+            log.state.clone_from(&state);
+            log.term = term;
+            log.is_recovering = false;
+            self.oracle.changes(log);
+        }
+        Ok(true)
+    }
+}
