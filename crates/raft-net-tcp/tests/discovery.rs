@@ -1,7 +1,8 @@
 //! Nodes that find each other, or find that they must not.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use raft_core::{Index, Position, Term};
 use raft_net_tcp::{
@@ -20,15 +21,26 @@ struct Discovering {
 
 /// Starts a node of feature level 4 that has applied its log up to `index`.
 fn start(node: u64, peers: &[(u64, SocketAddr)], timeline: u64, index: u64) -> Discovering {
+    start_on(listener().0, node, peers, timeline, index)
+}
+
+fn start_on(
+    listener: TcpListener,
+    node: u64,
+    peers: &[(u64, SocketAddr)],
+    timeline: u64,
+    index: u64,
+) -> Discovering {
     let (dir, mut config) = (tempfile::tempdir().unwrap(), config(node, peers));
     let path = dir.path().to_owned();
-    config.directory = Some(Directory { id: DirectoryId::new(node), path, rejoins: false });
+    config.directory =
+        Some(Directory { id: DirectoryId::new(100 * timeline + node), path, rejoins: false });
     let mut discovery = Discovery::default();
     discovery.last = Position::new(Term::new(1), Index::new(index));
-    (discovery.applied, discovery.was_always_alone) = (discovery.last, true);
+    discovery.applied = discovery.last;
     let ((tell, events), (found, findings)) = (channel(), channel());
     let network = Network::start_discovering(
-        listener().0,
+        listener,
         config,
         Introduction::new(4).with_timeline(timeline),
         discovery,
@@ -74,27 +86,24 @@ fn an_unknown_caller_that_knows_no_more_was_removed_and_finds_that_out() {
 }
 
 #[test]
-fn a_node_that_is_alone_gives_way_to_another_timeline_that_counts_on_it() {
-    let later = start(1, &[], 8, 3);
-    let earlier = start(2, &[(1, later.node.address())], 7, 100);
-    let address = earlier.node.address().to_string();
-    let found = Finding::EarlierFounding { peer: id(2), address };
-    assert_eq!(later.findings.recv_timeout(PATIENCE), Ok(found));
-    assert_eq!(refusal(&earlier.node), RefusalCode::Cluster);
+fn a_founder_gives_way_only_to_a_majority_that_misses_it() {
+    let [(one, at_one), (two, at_two), (three, at_three)] = [(); 3].map(|()| listener());
+    let lost = start_on(one, 1, &[(2, at_two), (3, at_three)], 7, 100);
+    let survivor = start_on(two, 2, &[(1, at_one), (3, at_three)], 7, 100);
+    survivor.node.wait_connected(id(1));
+    drop(lost);
+    let twin = start_on(TcpListener::bind(at_one).unwrap(), 1, &[], 8, 3);
+    assert_eq!(refusal(&survivor.node), RefusalCode::Cluster);
+    assert_eq!(twin.node.network.stats_reader().foreign_nodes(), [(id(2), at_two.to_string())]);
+    // Long enough for several rounds of inquiries.
+    assert!(twin.findings.recv_timeout(Duration::from_secs(1)).is_err());
+    let _third = start_on(three, 3, &[(1, at_one), (2, at_two)], 7, 100);
+    assert!(matches!(twin.findings.recv_timeout(PATIENCE), Ok(Finding::EarlierFounding { .. })));
 }
 
 #[test]
-fn an_earlier_release_shows_an_earlier_founding_unless_it_was_added() {
-    let alone = start(1, &[], 8, 3);
-    let _stranger = Node::start(config(2, &[(1, alone.node.address())]));
-    let found = Finding::EarlierFounding { peer: id(2), address: String::new() };
-    assert_eq!(alone.findings.recv_timeout(PATIENCE), Ok(found));
-
-    let grown = start(1, &[], 8, 3);
-    grown.node.network.set_peer(id(2), "").unwrap();
-    let joiner = Node::start(config(2, &[(1, grown.node.address())]));
-    assert_eq!(refusal(&joiner), RefusalCode::Version);
-    grown.node.network.remove_peer(id(2));
-    assert_eq!(refusal(&joiner), RefusalCode::Sender);
-    assert!(grown.findings.try_recv().is_err());
+fn a_node_of_another_timeline_is_not_told_that_it_was_removed() {
+    let member = start(1, &[], 8, 300);
+    let leftover = start(4, &[(1, member.node.address())], 7, 100);
+    assert_eq!(refusal(&leftover.node), RefusalCode::Cluster);
 }

@@ -1,8 +1,7 @@
 //! A node keeps one command line from its first start on, whatever happens to its data directory
 //! and to the other members. Only a change of address changes the flags.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -18,17 +17,17 @@ use crate::machines::{Machines, free_address};
 use crate::node::{TIMEOUT, wait_for};
 use crate::skip::skip;
 
-const PRECIOUS: &[u8] = b"precious";
+pub(crate) const PRECIOUS: &[u8] = b"precious";
 
 /// Returns three founders that hold the key [`PRECIOUS`].
-fn founded_by_three() -> Machines {
+pub(crate) fn founded_by_three() -> Machines {
     let machines = Machines::found(3, &[]);
     machines.client_of(1).put(PRECIOUS, b"").unwrap();
     machines
 }
 
 /// Returns a founder and two joiners that hold the key [`PRECIOUS`].
-fn grown_to_three() -> Machines {
+pub(crate) fn grown_to_three() -> Machines {
     let mut machines = Machines::found(1, &[]);
     machines.client_of(1).put(PRECIOUS, b"").unwrap();
     for id in [2, 3] {
@@ -40,18 +39,18 @@ fn grown_to_three() -> Machines {
     machines
 }
 
-fn has_key(machines: &Machines, at: usize, key: &[u8]) -> bool {
+pub(crate) fn has_key(machines: &Machines, at: usize, key: &[u8]) -> bool {
     machines.client_of(at).get(key).unwrap().reply.is_some()
 }
 
 /// Checks that a machine runs as node `id`, has the cluster's data, and votes.
-fn assert_is_back(machines: &mut Machines, at: usize, id: u64) {
+pub(crate) fn assert_is_back(machines: &mut Machines, at: usize, id: u64) {
     assert_eq!(machines.wait_until_ready(at), id);
     machines.wait_until_leads(id);
     assert!(has_key(machines, at, PRECIOUS));
 }
 
-fn timeline(machines: &Machines, at: usize) -> Option<u64> {
+pub(crate) fn timeline(machines: &Machines, at: usize) -> Option<u64> {
     machines.client().health(machines.client_address(at)).ok()?.reply?.timeline
 }
 
@@ -94,7 +93,7 @@ fn a_removed_node_that_knows_the_lost_directory_does_not_stop_a_rejoined_one() {
 
 /// Empties the founder of a grown cluster, and starts it while the others are down. Returns the
 /// timeline of the first cluster.
-fn found_second_cluster(machines: &mut Machines) -> u64 {
+pub(crate) fn found_second_cluster(machines: &mut Machines) -> u64 {
     let first = timeline(machines, 2).unwrap();
     (1..=3).for_each(|at| machines.kill(at));
     machines.empty(1);
@@ -112,40 +111,6 @@ fn a_second_cluster_without_client_writes_is_discarded_by_the_same_process() {
     machines.start(3);
     wait_for("the first timeline", || (timeline(&machines, 1)? == first).then_some(()));
     assert_is_back(&mut machines, 1, 1);
-}
-
-/// Returns the names and the contents of the files in a directory.
-fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let read = |path: PathBuf| (path.clone(), fs::read(path).unwrap());
-    paths.filter(|path| path.is_file()).map(read).collect()
-}
-
-#[test]
-fn a_second_cluster_with_client_writes_stops_and_keeps_its_files() {
-    const STRAY: &[u8] = b"written to the second cluster";
-    let mut machines = grown_to_three();
-    found_second_cluster(&mut machines);
-    machines.client_of(1).put(STRAY, b"").unwrap();
-    machines.start(2);
-    machines.start(3);
-    for start in 0..3 {
-        assert_eq!(machines.wait_for_exit(1).code(), Some(1));
-        let output = machines.output(1);
-        let reason = output.lines().next_back().unwrap();
-        assert!(reason.contains("second cluster"), "{output}");
-        assert!(reason.contains(machines.data(1).to_str().unwrap()), "{output}");
-        assert!(start == 0 || machines.ready_as(1).is_none(), "{output}");
-        let has_write = |bytes: &Vec<u8>| bytes.windows(STRAY.len()).any(|part| part == STRAY);
-        assert!(files(&machines.data(1)).values().any(has_write));
-        if start == 2 {
-            // This is the way out.
-            machines.empty(1);
-        }
-        machines.start(1);
-    }
-    assert_is_back(&mut machines, 1, 1);
-    assert!(!has_key(&machines, 1, STRAY));
 }
 
 #[test]

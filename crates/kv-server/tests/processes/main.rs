@@ -27,6 +27,7 @@ mod history;
 mod hostile;
 mod hosts;
 mod http;
+mod identity;
 mod incomplete;
 mod interrupted;
 mod keepalive;

@@ -346,6 +346,7 @@ impl Operator {
         let latest = self.world.oracle.histories[number].state.clone();
         let intact = self.world.oracle.intact_majority(&self.world.machines, number);
         let places: BTreeMap<_, _> = (intact.into_iter().flatten())
+            .filter(|at| self.world.machines[*at].log().state.at == latest.at)
             .map(|at| (self.world.machines[at].log().id, at))
             .collect();
         if self.world.machines[MACHINES..].iter().any(|it| it.flags.is_some())

@@ -4,6 +4,7 @@ mod backups;
 #[allow(dead_code, reason = "only the state is tested here")]
 #[path = "../../examples/disk-map.rs"]
 mod disk_map;
+mod founding;
 #[path = "../../../wire-tls/tests/pki.rs"]
 mod pki;
 mod probe;

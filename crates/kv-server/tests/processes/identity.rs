@@ -1,0 +1,326 @@
+//! A node never guesses which cluster it belongs to. `raft-lifecycle` simulates the rules; these
+//! tests show that real nodes apply them.
+
+use std::fs;
+use std::process::Command;
+
+use crate::http::get;
+use crate::life_cycle::{
+    PRECIOUS, assert_is_back, found_second_cluster, founded_by_three, grown_to_three, has_key,
+    timeline,
+};
+use crate::machines::{Machines, free_address};
+use crate::node::{run, server, wait_for};
+
+const STRAY: &[u8] = b"written to the second cluster";
+
+/// Returns machines with the chart's command line, of which the first three are founders.
+fn pods(count: usize) -> Machines {
+    let mut machines = Machines::unstarted(count, &["--bootstrap=all"]);
+    let list = machines.list([(1, 1), (2, 2), (3, 3)]);
+    for at in 1..=count {
+        let name = format!("kv-{}", at - 1);
+        machines.set_flags(at, &["--node-id", &name, "--name", &name, "--cluster", &list]);
+    }
+    machines
+}
+
+/// Starts the first `count` machines, and writes [`PRECIOUS`] to all of them.
+fn install(machines: &mut Machines, count: usize) {
+    (1..=count).for_each(|at| machines.start(at));
+    machines.wait_for_voters(&(1..=count as u64).collect::<Vec<_>>());
+    machines.client_of(1).put(PRECIOUS, b"").unwrap();
+    (1..=count).for_each(|at| machines.assert_follows(at));
+}
+
+/// Waits until a machine is live, is not ready, and gives this reason.
+fn assert_waits(machines: &mut Machines, at: usize, reason: &str) {
+    machines.wait_for_output(at, reason);
+    let address = machines.client_address(at).to_owned();
+    assert_eq!(get(&address, "/livez").0, 200);
+    wait_for("the reason in /readyz", || {
+        let (status, text) = get(&address, "/readyz");
+        assert_eq!(status, 503, "{text}");
+        text.contains(reason).then_some(())
+    });
+    assert_eq!(machines.exit_status(at), None);
+}
+
+fn offline(command: &str, more: &[&str]) -> String {
+    let (code, out, err) = run(server().arg(command).args(more));
+    assert_eq!(code, Some(0), "{err}");
+    out
+}
+
+fn resolve(machines: &Machines, at: usize, how: &str) {
+    offline("resolve", &[machines.data(at).to_str().unwrap(), how]);
+}
+
+fn copy_data(machines: &Machines, from: usize, to: usize) {
+    let copied = Command::new("cp").arg("-a").args([from, to].map(|at| machines.data(at))).status();
+    assert!(copied.unwrap().success());
+}
+
+#[test]
+fn a_leftover_pod_does_not_stop_the_next_installation() {
+    let mut machines = pods(4);
+    install(&mut machines, 4);
+    machines.kill(4);
+    (1..=3).for_each(|at| machines.empty(at));
+    install(&mut machines, 3);
+    machines.start(4);
+    machines.unlist(4);
+    for at in 1..=3 {
+        machines.wait_for_output(at, "come from different bootstraps");
+    }
+    // A founder asks its caller within a few heartbeats, and each transfer takes some.
+    for id in [1, 2, 3, 1, 2, 3] {
+        assert_is_back(&mut machines, id, id as u64);
+    }
+    assert_eq!(machines.exit_status(4), None);
+}
+
+#[test]
+fn an_empty_node_with_another_name_is_not_the_member_at_its_address() {
+    let mut machines = pods(3);
+    install(&mut machines, 3);
+    let (flags, volume) = (machines.flags(3).to_vec(), machines.data(3).with_extension("real"));
+    machines.kill(3);
+    fs::rename(machines.data(3), &volume).unwrap();
+    machines.set_flags(3, &["--node-id", "3", "--name", "unrelated"]);
+    machines.start(3);
+    assert!(!has_key(&machines, 3, PRECIOUS));
+    machines.empty(3);
+    fs::rename(&volume, machines.data(3)).unwrap();
+    machines.set_flags(3, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    machines.start(3);
+    assert_is_back(&mut machines, 3, 3);
+}
+
+#[test]
+fn a_node_that_cannot_compare_a_claim_waits_and_stores_nothing() {
+    let mut machines = grown_to_three();
+    machines.empty(1);
+    // The record of the member has no name.
+    machines.set_flags(1, &["--name", "new"]);
+    machines.start(1);
+    assert_waits(&mut machines, 1, "cannot tell whether it is that member");
+    assert!(machines.output(1).contains("--separate"));
+    assert_eq!(fs::read_dir(machines.data(1)).unwrap().count(), 0);
+    resolve(&machines, 1, "--rejoin");
+    assert_is_back(&mut machines, 1, 1);
+}
+
+#[test]
+fn wiped_former_founders_found_nothing_even_when_the_cluster_is_down() {
+    let mut machines = founded_by_three();
+    for (old, voters) in [(2, [1, 3, 4]), (3, [1, 4, 5])] {
+        machines.join(&[1], &["--replace", &old.to_string()]);
+        machines.unlist(old);
+        machines.wait_for_voters(&voters);
+        machines.empty(old);
+    }
+    for at in [2, 3] {
+        machines.start(at);
+        assert_waits(&mut machines, at, "does not list this node as a member");
+    }
+    (1..=5).for_each(|at| machines.kill(at));
+    for at in [2, 3] {
+        machines.start(at);
+        assert_waits(&mut machines, at, "has shown that this node was a member");
+        assert!(machines.output(at).contains(machines.raft_address(1)));
+    }
+    for at in [2, 3] {
+        resolve(&machines, at, "--separate");
+    }
+    assert!(!has_key(&machines, 2, PRECIOUS));
+}
+
+#[test]
+fn with_all_an_emptied_majority_waits_for_the_last_founder() {
+    let mut machines = pods(3);
+    install(&mut machines, 3);
+    machines.kill(1);
+    for at in [2, 3] {
+        machines.empty(at);
+    }
+    for at in [2, 3] {
+        machines.start(at);
+        assert_waits(&mut machines, at, "founding requires every founder");
+    }
+    machines.start(1);
+    for at in [2, 3] {
+        assert_waits(&mut machines, at, "is waiting to rejoin");
+    }
+
+    // The documented way out needs no other flags, and no restart of the waiting pods.
+    machines.kill(1);
+    offline("recover", &["--yes", "--data-dir", machines.data(1).to_str().unwrap()]);
+    machines.start(1);
+    machines.wait_for_voters(&[1, 2, 3]);
+    for at in 1..=3 {
+        machines.kill(at);
+        machines.start(at);
+        assert_is_back(&mut machines, at, at as u64);
+    }
+}
+
+#[test]
+fn emptied_founders_find_a_recovered_pod_that_their_flags_do_not_list() {
+    let mut machines = pods(4);
+    install(&mut machines, 4);
+    machines.kill(4);
+    (1..=3).for_each(|at| machines.empty(at));
+    offline("recover", &["--yes", "--data-dir", machines.data(4).to_str().unwrap()]);
+    machines.start(4);
+    for at in 1..=3 {
+        machines.start(at);
+        assert_is_back(&mut machines, at, at as u64);
+    }
+}
+
+#[test]
+fn one_restored_founder_is_enough_and_the_empty_ones_elect_none_of_themselves() {
+    let mut machines = pods(3);
+    install(&mut machines, 3);
+    let backup = machines.data(1).with_extension("backup");
+    let pieces = machines.client_of(1).backup(kv_client::BackupOptions::default()).unwrap();
+    let bytes: Vec<u8> = pieces.flat_map(|piece| piece.unwrap().bytes.to_vec()).collect();
+    fs::write(&backup, bytes).unwrap();
+    (1..=3).for_each(|at| machines.empty(at));
+    let list = machines.list([(1, 1), (2, 2), (3, 3)]);
+    let (backup, dir) = (backup.to_str().unwrap(), machines.data(2));
+    let place = ["--node-id", "2", "--cluster", &list, "--data-dir", dir.to_str().unwrap()];
+    offline("restore", &[&["--snapshot", backup], &place[..]].concat());
+    (1..=3).for_each(|at| machines.start(at));
+    (1..=3).for_each(|at| assert_is_back(&mut machines, at, at as u64));
+}
+
+#[test]
+fn with_never_a_node_only_enters_a_cluster_that_exists() {
+    let mut machines = Machines::unstarted(3, &[]);
+    let list = machines.list([(1, 1), (2, 2), (3, 3)]);
+    machines.set_flags(3, &["--node-id", "3", "--cluster", &list, "--bootstrap", "never"]);
+    machines.start(1);
+    machines.start(3);
+    assert_waits(&mut machines, 3, "it must not found a cluster");
+    machines.start(2);
+    machines.client_of(1).put(PRECIOUS, b"").unwrap();
+    assert_is_back(&mut machines, 3, 3);
+}
+
+/// Returns a grown cluster whose founder has founded a twin with a write, and is suspended.
+fn with_suspended_twin() -> Machines {
+    let mut machines = grown_to_three();
+    found_second_cluster(&mut machines);
+    machines.client_of(1).put(STRAY, b"").unwrap();
+    machines.start(2);
+    machines.start(3);
+    assert_waits(&mut machines, 1, "this node is suspended");
+    machines.kill(1);
+    machines.start(1);
+    assert_waits(&mut machines, 1, "this node is suspended");
+    machines
+}
+
+#[test]
+fn a_twin_with_client_data_is_suspended_until_it_is_told_to_rejoin() {
+    let mut machines = with_suspended_twin();
+    resolve(&machines, 1, "--rejoin");
+    assert_is_back(&mut machines, 1, 1);
+    assert!(!has_key(&machines, 1, STRAY));
+    // What it has set aside is a data directory.
+    let other = machines.add(&[]);
+    fs::rename(machines.data(1).join("before-rejoin-1"), machines.data(other)).unwrap();
+    resolve(&machines, other, "--separate");
+    machines.start(other);
+    assert!(has_key(&machines, other, STRAY));
+}
+
+#[test]
+fn a_twin_that_is_told_to_stay_separate_serves_its_data() {
+    let mut machines = with_suspended_twin();
+    resolve(&machines, 1, "--separate");
+    assert!(has_key(&machines, 1, STRAY));
+    machines.kill(1);
+    machines.start(1);
+    machines.wait_for_output(1, "come from different bootstraps");
+    assert!(has_key(&machines, 1, STRAY) && has_key(&machines, 2, PRECIOUS));
+    let (code, _, said) = run(server().arg("resolve").arg(machines.data(2)).arg("--rejoin"));
+    assert!(code == Some(1) && said.contains("nothing to resolve"), "{said}");
+}
+
+#[test]
+fn the_settings_in_its_own_flags_are_no_client_data() {
+    let mut machines = grown_to_three();
+    machines.set_flags(1, &["--set", "max-txn-ops=256"]);
+    let first = found_second_cluster(&mut machines);
+    machines.wait_for_output(1, "ready to serve client requests");
+    machines.start(2);
+    machines.start(3);
+    wait_for("the first timeline", || (timeline(&machines, 1)? == first).then_some(()));
+}
+
+#[test]
+fn a_learner_that_never_ran_blocks_no_rejoin() {
+    let mut machines = founded_by_three();
+    let (raft_address, client_address) = (free_address(), String::new());
+    let role = kv_proto::NewMember::Learner;
+    let add = kv_proto::MemberCommand::Add { id: 4, raft_address, client_address, role };
+    machines.client_of(1).change_members(add).unwrap();
+    (1..=3).for_each(|at| machines.assert_follows(at));
+    machines.empty(3);
+    machines.start(3);
+    assert_is_back(&mut machines, 3, 3);
+}
+
+#[test]
+fn a_copy_of_a_grown_cluster_with_its_own_addresses_never_calls_the_original() {
+    let mut machines = grown_to_three();
+    let copies = [1, 2, 3].map(|at| {
+        machines.kill(at);
+        let copy = machines.add(&[]);
+        copy_data(&machines, at, copy);
+        copy
+    });
+    // The ports of the original accept connections, so they would show any call.
+    let listen = |at| std::net::TcpListener::bind(machines.raft_address(at)).unwrap();
+    let originals = [1, 2, 3].map(listen);
+    let list = machines.list((1..).zip(copies));
+    for (id, at) in (1..).zip(copies) {
+        machines.set_flags(at, &["--node-id", &format!("{id}"), "--cluster", &list]);
+    }
+    // One node is alone for a while, and tries every address that it has.
+    for _ in 0..2 {
+        for at in copies {
+            machines.start(at);
+            machines.wait_until_ready(at);
+        }
+        for (id, at) in (1..).zip(copies) {
+            assert_is_back(&mut machines, at, id);
+        }
+        copies.iter().for_each(|at| machines.kill(*at));
+    }
+    for original in originals {
+        original.set_nonblocking(true).unwrap();
+        assert_eq!(original.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+}
+
+#[test]
+fn a_clone_at_another_address_does_not_displace_a_running_member() {
+    let mut machines = grown_to_three();
+    machines.kill(3);
+    let clone = machines.add(&["--join", &machines.contacts(&[1])]);
+    copy_data(&machines, 3, clone);
+    machines.start(3);
+    machines.wait_until_leads(3);
+    (1..=2).for_each(|at| machines.assert_follows(at));
+    machines.start(clone);
+    machines.unlist(clone);
+    machines.wait_for_output(clone, "two processes are running as n3");
+    machines.kill(2);
+    machines.assert_follows(3);
+    let status = machines.client().status(machines.client_address(1)).unwrap().reply;
+    assert_eq!(status.members[2].raft_address, machines.raft_address(3));
+}
