@@ -76,6 +76,11 @@ pub(crate) fn clusters<'a>(
         clusters[at].is_listed |= intent.lists(&roster.address);
     }
     for cluster in &mut clusters {
+        // A lost directory that has reappeared cannot speak for its member.
+        cluster.current.retain(|roster| {
+            let mut records = cluster.all.iter().filter_map(|it| it.peer(roster.node_id));
+            !differ(records.find_map(|peer| peer.directory), roster.directory)
+        });
         cluster.standing = cluster.assess(intent, marks, survey);
     }
     clusters

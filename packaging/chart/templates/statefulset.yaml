@@ -59,6 +59,7 @@ spec:
             - --node-id=$(POD_NAME)
             - --name=$(POD_NAME)
             - --cluster={{ include "quorate.founders" . }}
+            - --bootstrap=all
             - --advertise={{ $host }}:2380
             - --bind={{ .Values.listenAddress }}:2380
             - --client-bind={{ .Values.listenAddress }}:2379

@@ -6,7 +6,7 @@ use super::Finding;
 
 /// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
 /// not restricted.
-const ARROWS: [(&str, &[&str]); 26] = [
+const ARROWS: [(&str, &[&str]); 27] = [
     ("wire", &[]),
     ("wire-tls", &["wire"]),
     ("handoff", &[]),
@@ -17,10 +17,23 @@ const ARROWS: [(&str, &[&str]); 26] = [
     ("etcd-file", &["kv-proto"]),
     ("raft-core", &[]),
     ("raft-storage", &["raft-core", "wire", "handoff", "durable-fs"]),
-    ("raft-net-tcp", &["raft-core", "wire", "wire-tls", "addresses", "durable-fs", "pacing"]),
+    ("raft-lifecycle", &["raft-core"]),
+    (
+        "raft-net-tcp",
+        &["raft-core", "raft-lifecycle", "wire", "wire-tls", "addresses", "durable-fs", "pacing"],
+    ),
     (
         "raft-node",
-        &["wire", "handoff", "durable-fs", "pacing", "raft-core", "raft-storage", "raft-net-tcp"],
+        &[
+            "wire",
+            "handoff",
+            "durable-fs",
+            "pacing",
+            "raft-core",
+            "raft-lifecycle",
+            "raft-storage",
+            "raft-net-tcp",
+        ],
     ),
     ("raft-node-sim", &["raft-core", "raft-storage", "raft-node"]),
     ("kv-proto", &["wire"]),
@@ -41,6 +54,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "pacing",
             "flags",
             "raft-core",
+            "raft-lifecycle",
             "raft-storage",
             "raft-net-tcp",
             "raft-node",

@@ -6,8 +6,12 @@ use super::mask::mask;
 use super::outline::Outline;
 
 /// Folders whose code must do the same for the same inputs.
-const PURE: [&str; 3] =
-    ["crates/raft-core/src/", "crates/raft-node/src/replica/", "crates/kv-server/src/replica/"];
+const PURE: [&str; 4] = [
+    "crates/raft-core/src/",
+    "crates/raft-lifecycle/src/",
+    "crates/raft-node/src/replica/",
+    "crates/kv-server/src/replica/",
+];
 
 /// Names that reach outside, or whose behaviour differs from run to run.
 const IMPURE: [&str; 10] = [

@@ -63,7 +63,11 @@ fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError>
     };
     let own = settings.own_address();
     let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
-    let Some(id) = at_address.map(|member| member.id).or_else(|| new_id(settings, &view)) else {
+    let id = at_address.map(|member| member.id).or_else(|| new_id(settings, &view));
+    let flags = settings.intent();
+    // A log with another id than --node-id would be rejected at the next start.
+    let Some(id) = id.filter(|id| flags.joins || flags.is_id_derived || *id == settings.node_id)
+    else {
         return Ok(Joined::Removed(NodeId::new(view.node.id)));
     };
     let others = view.members.iter().filter(|member| member.id != id);
@@ -84,7 +88,7 @@ fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError>
     intent.rejoins = !intent.is_added;
     intent.address = Some(own.to_string());
     // Only an operator who says --join has chosen the cluster, whatever it calls this member.
-    intent.name = settings.intent().name.filter(|_| settings.contacts.is_empty());
+    intent.name = flags.name.filter(|_| !flags.joins);
     // Members of an earlier release are not asked for this later.
     if view.roster.is_none() && view.has_changed() && intent.rejoins {
         markers.remember(Former::new(intent.id, intent.cluster_id, ""))?;

@@ -235,13 +235,14 @@ impl World {
         let here = peers.iter().find(|(_, it)| **it == address(at)).map(|(id, _)| *id);
         let members = peers.keys().map(|id| id.get()).collect();
         let chosen = choose_id(self.machines[at].flags().wanted, &members, &state.removed);
-        let Some(id) = here.or(chosen.map(NodeId::new)) else {
+        let flags = &self.machines[at].flags().intent;
+        let fits = |id: &NodeId| flags.joins || flags.is_id_derived || *id == flags.id;
+        let Some(id) = here.or(chosen.map(NodeId::new)).filter(fits) else {
             self.oracle.reach("a removed founder waits");
             return Ok(None);
         };
         if peers.remove(&id).is_some() && !state.members[&id].is_announced {
             let mut intent = Intent::new(id, roster.cluster_id, peers);
-            let flags = &self.machines[at].flags().intent;
             intent.rejoins = true;
             intent.name = flags.name.clone().filter(|_| !flags.joins);
             return Ok(Some(intent));
