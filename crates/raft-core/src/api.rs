@@ -164,18 +164,21 @@ pub struct HardState {
     /// The candidate it voted for in that term.
     pub vote: Option<NodeId>,
     /// The number of times this node has started. It keeps request ids unique across restarts, so
-    /// that a reply to an earlier run is never mistaken for a current one.
+    /// that a reply to an earlier run is never mistaken for a current one. The upper 32 bits count
+    /// rollbacks: see [`HardState::starts`] and [`HardState::is_rolled_back`]. It never decreases.
     pub boots: u64,
     /// Whether this node's log has lost entries that it may have acknowledged, and has not yet
     /// recovered them. Such a node neither votes nor campaigns. A driver that finds a corrupt log
     /// sets this before [`Raft::restore`](crate::Raft::restore); the core clears it in a later
-    /// [`Write`].
+    /// [`Write`]. The core also sets it, if a leader shows that the disk was rolled back.
     pub recovering: bool,
 }
 
 impl HardState {
-    /// The same, after one more start. (The number may stop growing, 2^64 starts do not happen.)
-    pub(crate) fn started_again(self) -> Self {
+    /// The same, after one more start. (The number may stop growing, 2^32 starts do not happen.)
+    pub(crate) fn started_again(mut self) -> Self {
+        // An earlier release ends a recovery without removing the mark of a rollback.
+        self.set_rolled_back(self.is_rolled_back());
         Self { boots: self.boots.saturating_add(1), ..self }
     }
 }
@@ -434,7 +437,8 @@ pub enum DropReason {
     MalformedEntries,
     /// Its snapshot has no voters or an impossible position.
     MalformedSnapshot,
-    /// It would replace committed entries.
+    /// It shows that the leader's log lacks entries that are committed here. Some node has lost
+    /// data, and the driver should stop this one, whose state belongs to another history.
     ConflictsWithCommitted,
     /// Another node is already the leader of its term.
     SecondLeader,

@@ -175,7 +175,7 @@ impl Before {
         let is_untouched = self.log.last == after.log.last() && self.applying == after.applying;
         rule(!installs_on || is_untouched, "nothing moves while a snapshot is being installed")?;
         let recovers = !self.recovering && after.hard_state.recovering;
-        rule(!recovers, "a log is not damaged by a step")?;
+        rule(!recovers || after.is_rolled_back(), "a step finds no damage but a rollback")?;
         // Of what a snapshot covers, only the end can be looked at.
         let is_retained = self.commit >= after.log.start().index;
         let stays = self.commit_term == after.log.term_at(self.commit);

@@ -120,6 +120,10 @@
 //! A node with a corrupt log starts with the intact prefix and with [`HardState::recovering`] set.
 //! It neither votes nor campaigns until the leader has resent everything that it could have
 //! acknowledged. So as long as a majority is healthy, no data is lost, whatever one disk forgets.
+//! A node on an older copy of its disk does the same once a leader shows it the loss, and first
+//! asks all other members for their terms ([`Raft::awaited_members`]). A node whose committed
+//! entries cannot be in its leader's log reports [`DropReason::ConflictsWithCommitted`]. Data is
+//! lost then, and the driver should stop the node.
 //!
 //! A node's internal invariants are listed and checked in [`invariants`]; tests run
 //! [`invariants::check`] after every step.
@@ -135,11 +139,13 @@
 //! and `step`. The rest follows the paper: `receive` (checks on every message, §5.1), `role`,
 //! `election` (§5.2, §5.4.1), `propose` and `replication` (§5.3, §5.4.2) with `progress`, a
 //! leader's view of a follower; `membership` (§6, thesis §4) and `transfer` (thesis §3.10);
-//! `snapshot` (§7) and `recovery`; `reads`, `read_index` and `lease` (§8, thesis §6.4). They build
-//! on `log`, which tracks the log and caches its tail (`chunk`); `held`, messages waiting for the
-//! disk; `apply`, committed entries; `proposals`, pending outcomes; `quorum`, majority arithmetic;
-//! and `timer`, the election timer. `status` and `counters` report, `display` formats rejections,
-//! `invariants` checks the state, and `normal_form` lets a model checker compare nodes.
+//! `snapshot` (§7), `recovery` and `rollback`; `reads`, `read_index` and `lease` (§8, thesis §6.4).
+//!
+//! They build on `log`, which tracks the log and caches its tail (`chunk`); `held`, messages
+//! waiting for the disk; `apply`, committed entries; `proposals`, pending outcomes; `quorum`,
+//! majority arithmetic; and `timer`, the election timer. `status` and `counters` report, `display`
+//! formats rejections, `invariants` checks the state, and `normal_form` lets a model checker
+//! compare nodes.
 //!
 //! # Features
 //!
@@ -195,6 +201,7 @@ mod receive;
 mod recovery;
 mod replication;
 mod role;
+mod rollback;
 mod snapshot;
 mod status;
 mod timer;

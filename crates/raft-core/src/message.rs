@@ -84,7 +84,8 @@ pub enum Body {
         /// Increases with every broadcast; the reply echoes it.
         round: u64,
     },
-    /// The reply to [`Body::Heartbeat`]: "you led when I received round `round`".
+    /// The reply to [`Body::Heartbeat`]: "you led when I received round `round`". Round 0
+    /// confirms nothing, and only gives the sender's term.
     HeartbeatReply {
         /// The round of the heartbeat being acknowledged.
         round: u64,
@@ -124,7 +125,8 @@ pub enum Body {
         /// The last entry of its log.
         last: Position,
     },
-    /// The reply to [`Body::Recover`].
+    /// The reply to [`Body::Recover`]. With `id` 0 it is no reply, but the leader's notice to a
+    /// follower that seems to have lost entries: "you have acknowledged `last`".
     RecoverReply {
         /// As in the request.
         id: u64,

@@ -24,6 +24,7 @@ use crate::proposals::Proposals;
 use crate::reads::FollowerReads;
 use crate::recovery::Recovery;
 use crate::role::{Follower, Role};
+use crate::rollback::TermInquiry;
 use crate::snapshot::{Sending, Snapshot};
 use crate::timer::ElectionTimer;
 use crate::transfer::Transfer;
@@ -70,6 +71,7 @@ pub struct Raft {
     /// The snapshots that are on their way to followers. They outlive the role.
     pub(crate) sending_snapshots: BTreeMap<NodeId, Sending>,
     pub(crate) recovery: Recovery,
+    pub(crate) inquiry: TermInquiry,
     pub(crate) dropped_messages: u64,
 }
 
@@ -166,6 +168,7 @@ impl Raft {
             sending_snapshots: BTreeMap::new(),
             recovery: Recovery::begin(&hard_state),
             dropped_messages: 0,
+            inquiry: TermInquiry::default(),
             config,
         };
         if !raft.is_only_voter() {
@@ -272,9 +275,18 @@ impl Raft {
         2 * self.config.heartbeat_interval
     }
 
+    /// The node finds that it runs on an older copy of its disk.
+    pub(crate) fn begin_recovery_from_rollback(&mut self) {
+        self.hard_state.recovering = true;
+        self.hard_state.set_rolled_back(true);
+        self.writes.is_hard_state_new = true;
+    }
+
     /// The node has its log back.
     pub(crate) fn end_recovery(&mut self) {
         self.hard_state.recovering = false;
+        self.hard_state.set_rolled_back(false);
+        self.inquiry = TermInquiry::default();
         self.writes.is_hard_state_new = true;
     }
 
@@ -354,6 +366,8 @@ impl Raft {
 
     /// Tells the leader that everything up to `matched` is here, once it is durable.
     pub(crate) fn acknowledge(&mut self, leader: NodeId, matched: Index, out: &mut Vec<Action>) {
+        // This node may have elected a later leader, so it must not help this one to commit.
+        let matched = if self.doubts_term() { matched.min(self.commit) } else { matched };
         let entries = if self.log.is_written(matched) {
             self.log.write_covering(matched)
         } else {

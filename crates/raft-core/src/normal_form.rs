@@ -46,6 +46,7 @@ impl Raft {
         self.election_timer.normalise();
         self.leader_heard_at = self.leader_heard_at.map(|_| origin);
         self.recovery.forget_times();
+        self.inquiry.forget_times();
         self.transfer = self.transfer.map(|transfer| transfer.begun_at_origin(timeout));
         if let ApplyRead::RetryAt(at) = &mut self.apply_read {
             *at = origin + heartbeat;

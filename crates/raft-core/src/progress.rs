@@ -32,6 +32,9 @@ pub(crate) struct Progress {
     pub(crate) sent_at: Time,
     /// Its log lost entries, as it said, and is whole again once it has everything up to here.
     pub(crate) whole_from: Option<Index>,
+    /// It had matched up to here, and then rejected an append at that place. It is told so until it
+    /// has these entries again or says that it recovers: see [`rollback`](crate::rollback).
+    pub(crate) missing: Option<Index>,
 }
 
 /// How entries are sent.
@@ -92,6 +95,7 @@ impl Progress {
             sent_in_round: 0,
             sent_at: now,
             whole_from: None,
+            missing: None,
         }
     }
 
@@ -121,6 +125,7 @@ impl Progress {
     pub(crate) fn acknowledged(&mut self, matched: Index) -> bool {
         let is_news = matched > self.matched;
         self.matched = self.matched.max(matched);
+        self.missing = self.missing.filter(|missing| *missing > matched);
         match &mut self.mode {
             Mode::Probe { .. } | Mode::Snapshot if matched.next() >= self.next => {
                 self.next = matched.next();
@@ -154,6 +159,7 @@ impl Progress {
     /// answered.
     pub(crate) fn rejected(&mut self, prev: Index, agreed: Index) {
         if prev == self.matched {
+            self.missing = self.missing.max(Some(prev));
             self.matched = Index::ZERO;
         }
         self.probe_at(agreed.next());
@@ -202,12 +208,12 @@ impl Progress {
     /// append, for as long as `timeout`: it was lost, or waits for the follower's disk. (Reads
     /// make many rounds in the time of one sync: rounds alone would raise suspicion all the time.)
     pub(crate) fn may_have_lost_an_append(&self, now: Time, timeout: Duration) -> bool {
-        let is_waiting = match &self.mode {
-            Mode::Probe { is_waiting } => *is_waiting,
-            Mode::Replicate(inflight) => inflight.len() > 0,
-            Mode::Snapshot => false,
-        };
-        is_waiting && self.round > self.sent_in_round && now.since(self.sent_at) >= timeout
+        self.round > self.sent_in_round && self.is_overdue(now, timeout)
+    }
+
+    /// Whether the latest append has been without a response for as long as `timeout`.
+    pub(crate) fn is_overdue(&self, now: Time, timeout: Duration) -> bool {
+        self.inflight_messages() > 0 && now.since(self.sent_at) >= timeout
     }
 
     pub(crate) fn inflight_messages(&self) -> usize {

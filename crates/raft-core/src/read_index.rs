@@ -143,6 +143,15 @@ impl Raft {
         index: Index,
         out: &mut Vec<Action>,
     ) {
+        if let Role::Follower(follower) = &self.role
+            && follower.leader == Some(from)
+            && follower.reads.is_below_floor(id, index)
+        {
+            // A leader's read index covers everything that was committed before the request. So the
+            // state here belongs to another history, and lacks the writes of this leader.
+            self.drop_message(from, DropReason::ConflictsWithCommitted, out);
+            return self.become_follower(self.term(), None, out);
+        }
         while let Some(ticket) = self.pop_answered_read(from, id) {
             self.answer_when_applied(index, ticket);
         }
@@ -170,7 +179,7 @@ impl Raft {
         let id = self.next_request_id();
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };
-        let mode = follower.reads.ask(id, self.now);
+        let mode = follower.reads.ask(id, self.commit, self.now);
         self.send(leader, Body::ReadIndex { id, mode }, out);
     }
 

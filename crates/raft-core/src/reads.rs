@@ -102,6 +102,8 @@ pub(crate) struct FollowerReads {
     /// Whether some read that was asked for must not rely on a lease.
     needs_proof: bool,
     latest: ReadRequest,
+    /// What was committed here before any of the open requests was sent.
+    floor: Index,
 }
 
 /// A request to the leader, on behalf of all reads there are.
@@ -132,12 +134,21 @@ impl FollowerReads {
 
     /// Notes that a request with this id, above all before it, goes out now. Returns how it is to
     /// be answered: as the most demanding of its reads needs it.
-    pub(crate) fn ask(&mut self, id: u64, now: Time) -> ReadMode {
+    pub(crate) fn ask(&mut self, id: u64, commit: Index, now: Time) -> ReadMode {
+        if self.asked.is_empty() {
+            self.floor = commit;
+        }
         self.needs_proof &= !self.asked.is_empty();
         self.needs_proof |= self.waiting.iter().any(|(mode, _)| *mode == ReadMode::Confirmed);
         self.asked.extend(self.waiting.drain(..).map(|(_, ticket)| (id, ticket)));
         self.latest = ReadRequest { id, sent_at: now };
         if self.needs_proof { ReadMode::Confirmed } else { ReadMode::Lease }
+    }
+
+    /// Whether `id` is an open request, and more than `index` was committed before it was sent.
+    pub(crate) fn is_below_floor(&self, id: u64, index: Index) -> bool {
+        let is_open = self.asked.front().is_some_and(|(first, _)| *first <= id);
+        is_open && id <= self.latest.id && index < self.floor
     }
 
     /// The next read that the answer to request `id` is good for: one that came before that

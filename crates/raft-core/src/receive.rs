@@ -11,6 +11,7 @@ use crate::message::{Body, Message};
 use crate::node::Raft;
 use crate::recovery::RESERVED;
 use crate::role::Role;
+use crate::rollback::{NO_ROUND, UNASKED};
 use crate::types::Term;
 
 /// How far a term may be ahead of ours: more than any node misses elections. Without a bound, one
@@ -33,6 +34,9 @@ impl Raft {
                 self.on_pre_vote_granted(from, message.term, out);
             }
             _ => {
+                if matches!(message.body, Body::HeartbeatReply { round: NO_ROUND }) {
+                    self.on_term_given(from);
+                }
                 if self.enter_term_of(&message, out) {
                     self.on_message_of_this_term(message, out);
                 }
@@ -75,7 +79,7 @@ impl Raft {
     fn answer_from_later_term(&mut self, message: &Message, out: &mut Vec<Action>) {
         match message.body {
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => {
-                self.send(message.from, Body::HeartbeatReply { round: 0 }, out);
+                self.send(message.from, Body::HeartbeatReply { round: NO_ROUND }, out);
             }
             Body::Vote { .. } | Body::TransferVote { .. } => {
                 trace_vote(message, VoteAnswer::OldTerm, out);
@@ -116,6 +120,11 @@ impl Raft {
             }
             Body::Snapshot(snapshot) => self.on_snapshot(from, snapshot, out),
             Body::Recover { id, last } => self.on_recover(from, id, last, out),
+            Body::RecoverReply { id: UNASKED, last } => {
+                if self.follow(from, out) {
+                    self.check_for_rollback(last);
+                }
+            }
             Body::RecoverReply { id, last } => self.on_recover_reply(from, id, last),
         }
     }

@@ -20,7 +20,7 @@
 //! when it voted. (If it is this one, it voted before the damage.) What it acknowledged to the
 //! leader of the same term lies in that leader's log, before its end. And of no leader of an
 //! earlier term does it take an answer, because its term is not lost: to keep term and vote safe
-//! from the damage is up to the storage.
+//! from the damage is up to the storage. (If they may be lost too, see `rollback`.)
 //!
 //! A leader that believed this node to hold more than it does now takes that back, or it would
 //! never send it again. What it committed on the strength of that stays committed: see 2.
@@ -82,6 +82,13 @@ impl Recovery {
         Self { latest, ..Self::default() }
     }
 
+    /// Notes that this node may have acknowledged entries in `term`.
+    pub(crate) fn took_part_in(&mut self, term: Term) {
+        if self.latest.0 < term {
+            self.latest = (term, None);
+        }
+    }
+
     /// Takes the latest request to have been sent at the origin of time.
     pub(crate) fn forget_times(&mut self) {
         self.asked = self.asked.map(|(id, term, _)| (id, term, Time::ZERO));
@@ -98,6 +105,14 @@ impl Raft {
         let term = self.term();
         if let Some(leader) = self.role.leader(self.config.id) {
             self.recovery.latest = (term, Some(leader));
+        }
+        if self.is_rolled_back() {
+            self.settle_inquiry(out);
+        }
+        if self.doubts_term() {
+            // This leader may be deposed, so its log is not enough. The request still tells it
+            // where to continue.
+            return self.ask_to_recover(out);
         }
         // An answer counts only while its term lasts: a later leader may have replaced the entry
         // that it names, and this node would wait for that for ever.
@@ -135,6 +150,9 @@ impl Raft {
     /// Whether the candidate, whose log ends at `last`, took part in the latest term of this node.
     /// Then this node cannot have gone on without it (rule 1 for two voters).
     pub(crate) fn may_reserve_for(&self, candidate: NodeId, last: Position) -> bool {
+        if self.doubts_term() {
+            return false;
+        }
         let (term, node) = self.recovery.latest;
         last.term >= term || node == Some(candidate)
     }
@@ -241,6 +259,8 @@ impl Raft {
         let own_last = self.log.last();
         let Role::Leader(leader) = &mut self.role else { return };
         let peer = &mut leader.peers[at];
+        // It knows of its loss, and need not be told.
+        peer.missing = None;
         peer.whole_from = Some(own_last.index);
         // `matched` goes down in this case only. Otherwise the leader would never send the lost
         // entries again.

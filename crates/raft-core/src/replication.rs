@@ -7,6 +7,7 @@ use crate::entry::Entries;
 use crate::message::Body;
 use crate::node::Raft;
 use crate::role::Role;
+use crate::rollback::NO_ROUND;
 use crate::types::{Index, NodeId, Position, Term};
 
 /// At the leader.
@@ -192,6 +193,8 @@ impl Raft {
         peer.rejected(prev, agreed.min(prev.prev()));
         let event = Event::Backtracked { peer: from, next: peer.next };
         out.push(Action::Trace(event));
+        // Before the entries, which would hide the loss.
+        self.report_loss(at, out);
         self.replicate_to(at, out);
     }
 
@@ -219,7 +222,10 @@ impl Raft {
         // It is not known whether the logs agree, and there are no entries to send that would show
         // it.
         let is_silent = peer.needs_probe() && peer.next > self.log.last().index;
-        if is_silent || peer.may_have_lost_an_append(self.now, self.config.heartbeat_interval) {
+        let (now, timeout) = (self.now, self.config.heartbeat_interval);
+        // A node that doubts its term names no round, so only the time can tell.
+        let is_stuck = round == NO_ROUND && peer.is_overdue(now, timeout);
+        if is_silent || is_stuck || peer.may_have_lost_an_append(now, timeout) {
             self.probe(at, out);
         }
         self.replicate_to(at, out);
@@ -270,6 +276,8 @@ impl Raft {
         self.note_round();
         let Role::Leader(leader) = &self.role else { return };
         let targets: Vec<_> = leader.peers.iter().map(|peer| (peer.id, peer.matched)).collect();
+        // First, so that a follower knows of its loss before it confirms the round.
+        (0..targets.len()).for_each(|at| self.report_loss(at, out));
         for (to, matched) in targets {
             // Beyond `matched`, the follower may hold entries of an earlier leader, and would
             // commit those.
@@ -344,7 +352,16 @@ impl Raft {
         if prev.index <= self.commit && !self.skip_committed(&mut prev, &mut entries) {
             return self.drop_message(from, DropReason::ConflictsWithCommitted, out);
         }
+        if proven < self.commit && commit < self.commit && self.committed().term == self.term() {
+            // Only this leader can have committed an entry of this term, and here it knows less.
+            // So the append is late, or its sender was rolled back and uses the term a second time,
+            // for other entries at the same positions.
+            return;
+        }
         if !self.log.holds(prev) {
+            if self.contradicts_committed(prev) {
+                return self.drop_message(from, DropReason::ConflictsWithCommitted, out);
+            }
             // With the hint, the leader need not go back entry by entry.
             let hint = self.log.last_at_or_before(prev);
             return self.send(from, Body::AppendRejected { prev: prev.index, hint }, out);
@@ -366,10 +383,21 @@ impl Raft {
         let positions = entries.iter().map(|entry| entry.at);
         let mut committed =
             core::iter::once(*prev).chain(positions).take_while(|at| at.index <= self.commit);
-        let agree =
-            committed.all(|at| self.log.term_at(at.index).is_none_or(|term| term == at.term));
+        let agree = !committed.any(|at| self.contradicts_committed(at));
         (*prev, *entries) = (self.committed(), entries.starting_at(self.commit.next()));
         agree
+    }
+
+    /// Whether no log can have both an entry at `at` and the entries that are committed here. Where
+    /// this log has nothing to compare with, the order of terms decides: they never decrease.
+    pub(crate) fn contradicts_committed(&self, at: Position) -> bool {
+        if at.index > self.commit {
+            return at.term < self.committed().term;
+        }
+        match self.log.term_at(at.index) {
+            Some(term) => at.term != term,
+            None => at.term > self.log.start().term,
+        }
     }
 
     /// Stores entries whose predecessor matched.
@@ -412,21 +440,21 @@ impl Raft {
         round: u64,
         out: &mut Vec<Action>,
     ) {
-        if self.follow(from, out) {
-            // The leader limits the commit index to what this node has acknowledged. A recovering
-            // node may have acknowledged that before its log was damaged, and hold other entries
-            // now.
-            let last = self.log.last();
-            if self.installing.is_none() && !self.hard_state.recovering {
-                self.advance_commit(commit.min(last.index), out);
-                if commit > last.index {
-                    // This node has lost what it acknowledged: its disk was emptied, or another
-                    // node answered in its name. The leader must send the log again from here.
-                    self.send(from, Body::AppendRejected { prev: commit, hint: last }, out);
-                }
-            }
-            self.send(from, Body::HeartbeatReply { round }, out);
+        if !self.follow(from, out) {
+            return;
         }
+        // The leader limits the commit index to what this node has acknowledged.
+        self.check_for_rollback(Position::new(Term::ZERO, commit));
+        // A damaged or rolled-back log may have other entries there now, unless it ends in the
+        // leader's term. If it does not, appends are still to come, and those commit.
+        let last = self.log.last();
+        let is_leaders_log = last.term == self.term() && !self.hard_state.recovering;
+        if self.installing.is_none() && is_leaders_log {
+            self.advance_commit(commit.min(last.index), out);
+        }
+        // A deposed leader must not serve reads on the word of a node that forgot the election.
+        let round = if self.doubts_term() { NO_ROUND } else { round };
+        self.send(from, Body::HeartbeatReply { round }, out);
     }
 }
 

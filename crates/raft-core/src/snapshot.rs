@@ -191,6 +191,9 @@ impl Raft {
         if self.installing.is_some() {
             return;
         }
+        if self.contradicts_committed(at) {
+            return self.drop_message(from, DropReason::ConflictsWithCommitted, out);
+        }
         // This log already holds everything up to there, and may hold more after it.
         if at.index <= self.commit || self.log.holds(at) {
             self.advance_commit(at.index, out);

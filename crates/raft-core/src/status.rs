@@ -178,7 +178,7 @@ impl Raft {
         Status {
             id: self.config.id,
             now: self.now,
-            boots: self.hard_state.boots,
+            boots: self.hard_state.starts(),
             role: self.role.kind(),
             term: self.term(),
             vote: self.hard_state.vote,

@@ -16,6 +16,7 @@ mod paper;
 mod regressions;
 mod restore;
 mod rng;
+mod rollback;
 mod scenarios;
 mod schedules;
 mod scripts;

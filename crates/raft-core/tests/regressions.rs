@@ -199,7 +199,8 @@ fn a_follower_that_forgot_what_it_acknowledged_is_not_probed_in_a_loop() {
         let body = Body::AppendRejected { prev: Index::new(1), hint };
         cluster.receive(Message { from: n(3), to: n(1), term: Term::new(1), body });
     }
-    assert_eq!(cluster.network.queued((n(1), n(3))).count(), 1, "everything, from the beginning");
+    let sent = cluster.network.queued((n(1), n(3))).count();
+    assert_eq!(sent, 2, "the notice of the loss, and everything from the beginning");
 }
 
 /// A node was removed and added again under its old id, with an empty disk. What the old one had

@@ -217,7 +217,11 @@ fn print_summary(recovered: &Recovered, records: u64, out: &mut dyn Write) -> io
     let Recovered { start, last, hard_state, commit, .. } = recovered;
     let entries = last.index.since(start.index);
     let vote = hard_state.vote.map_or_else(|| "no vote".to_owned(), |node| format!("vote {node}"));
-    let recovering = if hard_state.recovering { ", recovering from damage" } else { "" };
+    let recovering = match (hard_state.is_rolled_back(), hard_state.recovering) {
+        (true, _) => ", recovering from a rollback",
+        (false, true) => ", recovering from damage",
+        (false, false) => "",
+    };
     let verdict = match &recovered.damage {
         None => "sound".to_owned(),
         Some(Damage { .. }) => "DAMAGED; the figures cover the part before the damage".to_owned(),
@@ -229,7 +233,7 @@ fn print_summary(recovered: &Recovered, records: u64, out: &mut dyn Write) -> io
         counted(records, "record", "records"),
         counted(entries, "entry", "entries"),
         hard_state.term,
-        counted(hard_state.boots, "start", "starts"),
+        counted(hard_state.starts(), "start", "starts"),
     )
 }
 

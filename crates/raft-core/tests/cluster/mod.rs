@@ -44,7 +44,7 @@ pub(crate) struct Node {
     pub(crate) transfers: BTreeMap<NodeId, Transfer>,
     /// What its disk lost after it was durable, until it has recovered.
     lost: Vec<Entry>,
-    /// Whether another node answered in its name before.
+    /// Whether another node, or this one with a later disk, answered in its name before.
     is_successor: bool,
     /// Entries it asked for and has not received, as the log was when it asked.
     pub(crate) log_reads: VecDeque<(ReadLog, Entries)>,
@@ -343,7 +343,7 @@ impl Cluster {
         let cluster = members_in(node.saved()).unwrap_or(bootstrap_members);
         let boot = node.disk.boot(last_of(node.saved()), cluster);
         let mut config = node.config.clone();
-        config.seed += 1000 * boot.hard_state.boots;
+        config.seed += 1000 * boot.hard_state.starts();
         node.raft = Some(Raft::restore(config, boot, now).expect("the disk holds together"));
         self.note(|| format!("start {id}"));
         self.step(id, Input::Wake);

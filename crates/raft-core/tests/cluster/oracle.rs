@@ -268,6 +268,8 @@ impl Oracle {
                 disk.newest.hard_state.term
             }
             Body::PreVoteReply { granted: true } => disk.newest.hard_state.term,
+            // The question for the receiver's term promises nothing.
+            Body::Heartbeat { .. } if message.term == Term::ZERO => return,
             _ => message.term,
         };
         assert_eq!(spoken, disk.newest.hard_state.term, "said in a term that is over: {shown}");

@@ -171,4 +171,19 @@ impl Cluster {
         let lost = node.disk.damage(from);
         node.lost.extend(lost);
     }
+
+    /// Returns a copy of what is durable on a node's disk.
+    pub(crate) fn copy_disk(&self, id: NodeId) -> super::Disk {
+        let mut copy = self.nodes[&id].disk.clone();
+        copy.crash(0);
+        copy
+    }
+
+    /// Stops a node, and starts it on an older copy of its disk.
+    pub(crate) fn roll_back(&mut self, id: NodeId, copy: super::Disk) {
+        self.crash(id, 0);
+        self.set_disk(id, copy);
+        self.nodes.get_mut(&id).expect("a node").is_successor = true;
+        self.restart(id);
+    }
 }

@@ -262,6 +262,10 @@ impl Model {
         promise(message.to != self.id, "does not talk to itself", message)?;
         let is_own_term = message.term == own.term;
         let has_entered = match message.body {
+            // The question for the receiver's term promises nothing.
+            Body::Heartbeat { .. } if message.term.get() == 0 && own.is_rolled_back() => {
+                return Ok(());
+            }
             Body::PreVote { .. } => message.term.get() == own.term.get() + 1,
             Body::PreVoteReply { granted: true } => message.term > own.term,
             _ => is_own_term,
