@@ -22,12 +22,16 @@ pub(crate) struct Disk {
     /// What was durable before the log was damaged. Others may rely on it, and still can as long as
     /// this node gives no vote, which is until it has recovered.
     lost: Vec<Position>,
+    /// It was rolled back, and no message has shown that to the node yet.
+    pub(crate) is_outdated: bool,
+    /// The node has discarded its log up to here. The entries stay, in the place of its state.
+    start: Position,
 }
 
 impl Hash for Disk {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // `newest` follows from the two, and so do the numbers of the writes.
-        (&self.durable, &self.lost).hash(state);
+        (&self.durable, &self.lost, self.is_outdated, self.start).hash(state);
         for write in &self.pending {
             (&write.hard_state, &write.commit, &write.entries).hash(state);
         }
@@ -79,7 +83,14 @@ impl Disk {
     /// Nothing was ever written to it.
     pub(crate) fn empty() -> Self {
         let stored = Stored::default();
-        Self { durable: stored.clone(), newest: stored, pending: VecDeque::new(), lost: Vec::new() }
+        Self {
+            durable: stored.clone(),
+            newest: stored,
+            pending: VecDeque::new(),
+            lost: Vec::new(),
+            is_outdated: false,
+            start: Position::ORIGIN,
+        }
     }
 
     /// Takes in a write, which is under way from now on.
@@ -102,7 +113,7 @@ impl Disk {
     pub(crate) fn sync_one(&mut self, mutation: Option<DriverMutation>) {
         let Some(write) = self.pending.pop_front() else { return };
         self.durable.apply(&write, mutation);
-        if !write.hard_state.recovering {
+        if !write.hard_state.recovering && !self.is_outdated {
             self.lost.clear();
         }
     }
@@ -129,6 +140,21 @@ impl Disk {
         self.newest = self.durable.clone();
     }
 
+    /// The disk is replaced by a copy from when it had `keep` entries. Later terms are gone, and so
+    /// is the vote.
+    pub(crate) fn roll_back(&mut self, keep: usize) {
+        self.damage(keep);
+        self.durable.hard_state =
+            HardState { term: self.durable.last().term, ..HardState::default() };
+        self.newest = self.durable.clone();
+        self.is_outdated = true;
+    }
+
+    /// The whole log, which must be committed, is applied and discarded.
+    pub(crate) fn compact(&mut self) {
+        self.start = self.durable.last();
+    }
+
     /// How often the node has started is no longer known.
     pub(crate) fn forget_starts(&mut self) {
         self.durable.hard_state.boots = 0;
@@ -139,7 +165,7 @@ impl Disk {
     pub(crate) fn boot(&self, cluster: ClusterConfig) -> Boot {
         let Stored { hard_state, commit, log } = &self.durable;
         let mut term_starts: Vec<Position> = Vec::new();
-        for entry in log {
+        for entry in log.iter().filter(|entry| entry.at.term > self.start.term) {
             if term_starts.last().is_none_or(|latest| latest.term < entry.at.term) {
                 term_starts.push(entry.at);
             }
@@ -154,6 +180,8 @@ impl Disk {
             configs: configs.collect(),
             last: self.durable.last(),
             commit: *commit,
+            start: self.start,
+            applied: self.start,
             ..Boot::new(cluster)
         }
     }

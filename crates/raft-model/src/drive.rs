@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raft_core::{
-    Action, Body, Input, LogRead, Message, NodeId, Outcome, PersistId, RoleKind, Time, invariants,
+    Action, Body, Input, LogRead, Message, NodeId, Outcome, PersistId, RoleKind, Term, Time,
+    invariants,
 };
 
 use crate::disk::Disk;
@@ -66,8 +67,51 @@ impl<'a> Drive<'a> {
             let (from, to, term) = (message.to, message.from, message.term);
             self.state.network.insert(Message { from, to, term, body });
         }
+        if self.state.node(message.to).disk.is_outdated && !self.reaches_outdated(message) {
+            return None;
+        }
         self.arrive(message.clone());
         self.finish()
+    }
+
+    /// Whether the message may reach a node that does not know of its rollback. Whatever such a
+    /// node votes for or acknowledges can lose data, and nothing can prevent that. So it receives
+    /// only appends that it must reject, until a message shows it the loss.
+    fn reaches_outdated(&mut self, message: &Message) -> bool {
+        let mut node = Node::clone(self.state.node(message.to));
+        let acknowledged = match message.body {
+            Body::Append { prev, .. } => return !node.disk.durable.holds(prev),
+            Body::Heartbeat { commit, .. } => commit,
+            Body::RecoverReply { id: 0, last } => last.index,
+            _ => return false,
+        };
+        let is_shown = message.term >= node.status.term && acknowledged > node.status.last.index;
+        node.disk.is_outdated = false;
+        self.state.put(message.to, node);
+        is_shown
+    }
+
+    /// The node starts again on an older copy of its disk, which has so many entries.
+    pub(crate) fn roll_back(mut self, id: NodeId, keep: usize) -> Option<State> {
+        let mut disk = self.state.node(id).disk.clone();
+        disk.crash(None);
+        disk.roll_back(keep);
+        // The core relies on the network not to deliver the responses to an earlier run.
+        self.state.network.forget_spent(|message| {
+            let is_response = matches!(
+                message.body,
+                Body::HeartbeatReply { .. } | Body::RecoverReply { id: 1.., .. }
+            );
+            is_response && message.to == id
+        });
+        self.restart(id, disk)
+    }
+
+    /// The node starts again with this disk.
+    pub(crate) fn restart(mut self, id: NodeId, disk: Disk) -> Option<State> {
+        let node = self.start_node(id, disk)?;
+        self.state.put(id, node);
+        self.input(id, Time::ZERO, Input::Wake)
     }
 
     /// The disk completes its oldest write.
@@ -90,7 +134,7 @@ impl<'a> Drive<'a> {
         match keep {
             Some(keep) => disk.damage(keep),
             // It names the questions of nodes that recover, and has no other use here.
-            None if self.model.scenario.budget.damages == 0 => disk.forget_starts(),
+            None if !self.model.scenario.loses_entries() => disk.forget_starts(),
             None => {}
         }
         match self.start_node(id, disk) {
@@ -157,10 +201,11 @@ impl<'a> Drive<'a> {
                     self.inputs.push_back((id, Time::ZERO, Input::LogRead(read)));
                 }
                 Action::Resolved(_, Outcome::Rejected(_)) => self.is_refused = true,
-                Action::SendSnapshot(_) | Action::InstallSnapshot(_) | Action::Compact(_) => {
-                    unreachable!("nobody lets a log be cut")
+                Action::InstallSnapshot(_) | Action::Compact(_) => {
+                    unreachable!("no snapshot arrives, and no running node compacts its log")
                 }
                 Action::Send(_)
+                | Action::SendSnapshot(_)
                 | Action::Apply(_)
                 | Action::Resolved(..)
                 | Action::RoleChanged(_)
@@ -203,7 +248,13 @@ impl<'a> Drive<'a> {
             }
             _ => false,
         };
-        if is_pre_vote && !self.model.scenario.has_slow_pre_votes {
+        // A question for the term changes nothing either. Its response takes its time.
+        let is_question =
+            message.term == Term::ZERO && matches!(message.body, Body::Heartbeat { .. });
+        if is_question && self.model.scenario.dead == Some(message.to) {
+            return;
+        }
+        if is_question || is_pre_vote && !self.model.scenario.has_slow_pre_votes {
             self.arrive(message);
         } else {
             self.state.network.insert(message);
@@ -215,6 +266,10 @@ impl<'a> Drive<'a> {
     /// heartbeat arrives so late that the leader takes what it sent before for lost.
     fn arrive(&mut self, message: Message) {
         let at = match message.body {
+            // Only a leader takes anything for lost. Any other node would repeat its questions.
+            Body::HeartbeatReply { .. } if self.state.node(message.to).status.recovering => {
+                Time::ZERO
+            }
             Body::PreVote { .. } | Body::Vote { .. } | Body::HeartbeatReply { .. } => LATE,
             _ => Time::ZERO,
         };

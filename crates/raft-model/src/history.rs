@@ -61,6 +61,7 @@ pub(crate) fn observe(
                 let disk = &node.disk.durable;
                 let is_kept = is_kept(disk, message) && is_reserved(state, disk, message);
                 judge.require(is_kept, Rule::PromisedIsDurable);
+                judge.require(is_stored(state, disk, message), Rule::AcknowledgedIsStored);
             }
             Action::Apply(entries) => {
                 let known = |entry: &Entry| state.history.committed().nth(place(entry.at.index));
@@ -156,6 +157,8 @@ fn is_kept(disk: &Stored, message: &Message) -> bool {
     match &message.body {
         // These speak of a term that nobody has entered.
         Body::PreVote { .. } | Body::PreVoteReply { granted: true } => true,
+        // The question for the receiver's term.
+        Body::Heartbeat { .. } if message.term == Term::ZERO => true,
         Body::Vote { last } | Body::TransferVote { last } => {
             is_of_this_term && hard_state.vote == Some(message.from) && disk.holds(*last)
         }
@@ -163,6 +166,16 @@ fn is_kept(disk: &Stored, message: &Message) -> bool {
         Body::Appended { matched } => is_of_this_term && disk.last().index >= *matched,
         _ => is_of_this_term,
     }
+}
+
+/// Whether the sender stores the entry that this message acknowledges, if the leader can commit by
+/// it: only an entry of its own term is committed by counting.
+fn is_stored(state: &State, disk: &Stored, message: &Message) -> bool {
+    let Body::Appended { matched } = message.body else { return true };
+    let leader = state.node(message.to);
+    let leads = leader.status.role == RoleKind::Leader && leader.status.term == message.term;
+    let counted = leader.disk.newest.entry(matched).filter(|entry| entry.at.term == message.term);
+    !leads || counted.is_none() || disk.entry(matched) == counted
 }
 
 /// Whether the vote that this message reserves, if it does, is on the disk of its sender. To a node

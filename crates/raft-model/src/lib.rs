@@ -19,6 +19,8 @@
 //! * Any node that does not lead campaigns.
 //! * Any node loses power, and what was not yet on its disk. It starts again with the rest.
 //! * The same, and the end of its log is damaged: it starts as a node that recovers.
+//! * Any node starts again on an older copy of its disk. It votes and acknowledges only after a
+//!   message has shown it the loss: what it would do before that is a documented limit.
 //! * The oldest write of any disk becomes durable (if disks take their time).
 //! * A leader is asked to append a command or to change the members, sends heartbeats, or finds
 //!   that it has not heard of a quorum for long.
@@ -40,7 +42,8 @@
 //!   for lost; otherwise, such a message could as well be lost. What leases promise for a time
 //!   cannot be judged here.
 //! * **Pre-votes arrive at once**, unless the scenario says otherwise: they change nothing at those
-//!   who answer. What is left out are answers that are out of date when they arrive.
+//!   who answer. What is left out are answers that are out of date when they arrive. The
+//!   questions of a node that was rolled back arrive at once too, but their responses do not.
 //! * **A copy is no news**: a second message that says what one under way says is dropped, and so
 //!   is one of a term that both its ends have left for good. The receiver meets such messages, as
 //!   long as the sender may learn something from its answer.

@@ -47,6 +47,9 @@ struct Bounds {
     /// Number of power losses that also lose the tail of the log
     #[arg(long, value_parser = whole(0..=u8::MAX))]
     damages: Option<u8>,
+    /// Number of restarts on an older copy of the disk
+    #[arg(long, value_parser = whole(0..=u8::MAX))]
+    rollbacks: Option<u8>,
     /// Number of duplicated messages
     #[arg(long, value_parser = whole(0..=u8::MAX))]
     repeats: Option<u8>,
@@ -74,6 +77,7 @@ impl Bounds {
         budget.proposals = self.proposals.unwrap_or(budget.proposals);
         budget.crashes = self.crashes.unwrap_or(budget.crashes);
         budget.damages = self.damages.unwrap_or(budget.damages);
+        budget.rollbacks = self.rollbacks.unwrap_or(budget.rollbacks);
         budget.repeats = self.repeats.unwrap_or(budget.repeats);
         budget.heartbeats = self.heartbeats.unwrap_or(budget.heartbeats);
         budget.step_downs = self.step_downs.unwrap_or(budget.step_downs);

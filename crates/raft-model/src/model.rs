@@ -10,7 +10,7 @@ use crate::drive::Drive;
 use crate::mutation::DriverMutation;
 use crate::node::{LATE, SOON};
 use crate::rules::Rule;
-use crate::scenario::{Budget, Scenario};
+use crate::scenario::{Budget, Scenario, Start};
 use crate::start::first_state;
 use crate::state::State;
 
@@ -46,6 +46,8 @@ pub enum Action {
     Crash(NodeId),
     /// The same, and of its log only so many entries are whole.
     Damage(NodeId, usize),
+    /// The node starts again on an older copy of its disk, which has so many entries.
+    RollBack(NodeId, usize),
     /// A heartbeat of this leader is due.
     Heartbeat(NodeId),
     /// This leader has not heard of a quorum for long.
@@ -64,7 +66,12 @@ impl ClusterModel {
 
     /// The scenario with a mistake that every driver makes, and an eye on these rules alone: so
     /// that what is found may be what a mistake leads to, and not just the mistake.
-    pub fn with(scenario: Scenario, mutation: Option<DriverMutation>, watched: Vec<Rule>) -> Self {
+    pub fn with(
+        scenario: Scenario,
+        mutation: Option<DriverMutation>,
+        mut watched: Vec<Rule>,
+    ) -> Self {
+        watched.retain(|rule| scenario.start != Start::Forked || rule.outlasts_data_loss());
         let model = Self {
             scenario,
             mutation,
@@ -103,6 +110,10 @@ impl ClusterModel {
             let entries = node.disk.durable.log().len();
             actions.extend((0..entries).map(|keep| Action::Damage(id, keep)));
         }
+        if left.rollbacks > 0 {
+            let entries = node.disk.durable.log().len();
+            actions.extend((0..entries).map(|keep| Action::RollBack(id, keep)));
+        }
         if node.status.role == RoleKind::Leader {
             let has_changes = state.changes_begun < self.scenario.changes.len();
             let asked = [
@@ -112,7 +123,7 @@ impl ClusterModel {
                 (has_changes, Action::Change(id)),
             ];
             actions.extend(asked.into_iter().filter_map(|(may, action)| may.then_some(action)));
-        } else if node.status.term.get() < self.scenario.max_term {
+        } else if node.status.term.get() < self.scenario.max_term && !node.disk.is_outdated {
             actions.push(Action::Campaign(id));
         }
     }
@@ -127,6 +138,7 @@ impl ClusterModel {
             Action::Persist(id) => drive.persist(*id),
             Action::Crash(id) => drive.crash(*id, None),
             Action::Damage(id, keep) => drive.crash(*id, Some(*keep)),
+            Action::RollBack(id, keep) => drive.roll_back(*id, *keep),
             Action::Heartbeat(id) => drive.input(*id, SOON, Input::Wake),
             Action::StepDown(id) => drive.input(*id, LATE, Input::Wake),
             Action::Propose(id) => {
@@ -154,11 +166,13 @@ impl ClusterModel {
 
 /// Takes what the action costs from what may still come from outside.
 fn spend(state: &mut State, action: &Action) {
-    let Budget { proposals, crashes, damages, repeats, heartbeats, step_downs } = &mut state.left;
+    let Budget { proposals, crashes, damages, rollbacks, repeats, heartbeats, step_downs } =
+        &mut state.left;
     let left = match action {
         Action::Propose(_) => proposals,
         Action::Crash(_) => crashes,
         Action::Damage(..) => damages,
+        Action::RollBack(..) => rollbacks,
         Action::Repeat(_) => repeats,
         Action::Heartbeat(_) => heartbeats,
         Action::StepDown(_) => step_downs,
@@ -203,17 +217,19 @@ impl Model for ClusterModel {
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = rules();
         let led_again = |_: &Self, state: &State| state.history.led_terms() > 1;
-        properties.extend([
-            Property::sometimes("a leader is followed by another", led_again),
-            Property::sometimes("all commands are committed", is_all_committed),
-        ]);
+        properties.push(Property::sometimes("a leader is followed by another", led_again));
+        if self.scenario.start == Start::Forked {
+            properties.push(Property::sometimes("two histories are committed", has_forked));
+            return properties;
+        }
+        properties.push(Property::sometimes("all commands are committed", is_all_committed));
         if self.scenario.budget.crashes > 0 {
             properties.push(Property::sometimes(
                 "all commands are committed, and all crashes have happened",
                 |model, state: &State| state.left.crashes == 0 && is_all_committed(model, state),
             ));
         }
-        if self.scenario.budget.damages > 0 {
+        if self.scenario.loses_entries() {
             properties.push(Property::sometimes("all damaged logs are whole again", is_whole));
         }
         if !self.scenario.changes.is_empty() {
@@ -236,7 +252,7 @@ fn rules() -> Vec<Property<ClusterModel>> {
             state.broken != Some(Rule::ALL[RULE])
         })
     }
-    const { assert!(Rule::ALL.len() == 13, "each rule is listed below") };
+    const { assert!(Rule::ALL.len() == 14, "each rule is listed below") };
     vec![
         always::<0>(),
         always::<1>(),
@@ -251,6 +267,7 @@ fn rules() -> Vec<Property<ClusterModel>> {
         always::<10>(),
         always::<11>(),
         always::<12>(),
+        always::<13>(),
     ]
 }
 
@@ -261,8 +278,15 @@ fn is_all_committed(model: &ClusterModel, state: &State) -> bool {
 }
 
 fn is_whole(_: &ClusterModel, state: &State) -> bool {
-    let mut nodes = state.nodes.iter();
-    state.left.damages == 0 && nodes.all(|node| !node.disk.durable.hard_state.recovering)
+    let mut disks = state.nodes.iter().map(|node| &node.disk);
+    state.left.damages + state.left.rollbacks == 0
+        && disks.all(|disk| !disk.durable.hard_state.recovering && !disk.is_outdated)
+}
+
+fn has_forked(_: &ClusterModel, state: &State) -> bool {
+    let [ahead, other] = [1, 2].map(|id| state.node(NodeId::new(id)));
+    let commit = other.status.commit;
+    ahead.disk.durable.entry(commit) != other.disk.durable.entry(commit)
 }
 
 fn has_changed(model: &ClusterModel, state: &State) -> bool {

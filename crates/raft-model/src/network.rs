@@ -60,6 +60,8 @@ pub(crate) fn is_spent(message: &Message, from: &Node, to: &Node) -> bool {
     }
     let is_current = |role| to.status.role == role && to.status.term == term;
     match &message.body {
+        // The response to a question for the term.
+        Body::HeartbeatReply { round: 0 } if to.raft.is_rolled_back() => false,
         // Within a term, nobody becomes a candidate or a leader for the second time.
         Body::VoteReply { .. } => !is_current(RoleKind::Candidate),
         Body::Appended { .. } | Body::AppendRejected { .. } | Body::HeartbeatReply { .. } => {

@@ -31,11 +31,13 @@ pub enum Rule {
     NewVotersHaveCaughtUp,
     /// While one voter replaces another, every decision needs a majority of the old voters as well.
     ReplacementsAreJoint,
+    /// A node stores every entry that a leader can commit by its acknowledgement.
+    AcknowledgedIsStored,
 }
 
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::OwnInvariants,
         Self::OneLeaderATerm,
         Self::LogsMatch,
@@ -49,7 +51,20 @@ impl Rule {
         Self::NodesStartAgain,
         Self::NewVotersHaveCaughtUp,
         Self::ReplacementsAreJoint,
+        Self::AcknowledgedIsStored,
     ];
+
+    /// Whether it holds even after a majority has lost committed entries.
+    pub(crate) const fn outlasts_data_loss(self) -> bool {
+        matches!(
+            self,
+            Self::OwnInvariants
+                | Self::PromisedIsDurable
+                | Self::VotesOutliveCrashes
+                | Self::NodesStartAgain
+                | Self::AcknowledgedIsStored
+        )
+    }
 
     /// What holds.
     pub const fn name(self) -> &'static str {
@@ -67,6 +82,7 @@ impl Rule {
             Self::NodesStartAgain => "a node can start with what it wrote",
             Self::NewVotersHaveCaughtUp => "a new voter has all that is committed",
             Self::ReplacementsAreJoint => "a replacement needs the old majority and the new one",
+            Self::AcknowledgedIsStored => "a node stores what it acknowledges",
         }
     }
 }

@@ -15,6 +15,9 @@ pub struct Budget {
     /// Losses of power after which the end of the log, from anywhere on, is damaged. The node
     /// starts as one that recovers.
     pub damages: u8,
+    /// Restarts on an older copy of the disk, which lacks entries, terms and the vote. The node
+    /// takes part in nothing until a leader has shown it the loss.
+    pub rollbacks: u8,
     /// Messages that arrive twice.
     pub repeats: u8,
     /// Heartbeats that fall due.
@@ -30,6 +33,10 @@ pub enum Start {
     Empty,
     /// `n1` leads term 1, and its first entry is committed on all bootstrap members, who know it.
     Led,
+    /// `n1` has committed and compacted three entries, and the disks of the others were emptied.
+    /// `n2` campaigns in term 1, which `n1` has led. Data is lost already, so only the rules that
+    /// outlast this are checked.
+    Forked,
 }
 
 /// A cluster to be looked at in every state.
@@ -109,7 +116,22 @@ impl Scenario {
             alike: 0..0,
             ..recovery.clone()
         };
-        let all = [elections, replication.clone(), disks, pre_votes, recovery, pair];
+        let rollback = Self {
+            name: "rollback",
+            about: "one of three disks is replaced by an older copy, and a leader shows that",
+            budget: Budget { rollbacks: 1, crashes: 0, ..replication.budget },
+            ..replication.clone()
+        };
+        let ahead = Self {
+            name: "ahead",
+            about: "two of three disks are emptied, and the third node has compacted its log",
+            start: Start::Forked,
+            alike: 0..0,
+            budget: Budget { crashes: 0, ..replication.budget },
+            ..replication.clone()
+        };
+        let all =
+            [elections, replication.clone(), disks, pre_votes, recovery, pair, rollback, ahead];
         all.into_iter().chain(Self::changing(&replication)).collect()
     }
 
@@ -127,6 +149,7 @@ impl Scenario {
                 proposals: 1,
                 crashes: 1,
                 damages: 0,
+                rollbacks: 0,
                 repeats: 0,
                 heartbeats: 0,
                 step_downs: 0,
@@ -196,6 +219,11 @@ impl Scenario {
                 ..of_two
             },
         ]
+    }
+
+    /// Whether a node may have to recover.
+    pub(crate) fn loses_entries(&self) -> bool {
+        self.budget.damages > 0 || self.budget.rollbacks > 0
     }
 
     /// The ids of all nodes.

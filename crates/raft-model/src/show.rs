@@ -17,6 +17,9 @@ impl fmt::Display for Action {
             Self::Damage(id, keep) => {
                 write!(f, "{id} crashes and starts again with {keep} entries, and recovers")
             }
+            Self::RollBack(id, keep) => {
+                write!(f, "{id} starts again on an older copy of its disk, with {keep} entries")
+            }
             Self::Heartbeat(id) => write!(f, "{id} sends heartbeats"),
             Self::StepDown(id) => write!(f, "{id} has not heard of a quorum for long"),
             Self::Propose(id) => write!(f, "{id} is asked to append a command"),
@@ -43,6 +46,7 @@ fn show(message: &Message) -> String {
         Body::TimeoutNow { last } => format!("take over, log {last}"),
         Body::Recover { id: 0, last } => format!("my vote is for you, but my log ends at {last}"),
         Body::Recover { last, .. } => format!("I lost what came after {last}: where do you end?"),
+        Body::RecoverReply { id: 0, last } => format!("you have acknowledged {last}"),
         Body::RecoverReply { last, .. } => format!("my log ends at {last}"),
         other => format!("{other:?}"),
     };

@@ -1,7 +1,8 @@
 //! How a cluster begins.
 
-use raft_core::{Input, NodeId, Time};
+use raft_core::{Input, NodeId, Ticket, Time};
 
+use crate::disk::Disk;
 use crate::drive::Drive;
 use crate::history::History;
 use crate::model::ClusterModel;
@@ -24,6 +25,7 @@ pub(crate) fn first_state(model: &ClusterModel) -> Option<State> {
     match model.scenario.start {
         Start::Empty => Some(state),
         Start::Led => led(model, &state),
+        Start::Forked => forked(model, led(model, &state)?),
     }
 }
 
@@ -34,6 +36,25 @@ fn led(model: &ClusterModel, state: &State) -> Option<State> {
     let elected = calm(model, elected)?;
     let told = Drive::new(model, &elected).input(leader, SOON, Input::Wake)?;
     calm(model, told)
+}
+
+/// `n1` commits two commands and compacts its log. The other nodes lose everything, and `n2`
+/// campaigns.
+fn forked(model: &ClusterModel, mut state: State) -> Option<State> {
+    let ahead = NodeId::new(1);
+    // No later proposal has one of these numbers.
+    for number in [61, 62] {
+        let input = Input::ProposeOne(Ticket::new(number.into()), [number].into());
+        state = calm(model, Drive::new(model, &state).input(ahead, Time::ZERO, input)?)?;
+    }
+    let mut compacted = state.node(ahead).disk.clone();
+    compacted.compact();
+    for id in model.scenario.ids() {
+        state = calm(model, Drive::new(model, &state).restart(id, Disk::empty())?)?;
+    }
+    // `n1` returns only now, or its response to the pre-vote would show that term 1 is used.
+    let state = Drive::new(model, &state).input(NodeId::new(2), Time::ZERO, Input::Campaign)?;
+    Drive::new(model, &state).restart(ahead, compacted)
 }
 
 /// Everything under way arrives, everything written becomes durable.

@@ -74,3 +74,28 @@ fn a_replacement_waits_for_the_new_node_and_keeps_the_old_majority() {
         assert_eq!(found.map(|(broken, _)| broken), Some(rule), "{mutation}");
     }
 }
+
+#[test]
+fn a_rollback_breaks_no_rule_without_a_mistake() {
+    let scenario = Scenario::named("rollback").expect("a scenario of this name");
+    let report = explore(ClusterModel::new(scenario), Limits::default());
+    assert!(report.is_complete && report.missing.is_empty(), "{report:?}");
+}
+
+#[test]
+fn evidence_of_lost_history_is_acted_on() {
+    for (mutation, name, rule) in [
+        ("rollback-ignored", "rollback", Rule::LeadersAreComplete),
+        ("rollback-keeps-term", "rollback", Rule::LeadersAreComplete),
+        ("rollback-asks-one", "rollback", Rule::LeadersAreComplete),
+        ("rollback-acknowledges", "rollback", Rule::LeadersAreComplete),
+        ("compacted-matches", "ahead", Rule::AcknowledgedIsStored),
+        ("reused-term-matches", "ahead", Rule::AcknowledgedIsStored),
+    ] {
+        let scenario = Scenario::named(name).expect("a scenario of this name");
+        let model = ClusterModel::with(scenario, None, vec![rule]).with_core_mutation(mutation);
+        let report = explore(model, Limits::default());
+        println!("{mutation}: {} states", report.unique_states);
+        assert_eq!(report.counterexample.map(|(broken, _)| broken), Some(rule), "{mutation}");
+    }
+}

@@ -79,6 +79,27 @@ fn one_of_two_nodes_goes_on_alone_and_its_log_is_damaged() {
     check(scenario);
 }
 
+/// With three nodes, it takes too long for this test: see `core_mutations.rs`.
+#[test]
+fn one_of_two_disks_is_rolled_back() {
+    let mut scenario = scenario("rollback");
+    (scenario.nodes, scenario.founders, scenario.alike) = (2, 2, 0..0);
+    scenario.budget.crashes = 1;
+    check(scenario);
+}
+
+#[test]
+fn a_voter_is_removed_and_a_disk_is_rolled_back() {
+    let mut scenario = scenario("remove");
+    (scenario.budget.proposals, scenario.budget.rollbacks) = (0, 1);
+    check(without_crashes(scenario));
+}
+
+#[test]
+fn a_node_is_ahead_of_its_leader() {
+    check(scenario("ahead"));
+}
+
 #[test]
 fn a_message_arrives_twice() {
     let mut scenario = scenario("replication");

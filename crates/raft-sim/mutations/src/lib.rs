@@ -37,7 +37,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 21] = {
+pub const PATCHES: [Patch; 23] = {
     use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -61,6 +61,8 @@ pub const PATCHES: [Patch; 21] = {
         patch!("recovery", Clusters),
         patch!("lost-entries", Test),
         patch!("reserved-votes", Model),
+        patch!("lost-history", Model),
+        patch!("rollbacks", Test),
         patch!("log", Clusters),
         patch!("records", Test),
         patch!("full-disks", Servers),
@@ -75,8 +77,13 @@ pub const PATCHES: [Patch; 21] = {
 
 /// The mistakes that stand for no bug of etcd, and that an ordinary test finds: the name of each,
 /// the test's program, and a part of the test's name.
-pub const FOUND_BY_TESTS: [(&str, &str, &str); 1] =
-    [("loss-forgotten", "raft", "a_leader_counts_only_what_a_damaged_log_shares")];
+pub const FOUND_BY_TESTS: [(&str, &str, &str); 5] = [
+    ("loss-forgotten", "raft", "a_leader_counts_only_what_a_damaged_log_shares"),
+    ("loss-unreported", "raft", "a_leader_reports_a_loss_that_an_append_finds"),
+    ("rollback-confirms", "raft", "the_wait_for_a_member_outlasts_restarts"),
+    ("copy-commits", "raft", "a_heartbeat_does_not_commit_replaced_entries"),
+    ("read-below-commit", "raft", "a_node_ahead_of_its_leader_serves_no_read"),
+];
 
 /// One file of this folder.
 #[derive(Clone, Copy, Debug)]
