@@ -166,6 +166,11 @@ fn check(probe: Probe, name: &str, report: &Result<Report, String>) -> Result<()
         "serializable_read" if report.store.is_incomplete && probe == Probe::Ready => {
             Err(INCOMPLETE.to_owned())
         }
+        "serializable_read" if !report.raft.awaited_members.is_empty() && probe == Probe::Ready => {
+            let members = report.raft.awaited_members.iter().map(|id| format!("node {id}"));
+            let members = members.collect::<Vec<_>>().join(" and ");
+            Err(format!("the node has lost acknowledged entries, and waits for {members}"))
+        }
         "non_learner" if report.raft.is_learner => Err("not supported for learner".to_owned()),
         _ => Ok(()),
     }

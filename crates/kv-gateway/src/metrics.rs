@@ -74,6 +74,7 @@ impl Collector for Numbers {
             page.labelled(Gauge, name, "The version of etcd's API", once(([label], 1)))?;
         }
         page.raft(raft)?;
+        page.awaited(&raft.awaited_members)?;
         page.peers(*node_id, peers, self.report.peer_connections_refused)?;
         page.log(log)?;
         page.store(store)?;
@@ -164,6 +165,15 @@ impl Page<'_> {
         self.counter(&["kv_raft_quorums_lost"], help, raft.quorums_lost)?;
         let help = "Invalid messages received from peers";
         self.counter(&["kv_raft_messages_dropped"], help, raft.dropped_messages)
+    }
+
+    fn awaited(&mut self, members: &[u64]) -> fmt::Result {
+        self.labelled(
+            Gauge,
+            "kv_peer_awaited",
+            "The node has lost acknowledged entries, and needs a response from the peer",
+            members.iter().map(|id| ([("peer", id.to_string())], 1_u64)),
+        )
     }
 
     fn peers(&mut self, own: u64, peers: &[PeerReport], refused: u64) -> fmt::Result {

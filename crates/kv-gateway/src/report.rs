@@ -99,6 +99,8 @@ pub struct RaftReport {
     pub quorums_lost: u64,
     /// Messages from other nodes that made no sense.
     pub dropped_messages: u64,
+    /// The members that must respond before a node that was rolled back counts towards a quorum.
+    pub awaited_members: Vec<u64>,
 }
 
 /// Another member, as this node sees it.

@@ -9,6 +9,7 @@
 //! A paced loop makes the cluster slow enough to watch: messages of peers wait for the next
 //! iteration.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -161,6 +162,8 @@ pub struct EventLoop<A: Application, R> {
     runtime: R,
     problems: ProblemHandler,
     warnings: LogThrottle,
+    /// During the recovery from a rollback: the awaited members, as last logged.
+    awaited: Option<BTreeSet<NodeId>>,
     /// Empty between two iterations.
     effects: Vec<Effect<A>>,
 }
@@ -182,6 +185,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             runtime,
             problems,
             warnings: LogThrottle::new(WARNING_PAUSE),
+            awaited: None,
             effects: Vec::new(),
         }
     }
@@ -217,6 +221,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             if members.as_deref() != Some(latest) {
                 self.runtime.follow_members(members.insert(Arc::new(latest.clone())));
             }
+            self.log_rollback();
             if !self.carry_out() {
                 return (self.inbox, self.runtime);
             }
@@ -234,6 +239,19 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             self.problems.halt(&Problem::Contradiction { leader });
         }
         self.problems.fatal().is_some()
+    }
+
+    /// Logs that the data directory was rolled back, and each change in what the node waits for.
+    fn log_rollback(&mut self) {
+        let raft = self.replica.raft();
+        let awaited = raft.is_rolled_back().then(|| raft.awaited_members());
+        if let Some(members) = awaited.as_ref().filter(|_| awaited != self.awaited) {
+            if self.awaited.is_none() {
+                warn!("{} {}", self.own, log_messages::ROLLED_BACK);
+            }
+            warn!("{} {}", self.own, log_messages::awaited(members));
+        }
+        self.awaited = awaited;
     }
 
     /// Reports the progress of the snapshots to the replica, and adapts them to the log's growth.

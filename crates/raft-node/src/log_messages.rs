@@ -1,8 +1,27 @@
 //! The texts of log messages.
 
+use std::collections::BTreeSet;
+
 use raft_core::{Event, NodeId, RoleChange, RoleKind, VoteAnswer};
 
 use crate::replica::ClusterVersion;
+
+/// Describes a rollback: a sentence without its subject, the node.
+pub(crate) const ROLLED_BACK: &str = "has lost log entries that it had acknowledged: its data \
+    directory is an older copy, or its disk has lost synced writes. It may have lost a vote too";
+
+/// Describes what a node waits for after a rollback: a sentence without its subject, the node.
+pub(crate) fn awaited(members: &BTreeSet<NodeId>) -> String {
+    if members.is_empty() {
+        return "has the terms of the other members, and votes again once it has caught up".into();
+    }
+    let members: Vec<_> = members.iter().map(NodeId::to_string).collect();
+    format!(
+        "counts towards no quorum until it has a response from {}: start every member that is \
+         down, or remove it if it is lost",
+        members.join(", ")
+    )
+}
 
 /// Returns a count of log entries, of this kind: "1 entry", "2 committed entries".
 pub(crate) fn entries(count: usize, kind: &str) -> String {

@@ -108,7 +108,7 @@ impl Reporter {
 /// Adds what the event loop and the store know.
 pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     let Inspection { replica, store, is_complete, commits, history } = node;
-    let NodeStatus { raft, counters, leaders_seen, disk, .. } = &replica.status;
+    let NodeStatus { raft, counters, leaders_seen, disk, awaited_members, .. } = &replica.status;
     report.node_id = raft.id.get();
     report.members = Arc::clone(&replica.members);
     for port in &mut report.ports {
@@ -132,6 +132,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         elections_won: counters.elections_won,
         quorums_lost: counters.quorums_lost,
         dropped_messages: raft.dropped_messages,
+        awaited_members: awaited_members.iter().map(|id| id.get()).collect(),
     };
     for peer in &mut report.peers {
         peer.is_learner = raft.cluster.learners.contains(&NodeId::new(peer.id));

@@ -459,6 +459,11 @@ fn describe(dir: &Path, replica: &Replica) -> String {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let raft = replica.raft().status();
     match raft.last.index.get() {
+        last if replica.raft().is_rolled_back() => format!(
+            "{}, rolled back, with entries up to index {last}: the node does not vote until the \
+             other members have responded and it has caught up",
+            dir.display()
+        ),
         0 if raft.recovering => format!(
             "{}, empty after data loss: the node does not vote until it has caught up",
             dir.display()

@@ -54,6 +54,7 @@ mod repeats;
 mod resources;
 mod restore;
 mod rights;
+mod rollback;
 mod secure;
 mod semantics;
 mod service;

@@ -1,6 +1,6 @@
 //! The input and output of a replica: events and effects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_core::{
@@ -184,6 +184,9 @@ pub struct NodeStatus {
     pub leaders_seen: u64,
     /// The state of the disk.
     pub disk: DiskState,
+    /// The members that must respond before this node counts towards a quorum again, because its
+    /// data directory was rolled back. Otherwise empty.
+    pub awaited_members: BTreeSet<NodeId>,
 }
 
 /// The time until which a client waits for a response.

@@ -188,5 +188,6 @@ fn status(
         counters: counters.clone(),
         leaders_seen,
         disk: disk.state(now),
+        awaited_members: raft.awaited_members(),
     }
 }
