@@ -35,6 +35,7 @@ mod leases;
 mod life_cycle;
 mod limits;
 mod linearizability;
+mod lobby;
 mod logging;
 mod machines;
 mod many_futures;

@@ -152,6 +152,22 @@ fn a_cluster_replicates_forwards_joins_and_rejoins_over_tls() {
 }
 
 #[test]
+fn a_waiting_node_tells_its_reason_only_to_clients_that_it_would_admit() {
+    let files = Files::new();
+    let (mut cluster, config) = (files.start(3, &["--verbose"]), files.config("alice"));
+    crate::lobby::make_node_2_wait(&mut cluster, &[]);
+    let address = cluster.client_address(2);
+    let ask = |config| Client::with_config([&address], config).unwrap().status(&address);
+    wait_for("the wait", || ask(config.clone()).err()?.waiting_reason().map(drop));
+    assert!(https(&address, &config, "/readyz", "").contains("503 Service Unavailable"));
+    let plain = ask(Config::default()).unwrap_err();
+    assert!(plain.to_string().contains("requires TLS"), "{plain}");
+    assert_eq!(crate::http::get(&address, "/readyz").0, 400);
+    let stranger = ask(files.config("peer")).unwrap_err();
+    assert_eq!(stranger.waiting_reason(), None, "{stranger}");
+}
+
+#[test]
 fn the_common_name_is_the_user_unless_a_login_replaces_it() {
     let files = Files::new();
     files.pki.issue(ROOT, &files.ca);
