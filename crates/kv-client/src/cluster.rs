@@ -214,6 +214,8 @@ struct Survey {
     cluster_id: Option<u64>,
     timeline: Option<u64>,
     members: BTreeMap<u64, Member>,
+    /// The highest applied index of any node, and the members that this node lists.
+    latest: Option<(u64, Vec<u64>)>,
     alive: BTreeMap<u64, (NodeStatus, Option<Difference>)>,
     silent: BTreeMap<String, String>,
     /// Why a node has rejected this client's credentials.
@@ -268,6 +270,11 @@ impl Survey {
             self.silent.insert(address.into(), Mismatch::OtherTimeline.to_string());
             return;
         }
+        let applied = reply.node.applied_index;
+        if self.latest.as_ref().is_none_or(|(latest, _)| applied > *latest) {
+            let listed = reply.members.iter().chain([&reply.node.member]);
+            self.latest = Some((applied, listed.map(|member| member.id).collect()));
+        }
         for member in reply.members {
             let known = self.members.entry(member.id).or_insert_with(|| member.clone());
             // A node learns the client addresses of the others from their messages, so one answer
@@ -289,6 +296,9 @@ impl Survey {
             let reason = with_hint(&reason);
             return Err(Error::Unavailable { waited: deadline.allowed(), address, reason });
         };
+        // A node that is behind lists members that have left, and a removed one lists itself.
+        let (_, current) = self.latest.unwrap_or_default();
+        self.members.retain(|id, _| current.contains(id));
         let nodes = self.members.into_values().map(|member| {
             let answer = self.alive.remove(&member.id).ok_or_else(|| {
                 let address = member.client_address.as_ref();

@@ -55,6 +55,7 @@ mod watches;
 pub use connections::{Arrivals, Connections, HttpVersion, connections};
 pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
+pub use etcd::cluster::NO_SUCCESSOR;
 pub use gateway::{Gateway, NO_ADDRESS};
 pub use metrics::own_metrics;
 pub use node::{

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use addresses::Address;
 use kv_client::Client;
-use kv_client::kv_proto::{Member, MemberCommand};
+use kv_client::kv_proto::{Member, MemberCommand, Role};
 use serde::Serialize;
 use serde_json::json;
 
@@ -52,7 +52,7 @@ struct Row {
     role: &'static str,
 }
 
-/// Prints the members as the first reachable node knows them. Needs no majority.
+/// Prints the members as the best informed node knows them. Needs no majority.
 fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let voters = match client.membership() {
         Ok(answer) => Some(answer.reply.voters),
@@ -60,7 +60,13 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
         Err(kv_client::Error::Server(_)) => None,
         Err(error) => return Err(error.into()),
     };
-    let members = client.status(client.endpoints().current())?.reply.members;
+    let status = client.status(client.endpoints().current())?.reply;
+    // A follower that has been removed gets no further entries, so only the others know of it.
+    let members = if status.node.role == Role::Leader {
+        status.members
+    } else {
+        client.cluster_status()?.nodes.into_iter().map(|row| row.member).collect()
+    };
     let rows = members.into_iter().map(|Member { id, raft_address, client_address }| {
         let is_voter = voters.as_ref().is_none_or(|voters| voters.contains(&id));
         Row { id, raft_address, client_address, role: if is_voter { "voter" } else { "learner" } }

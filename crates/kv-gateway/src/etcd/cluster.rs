@@ -18,7 +18,7 @@ use super::messages::{
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 use super::status::{
-    BAD_URLS, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_A_LEARNER, Result, TIMED_OUT,
+    BAD_URLS, Code, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_A_LEARNER, Result, Status, TIMED_OUT,
     TOO_FEW_STARTED, URL_EXISTS,
 };
 use crate::node::Node;
@@ -30,6 +30,11 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long the leader may take for a recorded change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a leader rejects its own removal. etcd has no such error, so its clients get this text too.
+pub const NO_SUCCESSOR: &str = "cannot remove the leader, because no other voter took over: they \
+                                run with --never-lead, are lagging, or have a full or slow disk; \
+                                add a voter that can lead, or see 'kv-cli status'";
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn member_list(
@@ -93,11 +98,22 @@ impl<N: Node> Etcd<N> {
         find(&members, id)?;
         members.retain(|member| member.id != id);
         self.change_members(MemberCommand::Remove { id }).await.map_err(|error| match error {
+            RpcError::InvalidArgument { reason } if reason == NO_SUCCESSOR => {
+                Status::new(Code::FailedPrecondition, NO_SUCCESSOR)
+            }
             RpcError::InvalidArgument { .. } => TOO_FEW_STARTED,
             error => error.into(),
         })?;
+        // The removal is final, but the next list must show that too. The removed node itself gets
+        // no further entries.
         if id != self.member_id {
-            self.wait_until(|report| report.members.is_removed(id)).await?;
+            let unlisted = async {
+                while self.calls.status().await?.1.members.iter().any(|member| member.id == id) {
+                    tokio::time::sleep(CHANGE_PAUSE).await;
+                }
+                Ok(())
+            };
+            tokio::time::timeout(CHANGE_TIMEOUT, unlisted).await.unwrap_or(Err(TIMED_OUT))?;
         }
         Ok(MemberRemoveResponse { header: Some(header), members })
     }

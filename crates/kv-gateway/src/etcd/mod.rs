@@ -18,7 +18,7 @@ mod about;
 mod alarms;
 mod auth;
 mod backlog;
-mod cluster;
+pub(crate) mod cluster;
 mod convert;
 mod delivery;
 mod direct;

@@ -55,8 +55,8 @@ fn rejected(addresses: &MemberAddresses, why: Rejection) -> RpcError {
         }
         // These two answer a transfer of leadership.
         Rejection::TransferFailed { .. } => RpcError::invalid(
-            "the target did not take over: it is down or lagging, or its disk is full or was \
-             recently slow; see 'kv-cli status'",
+            "the target did not take over: it is down or lagging, runs with --never-lead, or its \
+             disk is full or was recently slow; see 'kv-cli status'",
         ),
         Rejection::UnknownMember { node } => {
             RpcError::invalid(format!("node {} is not a voter, so it cannot lead", node.get()))

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use addresses::Address;
-use kv_proto::{Member, MemberRecords, Wanted};
+use kv_proto::{Member, MemberRecords};
 
 use crate::config::Members;
 
@@ -38,13 +38,10 @@ impl MemberAddresses {
         }
     }
 
-    /// Follows the records of the members that were added, removed or moved.
+    /// Follows the records of the members that were added, removed or moved. Removed ones stay,
+    /// because they vote for a while: the apply thread knows when they have left.
     pub(crate) fn follow(&mut self, records: &MemberRecords) {
         for (id, record) in &records.0 {
-            if record.wanted == Wanted::Removed {
-                self.members.remove(id);
-                continue;
-            }
             let unknown = || Member { id: *id, raft_address: String::new(), client_address: None };
             let member = self.members.entry(*id).or_insert_with(unknown);
             if !record.raft_address.is_empty() {

@@ -8,7 +8,11 @@
 //! 2. A member that replaces another one takes over its vote in one step, so there is never one
 //!    voter less, nor one more.
 //!    If another node has taken that place first, the replacement was given up, and is removed.
-//! 3. A leader that is to be removed transfers its leadership first.
+//! 3. A leader does not record its own removal. It transfers its leadership, and sends the client
+//!    to its successor; if there is none, the removal is rejected.
+//! 4. A node whose removal is recorded may still be elected. It transfers its leadership too, and
+//!    removes itself if no other voter takes over.
+//! 5. No step is taken on records that may lack a removal.
 //!
 //! A change that was begun is finished, whichever node leads.
 
@@ -28,6 +32,9 @@ use crate::config::Members;
 /// may be behind.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a leader whose removal is recorded looks for a successor.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Decides about the members.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberChanges {
@@ -39,6 +46,10 @@ pub(super) struct MemberChanges {
     removal: Option<Removal>,
     /// The records have everything of the terms before this one.
     applied_term: u64,
+    /// The current term of this node.
+    term: Term,
+    /// Since when this leader knows that its own removal is recorded.
+    leaving_since: Option<Time>,
 }
 
 /// A removal that may still be recorded.
@@ -54,6 +65,16 @@ impl MemberChanges {
     /// led, and the first entry of the new term decides every earlier removal.
     pub(super) fn lead(&mut self) {
         self.removal = None;
+        self.leaving_since = None;
+    }
+
+    pub(super) fn learn_term(&mut self, term: Term) {
+        self.term = term;
+    }
+
+    /// Returns true if this leader, whose removal is recorded, must stop looking for a successor.
+    pub(super) fn must_remove_itself(&self, now: Time) -> bool {
+        self.leaving_since.is_some_and(|since| now >= since + HANDOVER_TIMEOUT)
     }
 
     /// Notes that every accepted command is rejected or in the log up to `last`, and that the
@@ -84,14 +105,33 @@ impl MemberChanges {
         if records.0.is_empty() || now < self.next_step_at || members.outgoing.is_some() {
             return None;
         }
+        // The log may hold a removal from an earlier term.
+        if !self.has_applied(self.term) {
+            return None;
+        }
+        if records.is_removed(own.get()) {
+            self.leaving_since.get_or_insert(now);
+        }
         self.next_step_at = now + PAUSE;
+        let accepted = self.removal.map(|removal| removal.id);
         let steps = records.0.iter().filter_map(|(id, record)| {
-            let step = step(own, NodeId::new(*id), record.wanted, members)?;
-            (!is_given_up(*id, records, members)).then_some((*id, step))
+            let member = NodeId::new(*id);
+            let step = step(member, record.wanted, members)?;
+            let may_step = match record.wanted {
+                Wanted::Removed => member != own || self.must_remove_itself(now),
+                // It was checked as a learner, so the quorum may not survive it as a voter.
+                _ => accepted != Some(member) && !is_given_up(*id, records, members),
+            };
+            may_step.then_some((*id, step))
         });
         let (id, change) = steps.min_by_key(|(id, _)| (*id <= self.last_member, *id))?;
         self.last_member = id;
         Some(change)
+    }
+
+    /// Lets the next step follow immediately: a client may be waiting for it.
+    pub(super) fn note_records(&mut self) {
+        self.next_step_at = Time::ZERO;
     }
 
     /// Lets a removal wait until the one before it is carried out. Each was checked as if it were
@@ -109,22 +149,24 @@ impl MemberChanges {
         }
         let id = NodeId::new(id);
         let accepted = self.removal.map(|removal| removal.id);
-        let is_leaving = |voter: NodeId| records.is_removed(voter.get()) || accepted == Some(voter);
-        if status.raft.cluster.voters.iter().any(|voter| *voter != id && is_leaving(*voter)) {
+        let is_leaving = |other: NodeId| records.is_removed(other.get()) || accepted == Some(other);
+        if status.raft.cluster.members().any(|other| other != id && is_leaving(other)) {
             return Err(RpcError::Busy);
         }
-        self.removal = Some(Removal { id, log_end: None });
+        // A leader hands its own removal over to its successor.
+        if id != status.raft.id {
+            self.removal = Some(Removal { id, log_end: None });
+        }
         Ok(())
     }
 }
 
 /// Returns the next step for one member.
-fn step(own: NodeId, id: NodeId, wanted: Wanted, members: &ClusterConfig) -> Option<ConfigChange> {
+fn step(id: NodeId, wanted: Wanted, members: &ClusterConfig) -> Option<ConfigChange> {
     let is_voter = members.voters.contains(&id);
     let is_member = is_voter || members.learners.contains(&id);
     match wanted {
-        // A leader transfers its leadership first, and the next one removes it.
-        Wanted::Removed => (is_member && id != own).then_some(ConfigChange::Remove(id)),
+        Wanted::Removed => is_member.then_some(ConfigChange::Remove(id)),
         Wanted::Member(_) if !is_member => Some(ConfigChange::AddLearner(id)),
         Wanted::Member(NewMember::Voter) if !is_voter => Some(ConfigChange::Promote(id)),
         // If the old one is gone meanwhile, this only adds a vote.
@@ -204,6 +246,10 @@ pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), 
             if !members.voters.contains(&NodeId::new(*old)) =>
         {
             refuse(format!("node {old} is not a voter, so it cannot be replaced"))
+        }
+        // A client takes "not a member" for a finished removal.
+        MemberCommand::Remove { id } if !is_member(*id) && status.raft.change_under_way => {
+            Err(RpcError::Busy)
         }
         MemberCommand::Promote { id }
         | MemberCommand::Move { id, .. }
@@ -301,7 +347,26 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_does_not_remove_itself() {
+    fn a_learner_is_not_promoted_while_the_log_may_hold_its_removal() {
+        let (records, members) = (added(4, NewMember::Voter), config([1, 2, 3], [4]));
+        let due = |mut it: MemberChanges| it.due(Time::ZERO, NodeId::new(1), &records, &members);
+        let removal = Some(Removal { id: NodeId::new(4), log_end: None });
+        assert_eq!(due(MemberChanges { removal, ..MemberChanges::default() }), None);
+        assert_eq!(due(MemberChanges { term: Term::new(2), ..MemberChanges::default() }), None);
+    }
+
+    #[test]
+    fn a_removed_leader_without_a_successor_removes_itself_in_the_end() {
+        let (mut records, mut changes) = (MemberRecords::default(), MemberChanges::default());
+        records.apply(MemberCommand::Remove { id: 1 }).expect("it is a member");
+        let (own, members) = (NodeId::new(1), config([1, 2], []));
+        assert_eq!(changes.due(Time::ZERO, own, &records, &members), None);
+        let later = changes.due(Time::ZERO + HANDOVER_TIMEOUT, own, &records, &members);
+        assert_eq!(later, Some(ConfigChange::Remove(own)));
+    }
+
+    #[test]
+    fn a_leader_does_not_remove_itself_at_first() {
         let mut records = MemberRecords::default();
         records.apply(MemberCommand::Remove { id: 1 }).expect("it is a member");
         assert_eq!(due(&records, &config([1, 2, 3], [])), None);

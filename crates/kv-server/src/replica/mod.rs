@@ -28,11 +28,12 @@ use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
-    LogCommand, MemberRecords, Origin, Principal, Revision, RpcError, Write,
+    LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError, Write,
 };
 use kv_store::Clock;
 use raft_core::{
-    ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleKind, Time,
+    ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleChange, RoleKind,
+    Time,
 };
 use raft_node::replica::{LogRetention, NodeStatus, Stage};
 use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
@@ -90,6 +91,8 @@ pub struct KvApplication {
     /// The change of the alarms that the quota calls for.
     alarm: Option<AlarmCommand>,
     next_transfer_at: Time,
+    /// The latest request for a leadership transfer was one for this node's removal.
+    transfers_to_leave: bool,
     log_retention: Option<LogRetention>,
 }
 
@@ -135,6 +138,7 @@ impl KvApplication {
             token_key: None,
             alarm: None,
             next_transfer_at: Time::ZERO,
+            transfers_to_leave: false,
             log_retention: None,
         }
     }
@@ -231,13 +235,14 @@ impl KvApplication {
         Err(self.explain(RequestError::Rejected(why)))
     }
 
-    /// Checks a write that needs a feature level, and completes it.
+    /// Checks a write that needs a feature level, and completes it. Returns the call that must be
+    /// executed in its place, if any.
     #[cold]
     fn check_enveloped(
         &mut self,
         command: &mut Command,
         status: &dyn Fn() -> NodeStatus,
-    ) -> Result<(), RpcError> {
+    ) -> Result<Option<Call>, RpcError> {
         let (mut members, mut lease, mut write_id) = (None, None, None);
         let feature = match LogCommand::decode(command) {
             Ok(LogCommand::Cluster(ClusterCommand::Members(change))) => {
@@ -259,7 +264,7 @@ impl KvApplication {
             ) if transaction.check_depth(self.feature_level).is_err() => {
                 self.await_level(transaction.feature_level(), &status())?;
                 // Not `LevelMissing`, which a client would retry until its timeout.
-                return transaction.check_depth(self.feature_level);
+                return transaction.check_depth(self.feature_level).map(|()| None);
             }
             Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Feature::WriteIds,
             Ok(LogCommand::Cluster(ClusterCommand::Settings(change))) => {
@@ -285,6 +290,11 @@ impl KvApplication {
             self.require_leadership(&status)?;
             members::check(&change, &status)?;
             self.changes.admit(&change, &self.records, &status)?;
+            if change == (MemberCommand::Remove { id: self.own.get() }) {
+                self.transfers_to_leave = true;
+                let redirect = Query::Redirect(RpcError::NoLeader);
+                return Ok(Some(Call::TransferLeadership(None, redirect)));
+            }
         }
         if let Some(mut lease) = lease {
             self.leases.complete(&mut lease);
@@ -300,7 +310,7 @@ impl KvApplication {
             }
             *command = enclosed.into();
         }
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -311,7 +321,12 @@ impl Application for KvApplication {
     type Notice = Notice;
 
     fn explain(&self, why: RequestError) -> RpcError {
-        answers::explain(self.own, &self.addresses, why)
+        match why {
+            RequestError::Rejected(Rejection::TransferFailed { .. }) if self.transfers_to_leave => {
+                RpcError::invalid(kv_gateway::NO_SUCCESSOR)
+            }
+            why => answers::explain(self.own, &self.addresses, why),
+        }
     }
 
     fn check(&mut self, call: &mut Call, status: &dyn Fn() -> NodeStatus) -> Result<(), RpcError> {
@@ -326,7 +341,14 @@ impl Application for KvApplication {
                 {
                     return Ok(());
                 }
-                self.check_enveloped(command, status)
+                if let Some(other) = self.check_enveloped(command, status)? {
+                    *call = other;
+                }
+                Ok(())
+            }
+            Call::TransferLeadership(..) => {
+                self.transfers_to_leave = false;
+                Ok(())
             }
             // A new cluster gets identities of writes in a moment, and clients must not do without.
             Call::Local(Query::Time) if self.feature_level < WRITE_ID_LEVEL => {
@@ -375,6 +397,9 @@ impl Application for KvApplication {
             Query::Status(known) => {
                 *known = Some(Box::new(answers::status(&status(), &self.addresses)));
             }
+            Query::Redirect(error) => {
+                *error = self.require_leadership(&status()).err().unwrap_or(RpcError::NoLeader);
+            }
             Query::Digests(difference) => *difference = self.divergence.difference(),
             Query::Inspect(_, state) => {
                 let (members, is_corrupt) =
@@ -406,6 +431,7 @@ impl Application for KvApplication {
             Notice::Members(records) => {
                 self.addresses.follow(&records);
                 self.records = records;
+                self.changes.note_records();
             }
             Notice::AppliedTerm(term) => self.changes.learn_applied_term(term),
             Notice::Clock(clock) => self.ticks.learn(clock),
@@ -434,6 +460,10 @@ impl Application for KvApplication {
 
     fn founds(&mut self) {
         self.commands.iter_mut().for_each(ClusterCommands::found);
+    }
+
+    fn role_changed(&mut self, change: RoleChange) {
+        self.changes.learn_term(change.term);
     }
 
     fn leads(&mut self) {
@@ -473,6 +503,10 @@ impl Application for KvApplication {
     }
 
     fn must_transfer_leadership(&mut self, now: Time) -> bool {
+        // A transfer in progress would make the core reject the removal.
+        if self.changes.must_remove_itself(now) {
+            return false;
+        }
         if self.records.is_removed(self.own.get()) && now >= self.next_transfer_at {
             self.next_transfer_at = now + TRANSFER_PAUSE;
             return true;

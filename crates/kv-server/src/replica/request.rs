@@ -75,6 +75,8 @@ pub enum Query {
     Auth(Box<AuthCall>),
     /// Decide again on a request that admission has denied: this node may have lacked a change.
     Denied(Denied),
+    /// Send the client to the node that has just taken over. The event loop names it in the error.
+    Redirect(kv_proto::RpcError),
 }
 
 /// What a denied request needs.
@@ -110,6 +112,7 @@ impl Query {
             | Self::Status(_)
             | Self::Digests(_)
             | Self::Inspect(..)
+            | Self::Redirect(_)
             | Self::Health(_) => true,
             Self::Admin(call) => matches!(
                 call,

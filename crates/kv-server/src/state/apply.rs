@@ -36,6 +36,7 @@ use crate::state::change_log::ChangeLog;
 use crate::state::completeness::Completeness;
 use crate::state::history_reach::HistoryReach;
 use crate::state::reads::{Keys, ReadRequest, Reads};
+use crate::state::removals::{Removals, has_left};
 use crate::state::revision_times::RevisionTimes;
 use crate::state::state_machine::{StateMachine, member_names, version};
 use crate::watches::WatchThread;
@@ -63,6 +64,7 @@ pub struct KvBackend {
     file: StateFile,
     replies: Replies,
     batch: Vec<Reply>,
+    removals: Removals,
     reads: Reads,
     backups: Backups,
     passwords: Passwords,
@@ -143,6 +145,7 @@ impl KvBackend {
         let mut backend = Self {
             peers: Peers::new(identity.node_id, file.started_with.clone(), events.clone()),
             file,
+            removals: Removals::new(replies.clone()),
             reads: Reads::start(replies.clone(), clock)?,
             audit: AuditThread::start(replies.audit.clone(), &data_dir, identity.node_id)?,
             backups: Backups::start(replies.clone(), clock, data_dir)?,
@@ -395,6 +398,8 @@ impl KvBackend {
         self.notify(Notice::Members(records));
         // The members can be decoded, or this node would not have started.
         if let Ok(membership) = self.membership() {
+            // First, because the request may have come through the node that is now disconnected.
+            self.removals.release(&membership);
             self.peers.follow(&membership);
         }
     }
@@ -453,6 +458,7 @@ impl KvBackend {
     fn check_state(&mut self) -> Result<(), Problem> {
         self.state_machine.store().check().map_err(|error| failed(&error))?;
         self.report_due_commands();
+        self.removals.expire();
         Ok(())
     }
 
@@ -511,7 +517,11 @@ impl Backend for KvBackend {
         entries: &Entries,
         waiters: Vec<(Index, RequestId)>,
     ) -> Result<(), Problem> {
+        let member_changes = self.state_machine.store().member_changes();
         self.state_machine.apply(entries, &waiters, &mut self.batch).map_err(|it| failed(&it))?;
+        if self.state_machine.store().member_changes() != member_changes {
+            self.removals.hold(entries, &waiters, &mut self.batch);
+        }
         self.publish();
         Ok(())
     }
@@ -536,6 +546,9 @@ impl Backend for KvBackend {
             Query::Time => self.batch.push(self.state_machine.time(request_id, term)),
             Query::Status(Some(mut status)) => {
                 status.node.sending = self.outbound.sending();
+                if let Ok(membership) = self.membership() {
+                    status.members.retain(|member| !has_left(member.id, &membership));
+                }
                 self.batch.push(self.state_machine.status(request_id, *status));
             }
             Query::Status(None) => {
@@ -587,6 +600,7 @@ impl Backend for KvBackend {
             Query::Denied(_) => {
                 self.batch.push(Reply { request_id, result: Err(RpcError::Overwritten) });
             }
+            Query::Redirect(error) => self.batch.push(Reply { request_id, result: Err(error) }),
             Query::CaughtUp => self.finish_state(),
         }
         Ok(())

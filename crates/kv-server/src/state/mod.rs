@@ -3,7 +3,7 @@
 //! `apply` runs on the apply thread and owns the `state_machine`, which the simulator drives too.
 //! `reads` executes reads as memory permits, `long_reads` runs them in slices, `continuations` pins
 //! the revisions of long lists, `readers` read values from disk, and `backups` streams the state to
-//! clients.
+//! clients. `removals` delays the response to a removal until it is final.
 
 pub(crate) mod apply;
 mod auth_calls;
@@ -15,5 +15,6 @@ mod history_reach;
 mod long_reads;
 mod readers;
 mod reads;
+mod removals;
 mod revision_times;
 pub(crate) mod state_machine;

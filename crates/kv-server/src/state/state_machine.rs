@@ -185,6 +185,7 @@ impl StateMachine {
             Q::Trace(..)
             | Q::Admin(AdminCall::TransferLeadership { .. })
             | Q::Inspect(..)
+            | Q::Redirect(_)
             | Q::CaughtUp => return Ok(()),
         };
         self.store.authorize(principal, need)

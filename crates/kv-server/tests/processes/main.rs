@@ -50,6 +50,7 @@ mod recover;
 mod refusals;
 mod rejoin;
 mod released;
+mod removals;
 mod removed_files;
 mod repeats;
 mod resources;

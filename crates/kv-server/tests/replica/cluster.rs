@@ -528,6 +528,7 @@ impl Node {
                 let bytes = Arc::from([]);
                 Ok(RpcReply::Backup(BackupPiece { bytes, is_last: true, done: 0, total: 0 }))
             }
+            Query::Redirect(error) => Err(error),
             Query::Trace(..) => return,
             Query::Transaction(_)
             | Query::Lease(..)

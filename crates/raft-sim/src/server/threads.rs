@@ -427,6 +427,7 @@ impl World {
                 let may = may_read(deadline, now);
                 answers.push(process.machine.read_transaction(request_id, &bytes, term, may));
             }
+            Query::Redirect(error) => answers.push(Reply { request_id, result: Err(error) }),
             Query::Time => answers.push(process.machine.time(request_id, term)),
             // Nobody asks for these here: a backup has a thread of its own and waits for the disk,
             // and no simulated node serves HTTP or operators.
