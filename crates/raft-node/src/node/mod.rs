@@ -259,7 +259,8 @@ impl<S: StateStore> Node<S> {
     }
 
     /// Promotes the learner `new` and removes the voter `old` in one step. Use this to replace a
-    /// node that is down: the number of voters, and with it the quorum, never grows.
+    /// node that is down: the number of voters, and with it the quorum, never grows. When it returns,
+    /// the cluster no longer needs `old`.
     ///
     /// # Errors
     ///
@@ -268,8 +269,8 @@ impl<S: StateStore> Node<S> {
         self.change(Call::ChangeMembers(MemberChange::Replace { old, new }))
     }
 
-    /// Removes a member. Stop that node afterwards: once it notices its removal, it has the fatal
-    /// [`Problem::Removed`].
+    /// Removes a member. When it returns, the removal is final. Stop that node afterwards: once it
+    /// notices its removal, it has the fatal [`Problem::Removed`].
     ///
     /// # Errors
     ///

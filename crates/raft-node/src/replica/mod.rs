@@ -114,6 +114,8 @@ pub struct Replica<A: Application> {
     proposals: Vec<(Ticket, Command)>,
     /// Committed writes of this node's clients that the core has not yet returned for applying.
     committed: VecDeque<(Index, A::Waiter)>,
+    /// The request that has begun a joint configuration, and that entry once it is committed.
+    joint_change: Option<(Ticket, Option<Index>)>,
     /// Also the time that a write has to find its outcome after this node has lost leadership.
     election_timeout_max: Duration,
     was_leader: bool,
@@ -167,6 +169,7 @@ impl<A: Application> Replica<A> {
             pending: PendingRequests::default(),
             proposals: Vec::new(),
             committed: VecDeque::new(),
+            joint_change: None,
             election_timeout_max,
             was_leader: false,
             keep,
@@ -478,6 +481,9 @@ impl<A: Application> Replica<A> {
                 }
                 Action::Apply(entries) => {
                     self.backlog.on_submit(now, &entries);
+                    if self.joint_change.is_some() {
+                        self.finish_joint_change(&entries);
+                    }
                     let waiters = self.take_waiters(&entries);
                     effects.push(Effect::Apply(ApplyWork::Entries { entries, waiters }));
                 }

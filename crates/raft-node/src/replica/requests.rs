@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use raft_core::{
-    Command, Counters, Input, Outcome as TicketOutcome, Raft, ReadMode, Rejection, Ticket, Time,
+    Command, Counters, Entries, Input, Outcome as TicketOutcome, Payload, Raft, ReadMode,
+    Rejection, Ticket, Time,
 };
 
 use super::pending::{PendingRequest, RequestKind};
@@ -79,7 +80,11 @@ impl<A: Application> Replica<A> {
             Call::ChangeMembers(change) => match change.plan(&self.raft.status()) {
                 Ok(change) => {
                     let ticket = self.pending.add(waiter, now, timeout, RequestKind::Write);
+                    let was_joint = self.raft.cluster().outgoing.is_some();
                     self.step(now, Input::ChangeConfig(ticket, change), effects);
+                    if !was_joint && self.raft.cluster().outgoing.is_some() {
+                        self.joint_change = Some((ticket, None));
+                    }
                 }
                 Err(why) => self.fail(waiter, why, effects),
             },
@@ -143,6 +148,14 @@ impl<A: Application> Replica<A> {
         {
             return;
         }
+        // The old voters are needed until the joint configuration has been left.
+        if let Some((joint, committed_at)) = &mut self.joint_change
+            && *joint == ticket
+            && let TicketOutcome::Committed(at) = outcome
+        {
+            *committed_at = Some(at.index);
+            return;
+        }
         // A request that has timed out was answered and removed before.
         let Some(PendingRequest { waiter, kind, deadline, .. }) = self.pending.take(ticket) else {
             return;
@@ -169,6 +182,20 @@ impl<A: Application> Replica<A> {
         };
         self.traces.forget(ticket);
         self.fail(waiter, error, effects);
+    }
+
+    /// Lets the request that has begun a joint configuration succeed with the entry that leaves it,
+    /// if that is among these committed ones.
+    #[cold]
+    pub(super) fn finish_joint_change(&mut self, entries: &Entries) {
+        let Some((ticket, Some(joint))) = self.joint_change else { return };
+        let mut configs = entries.iter().filter(|it| matches!(it.payload, Payload::Config(_)));
+        let Some(left) = configs.find(|it| it.at.index > joint) else { return };
+        self.joint_change = None;
+        if let Some(request) = self.pending.take(ticket) {
+            let place = self.committed.partition_point(|(index, _)| *index < left.at.index);
+            self.committed.insert(place, (left.at.index, request.waiter));
+        }
     }
 
     /// Answers a request with an error.

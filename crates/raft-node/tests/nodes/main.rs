@@ -327,6 +327,19 @@ fn a_cluster_grows_and_a_node_that_is_gone_is_replaced() {
 }
 
 #[test]
+fn the_only_voter_can_stop_as_soon_as_it_has_replaced_itself() {
+    let [one, two] = [1, 2].map(NodeId::new);
+    let mut cluster = Cluster::start(1);
+    let address = cluster.start_new(2);
+    cluster.change(|leader| leader.add_learner(two, address.as_str()));
+    cluster.write_everywhere();
+    cluster.nodes[&1].replace(one, two).unwrap();
+    assert!(!cluster.nodes[&1].status().unwrap().node.raft.change_under_way);
+    cluster.stop(1);
+    cluster.write("alone");
+}
+
+#[test]
 fn a_node_that_moved_is_found_at_its_new_address() {
     let three = NodeId::new(3);
     let mut cluster = Cluster::start(3);
