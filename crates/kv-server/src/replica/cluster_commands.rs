@@ -4,7 +4,8 @@
 //! Rules:
 //! 1. The feature level rises to the highest one that every member supports: voters, learners, and
 //!    members that are leaving. A member that has not connected since this node started counts as
-//!    level 0, so the level does not rise while a member is down.
+//!    level 0. A member that is down may return with an earlier release than it has announced, so
+//!    every member must also have responded since the last announcement of any of them.
 //! 2. A cluster that is being founded takes the lowest level of the founders that its leader has
 //!    met. It must not wait for one that may never start; an older latecomer is told to upgrade.
 //! 3. The first leader of a restored or recovered cluster names its timeline before it proposes
@@ -12,7 +13,7 @@
 //!    name counts: [`Store`](kv_store::Store) ignores later ones.
 //! 4. A leader change can lose a command, so it is repeated until the state shows it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, TIMELINE_LEVEL};
@@ -31,6 +32,9 @@ pub struct ClusterCommands {
     feature_level: u32,
     /// The feature level that each peer sent last.
     levels: BTreeMap<NodeId, u32>,
+    /// The peers that were heard since the last announcement, election, or attempt to raise the
+    /// level. Only their levels are current.
+    confirmed: BTreeSet<NodeId>,
     /// The command that names the timeline of a restored cluster, while it has no name.
     begin: Option<ClusterCommand>,
     /// The name that this node would give any other timeline, while that has none.
@@ -60,6 +64,7 @@ impl ClusterCommands {
             own,
             feature_level: cluster.feature_level,
             levels: BTreeMap::new(),
+            confirmed: BTreeSet::new(),
             begin: (cluster.timeline == Timeline::Awaited).then_some(begin),
             name,
             founds_next: false,
@@ -74,6 +79,15 @@ impl ClusterCommands {
     /// noticed.
     pub(crate) fn learn_level(&mut self, peer: NodeId, feature_level: u32) {
         self.levels.insert(peer, feature_level);
+        self.confirmed.clear();
+    }
+
+    /// Notes that a peer is running, with the level that it sent last.
+    #[inline]
+    pub(crate) fn confirm(&mut self, peer: NodeId) {
+        if self.feature_level < FEATURE_LEVEL {
+            self.confirmed.insert(peer);
+        }
     }
 
     /// Notes that an applied entry has changed the feature level or the timeline.
@@ -96,6 +110,7 @@ impl ClusterCommands {
     pub(crate) fn lead(&mut self) {
         self.is_founder = std::mem::take(&mut self.founds_next);
         (self.proposed_at, self.rising_to) = (None, None);
+        self.confirmed.clear();
     }
 
     /// Returns true while a restored cluster still shows the revision of its backup.
@@ -109,8 +124,9 @@ impl ClusterCommands {
     }
 
     /// Returns true if this node, as the leader, is raising the level or about to do so.
-    pub(crate) fn is_rising(&self, members: &ClusterConfig) -> bool {
-        self.rising_to.is_some() || self.common_level(members) > self.feature_level
+    /// `all_respond` says whether every member can be expected to confirm its level.
+    pub(crate) fn is_rising(&self, members: &ClusterConfig, all_respond: bool) -> bool {
+        self.rising_to.is_some() || all_respond && self.common_level(members) > self.feature_level
     }
 
     /// Returns the next command that the leader must propose now. Each goes in front of those that
@@ -134,10 +150,13 @@ impl ClusterCommands {
         if let Some(begin) = &self.begin {
             return self.queued.push(begin.clone());
         }
-        let level = self.common_level(members).max(self.feature_level);
+        let is_current = |id: NodeId| id == self.own || self.confirmed.contains(&id);
+        let may_rise = self.is_founder || members.members().all(is_current);
+        let level = if may_rise { self.common_level(members) } else { 0 }.max(self.feature_level);
         let is_founding = std::mem::take(&mut self.is_founder);
         if level > self.feature_level {
             self.rising_to = Some(level);
+            self.confirmed.clear();
             self.queued.push(ClusterCommand::RaiseFeatureLevel(level));
         }
         if let Some(id) = self.name.filter(|_| level >= TIMELINE_LEVEL) {
@@ -217,13 +236,32 @@ mod tests {
         assert_eq!(due(&mut commands, 0, &members), [], "node 3 is down");
         commands.learn_level(node(3), 0);
         assert_eq!(due(&mut commands, 0, &members), [], "node 3 runs an earlier release");
-        assert!(!commands.is_rising(&members));
+        assert!(!commands.is_rising(&members, true));
         commands.learn_level(node(3), FEATURE_LEVEL + 5);
-        assert!(commands.is_rising(&members));
+        assert!(commands.is_rising(&members, true));
+        commands.confirm(node(2));
+        commands.confirm(node(3));
         assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
         commands.learn_version(ClusterVersion { feature_level: FEATURE_LEVEL, timeline: Some(7) });
         assert_eq!(due(&mut commands, 9, &members), [], "it is done");
-        assert!(!commands.is_rising(&members));
+        assert!(!commands.is_rising(&members, true));
+    }
+
+    #[test]
+    fn an_announcement_does_not_count_while_its_member_is_down() {
+        let members = ClusterConfig::of_voters([1, 2, 3].map(node));
+        let mut commands = commands(ClusterState::default());
+        let mut start = |id, level| {
+            commands.learn_level(node(id), level);
+            commands.confirm(node(id));
+            due(&mut commands, 0, &members)
+        };
+        assert_eq!(start(2, FEATURE_LEVEL), []);
+        assert_eq!(start(3, FEATURE_LEVEL), [], "node 2 was stopped to be downgraded");
+        assert_eq!(start(2, 0), []);
+        assert_eq!(start(2, FEATURE_LEVEL), [], "node 3 may be down by now");
+        commands.confirm(node(3));
+        assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
     }
 
     #[test]

@@ -182,8 +182,9 @@ impl KvApplication {
             let why = Rejection::NotLeader { leader: raft.leader };
             return Err(self.explain(RequestError::Rejected(why)));
         }
+        let all_respond = raft.cluster.members().all(|id| !is_silent(id, raft));
         let may_rise = |commands: &ClusterCommands| {
-            !self.changes.has_applied(raft.term) || commands.is_rising(&raft.cluster)
+            !self.changes.has_applied(raft.term) || commands.is_rising(&raft.cluster, all_respond)
         };
         // Every client retries this one.
         if self.commands.as_ref().is_some_and(may_rise) { Err(RpcError::NoLeader) } else { Ok(()) }
@@ -314,6 +315,11 @@ impl KvApplication {
     }
 }
 
+/// Returns true if this node leads, and the member has stopped responding to it.
+fn is_silent(id: NodeId, raft: &raft_core::Status) -> bool {
+    raft.role == RoleKind::Leader && !raft_node::replica::is_running(id, raft)
+}
+
 impl Application for KvApplication {
     type Waiter = RequestId;
     type Query = Query;
@@ -407,10 +413,10 @@ impl Application for KvApplication {
                 *state = Some(Box::new(ReplicaState { status: status(), members, is_corrupt }));
             }
             Query::Health(health) => {
-                let members = status().raft.cluster;
-                let others = members.members().filter(|id| *id != self.own);
-                health.member_levels =
-                    others.map(|id| (id.get(), self.peer_levels.get(&id).copied())).collect();
+                let raft = status().raft;
+                let others = raft.cluster.members().filter(|id| *id != self.own);
+                let level = |id| self.peer_levels.get(&id).filter(|_| !is_silent(id, &raft));
+                health.member_levels = others.map(|id| (id.get(), level(id).copied())).collect();
             }
             Query::Lease(_, time) => *time = self.ticks.time_millis(),
         }
@@ -451,6 +457,11 @@ impl Application for KvApplication {
     fn introduced(&mut self, peer: NodeId, feature_level: u32) {
         self.peer_levels.insert(peer, feature_level);
         self.commands.iter_mut().for_each(|it| it.learn_level(peer, feature_level));
+    }
+
+    #[inline]
+    fn heard_from(&mut self, peer: NodeId) {
+        self.commands.iter_mut().for_each(|it| it.confirm(peer));
     }
 
     fn cluster_changed(&mut self, cluster: ClusterVersion) {

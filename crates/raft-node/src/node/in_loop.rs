@@ -5,13 +5,15 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use raft_core::{ClusterConfig, Command, NodeId, RoleChange, RoleKind, Time};
+use raft_core::{ClusterConfig, Command, Index, NodeId, PeerStatus, RoleChange, RoleKind, Time};
 
 use super::changes::Published;
 use super::dispatcher::Waiter;
 use super::forwarding::Verdict;
 use crate::member::{FEATURE_LEVEL, NodeCommand};
-use crate::replica::{Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError};
+use crate::replica::{
+    Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError, is_running,
+};
 use crate::state_store::StateStore;
 
 /// A request that changes no state.
@@ -74,11 +76,13 @@ impl<S> InLoop<S> {
         let raft = status().raft;
         let others = raft.cluster.members().filter(|id| *id != raft.id);
         let known: Vec<_> = others.map(|id| levels.get(&id)).collect();
+        // A member that is down may return with an earlier release than it has announced.
+        let responds = |it: &PeerStatus| it.matched > Index::ZERO && is_running(it.id, &raft);
         if raft.role != RoleKind::Leader {
             Err(Response::Unsupported(Verdict::NotLeader))
         } else if known.iter().flatten().any(|level| **level < FEATURE_LEVEL) {
             Err(Response::Unsupported(Verdict::OldMember))
-        } else if known.contains(&None) {
+        } else if known.contains(&None) || !raft.peers.iter().all(responds) {
             Err(Response::Unsupported(Verdict::UnmetMember))
         } else {
             Ok(())

@@ -66,6 +66,9 @@ pub trait Application: Debug + Send + 'static {
     /// Called when a peer reports its highest feature level, or 0 if it predates feature levels.
     fn introduced(&mut self, _peer: NodeId, _feature_level: u32) {}
 
+    /// Called for every Raft message from a peer, which shows that the peer is running.
+    fn heard_from(&mut self, _peer: NodeId) {}
+
     /// Called when an applied entry has changed the cluster's feature level or timeline.
     fn cluster_changed(&mut self, _cluster: ClusterVersion) {}
 

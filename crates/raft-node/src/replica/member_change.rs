@@ -73,15 +73,17 @@ pub fn check_majority_without(removed: NodeId, status: &Status) -> Result<(), Re
     if !voters.contains(&removed) {
         return Ok(());
     }
-    let runs = |id: &NodeId| {
-        let heard = status.peers.iter().find(|peer| peer.id == *id);
-        *id == status.id || heard.is_some_and(|peer| status.now.since(peer.heard_at) < SILENCE)
-    };
     let others = voters.len() - 1;
-    let running = voters.iter().filter(|id| **id != removed && runs(id)).count();
+    let running = voters.iter().filter(|id| **id != removed && is_running(**id, status)).count();
     if 2 * running > others {
         Ok(())
     } else {
         Err(RequestError::NoMajority { without: removed, running, others })
     }
+}
+
+/// Returns true unless this member counts as down for the leader, whose status this is.
+pub fn is_running(id: NodeId, status: &Status) -> bool {
+    let peer = status.peers.iter().find(|peer| peer.id == id);
+    id == status.id || peer.is_some_and(|peer| status.now.since(peer.heard_at) < SILENCE)
 }

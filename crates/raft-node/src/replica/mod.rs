@@ -69,7 +69,7 @@ pub use full_disk_budget::FullDiskBudget;
 use full_peers::FullPeers;
 pub use log_retention::LogRetention;
 use log_retention::LogSize;
-pub use member_change::{MemberChange, check_majority_without, replacement};
+pub use member_change::{MemberChange, check_majority_without, is_running, replacement};
 use pending::PendingRequests;
 pub use slow_writes::SlowWrite;
 use slow_writes::SlowWrites;
@@ -239,6 +239,7 @@ impl<A: Application> Replica<A> {
                 self.full_peers.on_report(now, &message, &self.raft);
             }
             Event::Message(message) => {
+                self.application.heard_from(message.from);
                 let classify = |command: &[u8]| self.application.classify(command);
                 if let Some(message) = self.disk.admit(message, &classify) {
                     self.step(now, Input::Message(message), effects);
