@@ -49,6 +49,12 @@ pub struct NodeRow {
 }
 
 impl NodeRow {
+    /// Returns true if a node of another cluster or timeline responds at this member's address.
+    pub fn is_of_other_cluster(&self) -> bool {
+        let mismatches = [Mismatch::OtherCluster, Mismatch::OtherTimeline];
+        self.status.as_ref().is_err_and(|why| mismatches.iter().any(|it| it.to_string() == *why))
+    }
+
     /// Returns what the node waits for, if it is running but has not started to serve.
     pub fn waiting_reason(&self) -> Option<&str> {
         waiting_reason(self.status.as_ref().err()?)
@@ -264,6 +270,7 @@ impl Survey {
                  to {cluster_id:x}",
                 header.cluster_id
             );
+            self.silent.insert(address.into(), Mismatch::OtherCluster.to_string());
             return;
         }
         if timeline.is_some() && timeline != self.timeline {

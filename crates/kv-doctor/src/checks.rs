@@ -79,6 +79,7 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
     examine_members(cluster, &mut findings);
     for details in details {
         if let Some(metrics) = &details.metrics {
+            examine_foreign_nodes(details.id, metrics, &mut findings);
             examine_metrics(details, metrics, &mut findings);
             examine_limits(details, metrics, &mut findings);
             examine_certificates(details.id, metrics, &mut findings);
@@ -202,6 +203,24 @@ fn examine_links(
             let problem = format!("it cannot connect to {}", lost.join(" and "));
             findings.push(Finding::new(Some(id), problem, REMEDY));
         }
+    }
+}
+
+/// Looks for a second cluster, which may be at none of the endpoints.
+fn examine_foreign_nodes(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    let met = metrics.samples().iter().filter_map(|(name, _)| {
+        let labels = name.strip_prefix("kv_foreign_node{peer=\"")?.strip_suffix("\"}")?;
+        let (peer, address) = labels.split_once("\",address=\"")?;
+        Some(format!("node {peer} at {address}"))
+    });
+    let met = met.collect::<Vec<_>>().join(", ");
+    if !met.is_empty() {
+        findings.push(Finding::new(
+            Some(id),
+            format!("it has met nodes of another cluster or timeline in the last minute: {met}"),
+            "stop them or correct their addresses, and keep their data directories: clients may \
+             have written to them",
+        ));
     }
 }
 

@@ -4,6 +4,7 @@
 //! under etcd's name, so that dashboards and alerts for etcd work. The most useful ones are
 //! listed in `docs/operations/monitoring.md`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::iter::once;
 use std::sync::{Arc, LazyLock};
@@ -76,6 +77,7 @@ impl Collector for Numbers {
         page.raft(raft)?;
         page.awaited(&raft.awaited_members)?;
         page.peers(*node_id, peers, self.report.peer_connections_refused)?;
+        page.foreign_nodes(&self.report.foreign_nodes)?;
         page.log(log)?;
         page.store(store)?;
         let help = "The time to make a batch durable in the state file";
@@ -174,6 +176,17 @@ impl Page<'_> {
             "The node has lost acknowledged entries, and needs a response from the peer",
             members.iter().map(|id| ([("peer", id.to_string())], 1_u64)),
         )
+    }
+
+    fn foreign_nodes(&mut self, nodes: &[(u64, String)]) -> fmt::Result {
+        // A stranger has chosen the address, and must not break the page with it.
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || ".:-_[]%".contains(it);
+        let labels = nodes.iter().map(|(id, address)| {
+            [("peer", id.to_string()), ("address", address.replace(|it| !is_plain(it), "?"))]
+        });
+        let values = labels.collect::<BTreeSet<_>>().into_iter().map(|labels| (labels, 1));
+        let help = "A node of another cluster or timeline that this node met in the last minute";
+        self.labelled(Gauge, "kv_foreign_node", help, values)
     }
 
     fn peers(&mut self, own: u64, peers: &[PeerReport], refused: u64) -> fmt::Result {

@@ -25,6 +25,8 @@ pub struct Report {
     pub alarms: Alarms,
     /// Connections to this node that it refused, because they came from no member.
     pub peer_connections_refused: u64,
+    /// The claimed ids and the addresses of nodes of other clusters that it has met recently.
+    pub foreign_nodes: Vec<(u64, String)>,
     /// The log on disk.
     pub log: LogReport,
     /// The keys.

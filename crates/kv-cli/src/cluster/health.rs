@@ -9,9 +9,10 @@ use kv_doctor::{Endpoint, Survey};
 /// How long to wait for each response of a node.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Asks the endpoints of `client`, except those of members that are down.
+/// Asks the endpoints of `client`, except those of members that are down. A node of another
+/// cluster at a member's address is asked, so that it is reported as such.
 pub(crate) fn survey(client: &Client, cluster: &ClusterStatus) -> Survey {
-    let down = cluster.nodes.iter().filter(|row| row.status.is_err());
+    let down = cluster.nodes.iter().filter(|row| row.status.is_err() && !row.is_of_other_cluster());
     let down: Vec<_> = down.filter_map(|row| row.member.client_address.as_ref()).collect();
     let addresses = client.endpoints().all().iter().filter(|it| !down.contains(it));
     let config = &client.config();

@@ -38,10 +38,12 @@ impl Reporter {
     /// Returns a report that lacks what [`complete`] adds.
     pub(super) fn collect(&self, round_trips: &RoundTrips) -> Report {
         let (peers, peer_connections_refused) = self.peers(round_trips);
+        let foreign_nodes = self.meters.network.foreign_nodes().into_iter();
         Report {
             version: env!("CARGO_PKG_VERSION"),
             peers,
             peer_connections_refused,
+            foreign_nodes: foreign_nodes.map(|(id, address)| (id.get(), address)).collect(),
             log: LogReport {
                 size_bytes: self.log_size_bytes(),
                 syncs: durations(&self.meters.log_syncs),

@@ -1,6 +1,7 @@
 //! Two foundings with the same flags are different clusters to clients.
 
 use std::fs;
+use std::process::Stdio;
 use std::time::Duration;
 
 use crate::etcd::client::Client as EtcdClient;
@@ -8,7 +9,8 @@ use kv_client::{Client, Error, Kv, Options};
 use kv_gateway::etcd::messages::{StatusRequest, StatusResponse};
 use kv_proto::Watch;
 
-use crate::node::{Cluster, TIMEOUT, wait_for};
+use crate::cli::{command, kv_cli};
+use crate::node::{Cluster, TIMEOUT, free_ports, run, server, wait_for};
 
 /// The timeout of calls that are expected to fail.
 const SHORT: Options = Options { timeout: Duration::from_millis(300) };
@@ -83,4 +85,46 @@ fn native_clients_stay_with_the_founding_that_has_served_them() {
     let ended = watcher.next_within(TIMEOUT).unwrap_err();
     assert!(ended.to_string().contains("another cluster"), "{ended}");
     assert_eq!(second.get("stray").unwrap(), None);
+}
+
+#[test]
+fn status_and_doctor_fail_if_another_cluster_is_at_the_client_address_of_a_member() {
+    let Some(program) = kv_cli() else { return };
+    let mut cluster = Cluster::start(3);
+    cluster.wait_for_features();
+    let endpoints = [cluster.client_address(1)];
+    wait_for("all addresses", || {
+        let members = cluster.client().status(&endpoints[0]).ok()?.reply.members;
+        members.iter().all(|member| member.client_address.is_some()).then_some(())
+    });
+    cluster.kill(3);
+    let mut other = server();
+    let raft = format!("127.0.0.1:{}", free_ports(1)[0]);
+    other.args(["--bind", &raft, "--client-bind", &cluster.client_address(3), "--data-dir"]);
+    other.arg(cluster.folder().join("other")).stderr(Stdio::null());
+    cluster.restart_as(3, other);
+    for name in ["status", "doctor"] {
+        wait_for(name, || {
+            let (code, out, _) = run(command(&program, &endpoints).arg(name));
+            assert_ne!(code, Some(0), "{out}");
+            (code == Some(3) && out.contains("belong to different clusters")).then_some(())
+        });
+    }
+}
+
+#[test]
+fn doctor_names_a_node_of_another_cluster_that_calls_a_member() {
+    let Some(program) = kv_cli() else { return };
+    let (cluster, mut other) = (Cluster::start(3), Cluster::start(2));
+    cluster.wait_for_features();
+    other.wait_for_features();
+    // Its peer's address has been given to a member of the first cluster.
+    other.kill_all();
+    other.set_raft_port(1, cluster.raft_address(1).rsplit_once(':').unwrap().1.parse().unwrap());
+    other.restart(2);
+    wait_for("the finding", || {
+        let (code, out, _) = run(command(&program, &[cluster.client_address(1)]).arg("doctor"));
+        let expected = "node 1: it has met nodes of another cluster or timeline";
+        (code == Some(3) && out.contains(expected)).then_some(())
+    });
 }
