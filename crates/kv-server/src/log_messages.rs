@@ -49,8 +49,8 @@ pub(crate) fn removed(own: NodeId, peer: NodeId) -> String {
 /// Explains why a node stops: its committed entries differ from those of its leader.
 fn contradiction(own: NodeId, leader: NodeId) -> String {
     format!(
-        "the log of the leader, node {leader}, contradicts entries that node {own} has committed, \
-         so node {own} is stopping immediately: a node was started with missing or outdated data. \
+        "the log of the leader, {leader}, contradicts entries that {own} has committed, \
+         so {own} is stopping immediately: a node was started with missing or outdated data. \
          Keep this data directory, which may hold entries that the others lost, and examine every \
          node's log with 'kv-server log inspect'"
     )

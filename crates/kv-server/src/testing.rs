@@ -13,6 +13,7 @@ pub use crate::snapshots::{
     OutboundSnapshots, Pieces, Received, StateFile, check_arrival, offer, position, read_members,
     write_members,
 };
+pub use crate::startup::Lobby;
 pub use crate::startup::boot;
 pub use crate::state::apply::KvBackend;
 pub use crate::state::state_machine::{PendingRead, Read, StateMachine, version};

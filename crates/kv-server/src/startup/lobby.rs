@@ -54,7 +54,7 @@ const STOP: Token = Token(1);
 
 /// The ports of a node that has not started yet. Dropping it closes them.
 #[derive(Debug)]
-pub(crate) struct Lobby {
+pub struct Lobby {
     notice: Arc<Notice>,
     /// Each with the address that was asked for.
     probes: Vec<(SocketAddr, TcpListener)>,
@@ -75,7 +75,7 @@ impl Lobby {
     /// # Errors
     ///
     /// If a port is taken, or the system refuses a thread.
-    pub(crate) fn open(probes: &[SocketAddr]) -> Result<Self, StartError> {
+    pub fn open(probes: &[SocketAddr]) -> Result<Self, StartError> {
         let probes = probes.iter().map(|address| Ok((*address, listen_to_probes(*address)?)));
         let probes = probes.collect::<Result<Vec<_>, StartError>>()?;
         let reason = Mutex::new(STARTING.to_owned());
@@ -87,7 +87,7 @@ impl Lobby {
 
     /// Sets what the node waits for. With `settings`, it also opens the client ports unless it has
     /// done so. Ports that are taken or lack their certificate stay closed: the start reports that.
-    pub(crate) fn wait_for(&self, reason: &str, settings: Option<&Settings>) {
+    pub fn wait_for(&self, reason: &str, settings: Option<&Settings>) {
         // It may quote a peer, which must not add lines to a probe or control a terminal.
         let line = reason.chars().map(|it| if it.is_control() { ' ' } else { it });
         *lock(&self.notice.reason) = line.take(MAX_REASON_CHARS).collect();

@@ -22,7 +22,7 @@ mod takeover;
 mod twin;
 mod waiting;
 
-pub(crate) use lobby::Lobby;
+pub use lobby::Lobby;
 pub(crate) use peers::{directory, discovery, network_config};
 pub(crate) use ports::Ports;
 pub use recovery::boot;

@@ -9,7 +9,7 @@ use std::thread;
 
 use kv_client::{Client, Options};
 use kv_gateway::etcd::messages::{RangeRequest, RangeResponse};
-use kv_server::Lobby;
+use kv_server::testing::Lobby;
 
 use crate::cli::{command, kv_cli};
 use crate::etcd::client::Client as EtcdClient;

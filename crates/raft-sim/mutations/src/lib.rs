@@ -37,7 +37,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 23] = {
+pub const PATCHES: [Patch; 24] = {
     use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -67,6 +67,7 @@ pub const PATCHES: [Patch; 23] = {
         patch!("records", Test),
         patch!("full-disks", Servers),
         patch!("nodes", Nodes),
+        patch!("life-cycle", Test),
         patch!("server", Servers),
         patch!("store", Servers),
         patch!("state-file", Test),
@@ -77,7 +78,11 @@ pub const PATCHES: [Patch; 23] = {
 
 /// The mistakes that stand for no bug of etcd, and that an ordinary test finds: the name of each,
 /// the test's program, and a part of the test's name.
-pub const FOUND_BY_TESTS: [(&str, &str, &str); 5] = [
+pub const FOUND_BY_TESTS: [(&str, &str, &str); 9] = [
+    ("leftover-believed", "operator", "a_careless_operator"),
+    ("caller-adopted", "operator", "a_careless_operator"),
+    ("listed-cluster-ignored", "operator", "a_careless_operator"),
+    ("record-outranks-flags", "operator", "a_careless_operator"),
     ("loss-forgotten", "raft", "a_leader_counts_only_what_a_damaged_log_shares"),
     ("loss-unreported", "raft", "a_leader_reports_a_loss_that_an_append_finds"),
     ("rollback-confirms", "raft", "the_wait_for_a_member_outlasts_restarts"),

@@ -15,6 +15,13 @@ impl Oracle {
         let is_addressed = message.from == node.id && message.to != node.id;
         check(is_addressed, "a message names its sender, and another node", shown)?;
         let (newest, durable) = (&node.storage.newest, &node.storage.durable);
+        // The step that asks a learner may also win the pre-vote, and enter the term that it names.
+        let is_overtaken = matches!(message.body, Body::PreVote { .. })
+            && (message.term, newest.hard_state.vote) == (newest.hard_state.term, Some(node.id))
+            && message.term == durable.hard_state.term.next();
+        if is_overtaken {
+            return Ok(());
+        }
         let spoken = match message.body {
             // These two speak of a term that nobody has entered.
             Body::PreVote { .. } | Body::PreVoteReply { granted: true } => newest.hard_state.term,
