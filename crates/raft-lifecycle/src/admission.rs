@@ -16,6 +16,10 @@ pub struct Party {
     pub is_empty: bool,
     /// The hash of its cluster's token.
     pub token: Option<u64>,
+    /// A hash of its name, while it is a founder without entries.
+    pub name: Option<u32>,
+    /// A hash of the name that it has on record for the other side.
+    pub name_on_record: Option<u32>,
     /// Its data directory.
     pub directory: Option<DirectoryId>,
     /// Whether the directory replaces a lost one.
@@ -29,7 +33,7 @@ pub struct Party {
 pub enum Objection {
     /// They belong to different foundings or restores.
     Timeline,
-    /// They were founded with different tokens.
+    /// They were founded with different tokens, or this node is new and not the expected member.
     Token,
     /// The other node is not a member.
     NoMember,
@@ -52,7 +56,7 @@ pub fn admit(own: &Party, other: &Party, is_peer: bool) -> Result<(), Objection>
     if differ(own.timeline, other.timeline) {
         return Err(Objection::Timeline);
     }
-    if differ(own.token, other.token) {
+    if differ(own.token, other.token) || differ(own.name, other.name_on_record) {
         return Err(Objection::Token);
     }
     // With other empty founders, it could be a majority that founds the cluster again.

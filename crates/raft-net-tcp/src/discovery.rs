@@ -224,10 +224,12 @@ impl Discoverer {
         lock(&self.state).marks.lineage.token
     }
 
-    /// See [`Party::is_latecomer`].
-    pub(crate) fn is_latecomer(&self) -> bool {
+    /// Returns what a founder without entries adds to its side of a handshake.
+    pub(crate) fn new_founder(&self) -> Option<Party> {
         let state = lock(&self.state);
-        self.founder.is_some() && state.marks.timeline.is_some() && state.last == Position::ORIGIN
+        let intent = self.founder.as_ref().filter(|_| state.last == Position::ORIGIN)?;
+        let name = intent.name.as_ref().map(checksum);
+        Some(Party { is_latecomer: state.marks.timeline.is_some(), name, ..Party::default() })
     }
 
     /// Returns where to call a peer that the owner has set to the address `recorded`.
@@ -251,9 +253,9 @@ impl Discoverer {
 
     /// Returns what this node tells `peer` in a handshake.
     pub(crate) fn details(&self, shared: &Shared, peer: NodeId) -> Details {
-        let (address, last) = {
+        let (address, last, name_on_record) = {
             let state = lock(&self.state);
-            (state.address.clone(), state.last)
+            (state.address.clone(), state.last, state.names.get(&peer).map(checksum))
         };
         Details {
             address,
@@ -261,6 +263,7 @@ impl Discoverer {
             met_directory: shared.known_peers.directory_of(peer),
             reaches_majority: shared.links.reach_majority(),
             token: self.token(),
+            name_on_record,
         }
     }
 
@@ -452,6 +455,8 @@ impl Discoverer {
             is_latecomer: false,
             is_empty: roster.applied == Position::ORIGIN,
             token: roster.lineage.token,
+            name: None,
+            name_on_record: own.and_then(|own| own.name.as_ref()).map(checksum),
             directory: roster.directory,
             rejoins: false,
             on_record: own.and_then(|own| own.directory),
@@ -494,6 +499,10 @@ impl Discoverer {
 /// Returns true if the node has started a cluster in place of an earlier one.
 fn is_successor(state: &Discovery) -> bool {
     state.is_restored && !state.has_joined && !state.marks.lineage.predecessors.is_empty()
+}
+
+fn checksum(name: impl AsRef<str>) -> u32 {
+    wire::checksum(name.as_ref().as_bytes())
 }
 
 fn is_wildcard(address: &str) -> bool {

@@ -135,9 +135,13 @@ pub(crate) struct Details {
     pub(crate) met_directory: Option<DirectoryId>,
     /// The sender and the peers that it is connected to are a majority.
     pub(crate) reaches_majority: bool,
-    /// The hash of the cluster's token. Encoded after the other fields, and not by version 0.1.2.
+    /// The hash of the cluster's token. It and the next field follow the others, and version 0.1.2
+    /// sends neither.
     #[serde(skip)]
     pub(crate) token: Option<u64>,
+    /// The checksum of the name that the sender has on record for the receiver.
+    #[serde(skip)]
+    pub(crate) name_on_record: Option<u32>,
 }
 
 /// What the other side of a handshake has said about itself.
@@ -155,6 +159,8 @@ impl Credentials<'_> {
             is_latecomer: false,
             is_empty: self.details.is_some_and(|it| Position::from(it.last) == Position::ORIGIN),
             token: self.details.and_then(|details| details.token),
+            name: None,
+            name_on_record: self.details.and_then(|details| details.name_on_record),
             directory: self.claim.directory,
             rejoins: self.claim.rejoins,
             on_record: self.details.and_then(|details| details.met_directory),
@@ -322,8 +328,8 @@ impl Identity {
     ) -> Vec<u8> {
         match (protocol.version, details) {
             (FIRST_WITH_PROFILE.., Some(details)) => {
-                let token = details.token;
-                encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details, token))
+                let later = (details.token, details.name_on_record);
+                encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details, later))
             }
             (FIRST_WITH_PROFILE.., None) => encode(protocol, &(message, self.claim, profile)),
             (FIRST_WITH_DIRECTORY, _) => encode(protocol, &(message, self.claim)),
@@ -486,8 +492,8 @@ fn read_rest(
 /// Decodes the bytes after a profile. Like an earlier release, this one ignores what it cannot use.
 fn read_details(rest: &[u8]) -> Option<Details> {
     let (details, rest): (Details, _) = codec::decode(rest.strip_prefix(&DETAILS_TAG)?).ok()?;
-    let token = codec::decode(rest).ok().and_then(|(token, _)| token);
-    is_address(&details.address).then_some(Details { token, ..details })
+    let (token, name_on_record) = codec::decode(rest).map(|(later, _)| later).unwrap_or_default();
+    is_address(&details.address).then_some(Details { token, name_on_record, ..details })
 }
 
 /// Decodes a frame that [`encode`] has made for this purpose. Also returns the bytes that follow.

@@ -55,8 +55,8 @@ struct State {
     claim: Claim,
     /// The hash of the cluster's token.
     token: Option<u64>,
-    /// The timeline of this node is not yet that of its state.
-    is_latecomer: bool,
+    /// What is special about this node until its state has a timeline.
+    new_founder: Option<Party>,
     /// The least feature level of an admitted peer.
     required_level: u32,
     /// The profile from each peer's latest connection; `None` for an earlier protocol version.
@@ -98,7 +98,7 @@ impl KnownPeers {
             own,
             claim: Claim::of(directory),
             token: discoverer.and_then(Discoverer::token),
-            is_latecomer: discoverer.is_some_and(Discoverer::is_latecomer),
+            new_founder: discoverer.and_then(Discoverer::new_founder),
             required_level: 0,
             profiles: BTreeMap::new(),
             directories,
@@ -212,7 +212,7 @@ impl KnownPeers {
         reconnect: impl Fn(NodeId, KnownTimeline),
     ) {
         let mut state = lock(&self.0);
-        state.is_latecomer = false;
+        state.new_founder = None;
         if state.own.timeline == Some(id) {
             return;
         }
@@ -245,13 +245,11 @@ impl State {
     fn party(&self, peer: NodeId) -> Party {
         Party {
             timeline: self.own.timeline,
-            is_latecomer: self.is_latecomer,
-            // No rule asks this of the deciding side.
-            is_empty: false,
             token: self.token,
             directory: self.claim.directory,
             rejoins: self.claim.rejoins,
             on_record: self.directories.as_ref().and_then(|it| it.peers.met.get(&peer).copied()),
+            ..self.new_founder.unwrap_or_default()
         }
     }
 }
@@ -276,8 +274,8 @@ fn refusal(peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Re
         Objection::Token => (
             RefusalCode::Cluster,
             format!(
-                "{peer} and the node that it contacted were founded with different tokens: give \
-                 all founders the same one, or correct the addresses"
+                "{peer} and the node that it contacted have different tokens, or disagree about a \
+                 name: give all founders the same token, or correct the addresses"
             ),
         ),
         Objection::NoMember => (

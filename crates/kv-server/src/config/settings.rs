@@ -200,7 +200,8 @@ impl Settings {
         let listed = options.member.cluster.clone();
         let is_mapped = options.member.advertise.is_some();
         let is_id_of_host = options.member.node_id.is_of_host;
-        let member = match place.clone() {
+        let is_placed = place.is_some();
+        let member = match place {
             Some((id, members)) => {
                 MemberOptions { node_id: id.into(), cluster: Some(members), ..options.member }
             }
@@ -209,7 +210,7 @@ impl Settings {
         };
         let MemberSettings { node_id, bind, members, data_dir } = member.try_into()?;
         let members = match options.cluster_id {
-            Some(id) if place.is_none() => members.with_cluster_id(id),
+            Some(id) if !is_placed => members.with_cluster_id(id),
             _ => members,
         };
         let mut client_binds = options.client_bind;

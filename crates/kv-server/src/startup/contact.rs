@@ -137,6 +137,8 @@ impl View {
         let RpcReply::Status(StatusReply { node, mut members }) = reply else {
             return Err(unexpected());
         };
+        // One that is leaving cannot return, so its address and its host are free.
+        members.retain(|it| records.get(&it.id).is_none_or(|it| it.wanted != Wanted::Removed));
         // A node that listens everywhere learns its own address only from its first peer.
         for member in members.iter_mut().filter(|member| member.id == node.member.id) {
             if let (Ok(own), Ok(reached)) =

@@ -114,8 +114,8 @@ impl Start<'_> {
                 };
             }
             match plan {
-                Plan::Found(place) => break self.take(place, false)?,
-                Plan::Enter(place) => break self.take(place, true)?,
+                Plan::Found(place) => break self.take(&place, false)?,
+                Plan::Enter(place) => break self.take(&place, true)?,
                 Plan::Rejoin(place, witnesses) => {
                     // The network that asks for the terms needs the port.
                     drop(port);
@@ -127,7 +127,7 @@ impl Start<'_> {
                             return Err(error);
                         }
                         Err(error) => {
-                            self.waiting.because(&error.to_string(), Some(&self.settings))
+                            self.waiting.because(&error.to_string(), Some(&self.settings));
                         }
                     }
                 }
@@ -183,11 +183,11 @@ impl Start<'_> {
     }
 
     /// Takes a place that needs no terms. `has_joined` says that the log will name the members.
-    fn take(&mut self, place: Place, has_joined: bool) -> Result<(), StartError> {
+    fn take(&mut self, place: &Place, has_joined: bool) -> Result<(), StartError> {
         self.markers.set_joined(has_joined.then_some(place.id.get()))?;
         self.markers.store(&place.marks)?;
         if has_joined {
-            self.settings.move_to(&place)?;
+            self.settings.move_to(place)?;
         }
         Ok(())
     }

@@ -100,7 +100,8 @@ fn first_members_follow_a_leader_that_joined_later_and_rejoin_among_the_present_
     // Node 4 may know a term in which node 3 has voted. Node 2 does not matter any more.
     cluster.kill(4);
     let (_, said) = refused(founder(&cluster, 3).arg("--rejoin"));
-    assert!(said.contains("but n4 did not respond"), "{said}");
+    let silent = format!("but n4 at {} did not respond", cluster.raft_address(4));
+    assert!(said.contains(&silent), "{said}");
     cluster.restart_as(4, joiner(&cluster, 4, &[]));
     cluster.restart_as(3, founder(&cluster, 3));
     assert_follows(&cluster, 3);

@@ -49,7 +49,7 @@ fn writes_that_an_emptied_node_had_acknowledged_are_not_lost() {
     wait_for("the emptied node to wait", || {
         let found = is_there(&mut client, 0);
         assert_ne!(found, Some(false), "an acknowledged write is gone");
-        cluster.said(2).contains("is waiting to rejoin").then_some(())
+        cluster.said(2).contains("is waiting").then_some(())
     });
     cluster.restart(1);
     wait_until_equal(&cluster, 3);

@@ -299,7 +299,9 @@ fn a_copy_of_a_grown_cluster_with_its_own_addresses_never_calls_the_original() {
         for (id, at) in (1..).zip(copies) {
             assert_is_back(&mut machines, at, id);
         }
-        copies.iter().for_each(|at| machines.kill(*at));
+        for at in &copies {
+            machines.kill(*at);
+        }
     }
     for original in originals {
         original.set_nonblocking(true).unwrap();

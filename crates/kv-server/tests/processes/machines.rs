@@ -164,12 +164,6 @@ impl Machines {
         self.all[at - 1].process.as_mut().expect("it was started").try_wait().unwrap()
     }
 
-    pub(crate) fn wait_for_exit(&mut self, at: usize) -> ExitStatus {
-        let status = wait_for(&format!("machine {at} to exit"), || self.exit_status(at));
-        self.all[at - 1].process = None;
-        status
-    }
-
     fn log_file(&self, at: usize) -> PathBuf {
         self.data(at).with_extension("log")
     }

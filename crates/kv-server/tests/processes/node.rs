@@ -308,11 +308,20 @@ pub(crate) fn server() -> Command {
 pub(crate) fn ready(command: &mut Command) -> (Child, String) {
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut out = BufReader::new(child.stdout.take().unwrap());
-    let mut line = String::new();
-    out.read_line(&mut line).unwrap();
-    assert!(line.contains("ready"), "the server did not become ready: {line:?}");
-    // The rest is read too, so that the server can always write to the pipe.
-    std::thread::spawn(move || std::io::copy(&mut out, &mut std::io::sink()));
+    let (first, read) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let mut line = String::new();
+        out.read_line(&mut line)?;
+        let _ = first.send(line);
+        // The rest is read too, so that the server can always write to the pipe.
+        std::io::copy(&mut out, &mut std::io::sink())
+    });
+    // A node that waits for its cluster has no time limit of its own.
+    let line = read.recv_timeout(2 * TIMEOUT).unwrap_or_default();
+    if !line.contains("ready") {
+        child.kill().unwrap();
+        panic!("the server did not become ready: {line:?}, {:?}", child.wait());
+    }
     (child, line)
 }
 

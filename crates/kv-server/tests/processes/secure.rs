@@ -185,8 +185,9 @@ fn a_token_admits_one_node_and_a_member_that_lost_its_data_needs_one_too() {
     cluster.kill(1);
     fs::remove_dir_all(cluster.data(1)).unwrap();
     // It listens for longer with slower heartbeats.
-    let (_, said) = refused(&mut node(&cluster, 1, &["--secure", "--debug-mode"]));
-    assert!(said.contains("expects a member here"), "{said}");
+    cluster.spawn_as(1, node(&cluster, 1, &["--secure", "--debug-mode"]));
+    wait_for("the remedy", || cluster.said(1).contains("--join and a --join-token").then_some(()));
+    cluster.kill(1);
     root(&cluster, 2).put(b"key", b"value").unwrap();
     join(&mut cluster, 1, 2);
     assert!(root(&cluster, 1).get(b"key").unwrap().reply.is_some());

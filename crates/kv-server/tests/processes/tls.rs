@@ -318,9 +318,9 @@ fn nodes_without_a_valid_certificate_are_kept_out_and_told_why() {
     cluster.restart_with(2, &peer("alice").each_ref().map(String::as_str));
     wait_for_log(&cluster, 1, r#"the certificate "CN=alice" is issued by "CN=ca""#);
     wait_for_log(&cluster, 2, r#"the other side rejected the certificate "CN=alice""#);
-    cluster.restart(3);
-    wait_for_log(&cluster, 3, "it requires TLS: give this node a peer certificate");
-    for address in (1..=3).map(|id| cluster.client_address(id)) {
+    cluster.spawn(3);
+    wait_for_log(&cluster, 3, "requires TLS, so this node cannot ask it");
+    for address in (1..=2).map(|id| cluster.client_address(id)) {
         assert_ne!(cluster.client().status(&address).unwrap().reply.node.role, Role::Leader);
     }
 }

@@ -144,12 +144,15 @@ impl Machine {
 
     pub(crate) fn party(&self, other: NodeId) -> Party {
         let (log, marks) = (self.log(), &self.volume.marks);
+        let is_new = log.origin == Origin::Founded && log.is_blank();
+        let hash =
+            |name: Option<&String>| Some(name?.bytes().fold(0, |sum, it| sum * 31 + u32::from(it)));
         Party {
             timeline: self.timeline(),
-            is_latecomer: log.origin == Origin::Founded
-                && marks.timeline.is_some()
-                && log.is_blank(),
+            is_latecomer: is_new && marks.timeline.is_some(),
             is_empty: log.is_blank(),
+            name: hash(self.flags().intent.name.as_ref().filter(|_| is_new)),
+            name_on_record: hash(log.state.members.get(&other).and_then(|it| it.name.as_ref())),
             token: marks.lineage.token,
             directory: Some(log.directory),
             rejoins: false,

@@ -71,7 +71,7 @@ fn check(holds: bool, rule: &str, detail: impl FnOnce() -> String) -> Checked {
 }
 
 fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
-    one.is_some() && other.is_some() && one != other
+    one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
 impl Oracle {
@@ -174,7 +174,7 @@ impl Oracle {
         })
     }
 
-    pub(crate) fn calls(&self, at: usize, target: &str) -> Checked {
+    pub(crate) fn calls(at: usize, target: &str) -> Checked {
         let is_original = target.parse::<usize>().is_ok_and(|target| target < MACHINES);
         check(at < MACHINES || !is_original, "no node changes another cluster's data", || {
             format!("the copy at {at} calls the original at {target}")
@@ -221,8 +221,9 @@ impl Oracle {
         history.has_old_copy |= logs().any(|log| self.rolled_back.contains(&log.directory));
         history.holders.extend(logs().map(|log| (log.id, log.directory)));
         history.commits += 1;
-        let is_lost = !history.is_forked && history.state.at.index > state.at.index
-            || !history.is_forked && !state.writes.is_superset(&history.state.writes);
+        let is_lost = !history.is_forked
+            && (history.state.at.index > state.at.index
+                || !state.writes.is_superset(&history.state.writes));
         history.state.clone_from(state);
         if !is_lost {
             return Ok(());
@@ -283,8 +284,12 @@ impl Oracle {
         self.reach("stops as removed or replaced");
         let log = machine.log();
         let Some(history) = log.state.history.map(|it| &self.histories[it]) else { return Ok(()) };
+        // A restored directory that was away holds no more than the backup. An empty node may have
+        // entered its seat, and not have committed anything yet.
+        let is_overtaken = log.origin == Origin::Restored && log.met.is_empty();
+        let holder = history.holders.get(&log.id);
         let is_out = !history.state.members.contains_key(&log.id)
-            || differ(history.holders.get(&log.id), Some(&log.directory));
+            || holder.map_or(is_overtaken, |it| *it != log.directory);
         check(
             is_out || history.has_old_copy || history.has_impostor,
             "no node with client data is ended",

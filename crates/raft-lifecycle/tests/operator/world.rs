@@ -311,7 +311,7 @@ impl World {
         routes.configure(&configured, was_connected);
         let target = routes.current().to_owned();
         let is_replayed = applied >= network.last_at_start;
-        self.oracle.calls(at, &target)?;
+        Oracle::calls(at, &target)?;
         let accepted_at = match self.reach(at, &target) {
             Some(to) => self.shake_hands(at, peer, to)?.then_some(to),
             None => None,
@@ -340,18 +340,18 @@ impl World {
 
     /// Returns true if the node at `to` is `peer`, and the two admit each other.
     fn shake_hands(&mut self, at: usize, peer: NodeId, to: usize) -> Checked<bool> {
-        let (caller, called) = (&self.machines[at], &self.machines[to]);
+        let (caller, target) = (&self.machines[at], &self.machines[to]);
         let Log { id, cluster_id, directory, .. } = *caller.log();
         let (last, own) = (caller.log().state.at, caller.party(peer));
         let noted = Caller::new(address(at), Some(peer), last != Position::ORIGIN);
-        if !called.is_running() || (called.log().id, called.log().cluster_id) != (peer, cluster_id)
+        if !target.is_running() || (target.log().id, target.log().cluster_id) != (peer, cluster_id)
         {
             self.note_caller(to, noted);
             return Ok(false);
         }
-        let other = called.party(id);
-        let is_elsewhere = called.network().connected.get(&id).is_some_and(|it| *it != at);
-        if is_guest(&other, called.log().state.at, &own, last) {
+        let other = target.party(id);
+        let is_elsewhere = target.network().connected.get(&id).is_some_and(|it| *it != at);
+        if is_guest(&other, target.log().state.at, &own, last) {
             self.machines[to].network_mut().guests.entry(id).or_insert_with(|| address(at));
         }
         let objection = admit(&other, &own, self.peers(to).contains_key(&id)).err();
@@ -418,7 +418,9 @@ impl World {
         let responses: BTreeMap<_, _> = addresses.iter().map(ask).collect();
         if log.origin == Origin::Founded && log.state.is_voter(log.id) {
             let mut survey = Survey::default();
-            callers.iter().for_each(|caller| survey.note_caller(caller.clone()));
+            for caller in &callers {
+                survey.note_caller(caller.clone());
+            }
             survey.record(
                 responses.clone().into_iter().chain(callers.iter().map(|it| ask(&it.address))),
             );

@@ -113,7 +113,8 @@ fn carry(caller: &TcpStream, node: &TcpStream, cut_off: &AtomicU64) -> io::Resul
     // The caller sends nothing more before it has an answer.
     let hello = next_frame(&mut FrameReader::new(1024), caller)?;
     let ((.., ends), _): (Hello, _) = wire::codec::decode(&hello).map_err(io::Error::other)?;
-    let is_cut = || ends.contains(&cut_off.load(Ordering::SeqCst));
+    // An inquiry has 0 in place of an id that it does not know.
+    let is_cut = || ends.iter().any(|id| *id != 0 && *id == cut_off.load(Ordering::SeqCst));
     hold_while(is_cut);
     send_frame(node, &hello)?;
     carry_both_ways(caller, node, is_cut, || copy(node, caller, is_cut))
