@@ -64,6 +64,26 @@ pub fn diagnose(
     findings
 }
 
+/// Returns what node `id` waits for after a rollback of its disk, according to its metrics.
+pub fn awaited_members(cluster: &ClusterStatus, id: u64, metrics: &Metrics) -> Vec<Finding> {
+    let is_awaited =
+        |peer: &u64| metrics.number(&format!("kv_peer_awaited{{peer=\"{peer}\"}}")).is_some();
+    let finding = |peer| {
+        Finding::new(
+            Some(id),
+            format!(
+                "it has lost acknowledged entries, and counts towards no quorum until node {peer} \
+                 responds"
+            ),
+            format!(
+                "start node {peer}; if it is lost, remove it, or without a quorum run 'kv-server \
+                 recover' on the node with the longest log"
+            ),
+        )
+    };
+    cluster.nodes.iter().map(|row| row.member.id).filter(is_awaited).map(finding).collect()
+}
+
 /// Runs the checks of this file.
 fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -178,24 +198,7 @@ fn examine_links(
         }
         let metrics = details.iter().find(|it| it.id == id).and_then(|it| it.metrics.as_ref());
         let connected = |peer| metrics?.number(&format!("kv_peer_connected{{peer=\"{peer}\"}}"));
-        let is_awaited = |peer: &u64| {
-            metrics
-                .and_then(|it| it.number(&format!("kv_peer_awaited{{peer=\"{peer}\"}}")))
-                .is_some()
-        };
-        for peer in cluster.nodes.iter().map(|row| row.member.id).filter(is_awaited) {
-            findings.push(Finding::new(
-                Some(id),
-                format!(
-                    "it has lost acknowledged entries, and counts towards no quorum until node \
-                     {peer} responds"
-                ),
-                format!(
-                    "start node {peer}; if it is lost, remove it, or without a quorum run \
-                     'kv-server recover' on the node with the longest log"
-                ),
-            ));
-        }
+        findings.extend(metrics.into_iter().flat_map(|it| awaited_members(cluster, id, it)));
         // A peer that is down has its own finding.
         let lost = up().map(|peer| peer.member.id).filter(|peer| connected(*peer) == Some(0.0));
         let lost: Vec<_> = lost.map(|peer| format!("node {peer}")).collect();

@@ -9,7 +9,7 @@ mod metrics;
 mod survey;
 mod units;
 
-pub use checks::{Details, diagnose, unprotected_ports};
+pub use checks::{Details, awaited_members, diagnose, unprotected_ports};
 pub use finding::Finding;
 pub use metrics::{Metrics, Offset};
 pub use survey::{Endpoint, Survey};

@@ -1,7 +1,6 @@
 //! Answers whether the node is healthy, in etcd's words: its clients and probes compare them.
 
 use std::fmt::Write;
-use std::iter::{once, repeat};
 
 use hyper::StatusCode;
 use kv_proto::admin::Alarm;
@@ -108,13 +107,15 @@ pub(crate) fn probe_waiting(
     parameters: Parameters<'_>,
 ) -> Option<(StatusCode, String)> {
     // No check of readiness can pass without a node. The reason may be long, so it appears once.
-    let reasons = once(reason).chain(repeat("the node has not started"));
-    let check = |(name, why): (_, &str)| match probe {
-        Probe::Live => (name, Ok(())),
-        Probe::Ready => (name, Err(why.to_owned())),
+    let names = check_names(probe, only, parameters)?;
+    // Beside `data_corruption` it would be a false alarm.
+    let explained = names.iter().find(|name| **name != "data_corruption").or(names.first());
+    let check = |name: &&'static str| match probe {
+        Probe::Live => (*name, Ok(())),
+        Probe::Ready if Some(name) == explained => (*name, Err(reason.to_owned())),
+        Probe::Ready => (*name, Err("the node has not started".to_owned())),
     };
-    let checks = check_names(probe, only, parameters)?.into_iter().zip(reasons).map(check);
-    Some(render(checks.collect(), parameters))
+    Some(render(names.iter().map(check).collect(), parameters))
 }
 
 /// Returns the checks that a request asks for, or `None` if `only` is no check.

@@ -52,7 +52,7 @@ fn contradiction(own: NodeId, leader: NodeId) -> String {
         "the log of the leader, {leader}, contradicts entries that {own} has committed, \
          so {own} is stopping immediately: a node was started with missing or outdated data. \
          Keep this data directory, which may hold entries that the others lost, and examine every \
-         node's log with 'kv-server log inspect'"
+         node's log with 'kv-server log inspect'. After a restart, this node is suspended"
     )
 }
 

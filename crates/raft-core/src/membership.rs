@@ -91,7 +91,7 @@ impl Raft {
         match peer {
             Some(peer) if !peer.is_probing() && peer.next > last && peer.matched >= self.commit => {
                 // Where little is written, a node that is down looks caught up for a long time.
-                let is_alive = self.now.since(peer.heard_at) <= timeout;
+                let is_alive = self.now.since(peer.heard_at) <= timeout && !peer.doubts_term;
                 if is_alive { Ok(()) } else { Err(Rejection::NotCaughtUp { node, behind: 0 }) }
             }
             Some(peer) => Err(Rejection::NotCaughtUp { node, behind: last.since(peer.matched) }),

@@ -20,7 +20,7 @@ pub(crate) struct Progress {
     /// The next index to send.
     pub(crate) next: Index,
     pub(crate) mode: Mode,
-    /// When a message of this term last came from there.
+    /// When a message of this term last came from there, unless it doubted its term.
     pub(crate) heard_at: Time,
     /// The latest heartbeat round it answered.
     pub(crate) round: u64,
@@ -35,6 +35,9 @@ pub(crate) struct Progress {
     /// It had matched up to here, and then rejected an append at that place. It is told so until it
     /// has these entries again or says that it recovers: see [`rollback`](crate::rollback).
     pub(crate) missing: Option<Index>,
+    /// It was rolled back, and still lacks the term of some member. It helps no quorum, so it
+    /// counts as down.
+    pub(crate) doubts_term: bool,
 }
 
 /// How entries are sent.
@@ -96,6 +99,7 @@ impl Progress {
             sent_at: now,
             whole_from: None,
             missing: None,
+            doubts_term: false,
         }
     }
 
@@ -196,7 +200,7 @@ impl Progress {
 
     /// Whether its log lost entries, and does not have them back, as far as one can tell here.
     pub(crate) fn is_recovering(&self) -> bool {
-        self.whole_from.is_some_and(|index| self.matched < index)
+        self.doubts_term || self.whole_from.is_some_and(|index| self.matched < index)
     }
 
     /// Whether it is not known where the logs agree, and no question about it is on its way.

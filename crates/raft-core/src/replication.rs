@@ -141,7 +141,9 @@ impl Raft {
             self.drop_message(from, DropReason::UnknownSender, out);
             return None;
         };
-        leader.peers[at].heard_at = now;
+        if !leader.peers[at].doubts_term {
+            leader.peers[at].heard_at = now;
+        }
         Some(at)
     }
 
@@ -211,6 +213,11 @@ impl Raft {
         }
         let peer = &mut leader.peers[at];
         peer.round = peer.round.max(round);
+        // Any other node names no round only in response to a message of an earlier term.
+        peer.doubts_term = round == NO_ROUND && peer.whole_from.is_some();
+        if !peer.doubts_term {
+            peer.heard_at = self.now;
+        }
         self.note_promise(at, round);
         let Role::Leader(leader) = &self.role else { return };
         let peer = &leader.peers[at];

@@ -12,7 +12,8 @@
 //! 1. It records on disk that its term may be lost, until it has recovered.
 //! 2. It asks every other member for its term, with a heartbeat of term 0, and enters the highest.
 //! 3. While a response is missing, nothing that it says counts towards a quorum. It reserves no
-//!    vote, confirms no heartbeat, and acknowledges only what is committed already.
+//!    vote, confirms no heartbeat, and acknowledges only what is committed already. Its leader
+//!    counts it as down.
 //! 4. With the last response, it votes for itself, so that it cannot vote twice in that term.
 //!
 //! Why 2 is enough: whoever received a vote or an acknowledgement from this node was durably in

@@ -100,7 +100,8 @@ pub struct PeerStatus {
     /// Its replication state.
     pub state: PeerState,
     /// When it was last heard from in this term, or when this node was elected or the member was
-    /// added, if that was later.
+    /// added, if that was later. A member that
+    /// [awaits others](crate::Raft::awaited_members) helps no quorum, and counts as silent.
     pub heard_at: Time,
     /// The last index known to be durable there. Its lag is [`Status::last`] minus this.
     pub matched: Index,

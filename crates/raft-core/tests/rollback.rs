@@ -86,13 +86,41 @@ fn the_wait_for_a_member_outlasts_restarts_and_counts_towards_no_quorum() {
         let (write, read) = (cluster.propose(n(1), &[&write])[0], cluster.read(n(1)));
         cluster.run(A_WHILE);
         assert_eq!(awaited(&cluster, 3), [2]);
-        assert_eq!((cluster.outcome(write), cluster.outcome(read)), (None, None));
+        for ticket in [write, read] {
+            assert!(matches!(cluster.outcome(ticket), None | Some(Outcome::Rejected(_))));
+        }
         cluster.crash(n(3), 0);
         cluster.restart(n(3));
     }
     cluster.restart(n(2));
     assert_recovers(&mut cluster);
     assert_eq!(cluster.status(n(3)).boots, 4);
+}
+
+#[test]
+fn a_leader_counts_a_waiting_node_as_down() {
+    let mut cluster = rolled_back_beside_a_stopped_node();
+    cluster.run(A_WHILE);
+    assert_eq!((cluster.leader(), awaited(&cluster, 3)), (None, vec![2]));
+}
+
+#[test]
+fn a_waiting_learner_gets_no_vote() {
+    let mut cluster = Cluster::with_joining(3, 1);
+    cluster.elect(n(1));
+    cluster.change(n(1), ConfigChange::AddLearner(n(4)));
+    cluster.run(A_WHILE);
+    let copy = cluster.copy_disk(n(4));
+    cluster.crash(n(3), 0);
+    commit(&mut cluster, "precious");
+    cluster.roll_back(n(4), copy);
+    commit(&mut cluster, "next");
+    cluster.run(A_WHILE);
+    assert_eq!(awaited(&cluster, 4), [3]);
+    let promotion = cluster.change(n(1), ConfigChange::Promote(n(4)));
+    cluster.settle();
+    assert!(matches!(cluster.outcome(promotion), Some(Outcome::Rejected(_))));
+    commit(&mut cluster, "later");
 }
 
 #[test]

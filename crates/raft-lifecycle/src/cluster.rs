@@ -20,6 +20,8 @@ pub(crate) enum Standing<'a> {
     Doubtful(&'a RosterPeer),
     /// It is the cluster of the node's flags, but does not list the node.
     Outsider,
+    /// It has replaced a cluster that was founded at this address, maybe by another node.
+    Invited,
     Stranger,
 }
 
@@ -111,17 +113,23 @@ impl<'a> Cluster<'a> {
         }
         // Every node that is alone at this address derives the same cluster id, so that proves
         // nothing.
+        let is_confirmed = intent.rejoins || marks.resolution == Some(Resolution::Rejoin);
+        let is_successor = self.succeeds(intent.cluster_id);
         let is_named = !intent.is_cluster_id_derived
+            || is_successor && is_confirmed
             || !intent.listed.is_empty()
-                && (source.cluster_id == intent.cluster_id || self.succeeds(intent.cluster_id));
+                && (source.cluster_id == intent.cluster_id || is_successor);
         let Some(seat) = self.find_seat(intent, survey, is_named) else {
-            return if is_named { Standing::Outsider } else { Standing::Stranger };
+            return match (is_named, is_successor) {
+                (true, _) => Standing::Outsider,
+                (false, true) => Standing::Invited,
+                (false, false) => Standing::Stranger,
+            };
         };
         if differ(intent.name.as_ref(), seat.name.as_ref()) {
             return Standing::Stranger;
         }
         let is_here = intent.address.as_ref().is_some_and(|address| seat.is_at(address));
-        let is_confirmed = intent.rejoins || marks.resolution == Some(Resolution::Rejoin);
         if is_named || is_confirmed || is_here && (self.is_listed || intent.name == seat.name) {
             Standing::Member(seat)
         } else {
@@ -168,8 +176,17 @@ impl<'a> Cluster<'a> {
     }
 
     /// Fails if the responding nodes have only heard of the cluster themselves, and have neither
-    /// its data nor its records.
+    /// its data nor its records. Also fails if two of them claim one seat: this node would record
+    /// one, and reject the other from then on.
     pub(crate) fn check_state(&self) -> Result<(), Reason> {
+        let is_rival = |one: &Roster, other: &Roster| {
+            one.node_id == other.node_id && differ(one.directory, other.directory)
+        };
+        for one in &self.current {
+            if let Some(other) = self.current.iter().find(|other| is_rival(one, other)) {
+                return Err(Reason::TwoDirectories([one, other].map(|it| it.address.clone())));
+            }
+        }
         if self.source.timeline.is_some() && self.source.applied == Position::ORIGIN {
             return Err(Reason::PeerWasMember { address: self.source.address.clone() });
         }

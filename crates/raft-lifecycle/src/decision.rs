@@ -22,7 +22,8 @@ pub enum Contents {
         /// Whether its cluster has, or had, other members.
         has_peers: bool,
     },
-    /// The log of a founder that another cluster has [claimed](crate::review).
+    /// The log of a founder that another cluster has [claimed](crate::review), or one that a leader
+    /// has contradicted.
     Superseded {
         /// Whether anything in it would be missed.
         has_client_data: bool,
@@ -326,7 +327,7 @@ impl<'a> EmptyNode<'a> {
             let address = cluster.source.address.clone();
             match cluster.standing {
                 _ if !cluster.exists() => None,
-                Standing::Doubtful(_) => Some(Reason::Claimed { address }),
+                Standing::Doubtful(_) | Standing::Invited => Some(Reason::Claimed { address }),
                 // It has fallen silent before this node could take its place.
                 Standing::Member(_) | Standing::Outsider => Some(Reason::Unavailable { address }),
                 Standing::Stranger => None,

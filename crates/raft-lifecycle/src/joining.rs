@@ -17,8 +17,8 @@ pub enum WantedId {
     OfFounder(u64),
 }
 
-/// Returns the id to ask for. Returns `None` for a founder that was removed, because it was meant to
-/// leave, or whose id another machine has taken.
+/// Returns the id to ask for. Returns `None` for a founder that was removed, because it was meant
+/// to leave, or whose id another machine has taken.
 pub fn choose_id(
     wanted: WantedId,
     members: &BTreeSet<u64>,

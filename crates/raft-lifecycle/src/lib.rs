@@ -33,7 +33,7 @@ mod roster;
 mod routes;
 mod survey;
 
-pub use address_book::AddressBook;
+pub use address_book::{AddressBook, Addresses};
 pub use admission::{Objection, Party, admit, is_ahead, is_guest, shows_removal};
 pub use decision::{Contents, Decision, Place, Plan, decide};
 pub use intent::{Bootstrap, Intent};

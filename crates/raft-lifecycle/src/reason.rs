@@ -55,6 +55,8 @@ pub enum Reason {
     },
     /// The nodes at these addresses belong to different clusters, and both have met this node.
     TwoClusters([String; 2]),
+    /// The nodes at these addresses are the same member, with different data directories.
+    TwoDirectories([String; 2]),
     /// A listed node knows of an existing cluster, but has none of its data.
     PeerWasMember {
         /// Its address.
@@ -70,7 +72,7 @@ pub enum Reason {
         /// Its address.
         address: String,
     },
-    /// It has founded a second cluster, which has client data.
+    /// It has client data, in another history than that of its cluster.
     Suspended,
 }
 
@@ -132,6 +134,10 @@ impl fmt::Display for Reason {
                 "the nodes at {one} and {other} belong to different clusters, and both have this \
                  node as a member"
             ),
+            Self::TwoDirectories([one, other]) => write!(
+                f,
+                "the nodes at {one} and {other} are the same member, with two data directories"
+            ),
             Self::PeerWasMember { address } => {
                 write!(f, "the node at {address} knows that a cluster exists, but lacks its data")
             }
@@ -140,13 +146,13 @@ impl fmt::Display for Reason {
             }
             Self::Secured { address } => write!(
                 f,
-                "the node at {address} requires TLS, so this node cannot ask it whether a cluster \
-                 exists"
+                "the TLS settings of the node at {address} do not match, so this node cannot ask \
+                 it whether a cluster exists"
             ),
             Self::Suspended => write!(
                 f,
-                "it founded a second cluster after losing its data directory, and that cluster \
-                 has writes or members that the first one lacks"
+                "it has writes or members that its cluster lacks: it founded a second cluster \
+                 after losing its data directory, or a leader has contradicted its log"
             ),
         }
     }

@@ -33,7 +33,7 @@ pub enum Response {
     Starting,
     /// A node of version 0.1.1 or earlier, which takes no inquiries.
     EarlierRelease,
-    /// A node that requires TLS, which this one does not use.
+    /// A node that cannot be asked, because its TLS settings do not match those of this one.
     Secured,
     /// The connection was refused, failed, or timed out.
     Silence,

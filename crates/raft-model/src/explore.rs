@@ -18,11 +18,13 @@ pub struct Limits {
     pub time: Option<Duration>,
     /// How many threads explore.
     pub threads: usize,
+    /// Whether short ways come first. That finds a shallow mistake early, but takes more memory.
+    pub is_breadth_first: bool,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { states: None, time: None, threads: 1 }
+        Self { states: None, time: None, threads: 1, is_breadth_first: false }
     }
 }
 
@@ -45,7 +47,7 @@ pub struct Report {
     pub counterexample: Option<(Rule, String)>,
 }
 
-/// Goes through the states of `model`, depth first.
+/// Goes through the states of `model`.
 pub fn explore(mut model: ClusterModel, limits: Limits) -> Report {
     let start = Instant::now();
     // The checker's own time limit is for those that wait for work, and a single thread never does.
@@ -55,7 +57,14 @@ pub fn explore(mut model: ClusterModel, limits: Limits) -> Report {
     if let Some(states) = limits.states {
         builder = builder.target_state_count(states);
     }
-    let checker = builder.spawn_dfs().join();
+    if limits.is_breadth_first {
+        report(&builder.spawn_bfs().join(), limits, start)
+    } else {
+        report(&builder.spawn_dfs().join(), limits, start)
+    }
+}
+
+fn report(checker: &impl Checker<ClusterModel>, limits: Limits, start: Instant) -> Report {
     let elapsed = start.elapsed();
     let mut discoveries = checker.discoveries();
     let is_missing = |property: &stateright::Property<ClusterModel>| {

@@ -104,6 +104,7 @@ fn main() -> ExitCode {
         states: arguments.states,
         time: arguments.minutes.map(|minutes| Duration::from_secs(minutes.saturating_mul(60))),
         threads: arguments.threads,
+        ..Limits::default()
     };
     tell(&explore(model, limits))
 }

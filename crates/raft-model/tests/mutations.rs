@@ -11,7 +11,7 @@ fn scenario(name: &str) -> Scenario {
 /// mistake, there is none among as many states.
 fn finds(mutation: DriverMutation, rule: Rule, scenario: &Scenario) {
     let model = |mutation| ClusterModel::with(scenario.clone(), mutation, vec![rule]);
-    let limits = Limits { states: Some(1_000_000), ..Limits::default() };
+    let limits = Limits { states: Some(1_000_000), is_breadth_first: true, ..Limits::default() };
     let report = explore(model(Some(mutation)), limits);
     let Some((broken, transcript)) = report.counterexample else {
         panic!("{mutation:?}: nothing found in {} states", report.unique_states);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use raft_core::{Index, NodeId};
-use raft_lifecycle::AddressBook;
+use raft_lifecycle::{AddressBook, Addresses};
 
 use crate::known_peers::replace;
 use crate::link::lock;
@@ -20,19 +20,20 @@ pub(crate) struct AddressFile {
 }
 
 impl AddressFile {
-    /// Compares the `hints` with those of the last start. Without a directory, none has changed.
-    pub(crate) fn open(
-        directory: Option<&Path>,
-        hints: &[(NodeId, String)],
-        first_hints: &[(NodeId, String)],
-    ) -> Self {
+    /// Compares the flags with those of the last start. Without a directory, none has changed.
+    pub(crate) fn open(directory: Option<&Path>, now: &Addresses<'_>) -> Self {
         let Some(path) = directory.map(|directory| directory.join(FILE)) else {
             return Self { path: None, book: Mutex::default() };
         };
         // If the file is lost, the flags count as changed. That makes no node call a stranger.
         let stored = AddressBook::parse(&fs::read_to_string(&path).unwrap_or_default());
         let mut book = stored.clone();
-        book.start(hints, first_hints);
+        for peer in book.start(now) {
+            log::warn!(
+                "this node and all others in its flags have new addresses, so it does not call \
+                 {peer} at the earlier one: give {peer} the address of a node that has moved"
+            );
+        }
         let file = Self { path: Some(path), book: Mutex::new(book.clone()) };
         if book != stored {
             file.store(&book);

@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 use pacing::Backoff;
 use raft_core::{ClusterConfig, NodeId, Position};
 use raft_lifecycle::{
-    Caller, Founder, Intent, Marks, Objection, Party, Response, Roster, RosterPeer, Survey, admit,
-    is_ahead, is_guest, review, shows_removal,
+    Addresses, Caller, Founder, Intent, Marks, Objection, Party, Response, Roster, RosterPeer,
+    Survey, admit, is_ahead, is_guest, review, shows_removal,
 };
 
 use crate::address_file::AddressFile;
@@ -61,6 +61,9 @@ pub struct Discovery {
     pub hints: Vec<(NodeId, String)>,
     /// The hints with which the data directory was created, if they are known.
     pub first_hints: Vec<(NodeId, String)>,
+    /// The addresses that the state records for the members, including this node. If it has moved,
+    /// and all hints and contacts are new too, no other member is called at its recorded address.
+    pub records: BTreeMap<NodeId, String>,
     /// Addresses of members whose ids are unknown.
     pub contacts: Vec<String>,
     /// The last log entry at startup.
@@ -71,6 +74,7 @@ pub struct Discovery {
     /// cluster, so it never [yields](Finding::EarlierFounding) to one.
     pub is_restored: bool,
     /// Has no effect.
+    #[deprecated(note = "a caller that cannot be asked is no evidence of an earlier cluster")]
     pub was_always_alone: bool,
     /// Whether the data directory was created by a rejoin, so that all members at that time know
     /// it.
@@ -206,12 +210,18 @@ impl Discoverer {
         let directory = config.directory.as_ref().map(|directory| &*directory.path);
         // A new directory has no last start, so its flags have not changed.
         let is_new = state.last == Position::ORIGIN;
-        let first_hints = if is_new { &state.hints } else { &state.first_hints };
+        let original = if is_new { &state.hints } else { &state.first_hints };
+        // The log may have members that the state does not have yet.
+        let members = state.members.iter().flat_map(|members| members.members());
+        let records = &members.map(|id| (id, String::new())).chain(state.records.clone()).collect();
+        let (own, flags, contacts) =
+            ((config.node_id, &*state.address), &state.hints, &state.contacts);
+        let addresses = Addresses { own, flags, contacts, original, records };
         Self {
             founder: is_founder.then_some(intent),
             is_unwritten: AtomicBool::new(false),
             callers: Mutex::default(),
-            addresses: AddressFile::open(directory, &state.hints, first_hints),
+            addresses: AddressFile::open(directory, &addresses),
             last_at_start: state.last,
             state: Mutex::new(state),
             on_finding,
@@ -322,7 +332,10 @@ impl Discoverer {
 
     /// Makes inquiries while something is amiss, until the network stops.
     pub(crate) fn run(&self, shared: &Arc<Shared>) {
-        let mut backoff = Backoff::new(ROUND_PAUSES.0, ROUND_PAUSES.1);
+        // An empty founder listens only for a few redials before it founds another cluster.
+        let is_inviting = is_successor(&lock(&self.state));
+        let longest = if is_inviting { shared.timing.backoff_max } else { ROUND_PAUSES.1 };
+        let mut backoff = Backoff::new(ROUND_PAUSES.0.min(longest), longest);
         let mut missing_since = None;
         while self.pause(shared, backoff.next_wait()) {
             self.drop_guests(shared);
@@ -367,7 +380,9 @@ impl Discoverer {
     fn follow_records(&self, shared: &Shared, links: &[Arc<Link>]) {
         let applied = lock(&self.state).applied;
         for link in links.iter().filter(|link| !link.is_guest()) {
-            let is_found = link.is_connected() && *lock(&link.recorded) == link.address();
+            // A flag may be another name for the address that the peer announces.
+            let recorded = lock(&link.recorded).clone();
+            let is_found = link.is_connected() && link.addresses().contains(&recorded);
             if is_found && applied.index >= self.last_at_start.index {
                 self.addresses.confirm(link.peer, applied.index);
             }

@@ -119,7 +119,14 @@ fn serve(
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
     let caller = match read_hello(shared, stream, &mut frames) {
         Ok((Protocol { purpose: Purpose::Inquiry, .. }, Ok(hello))) => {
-            shared.note_caller(hello.caller(Purpose::Inquiry, remote.ip()));
+            let caller = hello.caller(Purpose::Inquiry, remote.ip());
+            // A restored cluster expects a member here, so clients may have two clusters.
+            if let Some(caller) =
+                caller.as_ref().filter(|_| hello.cluster_id != shared.me.cluster_id)
+            {
+                lock(&shared.strangers).note_foreign(NodeId::new(hello.from), &caller.address);
+            }
+            shared.note_caller(caller);
             if let Err(error) = roster::respond(shared, stream) {
                 log::debug!("could not respond to the inquiry of {remote}: {error}");
             }
@@ -188,7 +195,10 @@ fn accept_requests(
     let checked = requests::check(shared, hello, member).and_then(|()| {
         let Some(peer) = member else { return Ok(()) };
         shared.me.check_caller(hello)?;
-        shared.known_peers.admit(peer, claimed.as_deref(), hello.credentials()).map(drop)
+        shared
+            .known_peers
+            .admit(shared.me.node_id, peer, claimed.as_deref(), hello.credentials())
+            .map(drop)
     });
     if let Err(refusal) = checked {
         return refuse(
@@ -224,7 +234,14 @@ fn accept_caller(
     let claimed = shared.links.get(peer);
     let admitted = checked
         .and_then(|()| claimed.as_ref().map_or(Ok(()), |link| check_place(link, hello)))
-        .and_then(|()| shared.known_peers.admit(peer, claimed.as_deref(), hello.credentials()));
+        .and_then(|()| {
+            shared.known_peers.admit(
+                shared.me.node_id,
+                peer,
+                claimed.as_deref(),
+                hello.credentials(),
+            )
+        });
     let admission = match admitted {
         Ok(admission) => admission,
         Err(refusal) => {

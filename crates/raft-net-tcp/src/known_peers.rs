@@ -130,6 +130,7 @@ impl KnownPeers {
     /// send to it.
     pub(crate) fn admit(
         &self,
+        me: NodeId,
         peer: NodeId,
         link: Option<&Link>,
         credentials: Credentials<'_>,
@@ -151,7 +152,7 @@ impl KnownPeers {
             {
                 directories.forget(peer);
             }
-            return Err(refusal(peer, objection, &own, &other));
+            return Err(refusal(me, peer, objection, &own, &other));
         }
         if let (Some(directories), Some(shown)) = (&mut state.directories, claim.directory) {
             match directories.peers.met.get(&peer) {
@@ -265,7 +266,7 @@ fn feature_level(profile: Option<Profile>) -> u32 {
     profile.map_or(0, |profile| profile.introduction().feature_level)
 }
 
-fn refusal(peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Refusal {
+fn refusal(me: NodeId, peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Refusal {
     let (code, sentence) = match objection {
         Objection::Timeline => {
             let [theirs, own] = [other, own].map(|party| party.timeline.unwrap_or_default());
@@ -280,7 +281,7 @@ fn refusal(peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Re
         ),
         Objection::NoMember => (
             RefusalCode::Sender,
-            format!("{peer} is not a peer of the other node: add it there, or correct its id"),
+            format!("{peer} is not a peer of {me}: add it there, or correct its id"),
         ),
         Objection::Directory => (
             RefusalCode::Directory,
@@ -291,9 +292,7 @@ fn refusal(peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Re
         ),
         Objection::Unproven => (
             RefusalCode::Undecided,
-            format!(
-                "{peer} or the other node has no state yet, so they may belong to different clusters"
-            ),
+            format!("{peer} or {me} has no state yet, so they may belong to different clusters"),
         ),
         Objection::OwnDirectory => (
             RefusalCode::Undecided,

@@ -61,8 +61,8 @@
 //! - `snapshot` sends and receives snapshots, and `requests` has connections for the application's
 //!   own protocol.
 //! - `discovery` finds members that have joined or moved, with the `roster` of other nodes and the
-//!   flags in `address_file`. `strangers` remembers the nodes that were not admitted, and `reception`
-//!   responds while a node has no network yet. The rules that they apply are in `raft-lifecycle`.
+//!   flags in `address_file`. `strangers` remembers the nodes that were not admitted, and
+//!   `reception` responds while a node has no network yet. Their rules are in `raft-lifecycle`.
 //! - `network` starts and stops the threads; `link` is the state that they share, and `links` the
 //!   set of peers.
 //!

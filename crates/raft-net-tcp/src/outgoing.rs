@@ -211,7 +211,8 @@ fn open_at(
         match shake_hands(shared, link, protocol, &*stream, &mut frames)? {
             Answer::Acceptance(Acceptance { client_address, claim, profile, details }) => {
                 let credentials = Credentials { claim, profile, details: details.as_ref() };
-                let met = shared.known_peers.admit(link.peer, Some(link), credentials);
+                let met =
+                    shared.known_peers.admit(shared.me.node_id, link.peer, Some(link), credentials);
                 drop(met.map_err(ConnectError::NotWanted)?);
                 link.note_release(details.as_ref());
                 if purpose == Purpose::Messages {

@@ -210,7 +210,8 @@ impl<B: Backend> Engine<B> {
         let Parts { mut replica, clock, log, peers, cluster, snapshot_files, fail, problems } =
             parts;
         replica.note_records(log.record_sizes());
-        let problems = problems.for_new_node();
+        let dir = peers.network.directory.as_ref().map(|directory| directory.path.clone());
+        let problems = problems.for_new_node(dir);
         let thread = |source| raft_net_tcp::StartError::Thread { source };
         // Threads that submit requests have their own senders. The inbox ends with the last one.
         let EventSenders { inside, clients: _, peers: from_peers } = senders;

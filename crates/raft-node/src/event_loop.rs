@@ -236,7 +236,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
     fn has_halted(&self) -> bool {
         if let Some(leader) = self.replica.contradicted_by() {
             // Committed data is lost on some node, and every further response could be wrong.
-            self.problems.halt(&Problem::Contradiction { leader });
+            self.problems.halt_as_superseded(&Problem::Contradiction { leader }, "");
         }
         self.problems.fatal().is_some()
     }

@@ -134,17 +134,29 @@ impl Inquirer {
                     if self.tls_failures.insert(address.clone()) {
                         warn!("cannot connect to {address}: {why}");
                     }
-                    Response::Silence
+                    self.probe_without_tls(&address)
                 }
                 Err(_) => Response::Silence,
             };
             (address, response)
         });
-        self.survey.record(responses.collect::<Vec<_>>());
+        let responses: Vec<_> = responses.collect();
+        self.survey.record(responses);
         if self.listens_since.elapsed() >= self.listening {
             self.survey.finish_listening();
         }
         self.take_callers();
+    }
+
+    /// Tells a node with other TLS settings from a proxy that has nothing behind it. Both may just
+    /// close a TLS connection, but every node responds to plaintext, if only with a rejection.
+    fn probe_without_tls(&self, address: &str) -> Response {
+        let outcomes = inquire_all([address.to_owned()].into(), &Security::default(), self.timeout);
+        match outcomes.first() {
+            Some((_, Err(RequestsError::Failed(_)))) => Response::Silence,
+            // It is not authenticated, so it is only a reason to wait.
+            _ => Response::Secured,
+        }
     }
 
     fn take_callers(&mut self) {

@@ -4,20 +4,17 @@
 //! | --- | --- |
 //! | `identity` | the node's [`Marks`] |
 //! | `joined` | the node was no founder, and which id it has asked for |
-//! | `rejoining` | a [`Rejoin`] is unfinished |
-//! | `superseded` | the directory is [`Superseded`] |
+//! | `rejoining` | a [`Rejoin`](crate::Rejoin) is unfinished |
+//! | `superseded` | the directory is [`Superseded`](crate::Superseded) |
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 pub use raft_lifecycle::Resolution;
-use raft_lifecycle::{Contents, Former, Intent, Marks};
+use raft_lifecycle::{Former, Intent, Marks};
 use raft_net_tcp::PEERS_FILE;
 use raft_storage::{FileDisk, META_FILE};
-
-use crate::rejoin::Rejoin;
-use crate::superseded::Superseded;
 
 const IDENTITY: &str = "identity";
 const JOINED: &str = "joined";
@@ -27,21 +24,23 @@ pub(crate) const SUPERSEDED: &str = "superseded";
 /// Reads and writes the markers of one data directory. Every change is durable on return.
 #[derive(Clone, Debug)]
 pub struct Markers {
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
 }
 
 /// Tells the node in `dir` what it cannot find out: whether it is a member of the cluster that
 /// claims it. The node may be waiting, or stopped.
 ///
-/// [`Resolution::Separate`] lets an empty node found a cluster, and lets a [`Superseded`] one
-/// continue. Use it only if the other cluster is unrelated, or gone for good.
+/// [`Resolution::Separate`] lets an empty node found a cluster, and lets a
+/// [`Superseded`](crate::Superseded) one continue. Use it only if the other cluster is unrelated,
+/// or gone for good.
 ///
 /// # Errors
 ///
-/// If the directory has a node that is in no doubt, or cannot be written.
+/// If no node has waited in the directory, it has a node that is in no doubt, or it cannot be
+/// written.
 pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> {
     let markers = Markers::new(dir.as_ref());
-    let is_rejoining = Rejoin::is_unfinished(&markers.dir);
+    let is_rejoining = markers.is_rejoining();
     if is_rejoining && resolution == Resolution::Separate {
         let why = "it has begun to rejoin: to start over, empty the directory";
         return Err(io::Error::new(ErrorKind::InvalidInput, why));
@@ -49,6 +48,11 @@ pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> 
     if markers.has_usable_log() {
         let why = "it has its data and is not suspended, so there is nothing to resolve";
         return Err(io::Error::new(ErrorKind::InvalidInput, why));
+    }
+    // A wrong path must not look like a success.
+    if ![IDENTITY, SUPERSEDED, REJOINING].iter().any(|name| markers.dir.join(name).exists()) {
+        let why = "no node has waited in this directory: use the one in the node's message";
+        return Err(io::Error::new(ErrorKind::NotFound, why));
     }
     let mut marks = markers.marks()?;
     marks.resolution = Some(resolution);
@@ -81,17 +85,7 @@ impl Markers {
         self.dir.join(PEERS_FILE).exists() || self.has_joined()
     }
 
-    /// Returns what the directory holds. Reads the whole log of a superseded one, and tells its
-    /// commands apart with `is_of_client`.
-    pub fn contents(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<Contents> {
-        Ok(match Superseded::find(&self.dir)? {
-            Some(it) => Contents::Superseded { has_client_data: it.is_written(is_of_client)? },
-            None if self.has_usable_log() => Contents::Log { has_peers: self.has_met_others() },
-            None => Contents::Empty,
-        })
-    }
-
-    /// Returns true if the directory is [`Superseded`].
+    /// Returns true if the directory is [`Superseded`](crate::Superseded).
     pub fn is_superseded(&self) -> bool {
         self.dir.join(SUPERSEDED).exists()
     }
@@ -112,7 +106,7 @@ impl Markers {
     pub fn marks_of_empty(&self, intent: &Intent) -> io::Result<Marks> {
         let mut marks = self.marks()?;
         // Version 0.1.2 has left no other trace of an interrupted rejoin.
-        if Rejoin::is_unfinished(&self.dir) {
+        if self.is_rejoining() {
             marks.former.get_or_insert_with(|| Former::new(intent.id, intent.cluster_id, ""));
         }
         Ok(marks)
@@ -124,6 +118,11 @@ impl Markers {
             text if text.is_empty() => self.remove(IDENTITY),
             text => self.replace(IDENTITY, &text),
         }
+    }
+
+    /// Lets [`resolve`] recognise the directory of a waiting node. It stores no mark.
+    pub fn note_waiting(&self) -> io::Result<()> {
+        if self.dir.join(IDENTITY).exists() { Ok(()) } else { self.replace(IDENTITY, "") }
     }
 
     /// Stores that the node was a member.
@@ -145,26 +144,6 @@ impl Markers {
         self.store(&marks)
     }
 
-    /// Empties a superseded directory, so that its node is a former member. `save` is called before
-    /// the first file is removed.
-    pub fn discard(
-        &self,
-        intent: &Intent,
-        state_file: &Path,
-        save: impl FnOnce() -> io::Result<()>,
-    ) -> io::Result<()> {
-        let Some(superseded) = Superseded::find(&self.dir)? else { return Ok(()) };
-        let mut marks = Marks::default();
-        let source = superseded.contact.clone().unwrap_or_default();
-        marks.former = Some(Former::new(intent.id, intent.cluster_id, source));
-        marks.resolution = self.marks()?.resolution;
-        save()?;
-        self.store(&marks)?;
-        superseded.discard(state_file)?;
-        self.remove(JOINED)?;
-        self.remove(SUPERSEDED)
-    }
-
     /// Returns true if the node learns the members from its log, because it was no founder.
     pub fn has_joined(&self) -> bool {
         self.dir.join(JOINED).exists()
@@ -178,6 +157,11 @@ impl Markers {
     /// Stores under which id the node joins, or that it is a founder.
     pub fn set_joined(&self, id: Option<u64>) -> io::Result<()> {
         id.map_or_else(|| self.remove(JOINED), |id| self.replace(JOINED, &format!("{id}\n")))
+    }
+
+    /// If the marker cannot be checked, the normal start fails for the same reason and reports it.
+    pub(crate) fn is_rejoining(&self) -> bool {
+        self.dir.join(REJOINING).exists()
     }
 
     fn read(&self, name: &str) -> io::Result<Option<String>> {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -16,7 +15,6 @@ use raft_net_tcp::{Discovery, Finding, Introduction, NetEvent, Network, RefusalC
 
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ClusterVersion, Event};
-use crate::superseded::Superseded;
 
 /// The shortest time between two warnings that a peer refuses this node although it continues.
 const REFUSAL_PAUSE: Duration = Duration::from_mins(10);
@@ -55,7 +53,6 @@ pub(crate) fn start<A: Application>(
 ) -> Result<Network, StartError> {
     let PeerSettings { listener, network: config, feature_level, longest_round_trip } = settings;
     let monitor = AdmissionMonitor {
-        dir: config.directory.as_ref().map(|directory| directory.path.clone()),
         has_history,
         peers: peers_now,
         state: Arc::new(Mutex::new((Rejections::default(), LogThrottle::new(REFUSAL_PAUSE)))),
@@ -106,7 +103,6 @@ pub(crate) fn start<A: Application>(
 /// Halts the node if the other nodes refuse its data directory.
 #[derive(Clone)]
 struct AdmissionMonitor {
-    dir: Option<PathBuf>,
     has_history: Arc<AtomicBool>,
     /// The other nodes to which this one connects.
     peers: Arc<Mutex<BTreeSet<NodeId>>>,
@@ -130,12 +126,7 @@ impl AdmissionMonitor {
         } else {
             Problem::RefusedByMajority { peer }
         };
-        // Several peers may call at the same time, and only one writes the marker.
-        self.problems.halt_after(&problem, || {
-            if let Some(Err(error)) = self.dir.as_ref().map(|dir| Superseded::mark(dir, address)) {
-                log::error!("cannot mark the data directory as superseded: {error}");
-            }
-        });
+        self.problems.halt_as_superseded(&problem, address);
     }
 
     fn accepted(&self, peer: NodeId) {

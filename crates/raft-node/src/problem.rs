@@ -1,6 +1,7 @@
 //! [`Problem`]: what an operator has to know, and what ends a node.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -8,13 +9,15 @@ use raft_core::NodeId;
 use raft_storage::thread::LogFailure;
 
 use crate::callbacks;
+use crate::superseded::Superseded;
 
 /// A condition that the operator must know about. It displays as a full sentence.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Problem {
     /// The leader's log conflicts with entries that this node knows to be committed, so some node
-    /// has lost committed entries.
+    /// has lost committed entries. The directory is [`Superseded`], because it
+    /// may hold the only copy.
     Contradiction {
         /// The leader.
         leader: NodeId,
@@ -32,7 +35,7 @@ pub enum Problem {
         peer: NodeId,
     },
     /// This node lost its data directory and bootstrapped a second cluster with the same id. Its
-    /// directory is [`Superseded`](crate::Superseded).
+    /// directory is [`Superseded`].
     EarlierFounding {
         /// A member of the first cluster.
         peer: NodeId,
@@ -149,6 +152,8 @@ struct NodeState {
     is_over: Mutex<bool>,
     /// The problem that has halted the node, in a process that continues.
     fatal: OnceLock<Problem>,
+    /// The data directory, if the node has one.
+    dir: Option<PathBuf>,
 }
 
 impl ProblemHandler {
@@ -166,8 +171,8 @@ impl ProblemHandler {
     }
 
     /// Returns the handler for a node that starts.
-    pub(crate) fn for_new_node(&self) -> Self {
-        Self { node: Arc::default(), ..self.clone() }
+    pub(crate) fn for_new_node(&self, dir: Option<PathBuf>) -> Self {
+        Self { node: Arc::new(NodeState { dir, ..NodeState::default() }), ..self.clone() }
     }
 
     /// Reports a problem, and halts the node if it is fatal.
@@ -185,8 +190,20 @@ impl ProblemHandler {
         self.halt_after(problem, || {});
     }
 
-    /// Like [`halt`](Self::halt), but first calls `prepare`, unless the node has already ended.
-    pub(crate) fn halt_after(&self, problem: &Problem, prepare: impl FnOnce()) {
+    /// Like [`halt`](Self::halt), but first marks the data directory as [`Superseded`], so that no
+    /// restart serves from it. `contact` is the address of a node of the other history, or empty.
+    pub(crate) fn halt_as_superseded(&self, problem: &Problem, contact: &str) {
+        // Several threads may get here at the same time, and only one writes the marker.
+        self.halt_after(problem, || {
+            if let Some(Err(error)) =
+                self.node.dir.as_ref().map(|dir| Superseded::mark(dir, contact))
+            {
+                log::error!("cannot mark the data directory as superseded: {error}");
+            }
+        });
+    }
+
+    fn halt_after(&self, problem: &Problem, prepare: impl FnOnce()) {
         let mut is_over = self.node.is_over.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::replace(&mut *is_over, true) {
             return;

@@ -108,9 +108,7 @@ impl Rejoin {
 
     /// Returns true if an earlier rejoin was interrupted.
     pub fn is_unfinished(dir: &Path) -> bool {
-        // If the marker cannot be checked, the normal start fails for the same reason and reports
-        // it.
-        dir.join(REJOINING).exists()
+        Markers::new(dir).is_rejoining()
     }
 
     /// Sets the address at which the other members reach this node. It may have changed.
@@ -373,7 +371,7 @@ pub enum RejoinError {
 }
 
 impl RejoinError {
-    /// Converts the reason why a node has not started after this `timeout`, if it is about a rejoin.
+    /// Converts the reason why a node has not started after `timeout`, if it is about a rejoin.
     pub(crate) fn of(reason: &Reason, timeout: Duration) -> Option<Self> {
         Some(match *reason {
             Reason::MembersSilent(ref silent) => {

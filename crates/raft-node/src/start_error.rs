@@ -86,9 +86,9 @@ impl fmt::Display for StartError {
             Self::Rejoin(error) => error.fmt(f),
             Self::Superseded { marker } => write!(
                 f,
-                "this data directory belongs to a second cluster with the same id, and holds \
-                 writes that the first one lacks ({} marks it): move it away to rejoin the first \
-                 cluster, or keep it with raft_node::resolve",
+                "this data directory holds writes that the cluster lacks, because it belongs to a \
+                 second cluster with the same id or a leader has contradicted it ({} marks it): \
+                 move it away to rejoin, or keep it with raft_node::resolve",
                 marker.display()
             ),
             Self::Undecided(why) => write!(f, "this empty node has not started: {why}"),

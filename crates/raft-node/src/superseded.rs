@@ -1,17 +1,19 @@
-//! [`Superseded`]: a data directory that was created in place of a lost one.
+//! [`Superseded`]: a data directory whose history is not that of its cluster.
 //!
 //! A member that starts on an empty directory while the others are down cannot know that it has
 //! lost its data. It starts as a founder, and may even found a second cluster. When it meets the
-//! earlier one, it marks its directory and stops. No node serves from a marked directory again:
+//! earlier one, it marks its directory and stops. So does a node whose committed entries a leader
+//! contradicts. No node serves from a marked directory again:
 //!
 //! - If no client has written to it, the next start discards it, and the node rejoins.
-//! - Otherwise only the operator can [decide](crate::resolve) which of the two clusters counts.
+//! - Otherwise only the operator can [decide](crate::resolve) which history counts.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use raft_core::{Index, Payload};
+use raft_lifecycle::{Contents, Former, Intent, Marks};
 use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
 use raft_storage::{FileDisk, Log, META_FILE, Options};
 
@@ -20,7 +22,8 @@ use crate::markers::{Markers, SUPERSEDED, remove};
 /// The size of one read of the log.
 const READ_BYTES: usize = 1 << 20;
 
-/// A data directory that was bootstrapped although its node belonged to an existing cluster.
+/// A data directory that was bootstrapped although its node belonged to an existing cluster, or
+/// whose committed entries a leader has contradicted.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Superseded {
@@ -75,7 +78,7 @@ impl Superseded {
         self.discard(state_file).map(|()| true)
     }
 
-    pub(crate) fn is_written(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
+    fn is_written(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
         // Without the meta file, an earlier attempt has checked the log, and was interrupted.
         if !self.dir.join(META_FILE).try_exists()? {
             return Ok(false);
@@ -83,7 +86,7 @@ impl Superseded {
         is_written(FileDisk::create(&self.dir).map_err(io::Error::other)?, is_of_client)
     }
 
-    pub(crate) fn discard(&self, state_file: &Path) -> io::Result<()> {
+    fn discard(&self, state_file: &Path) -> io::Result<()> {
         remove(&self.dir.join(META_FILE))?;
         durable_fs::sync_directory(&self.dir)?;
         // Only files of the node: the operator may keep others here.
@@ -98,6 +101,39 @@ impl Superseded {
         }
         remove(state_file)?;
         durable_fs::sync_directory(&self.dir)
+    }
+}
+
+#[expect(clippy::missing_errors_doc, reason = "each fails if the disk does")]
+impl Markers {
+    /// Returns what the directory holds. Reads the whole log of a superseded one, and tells its
+    /// commands apart with `is_of_client`.
+    pub fn contents(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<Contents> {
+        Ok(match Superseded::find(&self.dir)? {
+            Some(it) => Contents::Superseded { has_client_data: it.is_written(is_of_client)? },
+            None if self.has_usable_log() => Contents::Log { has_peers: self.has_met_others() },
+            None => Contents::Empty,
+        })
+    }
+
+    /// Empties a superseded directory, so that its node is a former member. `save` is called before
+    /// the first file is removed.
+    pub fn discard(
+        &self,
+        intent: &Intent,
+        state_file: &Path,
+        save: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Some(superseded) = Superseded::find(&self.dir)? else { return Ok(()) };
+        let mut marks = Marks::default();
+        let source = superseded.contact.clone().unwrap_or_default();
+        marks.former = Some(Former::new(intent.id, intent.cluster_id, source));
+        marks.resolution = self.marks()?.resolution;
+        save()?;
+        self.store(&marks)?;
+        superseded.discard(state_file)?;
+        self.set_joined(None)?;
+        self.remove(SUPERSEDED)
     }
 }
 

@@ -59,7 +59,7 @@ fn every_mistake_that_is_not_rare_is_noticed() {
         if RARE.contains(&mistake.to_string().as_str()) {
             continue;
         }
-        match campaign.hunting(mistake).run(|_| {}).failure {
+        match hunt(&campaign, mistake) {
             Some((seed, violation)) => println!("{mistake}, seed {seed}: {violation}"),
             None => panic!("{mistake} was not found in {} seeds", campaign.seeds),
         }
@@ -84,7 +84,17 @@ fn find_in_clusters(name: &str, seeds: u64) -> Option<(u64, Violation)> {
     let mistake = Mistake::named(name).expect("a mistake of this name");
     let overrides = Overrides::default();
     let campaign = Campaign { from: 0, seeds, time: Duration::MAX, jobs: jobs(), overrides };
-    campaign.hunting(mistake).run(|_| {}).failure
+    hunt(&campaign, mistake)
+}
+
+/// Returns the first seed of clusters that finds the mistake. It must pass without it.
+fn hunt(campaign: &Campaign, mistake: Mistake) -> Option<(u64, Violation)> {
+    let hunting = campaign.hunting(mistake);
+    let (seed, violation) = hunting.run(|_| {}).failure?;
+    let overrides = Overrides { mistake: None, ..hunting.overrides };
+    let without = Campaign { from: seed, seeds: 1, overrides, ..hunting };
+    assert_eq!(without.run(|_| {}).failure, None, "without {mistake}");
+    Some((seed, violation))
 }
 
 #[test]

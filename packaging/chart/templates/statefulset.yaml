@@ -59,7 +59,6 @@ spec:
             - --node-id=$(POD_NAME)
             - --name=$(POD_NAME)
             - --cluster={{ include "quorate.founders" . }}
-            - --bootstrap=all
             - --advertise={{ $host }}:2380
             - --bind={{ .Values.listenAddress }}:2380
             - --client-bind={{ .Values.listenAddress }}:2379
@@ -82,6 +81,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # A variable, because releases up to 0.1.2 reject the flag.
+            - name: KV_BOOTSTRAP
+              value: all
             # Shared disks and CPU limits cause longer pauses than the default timing allows for.
             # These are variables so that extraArgs can override them.
             - name: KV_HEARTBEAT_INTERVAL

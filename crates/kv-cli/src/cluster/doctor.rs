@@ -30,11 +30,9 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let (cluster, can_serve) = status::observe(client)?;
-    let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
-    let addresses = up.filter_map(|row| Some((row.member.id, row.member.client_address.as_ref()?)));
     let config = client.config().with_timeout(NODE_TIMEOUT);
     let details: Vec<_> =
-        addresses.map(|(id, address)| ask(id, address, &config, can_serve)).collect();
+        running(&cluster).map(|(id, address)| ask(id, address, &config, can_serve)).collect();
     let findings = diagnose(&cluster, can_serve, &details, &health::survey(client, &cluster));
     print(&cluster, &findings, &unprotected_ports(&details), format, out)?;
     match findings.len() {
@@ -43,6 +41,23 @@ pub(crate) fn run(
         1 => Err(Failure::Unhealthy("found 1 problem".into())),
         count => Err(Failure::Unhealthy(format!("found {count} problems"))),
     }
+}
+
+/// Returns what the nodes wait for that were rolled back.
+pub(super) fn awaited_members(client: &Client, cluster: &ClusterStatus) -> Vec<Finding> {
+    let ask = |(id, address)| {
+        let metrics = fetch_metrics(address, &client.config(), &Deadline::after(NODE_TIMEOUT));
+        Some(kv_doctor::awaited_members(cluster, id, &metrics.ok()?))
+    };
+    // Such a node never leads.
+    let leader = status::leader(cluster).map(|(id, _)| id);
+    running(cluster).filter(|(id, _)| Some(*id) != leader).filter_map(ask).flatten().collect()
+}
+
+/// Returns the ids and client addresses of the nodes that have responded.
+fn running(cluster: &ClusterStatus) -> impl Iterator<Item = (u64, &str)> {
+    let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
+    up.filter_map(|row| Some((row.member.id, row.member.client_address.as_deref()?)))
 }
 
 /// Asks one node. What it does not answer is not checked: its status says whether it is up.

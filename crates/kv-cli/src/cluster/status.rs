@@ -11,7 +11,7 @@ use kv_doctor::{Finding, Survey};
 use serde::Serialize;
 
 use crate::args::commands::Required;
-use crate::cluster::health;
+use crate::cluster::{doctor, health};
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
@@ -49,7 +49,8 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (cluster, has_quorum) = observe(client)?;
     let survey = health::survey(client, &cluster);
-    let findings = survey.findings(&cluster);
+    let mut findings = survey.findings(&cluster);
+    findings.extend(doctor::awaited_members(client, &cluster));
     written(match format {
         Format::Text | Format::Table => {
             let table = table(&cluster, output::terminal_columns());

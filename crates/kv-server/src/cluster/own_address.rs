@@ -8,6 +8,8 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use addresses::Address;
 use kv_proto::{Member, MemberCommand, MemberRecords};
 
+use crate::config::is_anywhere;
+
 /// The addresses of this node, as its flags give them.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnAddress {
@@ -43,11 +45,6 @@ impl OwnAddress {
         };
         (!is_known).then_some(MemberCommand::Move { id: self.id, raft_address, client_address })
     }
-}
-
-/// Returns true for an address such as `0.0.0.0:8080`, which other machines cannot connect to.
-pub(crate) fn is_anywhere(address: &Address) -> bool {
-    address.to_socket_addr().is_some_and(|address| address.ip().is_unspecified())
 }
 
 /// Returns the local IP address that reaches one of `others`. They reach this node there.

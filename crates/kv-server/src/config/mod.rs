@@ -28,6 +28,7 @@ pub(crate) use members::cluster_id_of;
 pub(crate) use node_id::host_name;
 pub use options::NodeOptions;
 pub use origins::Origins;
+pub(crate) use place::is_anywhere;
 pub use settings::Settings;
 pub(crate) use settings::{MemberSettings, SettingsError, state_file};
 pub use timing::{Timing, TimingMode};

@@ -33,14 +33,18 @@ pub struct NodeOptions {
     pub cluster_id: Option<u64>,
 
     /// When a node with an empty data directory may found the cluster, if no other node knows of
-    /// one: with a 'majority' of the nodes in --cluster, only when 'all' of them are new, or 'never'.
-    /// Use 'all' wherever volumes can be lost
+    /// one: with a 'majority' of the nodes in --cluster, only when 'all' of them are new, or
+    /// 'never'. Use 'all' wherever volumes can be lost
     #[arg(long, value_name = "WHEN", default_value_t)]
     pub bootstrap: Bootstrap,
 
     /// Text that tells this cluster from others with the same --cluster
     #[arg(long, value_name = "TEXT", hide = true)]
     pub cluster_token: Option<String>,
+
+    /// Where the other members may be, for a node that has its data
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', hide = true)]
+    pub initial_peers: Vec<Address>,
 
     /// Address to listen on for clients. Repeat the flag to add more, such as 127.0.0.1:2379
     /// or unix:PATH. With TLS, `http://HOST:PORT` and unix:PATH also serve clients without it, and

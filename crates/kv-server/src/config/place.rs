@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use addresses::Address;
 use raft_core::NodeId;
 use raft_lifecycle::{Intent, Place};
 
 use super::members::{Members, cluster_id_of};
 use super::settings::Settings;
-use crate::cluster::own_address::is_anywhere;
+
+/// Returns true for an address such as `0.0.0.0:8080`, which other machines cannot connect to.
+pub(crate) fn is_anywhere(address: &Address) -> bool {
+    address.to_socket_addr().is_some_and(|address| address.ip().is_unspecified())
+}
 
 impl Settings {
     /// Returns what the flags say about the node's place.

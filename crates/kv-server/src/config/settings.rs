@@ -43,6 +43,8 @@ pub struct Settings {
     pub(crate) is_id_of_host: bool,
     pub(crate) is_cluster_id_given: bool,
     pub(crate) cluster_token: Option<String>,
+    /// The other addresses in etcd's `--initial-cluster`, after the first start.
+    pub(crate) initial_peers: Vec<Address>,
     /// The distance of the client port from the Raft port, at members of an earlier release.
     pub(crate) client_port_offset: u16,
     /// The process is this node alone, so it may replace itself with a new run.
@@ -261,6 +263,7 @@ impl Settings {
             is_id_of_host,
             is_cluster_id_given: options.cluster_id.is_some(),
             cluster_token: options.cluster_token,
+            initial_peers: options.initial_peers,
             client_port_offset: options.client_port_offset,
             restarts_itself: false,
             halt: Halt::default(),

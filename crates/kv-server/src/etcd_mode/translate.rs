@@ -13,8 +13,7 @@ use raft_storage::LogIdentity;
 use super::Translation;
 use super::catalogue::{self, Fate};
 use super::given::Given;
-use crate::cluster::own_address::is_anywhere;
-use crate::config::Members;
+use crate::config::{Members, is_anywhere};
 
 /// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
 const MAX_REQUEST_BYTES: u64 = 3 << 19;
@@ -290,6 +289,11 @@ impl<'a> Translator<'a> {
         if let Some(stored) = stored {
             self.flag("node-id", stored.node_id.get());
             self.flag("cluster-id", format!("{:x}", stored.cluster_id));
+            // Except that a copy of a cluster must find its own members, and not the original.
+            let others = members.iter().filter(|it| it.0 != name).map(|it| &it.1[0].address);
+            if let Some(others) = Some(joined(others)).filter(|it| !it.is_empty()) {
+                self.flag("initial-peers", others);
+            }
             return Ok(());
         }
         // The takeover finds the members in etcd's files.

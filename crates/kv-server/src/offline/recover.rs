@@ -84,7 +84,8 @@ pub fn run(
          old files are in {aside}\n\
          start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
          Its usual flags work too. Never start the other members on their old data: with their \
-         usual flags and empty data directories, they join the new cluster.",
+         usual flags and empty data directories, they join the new cluster. If this node was no \
+         founder, first give it the addresses of the founders in --join.",
         new.identity.cluster_id,
         new.recovered.last,
         dir.display(),

@@ -38,7 +38,7 @@ pub(crate) fn copy_aside(dir: &Path) -> Result<PathBuf, OfflineError> {
     let partial = dir.join(PARTIAL);
     files::remove(&partial)?;
     FileDisk::create(&partial)?;
-    // Copies, because the log reuses its files. A second cluster has not run for long.
+    // Copies, because the log reuses its files. This is rare, and the data may be the only copy.
     files::copy_all(dir, &partial, |name| name != LOCK_FILE)?;
     files::sync(&partial)?;
     let names = (1..u32::MAX).map(|number| dir.join(format!("{SET_ASIDE}-{number}")));

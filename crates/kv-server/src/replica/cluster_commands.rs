@@ -150,6 +150,10 @@ impl ClusterCommands {
         if let Some(begin) = &self.begin {
             return self.queued.push(begin.clone());
         }
+        // Only responses count that come after the rise has become possible, also by a removal.
+        if self.common_level(members) <= self.feature_level {
+            self.confirmed.clear();
+        }
         let is_current = |id: NodeId| id == self.own || self.confirmed.contains(&id);
         let may_rise = self.is_founder || members.members().all(is_current);
         let level = if may_rise { self.common_level(members) } else { 0 }.max(self.feature_level);
@@ -261,6 +265,19 @@ mod tests {
         assert_eq!(start(2, 0), []);
         assert_eq!(start(2, FEATURE_LEVEL), [], "node 3 may be down by now");
         commands.confirm(node(3));
+        assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
+    }
+
+    #[test]
+    fn a_response_does_not_count_if_it_came_before_the_last_old_member_was_removed() {
+        let mut commands = commands(ClusterState::default());
+        commands.learn_level(node(2), FEATURE_LEVEL);
+        commands.learn_level(node(3), 0);
+        commands.confirm(node(2));
+        assert_eq!(due(&mut commands, 0, &ClusterConfig::of_voters([1, 2, 3].map(node))), []);
+        let members = ClusterConfig::of_voters([1, 2].map(node));
+        assert_eq!(due(&mut commands, 0, &members), [], "node 2 may be down by now");
+        commands.confirm(node(2));
         assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
     }
 

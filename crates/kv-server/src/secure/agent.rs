@@ -29,8 +29,7 @@ use super::{issue, join_token};
 use crate::admission::inspect;
 use crate::auth::{hash, random_key};
 use crate::cluster::node_calls::NodeCalls;
-use crate::cluster::own_address::is_anywhere;
-use crate::config::{Automatic, Settings, host_name};
+use crate::config::{Automatic, Settings, host_name, is_anywhere};
 use crate::replica::Event;
 
 /// The pause between two looks at the keyring, and the one while a founder waits for its cluster.

@@ -149,8 +149,8 @@ fn fetch(
 }
 
 /// Listens for a member of a secure cluster that is calling this node's address. A founder that has
-/// lost its data directory has lost its certificate too, so all it can see of the caller is the host
-/// name in the TLS handshake.
+/// lost its data directory has lost its certificate too, so all it can see of the caller is the
+/// host name in the TLS handshake.
 pub(crate) fn await_member(settings: &Settings) -> Result<Option<IpAddr>, String> {
     let redial = raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
     // A port that is in use is reported when the node starts.

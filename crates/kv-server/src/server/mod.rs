@@ -495,7 +495,8 @@ fn problem_handler(settings: &Settings) -> ProblemHandler {
     let tell = move |problem: &Problem| {
         let explained = log_messages::problem(problem, own, &members, &dir);
         if problem.is_fatal() {
-            if restarts_itself {
+            // The next run rejoins, or waits. After a contradiction the exit alerts the operator.
+            if restarts_itself && !matches!(problem, Problem::Contradiction { .. }) {
                 restart_if_superseded(&dir);
             }
             return halt.because(&explained);

@@ -16,7 +16,7 @@ use kv_proto::{
 use raft_net_tcp::{RequestsError, Roster, Security};
 use wire::transport::Transport;
 
-use crate::cluster::own_address::is_anywhere;
+use crate::config::is_anywhere;
 
 /// How long a member may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

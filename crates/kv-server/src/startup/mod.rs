@@ -2,10 +2,11 @@
 //!
 //! Reading order: `sequence` inspects, decides and executes, with the rules of `raft-lifecycle`.
 //! `placement` validates the flags. The plans are executed by `join`, `rejoin`, `twin` and
-//! `takeover`, and `contact` asks the cluster for them. `waiting` says why a node waits, and `lobby`
-//! responds to probes and clients meanwhile. `recovery` opens the log and the store, and creates the
-//! replica. `peers` has the network settings, and `start_error` the reasons why a node does not
-//! start. `descriptors` limits the number of clients, and `ports` says how well they are protected.
+//! `takeover`, and `contact` asks the cluster for them. `waiting` says why a node waits, and
+//! `lobby` responds to probes and clients meanwhile. `recovery` opens the log and the store, and
+//! creates the replica. `peers` has the network settings, and `start_error` the reasons why a node
+//! does not start. `descriptors` limits the number of clients, and `ports` says how well they are
+//! protected.
 
 mod contact;
 pub(crate) mod descriptors;

@@ -51,11 +51,16 @@ pub(crate) fn discovery(
     if let Some(agent) = agent {
         discovery.security = agent.enrolling(discovery.security);
     }
-    let hints = settings.listed.as_ref().unwrap_or(&settings.members).others(own);
+    let hints = settings.listed.iter().flat_map(|listed| listed.others(own));
     // A host that has joined again is listed under the id that it had.
     discovery.hints = hints.filter(|(_, address)| *address != discovery.address).collect();
     discovery.first_hints = first.iter().flat_map(|first| first.others(own)).collect();
-    discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
+    let founded = first.iter().flat_map(Members::iter).map(|(id, at)| (id, at.to_string()));
+    let moved = store.member_records().0.iter().map(|(id, it)| (*id, it.raft_address.clone()));
+    let records = founded.chain(moved.filter(|(_, address)| !address.is_empty()));
+    discovery.records = records.map(|(id, address)| (NodeId::new(id), address)).collect();
+    let contacts = settings.contacts.iter().chain(&settings.initial_peers);
+    discovery.contacts = contacts.map(ToString::to_string).collect();
     discovery.applied = position(store.position());
     discovery.names = member_names(store);
     discovery.has_joined = markers.has_joined();

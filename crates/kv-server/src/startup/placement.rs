@@ -13,8 +13,8 @@ use raft_storage::{FileDisk, LogIdentity};
 
 use super::StartError;
 use super::waiting::Waiting;
-use crate::cluster::own_address::{is_anywhere, local_ip};
-use crate::config::{Members, NodeOptions, Settings};
+use crate::cluster::own_address::local_ip;
+use crate::config::{Members, NodeOptions, Settings, is_anywhere};
 
 /// The Raft port of a joining node without `--bind`.
 const DEFAULT_PORT: u16 = 8080;

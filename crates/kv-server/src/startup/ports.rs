@@ -6,8 +6,7 @@ use addresses::Address;
 use kv_gateway::PortReport;
 use wire_tls::{ServerTls, Step};
 
-use crate::cluster::own_address::is_anywhere;
-use crate::config::{ClientBind, ClientPortTls, Settings};
+use crate::config::{ClientBind, ClientPortTls, Settings, is_anywhere};
 
 /// The protection of the client port and the Raft port.
 #[derive(Debug)]

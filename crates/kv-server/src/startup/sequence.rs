@@ -1,16 +1,17 @@
 //! [`arrive`]: inspects the data directory and the other nodes, lets [`raft_lifecycle::decide`]
 //! choose a plan, and executes it. A plan that does not start the node leads to the next decision.
 
-use std::io;
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, io, thread};
 
 use log::warn;
-use raft_lifecycle::{Caller, Contents, Intent, Place, Plan, Reason};
+use raft_lifecycle::{Caller, Contents, Intent, Marks, Place, Plan, Reason};
 use raft_node::life_cycle::{Inquirer, Markers};
-use raft_storage::FileDisk;
+use raft_storage::{FileDisk, META_FILE};
 
 use super::join::{self, Joined};
 use super::twin::{self, is_of_client};
@@ -23,6 +24,9 @@ use crate::secure;
 
 /// How long the address of a probe port may take to resolve.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause between two reports of a node into whose directory files were copied.
+const COPY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A node that has its place in a cluster, and the ports that it has opened so far.
 #[derive(Debug)]
@@ -68,7 +72,13 @@ pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
     let mut settings = placement::settings(&options, &mut waiting)?;
     settings.restarts_itself = true;
     let markers = Markers::new(&settings.data_dir);
-    let start = Start { intent: settings.intent(), settings, markers, waiting };
+    let start = Start {
+        intent: settings.intent(),
+        settings,
+        markers,
+        waiting,
+        began_at: SystemTime::now(),
+    };
     let (settings, raft_port) = start.run(founds_secure)?;
     Ok(Arrived { settings, lobby, raft_port })
 }
@@ -79,6 +89,7 @@ struct Start<'a> {
     intent: Intent,
     markers: Markers,
     waiting: Waiting<'a>,
+    began_at: SystemTime,
 }
 
 impl Start<'_> {
@@ -96,7 +107,7 @@ impl Start<'_> {
             self.check_client_ports()?;
         }
         loop {
-            self.check_unchanged(contents)?;
+            self.check_unchanged(contents, &mut port)?;
             let mut plan = self.decide(&mut port, &self.intent, contents)?;
             if let Plan::Join(contact) = &plan {
                 plan = match join::join(&self.settings, contact.as_deref())? {
@@ -206,22 +217,47 @@ impl Start<'_> {
                 return Err(StartError::CannotRejoin(reason.clone()));
             }
         }
+        self.markers.note_waiting()?;
         self.waiting.because(&why, Some(&self.settings));
         Ok(())
     }
 
     /// Restarts if a volume was mounted meanwhile, or the operator has ended a suspension. The
     /// settings follow from the log.
-    fn check_unchanged(&self, contents: Contents) -> Result<(), StartError> {
-        if matches!(contents, Contents::Log { .. }) {
+    fn check_unchanged(&mut self, contents: Contents, port: &mut RaftPort) -> io::Result<()> {
+        let was_superseded = matches!(contents, Contents::Superseded { .. });
+        let has_changed =
+            self.markers.has_usable_log() || self.markers.is_superseded() != was_superseded;
+        if matches!(contents, Contents::Log { .. }) || !has_changed {
             return Ok(());
         }
-        let was_superseded = matches!(contents, Contents::Superseded { .. });
-        if self.markers.has_usable_log() || self.markers.is_superseded() != was_superseded {
-            warn!("{} has changed: restarting", self.settings.data_dir.display());
-            return Err(restart().into());
+        let dir = &self.settings.data_dir;
+        // A mount or a rename brings all files at once, and leaves their change times alone.
+        let is_old = |file: fs::Metadata| {
+            let changed = Duration::new(
+                file.ctime().unsigned_abs(),
+                file.ctime_nsec().try_into().unwrap_or(0),
+            );
+            UNIX_EPOCH + changed < self.began_at
+        };
+        if was_superseded || fs::metadata(dir.join(META_FILE)).is_ok_and(is_old) {
+            warn!("{} has changed: restarting", dir.display());
+            return Err(restart());
         }
-        Ok(())
+        let why = format!(
+            "files were copied into {}, and may be incomplete: restart this node afterwards",
+            dir.display()
+        );
+        loop {
+            // This tells empty nodes that this one has data.
+            port.inquirer.decide(
+                &self.intent,
+                Contents::Log { has_peers: true },
+                &Marks::default(),
+            );
+            thread::sleep(COPY_PAUSE);
+            self.waiting.because(&why, Some(&self.settings));
+        }
     }
 
     /// Makes this node the only member of a new cluster, as etcd's `--force-new-cluster` does.

@@ -42,7 +42,7 @@ pub(super) fn give_up(
     Markers::new(dir).discard(intent, &settings.state_file(), || {
         if has_client_data {
             let aside = copy_aside(dir).map_err(|error| io::Error::other(error.to_string()))?;
-            warn!("the data of the second cluster is now in {}", aside.display());
+            warn!("the previous data of this node is now in {}", aside.display());
         }
         Ok(())
     })

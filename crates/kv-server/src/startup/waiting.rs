@@ -69,21 +69,23 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
         _ => "has an empty data directory and is waiting",
     };
     let remedy = match reason {
-        Reason::FoundersSilent(_) => "Start all founders with the same list of members".into(),
+        Reason::FoundersSilent(_) => "Start all founders with the same list of members. Version \
+            0.1.1 and earlier cannot respond: to rejoin their cluster, add --rejoin"
+            .into(),
         Reason::NoCluster => {
             "Start the other members or, to found a new cluster, use --bootstrap all".into()
         }
         Reason::MembersSilent(_) | Reason::SeatUnconfirmed(_) => format!(
-            "Start the others first. If one is lost for good, remove it with 'kv-cli member \
-             remove' or, without a quorum, run 'kv-server recover' on a node that has the data. If \
-             their cluster is a leftover, stop it and run {separate}"
+            "Start the others first. If one has lost its data too, or is gone for good, remove it \
+             with 'kv-cli member remove' or, without a quorum, run 'kv-server recover' on a node \
+             that has the data. If their cluster is a leftover, stop it and run {separate}"
         ),
         Reason::InUse { .. } => "Stop that process, or give this node its own ID".into(),
         Reason::NoMember { .. } => "To add it as a new member, start it with --join".into(),
         Reason::Alone => "Add --join with the address of a member, or restore a backup".into(),
         Reason::WasMember { .. } => format!(
-            "Start that cluster, or put this node's volume back. If the cluster is gone for good, \
-             {separate} lets this node found a new one"
+            "Start that cluster, or stop this node and put its volume back. If the cluster is \
+             gone for good, {separate} lets this node found a new one"
         ),
         Reason::OtherCluster { address, .. } => format!(
             "To become a member of that cluster, start this node with --join {address}. Otherwise \
@@ -93,12 +95,13 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
             format!("If it is, {rejoin}. If that cluster is unrelated, run {separate}")
         }
         Reason::TwoClusters(_) => "Stop the nodes of the unwanted one".into(),
+        Reason::TwoDirectories(_) => "Stop the one whose directory was replaced".into(),
         Reason::PeerWasMember { .. } => {
             "Start the members that have the data. That node's log says more".into()
         }
-        Reason::Secured { .. } => "Give this node the same TLS flags".into(),
+        Reason::Secured { .. } => "Give all nodes the same TLS flags and authorities".into(),
         Reason::Suspended => format!(
-            "Nothing was discarded. To rejoin the first cluster and keep this data in a \
+            "Nothing was discarded. To rejoin the cluster and keep this data in a \
              subdirectory, {rejoin}. To keep serving this data instead, run {separate}"
         ),
         _ => return format!("this node {state}: {reason}"),

@@ -119,6 +119,26 @@ impl Site {
 }
 
 #[test]
+fn a_copy_with_another_initial_cluster_never_calls_the_original() {
+    let (original, copy, names) = (Site::new(), Site::new(), ['a', 'b', 'c']);
+    let nodes = names.map(|name| original.start(name, "abc", &[])).map(Running::ready);
+    original.kv('a').put("key", "").unwrap();
+    drop(nodes);
+    let ports = names.map(|name| {
+        fs::rename(original.data(name), copy.data(name)).unwrap();
+        std::net::TcpListener::bind(original.address(name, 0).replace("localhost", "127.0.0.1"))
+    });
+    for _ in 0..2 {
+        let _nodes = names.map(|name| copy.start(name, "abc", &[])).map(Running::ready);
+        assert!(names.iter().all(|name| copy.kv(*name).get("key").unwrap().is_some()));
+    }
+    for port in ports.map(Result::unwrap) {
+        port.set_nonblocking(true).unwrap();
+        assert_eq!(port.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+}
+
+#[test]
 fn a_cluster_grows_as_kubeadm_grows_it_and_lists_its_members_as_given() {
     let site = Site::new();
     let first = site.start('b', "b", &["--max-txn-ops=200"]).ready();

@@ -106,7 +106,8 @@ fn a_node_that_cannot_compare_a_claim_waits_and_stores_nothing() {
     machines.start(1);
     assert_waits(&mut machines, 1, "cannot tell whether it is that member");
     assert!(machines.output(1).contains("--separate"));
-    assert_eq!(fs::read_dir(machines.data(1)).unwrap().count(), 0);
+    let files = fs::read_dir(machines.data(1)).unwrap().map(|it| it.unwrap().metadata().unwrap());
+    assert_eq!(files.map(|it| it.len()).sum::<u64>(), 0);
     resolve(&machines, 1, "--rejoin");
     assert_is_back(&mut machines, 1, 1);
 }
@@ -325,4 +326,78 @@ fn a_clone_at_another_address_does_not_displace_a_running_member() {
     machines.assert_follows(3);
     let status = machines.client().status(machines.client_address(1)).unwrap().reply;
     assert_eq!(status.members[2].raft_address, machines.raft_address(3));
+}
+
+#[test]
+fn copies_of_the_founders_do_not_call_the_pods_that_they_do_not_list() {
+    let mut machines = pods(4);
+    install(&mut machines, 4);
+    (1..=4).for_each(|at| machines.kill(at));
+    let original = std::net::TcpListener::bind(machines.raft_address(4)).unwrap();
+    (1..=3).for_each(|at| machines.relocate(at));
+    let list = machines.list([(1, 1), (2, 2), (3, 3)]);
+    for _ in 0..2 {
+        for at in 1..=3 {
+            let name = format!("kv-{}", at - 1);
+            machines.set_flags(at, &["--node-id", &name, "--name", &name, "--cluster", &list]);
+            machines.start(at);
+        }
+        machines.unlist(4);
+        (1..=3).for_each(|at| machines.assert_follows(at));
+        (1..=3).for_each(|at| machines.kill(at));
+    }
+    original.set_nonblocking(true).unwrap();
+    assert_eq!(original.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[test]
+fn an_emptied_sole_founder_waits_beside_a_recovered_member_until_it_is_told_to_join() {
+    let mut machines = grown_to_three();
+    (1..=3).for_each(|at| machines.kill(at));
+    machines.empty(1);
+    offline("recover", &["--yes", "--data-dir", machines.data(2).to_str().unwrap()]);
+    machines.start(2);
+    machines.wait_until_ready(2);
+    machines.start(1);
+    assert_waits(&mut machines, 1, "cannot tell whether it is that member");
+    let wrong = machines.data(1).join("data");
+    let (code, _, said) = run(server().arg("resolve").arg(&wrong).arg("--rejoin"));
+    assert!(code == Some(1) && said.contains("no node has waited") && !wrong.exists(), "{said}");
+    resolve(&machines, 1, "--rejoin");
+    assert_is_back(&mut machines, 1, 1);
+}
+
+#[test]
+fn founders_that_have_missed_a_recovered_pod_report_it() {
+    let mut machines = pods(4);
+    install(&mut machines, 4);
+    machines.kill(4);
+    (1..=3).for_each(|at| machines.empty(at));
+    offline("recover", &["--yes", "--data-dir", machines.data(4).to_str().unwrap()]);
+    install(&mut machines, 3);
+    machines.start(4);
+    let metric = format!("kv_foreign_node{{peer=\"4\",address=\"{}\"}}", machines.raft_address(4));
+    let is_reported = || get(machines.client_address(1), "/metrics").1.contains(&metric);
+    wait_for("the report", || is_reported().then_some(()));
+}
+
+#[test]
+fn a_waiting_node_resumes_from_a_directory_that_is_moved_back_but_not_from_one_being_copied() {
+    let mut machines = founded_by_three();
+    machines.client_of(1).put(PRECIOUS, b"").unwrap();
+    (1..=3).for_each(|at| machines.assert_follows(at));
+    (2..=3).for_each(|at| machines.kill(at));
+    let (data, aside) = (machines.data(2), machines.data(2).with_extension("aside"));
+    fs::rename(&data, &aside).unwrap();
+    machines.start(2);
+    assert_waits(&mut machines, 2, "is waiting to rejoin");
+    fs::copy(aside.join("meta"), data.join("meta")).unwrap();
+    assert_waits(&mut machines, 2, "may be incomplete");
+
+    machines.empty(2);
+    machines.start(2);
+    wait_for("its mark", || data.join("identity").exists().then_some(()));
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&aside, &data).unwrap();
+    machines.assert_follows(2);
 }

@@ -3,8 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use crate::cli::{command, kv_cli};
 use crate::http::{get, metrics};
-use crate::node::{Cluster, wait_for};
+use crate::node::{Cluster, run, server, wait_for};
 use crate::snapshots::{MANY, SHORT_LOG, assert_there, is_log_cut, put_many, wait_until_equal};
 
 /// Copies the data directory of a node, which is stopped meanwhile.
@@ -48,6 +49,11 @@ fn a_follower_that_is_shown_its_loss_waits_for_every_member_and_says_so() {
     };
     waits_for(behind);
     assert!(cluster.said(rolled).contains("has lost log entries that it had acknowledged"));
+    if let Some(program) = kv_cli() {
+        let status = || run(command(&program, std::slice::from_ref(&address)).arg("status"));
+        let (_, said, _) = wait_for("no quorum", || Some(status()).filter(|it| it.0 != Some(0)));
+        assert!(said.contains(&format!("no quorum until node {behind} responds")), "{said}");
+    }
 
     // The two nodes that lack the writes are a majority now.
     cluster.kill(leader);
@@ -91,4 +97,13 @@ fn a_node_with_a_compacted_log_stops_if_it_is_ahead_of_its_leader() {
     assert_eq!(cluster.wait_for_end(1).code(), Some(1));
     assert!(cluster.said(1).contains("contradicts entries"));
     assert!(is_log_cut(&cluster, 1), "it keeps its files");
+
+    // By now the leader would send a snapshot, which shows no contradiction.
+    put_many(&cluster, MANY, 3 * MANY);
+    cluster.spawn(1);
+    wait_for("the suspension", || cluster.said(1).contains("is suspended").then_some(()));
+    let resolved = run(server().arg("resolve").arg(cluster.data(1)).arg("--rejoin"));
+    assert_eq!(resolved.0, Some(0), "{resolved:?}");
+    wait_until_equal(&cluster, 3);
+    assert!(cluster.data(1).join("before-rejoin-1/meta").exists());
 }

@@ -315,14 +315,18 @@ fn nodes_without_a_valid_certificate_are_kept_out_and_told_why() {
         .map(|(flag, file)| files.flag(flag, file))
     };
     cluster.restart_with(1, &peer("peer").each_ref().map(String::as_str));
-    cluster.restart_with(2, &peer("alice").each_ref().map(String::as_str));
+    let mut stranger = cluster.command(2);
+    stranger.args(peer("alice")).stdout(std::process::Stdio::null());
+    cluster.spawn_as(2, stranger);
     wait_for_log(&cluster, 1, r#"the certificate "CN=alice" is issued by "CN=ca""#);
     wait_for_log(&cluster, 2, r#"the other side rejected the certificate "CN=alice""#);
     cluster.spawn(3);
-    wait_for_log(&cluster, 3, "requires TLS, so this node cannot ask it");
-    for address in (1..=2).map(|id| cluster.client_address(id)) {
-        assert_ne!(cluster.client().status(&address).unwrap().reply.node.role, Role::Leader);
+    // Node 1 may have a cluster, for all that they know.
+    for id in [2, 3] {
+        wait_for_log(&cluster, id, "do not match, so this node cannot ask it");
     }
+    let status = cluster.client().status(&cluster.client_address(1)).unwrap();
+    assert_ne!(status.reply.node.role, Role::Leader);
 }
 
 #[test]

@@ -296,7 +296,7 @@ impl Operator {
         Volume { log: Some(log), ..Volume::default() }
     }
 
-    /// Returns the first state of a new cluster with these members and the data of the node at `at`.
+    /// Returns the first state of a cluster with these members and the data of the node at `at`.
     fn backup(
         &mut self,
         at: usize,
@@ -336,7 +336,7 @@ impl Operator {
         }
     }
 
-    /// Starts copies of a cluster's volumes on other machines, with all their addresses in the flags.
+    /// Starts copies of a cluster's volumes elsewhere, with only new addresses in the flags.
     fn copy(&mut self, of: usize) {
         let Some(state) = self.world.machines[of].volume.log.as_ref().map(|log| log.state.clone())
         else {
@@ -353,6 +353,11 @@ impl Operator {
             || !places.keys().eq(latest.members.keys())
         {
             return;
+        }
+        // A chart lists only its founders, and may have fewer replicas than the original.
+        let mut places = places;
+        while places.len() > 2 && self.below(3) == 0 {
+            places.pop_last();
         }
         let list: BTreeMap<_, _> =
             places.iter().map(|(id, at)| (*id, address(at + MACHINES))).collect();

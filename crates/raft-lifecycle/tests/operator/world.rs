@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use raft_core::{Index, NodeId, Position, Term};
 use raft_lifecycle::{
-    Caller, Contents, DirectoryId, Former, Founder, Intent, Marks, Objection, Place, Plan, Reason,
-    Response, Roster, RosterPeer, Routes, Survey, Verdict, admit, choose_id, decide, is_guest,
-    review, shows_removal,
+    Addresses, Caller, Contents, DirectoryId, Former, Founder, Intent, Marks, Objection, Place,
+    Plan, Reason, Response, Roster, RosterPeer, Routes, Survey, Verdict, admit, choose_id, decide,
+    is_guest, review, shows_removal,
 };
 
 use crate::machine::{Log, Machine, Member, Network, Origin, Process, State, Volume, address};
@@ -67,7 +67,17 @@ impl World {
         let (hints, first) =
             (others(&flags.list), others(if log.is_blank() { &flags.list } else { &log.first }));
         let network = Network { last_at_start: log.state.at, ..Network::default() };
-        machine.volume.book.start(&hints, &first);
+        let record = |(id, it): (&NodeId, &Member)| Some((*id, it.address.clone()?));
+        let mut records = log.first.clone();
+        records.extend(log.state.members.iter().filter_map(record));
+        let (id, contacts) = (log.id, flags.contacts.clone());
+        machine.volume.book.start(&Addresses {
+            own: (id, &address(at)),
+            flags: &hints,
+            contacts: &contacts,
+            original: &first,
+            records: &records,
+        });
         machine.process = Process::Running(network);
         self.oracle.started(&self.machines[at]);
     }
@@ -310,6 +320,7 @@ impl World {
         });
         routes.configure(&configured, was_connected);
         let target = routes.current().to_owned();
+        let is_found = routes.all().iter().any(|it| it == recorded);
         let is_replayed = applied >= network.last_at_start;
         Oracle::calls(at, &target)?;
         let accepted_at = match self.reach(at, &target) {
@@ -324,7 +335,7 @@ impl World {
         };
         network.connected.insert(peer, to);
         network.rejections.accepted(peer);
-        if target == recorded && is_replayed {
+        if is_found && is_replayed {
             machine.volume.book.confirm(peer, applied.index);
         }
         Ok(())

@@ -259,8 +259,8 @@ impl<S: StateStore> Node<S> {
     }
 
     /// Promotes the learner `new` and removes the voter `old` in one step. Use this to replace a
-    /// node that is down: the number of voters, and with it the quorum, never grows. When it returns,
-    /// the cluster no longer needs `old`.
+    /// node that is down: the number of voters, and with it the quorum, never grows. When it
+    /// returns, the cluster no longer needs `old`.
     ///
     /// # Errors
     ///
