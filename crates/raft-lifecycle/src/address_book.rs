@@ -66,14 +66,12 @@ impl AddressBook {
         }
     }
 
-    /// Takes the flags of this start. Returns the unlisted members that the node has left behind.
+    /// Takes the flags of this start. Returns the members that the node has left behind, now or
+    /// earlier, and has not found since.
     pub fn start(&mut self, now: &Addresses<'_>) -> Vec<NodeId> {
         let is_unlisted = |id: &NodeId| *id != now.own.0 && now.flags.iter().all(|it| it.0 != *id);
-        let mut left: Vec<_> = now.records.keys().copied().filter(is_unlisted).collect();
-        if !self.is_all_new(now) {
-            left.clear();
-        }
-        for id in &left {
+        let is_all_new = self.is_all_new(now);
+        for id in now.records.keys().filter(|id| is_all_new && is_unlisted(id)) {
             self.listings
                 .insert(*id, Listing { address: String::new(), outranks_before: UNCONFIRMED });
         }
@@ -86,7 +84,11 @@ impl AddressBook {
             self.listings.insert(*id, Listing { address: address.clone(), outranks_before });
         }
         self.contacts = now.contacts.iter().cloned().collect();
-        left
+        let is_left = |id: &NodeId| {
+            let listing = self.listings.get(id);
+            listing.is_some_and(|it| it.address.is_empty() && it.outranks_before == UNCONFIRMED)
+        };
+        now.records.keys().copied().filter(is_left).collect()
     }
 
     /// Returns true if the node has moved, and its flags name other nodes, but none that it knows.

@@ -157,6 +157,21 @@ impl<'a> EmptyNode<'a> {
                 return Self::as_former((one, seat), Plan::Wait(Reason::TwoClusters(addresses)));
             }
         }
+        // The successor may be a recovered copy, and the cluster itself only short of a majority.
+        for (cluster, seat) in lost.iter().filter(|(cluster, _)| !cluster.current.is_empty()) {
+            let is_successor = |it: &&Cluster<'_>| {
+                it.source.cluster_id != cluster.source.cluster_id
+                    && it.succeeds(cluster.source.cluster_id)
+                    && !it.current.is_empty()
+            };
+            if let Some(other) = self.clusters.iter().find(is_successor) {
+                let addresses = [cluster, other].map(|it| it.source.address.clone());
+                return Self::as_former(
+                    (cluster, seat),
+                    Plan::Wait(Reason::TwoClusters(addresses)),
+                );
+            }
+        }
         if let Some(decision) = vacant.iter().find_map(|seat| self.take_vacant(*seat)) {
             return decision;
         }

@@ -53,7 +53,7 @@ pub enum Reason {
         /// The address of one of its nodes. Empty if that is unknown.
         address: String,
     },
-    /// The nodes at these addresses belong to different clusters, and both have met this node.
+    /// The nodes at these addresses belong to different clusters, and both expect this node.
     TwoClusters([String; 2]),
     /// The nodes at these addresses are the same member, with different data directories.
     TwoDirectories([String; 2]),
@@ -131,8 +131,8 @@ impl fmt::Display for Reason {
             ),
             Self::TwoClusters([one, other]) => write!(
                 f,
-                "the nodes at {one} and {other} belong to different clusters, and both have this \
-                 node as a member"
+                "the nodes at {one} and {other} belong to different clusters, and both expect \
+                 this node as a member"
             ),
             Self::TwoDirectories([one, other]) => write!(
                 f,

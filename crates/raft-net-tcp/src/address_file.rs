@@ -30,8 +30,9 @@ impl AddressFile {
         let mut book = stored.clone();
         for peer in book.start(now) {
             log::warn!(
-                "this node and all others in its flags have new addresses, so it does not call \
-                 {peer} at the earlier one: give {peer} the address of a node that has moved"
+                "this node has moved, and its flags named only new addresses, so it does not call \
+                 {peer} at the old one. Unless {peer} has moved too, add its address to the flags; \
+                 in a copy of a cluster, remove that member"
             );
         }
         let file = Self { path: Some(path), book: Mutex::new(book.clone()) };

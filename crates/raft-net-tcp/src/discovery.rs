@@ -66,6 +66,9 @@ pub struct Discovery {
     pub records: BTreeMap<NodeId, String>,
     /// Addresses of members whose ids are unknown.
     pub contacts: Vec<String>,
+    /// Like `contacts`, except that a restored cluster does not invite empty nodes there.
+    #[doc(hidden)]
+    pub initial_peers: Vec<String>,
     /// The last log entry at startup.
     pub last: Position,
     /// The last applied entry at startup.
@@ -214,8 +217,8 @@ impl Discoverer {
         // The log may have members that the state does not have yet.
         let members = state.members.iter().flat_map(|members| members.members());
         let records = &members.map(|id| (id, String::new())).chain(state.records.clone()).collect();
-        let (own, flags, contacts) =
-            ((config.node_id, &*state.address), &state.hints, &state.contacts);
+        let (own, flags) = ((config.node_id, &*state.address), &state.hints);
+        let contacts = &[&state.contacts[..], &state.initial_peers].concat();
         let addresses = Addresses { own, flags, contacts, original, records };
         Self {
             founder: is_founder.then_some(intent),
@@ -378,11 +381,11 @@ impl Discoverer {
 
     /// Lets the record of a peer count again once the peer was found there.
     fn follow_records(&self, shared: &Shared, links: &[Arc<Link>]) {
-        let applied = lock(&self.state).applied;
         for link in links.iter().filter(|link| !link.is_guest()) {
             // A flag may be another name for the address that the peer announces.
             let recorded = lock(&link.recorded).clone();
             let is_found = link.is_connected() && link.addresses().contains(&recorded);
+            let applied = lock(&self.state).applied;
             if is_found && applied.index >= self.last_at_start.index {
                 self.addresses.confirm(link.peer, applied.index);
             }
@@ -438,6 +441,8 @@ impl Discoverer {
         if !links.iter().all(|link| link.is_connected()) {
             let peers = links.iter().filter(|link| link.takes_inquiries());
             addresses.extend(peers.map(|link| link.address()));
+            let is_unknown = |address: &String| links.iter().all(|it| it.address() != *address);
+            addresses.extend(state.initial_peers.into_iter().filter(is_unknown));
         } else if !is_successor(&state) {
             addresses.clear();
         }
@@ -446,14 +451,15 @@ impl Discoverer {
 
     fn inquire(&self, shared: &Shared, addresses: BTreeSet<&String>) -> Vec<(String, Response)> {
         // The emptied members of its predecessor may not know where a restored cluster is.
-        let hello = if is_successor(&lock(&self.state)) {
-            let (protocol, nobody) = (Protocol::newest(Purpose::Inquiry), NodeId::new(0));
+        let state = lock(&self.state).clone();
+        let (protocol, nobody) = (Protocol::newest(Purpose::Inquiry), NodeId::new(0));
+        let invitation = is_successor(&state).then(|| {
             shared.me.hello(protocol, nobody, shared.known_peers.profile(), shared.details(nobody))
-        } else {
-            roster::anonymous_inquiry()
-        };
+        });
         let (security, timeout) = (&shared.security, shared.timing.handshake_timeout);
         let ask = |address: &String| {
+            let hello = invitation.clone().filter(|_| !state.initial_peers.contains(address));
+            let hello = hello.unwrap_or_else(roster::anonymous_inquiry);
             let response = roster::ask(address, security, &hello, timeout, &self.socket_shutdown);
             (address.clone(), response.unwrap_or(Response::Silence))
         };

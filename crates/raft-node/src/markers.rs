@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 pub use raft_lifecycle::Resolution;
-use raft_lifecycle::{Former, Intent, Marks};
+use raft_lifecycle::{Former, Intent, Marks, Reason};
 use raft_net_tcp::PEERS_FILE;
 use raft_storage::{FileDisk, META_FILE};
 
@@ -32,7 +32,7 @@ pub struct Markers {
 ///
 /// [`Resolution::Separate`] lets an empty node found a cluster, and lets a
 /// [`Superseded`](crate::Superseded) one continue. Use it only if the other cluster is unrelated,
-/// or gone for good.
+/// or gone for good: the leader of the same cluster may replace the data.
 ///
 /// # Errors
 ///
@@ -51,7 +51,8 @@ pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> 
     }
     // A wrong path must not look like a success.
     if ![IDENTITY, SUPERSEDED, REJOINING].iter().any(|name| markers.dir.join(name).exists()) {
-        let why = "no node has waited in this directory: use the one in the node's message";
+        let why =
+            "no node is waiting for this in that directory: use the one in the node's message";
         return Err(io::Error::new(ErrorKind::NotFound, why));
     }
     let mut marks = markers.marks()?;
@@ -120,9 +121,12 @@ impl Markers {
         }
     }
 
-    /// Lets [`resolve`] recognise the directory of a waiting node. It stores no mark.
-    pub fn note_waiting(&self) -> io::Result<()> {
-        if self.dir.join(IDENTITY).exists() { Ok(()) } else { self.replace(IDENTITY, "") }
+    /// Lets [`resolve`] recognise the directory of a node that waits for it without any mark.
+    pub fn note_waiting(&self, reason: &Reason) {
+        if matches!(reason, Reason::Claimed { .. }) && !self.dir.join(IDENTITY).exists() {
+            // The volume may not be mounted yet, which is no reason to stop waiting.
+            let _ = self.replace(IDENTITY, "");
+        }
     }
 
     /// Stores that the node was a member.

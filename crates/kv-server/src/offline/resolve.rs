@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use raft_node::Resolution;
+use raft_node::{Resolution, Superseded};
 use raft_storage::{FileDisk, LOCK_FILE};
 
 use super::{OfflineError, files};
@@ -27,10 +27,19 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
     } else {
         (Resolution::Separate, "will ignore clusters that its flags do not list")
     };
+    // The node still belongs to its leader's cluster, whose next snapshot replaces its data.
+    if resolution == Resolution::Separate && was_contradicted(dir) {
+        writeln!(out, "a copy of its data is in {}", copy_aside(dir)?.display())?;
+    }
     raft_node::resolve(dir, resolution).map_err(|error| {
         OfflineError::Refused(format!("cannot resolve {}: {error}", dir.display()))
     })?;
     Ok(writeln!(out, "the node in {} {effect}", dir.display())?)
+}
+
+/// Returns true if the node is suspended, and knows of no other cluster that would be the reason.
+pub(crate) fn was_contradicted(dir: &Path) -> bool {
+    Superseded::find(dir).is_ok_and(|it| it.is_some_and(|it| it.contact.is_none()))
 }
 
 /// Makes a data directory within `dir` that has the same files, and returns it.

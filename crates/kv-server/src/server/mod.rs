@@ -40,7 +40,7 @@ use crate::secure::{Agent, AgentThread};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
     Arrived, Lobby, Ports, RaftPort, Recovery, StartError, descriptors, directory, discovery,
-    network_config, recover, restart_if_superseded, store_options,
+    follow_records, network_config, recover, restart_if_superseded, store_options,
 };
 use crate::state::apply::{KvBackend, ReportRequest, ServerParts};
 use crate::state::completeness::Completeness;
@@ -135,7 +135,8 @@ impl Server {
         let (reports, report_requests) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
         let tokens = Tokens::default();
         let identity = Header { cluster_id, node_id: settings.node_id, ..Header::default() };
-        let network = network_config(settings, cluster_id, Some(directory(settings, &log)));
+        let mut network = network_config(settings, cluster_id, Some(directory(settings, &log)));
+        follow_records(&mut network, &store);
         let events = senders.inside.clone();
         let to_loop = events.clone();
         let (http, arrivals) = kv_gateway::connections(settings.client_threads);

@@ -70,6 +70,12 @@ fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError>
     else {
         return Ok(Joined::Removed(NodeId::new(view.node.id)));
     };
+    // The record of such a member may lead to the cluster from which this one was copied.
+    let mut peers = view.roster.iter().flat_map(|roster| &roster.peers);
+    if let Some(left) = peers.find(|peer| peer.addresses.is_empty() && peer.id.get() != id) {
+        let why = format!("it has no address for {}: start that member, or remove it", left.id);
+        return Ok(Joined::NotYet(why));
+    }
     let others = view.members.iter().filter(|member| member.id != id);
     let others = others.map(|member| (NodeId::new(member.id), member.raft_address.clone()));
     let mut intent = Intent::new(NodeId::new(id), view.cluster_id, others.collect());

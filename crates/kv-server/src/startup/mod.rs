@@ -24,7 +24,7 @@ mod twin;
 mod waiting;
 
 pub use lobby::Lobby;
-pub(crate) use peers::{directory, discovery, network_config};
+pub(crate) use peers::{directory, discovery, follow_records, network_config};
 pub(crate) use ports::Ports;
 pub use recovery::boot;
 pub(crate) use recovery::{Recovery, recover, store_options};

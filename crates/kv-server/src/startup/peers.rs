@@ -36,6 +36,16 @@ pub(crate) fn network_config(
     config
 }
 
+/// Starts with the recorded addresses. In a copy of a cluster, the first ones lead to the original.
+pub(crate) fn follow_records(config: &mut raft_net_tcp::Config, store: &Store) {
+    for (id, address) in &mut config.peers {
+        let record = store.member_records().0.get(&id.get());
+        if let Some(record) = record.filter(|it| !it.raft_address.is_empty()) {
+            address.clone_from(&record.raft_address);
+        }
+    }
+}
+
 /// Returns what the flags, the directory and the state say about the members.
 pub(crate) fn discovery(
     settings: &Settings,
@@ -59,8 +69,8 @@ pub(crate) fn discovery(
     let moved = store.member_records().0.iter().map(|(id, it)| (*id, it.raft_address.clone()));
     let records = founded.chain(moved.filter(|(_, address)| !address.is_empty()));
     discovery.records = records.map(|(id, address)| (NodeId::new(id), address)).collect();
-    let contacts = settings.contacts.iter().chain(&settings.initial_peers);
-    discovery.contacts = contacts.map(ToString::to_string).collect();
+    discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
+    discovery.initial_peers = settings.initial_peers.iter().map(ToString::to_string).collect();
     discovery.applied = position(store.position());
     discovery.names = member_names(store);
     discovery.has_joined = markers.has_joined();

@@ -217,7 +217,7 @@ impl Start<'_> {
                 return Err(StartError::CannotRejoin(reason.clone()));
             }
         }
-        self.markers.note_waiting()?;
+        self.markers.note_waiting(reason);
         self.waiting.because(&why, Some(&self.settings));
         Ok(())
     }

@@ -7,6 +7,7 @@ use raft_lifecycle::Reason;
 
 use super::Lobby;
 use crate::config::Settings;
+use crate::offline::resolve::was_contradicted;
 
 /// How long a node waits before it logs why, and between two lines with different reasons.
 const QUIET_TIME: Duration = Duration::from_secs(1);
@@ -99,7 +100,13 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
         Reason::PeerWasMember { .. } => {
             "Start the members that have the data. That node's log says more".into()
         }
-        Reason::Secured { .. } => "Give all nodes the same TLS flags and authorities".into(),
+        Reason::Secured { .. } => {
+            "Give all nodes the same TLS flags. If that node is gone, restart this one".into()
+        }
+        Reason::Suspended if was_contradicted(&settings.data_dir) => format!(
+            "Nothing was discarded. To rejoin the cluster and keep this data in a subdirectory, \
+             {rejoin}. To serve this data instead, stop the other nodes and run 'kv-server recover'"
+        ),
         Reason::Suspended => format!(
             "Nothing was discarded. To rejoin the cluster and keep this data in a \
              subdirectory, {rejoin}. To keep serving this data instead, run {separate}"

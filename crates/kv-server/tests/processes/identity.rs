@@ -330,7 +330,7 @@ fn a_clone_at_another_address_does_not_displace_a_running_member() {
 
 #[test]
 fn copies_of_the_founders_do_not_call_the_pods_that_they_do_not_list() {
-    let mut machines = pods(4);
+    let mut machines = pods(5);
     install(&mut machines, 4);
     (1..=4).for_each(|at| machines.kill(at));
     let original = std::net::TcpListener::bind(machines.raft_address(4)).unwrap();
@@ -344,7 +344,13 @@ fn copies_of_the_founders_do_not_call_the_pods_that_they_do_not_list() {
         }
         machines.unlist(4);
         (1..=3).for_each(|at| machines.assert_follows(at));
-        (1..=3).for_each(|at| machines.kill(at));
+        // A new pod would take the addresses from the records.
+        machines.set_flags(5, &["--node-id", "kv-4", "--cluster", &list]);
+        machines.start(5);
+        machines.wait_for_output(5, "it has no address for n4");
+        for at in [1, 2, 3, 5] {
+            machines.kill(at);
+        }
     }
     original.set_nonblocking(true).unwrap();
     assert_eq!(original.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
@@ -362,7 +368,7 @@ fn an_emptied_sole_founder_waits_beside_a_recovered_member_until_it_is_told_to_j
     assert_waits(&mut machines, 1, "cannot tell whether it is that member");
     let wrong = machines.data(1).join("data");
     let (code, _, said) = run(server().arg("resolve").arg(&wrong).arg("--rejoin"));
-    assert!(code == Some(1) && said.contains("no node has waited") && !wrong.exists(), "{said}");
+    assert!(code == Some(1) && said.contains("no node is waiting") && !wrong.exists(), "{said}");
     resolve(&machines, 1, "--rejoin");
     assert_is_back(&mut machines, 1, 1);
 }
@@ -400,4 +406,28 @@ fn a_waiting_node_resumes_from_a_directory_that_is_moved_back_but_not_from_one_b
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&aside, &data).unwrap();
     machines.assert_follows(2);
+}
+
+#[test]
+fn an_emptied_node_does_not_prefer_a_recovered_copy_to_its_own_cluster() {
+    let mut machines = pods(4);
+    install(&mut machines, 3);
+    (1..=3).for_each(|at| machines.kill(at));
+    copy_data(&machines, 1, 4);
+    offline("recover", &["--yes", "--data-dir", machines.data(4).to_str().unwrap()]);
+    // The copy has an address of its own, and still lists the others.
+    let list = machines.list([(1, 4), (2, 2), (3, 3)]);
+    machines.set_flags(4, &["--node-id", "kv-0", "--cluster", &list]);
+    machines.empty(3);
+    for at in [1, 4] {
+        machines.start(at);
+    }
+    machines.wait_until_ready(4);
+    machines.unlist(4);
+    wait_for("node 1", || machines.client_of(1).status(machines.client_address(1)).ok());
+    machines.start(3);
+    assert_waits(&mut machines, 3, "belong to different clusters");
+    machines.kill(4);
+    machines.start(2);
+    assert_is_back(&mut machines, 3, 3);
 }

@@ -101,9 +101,10 @@ fn a_node_with_a_compacted_log_stops_if_it_is_ahead_of_its_leader() {
     // By now the leader would send a snapshot, which shows no contradiction.
     put_many(&cluster, MANY, 3 * MANY);
     cluster.spawn(1);
-    wait_for("the suspension", || cluster.said(1).contains("is suspended").then_some(()));
-    let resolved = run(server().arg("resolve").arg(cluster.data(1)).arg("--rejoin"));
+    wait_for("the suspension", || cluster.said(1).contains("is suspended:").then_some(()));
+    assert!(cluster.said(1).contains("'kv-server recover'"));
+    // Beside a running leader this is a mistake, which must not cost the only copy.
+    let resolved = run(server().arg("resolve").arg(cluster.data(1)).arg("--separate"));
     assert_eq!(resolved.0, Some(0), "{resolved:?}");
-    wait_until_equal(&cluster, 3);
     assert!(cluster.data(1).join("before-rejoin-1/meta").exists());
 }

@@ -107,9 +107,7 @@ pub(super) fn arrive(
             Plan::Wait(reason) | Plan::Reject(reason) => reason,
             _ => break false,
         };
-        if reason != Reason::Asking {
-            markers.note_waiting()?;
-        }
+        markers.note_waiting(&reason);
         // The program has asked for these waits.
         let is_wanted = matches!(
             reason,
