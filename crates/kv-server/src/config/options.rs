@@ -157,6 +157,10 @@ pub struct EtcdOptions {
     /// Keep the alarm of --quota raised until it is disarmed
     #[arg(long, hide = true)]
     pub(crate) keep_alarms: bool,
+
+    /// Compact the history that exceeds its limits only this often
+    #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
+    pub(crate) compaction_interval: Option<Duration>,
 }
 
 impl NodeOptions {

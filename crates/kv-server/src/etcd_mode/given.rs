@@ -5,9 +5,8 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
-use yaml_rust2::{Yaml, YamlLoader};
-
 use super::catalogue::{self, Flag};
+use super::config_file::{self, Line};
 
 /// These say what the process does, so a configuration file does not replace them.
 const ACTIONS: [&str; 4] = ["help", "version", "print-config", "check-config"];
@@ -26,24 +25,20 @@ impl Given {
         flags: &[OsString],
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, String> {
-        let mut given = Self::default();
-        for (variable, value) in variables {
-            let Some(variable) = variable.to_str() else { continue };
-            let Some(name) = variable.strip_prefix("ETCD_") else { continue };
-            // Images set ETCD_VERSION to say what they contain.
-            match catalogue::find(&name.to_lowercase().replace('_', "-")) {
-                Some(flag) if !ACTIONS.contains(&flag.name) => {
-                    given.set(flag, text(&value)?, variable)?;
-                }
-                _ => given.unknown.push(format!("the variable {variable} has no effect")),
-            }
+        let (mut given, mut of_flags) = (Self::default(), Self::default());
+        of_flags.read_flags(flags)?;
+        let variables: Vec<_> = variables.into_iter().collect();
+        let of_variable = variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
+        let of_variable = of_variable.map(|(_, path)| text(path)).transpose()?.map(str::trim);
+        if let Some(path) = of_flags.get("config-file").or(of_variable).filter(|it| !it.is_empty())
+        {
+            given.read_file(path).map_err(|why| format!("{path}: {why}"))?;
+            of_flags.values.retain(|name, _| ACTIONS.contains(name));
+        } else {
+            given.read_variables(&variables)?;
+            given.unknown.append(&mut of_flags.unknown);
         }
-        given.read_flags(flags)?;
-        let Some(path) = given.get("config-file").map(str::to_owned) else { return Ok(given) };
-        given.values.retain(|name, _| ACTIONS.contains(name));
-        given.unknown.clear();
-        let content = fs::read_to_string(&path).map_err(|why| why.to_string());
-        content.and_then(|it| given.read_file(&it)).map_err(|why| format!("{path}: {why}"))?;
+        given.values.append(&mut of_flags.values);
         Ok(given)
     }
 
@@ -61,6 +56,19 @@ impl Given {
 
     pub(super) fn data_dir(&self) -> PathBuf {
         self.get("data-dir").map_or_else(|| format!("{}.etcd", self.name()).into(), Into::into)
+    }
+
+    fn read_variables(&mut self, variables: &[(OsString, OsString)]) -> Result<(), String> {
+        for (variable, value) in variables {
+            let Some(variable) = variable.to_str() else { continue };
+            let Some(name) = variable.strip_prefix("ETCD_") else { continue };
+            // Images set ETCD_VERSION to say what they contain.
+            match catalogue::find(&name.to_lowercase().replace('_', "-")).filter(is_configurable) {
+                Some(flag) => self.set(flag, text(value)?, variable)?,
+                None => self.unknown.push(format!("the variable {variable} has no effect")),
+            }
+        }
+        Ok(())
     }
 
     /// Follows Go's package `flag`.
@@ -88,36 +96,21 @@ impl Given {
         Ok(())
     }
 
-    fn read_file(&mut self, content: &str) -> Result<(), String> {
-        let documents = YamlLoader::load_from_str(content.trim_start_matches('\u{feff}'));
-        match documents.map_err(|why| why.to_string())?.first() {
-            None | Some(Yaml::Null) => Ok(()),
-            Some(document) => self.read_section("", document),
-        }
-    }
-
-    fn read_section(&mut self, section: &str, content: &Yaml) -> Result<(), String> {
-        for (key, value) in content.as_hash().ok_or("expected lines like 'name: value'")? {
-            let key = key.as_str().ok_or("expected names before the colons")?;
-            let name = match (section, key) {
-                ("client-transport-security", "allowed-hostname") => format!("client-cert-{key}"),
-                ("peer-transport-security", "allowed-cn" | "allowed-hostname") => {
-                    format!("peer-cert-{key}")
+    fn read_file(&mut self, path: &str) -> Result<(), String> {
+        let file = config_file::parse(&fs::read_to_string(path).map_err(|why| why.to_string())?)?;
+        for Line { place, flag, value } in file {
+            match flag.filter(is_configurable) {
+                Some(flag) => {
+                    let earlier = self.values.get(flag.name).cloned();
+                    self.set(flag, &value, &place)?;
+                    // Which of them counts would depend on the reader.
+                    if earlier.is_some_and(|earlier| earlier != self.values[flag.name]) {
+                        return Err(format!("{place} contradicts an earlier line"));
+                    }
                 }
-                ("peer-transport-security", _) => format!("peer-{key}"),
-                _ => key.to_owned(),
-            };
-            match (catalogue::find(&name), value) {
-                (_, Yaml::Null) => {}
-                (None, _) if section.is_empty() && key.ends_with("-transport-security") => {
-                    self.read_section(key, value)?;
+                None => {
+                    self.unknown.push(format!("{place:?} in the configuration file has no effect"))
                 }
-                (Some(flag), _) if !ACTIONS.contains(&flag.name) => {
-                    let value =
-                        scalar(value).ok_or_else(|| format!("{key} needs a plain value"))?;
-                    self.set(flag, &value, key)?;
-                }
-                _ => self.unknown.push(format!("{key:?} in the configuration file has no effect")),
             }
         }
         Ok(())
@@ -126,8 +119,8 @@ impl Given {
     /// `place` is what the user has written.
     fn set(&mut self, flag: Flag, value: &str, place: &str) -> Result<(), String> {
         let value = match (flag.is_switch, &*value.trim().to_lowercase()) {
-            (true, "1" | "t" | "true" | "yes" | "on") => "true",
-            (true, "0" | "f" | "false" | "no" | "off") => "false",
+            (true, "1" | "t" | "true" | "y" | "yes" | "on") => "true",
+            (true, "0" | "f" | "false" | "n" | "no" | "off") => "false",
             (true, "") | (false, _) => value.trim(),
             (true, _) => return Err(format!("{place} is {value:?}: expected true or false")),
         };
@@ -136,17 +129,12 @@ impl Given {
     }
 }
 
-fn text(word: &OsString) -> Result<&str, String> {
-    word.to_str().ok_or_else(|| format!("{} is not valid UTF-8", word.display()))
+/// Returns whether a variable or a file can set this flag. etcd 3.6 and later ignore `enable-v2`
+/// there, so old files and units still have it.
+fn is_configurable(flag: &Flag) -> bool {
+    !ACTIONS.contains(&flag.name) && flag.name != "enable-v2"
 }
 
-/// Returns a value as it would be written after a flag.
-fn scalar(value: &Yaml) -> Option<String> {
-    match value {
-        Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
-        Yaml::Integer(number) => Some(number.to_string()),
-        Yaml::Boolean(is_on) => Some(is_on.to_string()),
-        Yaml::Array(items) => Some(items.iter().map(scalar).collect::<Option<Vec<_>>>()?.join(",")),
-        _ => None,
-    }
+fn text(word: &OsString) -> Result<&str, String> {
+    word.to_str().ok_or_else(|| format!("{} is not valid UTF-8", word.display()))
 }

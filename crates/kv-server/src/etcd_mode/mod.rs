@@ -2,9 +2,10 @@
 //! those of a node. No other module knows how the node was started.
 //!
 //! Reading order: `catalogue` says what becomes of each flag. `given` reads them from the command
-//! line, the variables and the YAML file, and `translate` writes the native flags.
+//! line, the variables or the `config_file`, and `translate` writes the native flags.
 
 mod catalogue;
+mod config_file;
 mod given;
 mod translate;
 

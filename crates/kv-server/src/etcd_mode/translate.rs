@@ -8,6 +8,7 @@ use std::net::TcpListener;
 use addresses::Address;
 use flags::Size;
 use kv_proto::Setting;
+use kv_proto::transaction::MAX_STEPS;
 use raft_storage::LogIdentity;
 
 use super::Translation;
@@ -402,6 +403,8 @@ impl<'a> Translator<'a> {
                 self.flag("keep-time", "0h");
                 if let Some(revisions) = self.number(RETENTION)? {
                     self.flag("keep-revisions", revisions);
+                    // Clients rely on this pause to finish their paged lists.
+                    self.flag("compaction-interval", "5m");
                 }
             }
             other => {
@@ -423,20 +426,14 @@ impl<'a> Translator<'a> {
     }
 
     fn limits(&mut self) -> Result<(), String> {
-        match self.number("max-request-bytes")? {
-            Some(bytes) if bytes > MAX_REQUEST_BYTES => {
-                return Err(format!(
-                    "--max-request-bytes {bytes} cannot be honoured: the limit is \
-                     {MAX_REQUEST_BYTES}; remove the flag if no request is larger"
-                ));
-            }
-            Some(..MAX_REQUEST_BYTES) => {
-                self.note("max-request-bytes", "has no effect: the limit is 1.5 MiB");
-            }
-            _ => {}
+        if self.number("max-request-bytes")?.is_some_and(|bytes| bytes != MAX_REQUEST_BYTES) {
+            self.note("max-request-bytes", "has no effect: the limit is 1.5 MiB");
         }
         if let Some(count) = self.number("max-txn-ops")? {
-            self.set("max-txn-ops", Setting::MaxTxnOps, count)?;
+            if count > MAX_STEPS as u64 {
+                self.note("max-txn-ops", &format!("is lowered to its maximum, {MAX_STEPS}"));
+            }
+            self.set("max-txn-ops", Setting::MaxTxnOps, count.min(MAX_STEPS as u64))?;
         }
         // etcd's default is the largest number, which stands for no wish.
         match self.number("max-concurrent-streams")?.filter(|count| *count < u32::MAX.into()) {
@@ -470,10 +467,10 @@ impl<'a> Translator<'a> {
 
     fn logging(&mut self) -> Result<(), String> {
         let default = if self.given.is_on("debug") { "debug" } else { "info" };
-        match self.given.get("log-level").unwrap_or(default) {
+        match &*self.given.get("log-level").unwrap_or(default).to_lowercase() {
             "debug" => self.switch("verbose"),
             "info" => {}
-            "warn" | "error" | "panic" | "fatal" => self.out.is_quiet = true,
+            "warn" | "warning" | "error" | "dpanic" | "panic" | "fatal" => self.out.is_quiet = true,
             other => return Err(format!("--log-level is {other:?}: expected debug, info or warn")),
         }
         match self.given.get("log-format").unwrap_or("json") {
@@ -533,7 +530,7 @@ mod tests {
             ("ETCD_DISCOVERY", ""),
         ];
         let translation = with_variables(flags, &variables).unwrap();
-        assert_eq!(translation.notes.len(), 3, "{:?}", translation.notes);
+        assert_eq!(translation.notes.len(), 4, "{:?}", translation.notes);
         let node = settings(translation);
         assert_eq!((node.node_id, &*node.members.to_string()), (2, "1=a:1,2=b:2,3=c:3"));
         assert!(
@@ -579,6 +576,52 @@ mod tests {
         }
     }
 
+    fn with_file(content: &str) -> Result<String, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let urls = "listen-client-urls: https://127.0.0.1:1\n";
+        std::fs::write(&file, format!("{urls}{content}")).unwrap();
+        // As in etcd, the other variables are not even read.
+        let variables = [("ETCD_CONFIG_FILE", file.path().to_str().unwrap()), ("ETCD_DEBUG", "?")];
+        Ok(with_variables("", &variables)?.arguments.join(" ".as_ref()).into_string().unwrap())
+    }
+
+    #[test]
+    fn no_way_to_write_a_restriction_is_skipped() {
+        let anchors = "a: &a {client-cert-auth: true, cert-file: a}\n\
+                       b: &b {<<: *a, cert-file: b}\noff: &off {client-cert-auth: false}\n";
+        for content in [
+            "client-transport-security: *b",
+            "client-transport-security: {<<: *a, cert-file: b}",
+            "client-transport-security: {<<: [*b, *a, *off]}",
+            "<<: {client-transport-security: *b}",
+            "Client-Transport-Security: {Client-Cert-Auth: y, cert-file: b, allowed-cn: []}",
+        ] {
+            let words = with_file(&format!("{anchors}{content}")).unwrap();
+            let has_all = words.contains("--client-cert-auth=true") && words.contains("file=b");
+            assert!(has_all, "{content}: {words}");
+        }
+        for (content, cause) in [
+            ("client-transport-security: {<<: *a, allowed-cn: [x]}", "allowed-cn\" is not"),
+            ("client-transport-security: {<<: *a, client-cert-auht: true}", "auht\" is not"),
+            ("client-transport-security: {<<: *a, peer-auto-tls: true}", "auto-tls\" is not"),
+            ("client-transport-security: {client-cert-auth: true, <<: *off}", "put that line"),
+            ("client-transport-security: *a\nclient-cert-auth: false", "contradicts"),
+            ("client-transport-security: {<<: text}", "expected lines"),
+        ] {
+            let said = with_file(&format!("{anchors}{content}")).expect_err(content);
+            assert!(said.contains(cause), "{content}: {said}");
+        }
+    }
+
+    #[test]
+    fn what_etcd_starts_with_and_weakens_nothing_is_only_noted() {
+        let flags = "--max-request-bytes 10485760 --max-txn-ops 100000 --log-level=INFO";
+        let translation = with_variables(flags, &[("ETCD_ENABLE_V2", "true")]).unwrap();
+        assert_eq!(translation.notes.len(), 3, "{:?}", translation.notes);
+        let wanted = [(Setting::MaxTxnOps, Some(MAX_STEPS as u64))];
+        assert_eq!(settings(translation).announcement.settings, wanted.into_iter().collect());
+    }
+
     #[test]
     fn limits_become_settings_and_a_newcomer_joins_through_its_peers() {
         let flags = "--max-txn-ops 500 --auth-token jwt,priv-key=k,ttl=10m --auto-compaction-mode \
@@ -601,8 +644,7 @@ mod tests {
             ("--auto-tls=maybe", "true or false"),
             ("--discovery-srv example.org", "--discovery-srv cannot"),
             ("--enable-v2", "--enable-v2 cannot"),
-            ("--max-request-bytes 10485760", "--max-request-bytes 10485760 cannot"),
-            ("--max-txn-ops 100000", "--max-txn-ops cannot"),
+            ("--max-txn-ops 1", "--max-txn-ops cannot"),
             ("--auth-token jwt,pub-key=k", "--auth-token cannot"),
             ("--listen-peer-urls unix://a:1", "only clients"),
             ("--listen-client-urls a:1", "expected http://"),

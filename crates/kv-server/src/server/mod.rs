@@ -195,6 +195,7 @@ impl Server {
                 settings: in_force,
                 sync_times,
                 keeps_alarms: settings.etcd.keep_alarms,
+                compaction_interval: settings.etcd.compaction_interval.unwrap_or_default(),
                 completeness,
                 peers,
                 tokens: tokens.clone(),

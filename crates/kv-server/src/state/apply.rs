@@ -92,6 +92,9 @@ pub struct KvBackend {
     commits: Arc<Histogram>,
     sync_times: Arc<SyncTimes>,
     keeps_alarms: bool,
+    /// The minimum time between two reports of excess history, and when the last one was.
+    compaction_interval: Duration,
+    excess_reported_at: Instant,
     /// The change of the alarms that the event loop was last asked for.
     due_alarm: Option<AlarmCommand>,
     completeness: Completeness,
@@ -114,6 +117,7 @@ pub(crate) struct ServerParts {
     pub(crate) settings: SettingsInForce,
     pub(crate) sync_times: Arc<SyncTimes>,
     pub(crate) keeps_alarms: bool,
+    pub(crate) compaction_interval: Duration,
     pub(crate) completeness: Completeness,
     pub(crate) peers: Peers,
     pub(crate) tokens: Tokens,
@@ -168,6 +172,8 @@ impl KvBackend {
             commits: Arc::default(),
             sync_times: Arc::default(),
             keeps_alarms: false,
+            compaction_interval: Duration::ZERO,
+            excess_reported_at: Instant::now(),
             due_alarm: None,
             completeness: Completeness::Complete,
             change_log: ChangeLog::default(),
@@ -184,6 +190,7 @@ impl KvBackend {
     pub(crate) fn attach(&mut self, parts: ServerParts) {
         (self.watches, self.settings) = (Some(parts.watches), Some(parts.settings));
         (self.sync_times, self.keeps_alarms) = (parts.sync_times, parts.keeps_alarms);
+        self.compaction_interval = parts.compaction_interval;
         (self.completeness, self.peers) = (parts.completeness, parts.peers);
         (self.tokens, self.reports) = (parts.tokens, Some(parts.reports));
         self.notify(Notice::CompleteState(self.completeness.is_complete()));
@@ -446,7 +453,9 @@ impl KvBackend {
         self.state_machine.store_mut().sweep_compacted();
         let store = self.state_machine.store();
         self.history_reach.note(Instant::now(), store.revision(), store.compacted_revision());
-        if let Some(oldest) = store.excess() {
+        let is_due = self.excess_reported_at.elapsed() >= self.compaction_interval;
+        if let Some(oldest) = store.excess().filter(|_| is_due) {
+            self.excess_reported_at = Instant::now();
             self.notify(Notice::ExcessHistory(oldest));
         }
         // A change of the leader may have lost the last one.

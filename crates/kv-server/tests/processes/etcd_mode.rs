@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use kv_client::Kv;
+use kv_client::{Kv, Options};
 use kv_gateway::etcd::messages::{
     AlarmAction, AlarmRequest, AlarmResponse, AlarmType, Member, MemberAddRequest,
     MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
@@ -136,6 +136,22 @@ fn a_copy_with_another_initial_cluster_never_calls_the_original() {
         port.set_nonblocking(true).unwrap();
         assert_eq!(port.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     }
+}
+
+#[test]
+fn compaction_by_revision_leaves_a_burst_of_writes_readable() {
+    let site = Site::new();
+    let flags = ["--auto-compaction-mode=revision", "--auto-compaction-retention=2"];
+    let _node = site.start('a', "a", &flags).ready();
+    let mut client = kv_client::Client::new([site.address('a', 1)], Options::default()).unwrap();
+    let mut first = kv_proto::Range::key("key");
+    first.options.revision = Some(client.put(b"key", b"").unwrap().header.revision);
+    // With --keep-revisions alone, the history is checked several times meanwhile.
+    for _ in 0..30 {
+        client.put(b"key", b"").unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    assert_eq!(client.range(&first).unwrap().reply.kvs[0].version, 1);
 }
 
 #[test]

@@ -1,0 +1,117 @@
+//! Reads etcd's YAML configuration file.
+//!
+//! etcd resolves merge keys, and matches names in any case. A line of a security section that was
+//! skipped here could admit clients that etcd rejects, so every one of them must be understood.
+
+use yaml_rust2::yaml::Hash;
+use yaml_rust2::{Yaml, YamlLoader};
+
+use super::catalogue::{self, Fate, Flag};
+
+const CLIENT_SECURITY: &str = "client-transport-security";
+const PEER_SECURITY: &str = "peer-transport-security";
+
+/// The key that copies the entries of other mappings.
+const MERGE: &str = "<<";
+
+/// One setting of the file.
+#[derive(Debug)]
+pub(super) struct Line {
+    /// Its name, after that of its section.
+    pub(super) place: String,
+    /// `None` if etcd has no such flag.
+    pub(super) flag: Option<Flag>,
+    /// As it would be written after the flag.
+    pub(super) value: String,
+}
+
+/// Returns the settings in the first document of a file.
+pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
+    let documents = YamlLoader::load_from_str(content.trim_start_matches('\u{feff}'));
+    let documents = documents.map_err(|why| why.to_string())?;
+    let mut lines = Vec::new();
+    for (key, value) in entries(documents.first().unwrap_or(&Yaml::Null))? {
+        if ![CLIENT_SECURITY, PEER_SECURITY].contains(&&*key) {
+            lines.push(line(catalogue::find(&key), key, &value)?);
+            continue;
+        }
+        for (name, value) in entries(&value).map_err(|why| format!("{key}: {why}"))? {
+            let (flag, place) = (security_flag(&key, &name), format!("{key}.{name}"));
+            // To ignore these weakens nothing.
+            let is_harmless = name == "skip-client-san-verification"
+                || scalar(&value).is_some_and(|it| it.is_empty());
+            if flag.is_none() && !is_harmless {
+                return Err(format!(
+                    "{place:?} is not supported, and may be meant as a restriction"
+                ));
+            }
+            lines.push(line(flag, place, &value)?);
+        }
+    }
+    Ok(lines)
+}
+
+fn line(flag: Option<Flag>, place: String, value: &Yaml) -> Result<Line, String> {
+    match scalar(value) {
+        None if flag.is_some() => Err(format!("{place} needs a plain value")),
+        value => Ok(Line { place, flag, value: value.unwrap_or_default() }),
+    }
+}
+
+fn security_flag(section: &str, name: &str) -> Option<Flag> {
+    let (prefix, urls) = match (section == PEER_SECURITY, name.starts_with("allowed-")) {
+        (true, true) => ("peer-cert-", "listen-peer-urls"),
+        (true, false) => ("peer-", "listen-peer-urls"),
+        (false, true) => ("client-cert-", "listen-client-urls"),
+        (false, false) => ("", "listen-client-urls"),
+    };
+    catalogue::find(&format!("{prefix}{name}")).filter(|flag| flag.fate == Fate::Tls(urls))
+}
+
+/// Returns the entries of a mapping that have a value, with their names in lower case.
+fn entries(mapping: &Yaml) -> Result<Vec<(String, Yaml)>, String> {
+    let entry = |(key, value): (Yaml, Yaml)| {
+        Ok((key.as_str().ok_or("expected names before the colons")?.to_lowercase(), value))
+    };
+    merged(mapping)?.into_iter().filter(|(_, value)| !value.is_null()).map(entry).collect()
+}
+
+/// Resolves the merge key of a mapping.
+fn merged(mapping: &Yaml) -> Result<Hash, String> {
+    let mut all = Hash::new();
+    if mapping.is_null() {
+        return Ok(all);
+    }
+    for (key, value) in mapping.as_hash().ok_or("expected lines like 'name: value'")? {
+        if key.as_str() != Some(MERGE) {
+            all.insert(key.clone(), value.clone());
+            continue;
+        }
+        let mut inherited = Hash::new();
+        // Of several sources, the first one counts.
+        for source in value.as_vec().map_or(std::slice::from_ref(value), Vec::as_slice).iter().rev()
+        {
+            inherited.extend(merged(source)?);
+        }
+        // YAML lets the earlier line count, but some of Go's parsers the merge.
+        if let Some((key, _)) =
+            all.iter().find(|(key, own)| inherited.get(key).is_some_and(|it| it != *own))
+        {
+            let key = key.as_str().unwrap_or_default();
+            return Err(format!("{key:?} is also set by a later {MERGE}: put that line first"));
+        }
+        all.extend(inherited);
+    }
+    Ok(all)
+}
+
+/// Returns a value as it would be written after a flag.
+fn scalar(value: &Yaml) -> Option<String> {
+    match value {
+        Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
+        Yaml::Integer(number) => Some(number.to_string()),
+        Yaml::Boolean(is_on) => Some(is_on.to_string()),
+        Yaml::Array(items) => Some(items.iter().map(scalar).collect::<Option<Vec<_>>>()?.join(",")),
+        _ => None,
+    }
+}
