@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{
-    Bytes, Caller, ClusterSettings, LeaseId, Principal, RpcError, RpcRequest, Setting, Welcome,
+    Bytes, Caller, ClusterSettings, Consistency, LeaseId, Principal, RpcError, RpcRequest, Setting,
+    Welcome,
 };
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -73,8 +74,14 @@ pub trait Node: Send + Sync + 'static {
         drop((id, client_address, answer));
     }
 
-    /// Responds with the state of this node, once it could serve a linearizable read.
-    fn snapshot(&self, caller: Caller, answer: Answer<OpenSnapshot>) {
+    /// Responds with the state of this node, once it could serve a read of this consistency.
+    fn snapshot(&self, caller: Caller, consistency: Consistency, answer: Answer<OpenSnapshot>) {
+        drop((caller, consistency, answer));
+    }
+
+    /// Responds with the leases in the state of this node, which may be stale. The one that expires
+    /// first comes first.
+    fn own_leases(&self, caller: Caller, answer: Answer<Result<Vec<LeaseId>, RpcError>>) {
         drop((caller, answer));
     }
 
@@ -257,8 +264,21 @@ impl<N: Node> Questions<N> {
         self.ask(|answer| self.node.confirm_read(self.caller, answer)).await
     }
 
-    pub(crate) async fn snapshot(&self) -> Result<OpenSnapshot, NoAnswer> {
-        self.ask(|answer| self.node.snapshot(self.caller, answer)).await
+    pub(crate) async fn snapshot(
+        &self,
+        consistency: Consistency,
+    ) -> Result<OpenSnapshot, NoAnswer> {
+        self.ask(|answer| self.node.snapshot(self.caller, consistency, answer)).await
+    }
+
+    pub(crate) async fn own_leases(&self) -> Result<Result<Vec<LeaseId>, RpcError>, NoAnswer> {
+        self.ask(|answer| self.node.own_leases(self.caller, answer)).await
+    }
+
+    /// Returns false while the node knows no leader. etcd's tools for a cluster that has lost its
+    /// quorum then expect the node's own state.
+    pub(crate) async fn has_leader(&self) -> Result<bool, NoAnswer> {
+        Ok(self.report().await?.raft.leader.is_some())
     }
 
     pub(crate) async fn lease_keys(

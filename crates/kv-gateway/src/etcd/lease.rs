@@ -231,7 +231,9 @@ impl<N: Node> Etcd<N> {
     }
 
     pub(super) async fn lease_leases(&self, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
-        let (header, ids) = if self.knows_expiries().await? {
+        let (header, ids) = if !self.node.has_leader().await? {
+            (self.calls.status().await?.0, self.node.own_leases().await??)
+        } else if self.knows_expiries().await? {
             self.leases_by_expiry().await?
         } else {
             self.all_leases().await?

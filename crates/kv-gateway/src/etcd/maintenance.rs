@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_proto::{AdminCall, KeyValue, LeaseId, Range, Rpc, RpcError};
+use kv_proto::{AdminCall, Consistency, KeyValue, LeaseId, Range, Rpc, RpcError};
 use tokio::time::{Instant, sleep};
 
 use super::Etcd;
@@ -86,6 +86,9 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn hash_kv(&self, request: HashKVRequest) -> Result<HashKVResponse> {
         let (mut all, asked) = (Range::prefix(b""), asked_revision(request.revision));
         all.options.revision = asked;
+        if !self.node.has_leader().await? {
+            all.options.consistency = Consistency::Stale;
+        }
         let mut pages = Pages::new(all.into());
         let (header, first) = pages.next(&self.calls).await?;
         let mut hash = first.kvs.iter().fold(EMPTY_HASH, hash_pair);

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use etcd_file::{CHECKSUM_BYTES, Layout, STORAGE_VERSION};
-use kv_proto::{Header, Revision};
+use kv_proto::{Consistency, Header, Revision};
 use log::warn;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::time::{Instant, sleep, timeout};
@@ -71,16 +71,24 @@ impl<N: Node> Etcd<N> {
         })
     }
 
-    /// Asks the node for its state, and waits for an election if necessary.
+    /// Asks the node for its state, and waits for an election if necessary. If none comes, the
+    /// node's own state may be all that is left of the cluster.
     async fn open_snapshot(&self) -> Result<OpenSnapshot> {
         let give_up_at = Instant::now() + self.shared.settings.answer_timeout;
-        loop {
-            match self.node.snapshot().await {
-                Err(NoAnswer::Refused) if Instant::now() < give_up_at => sleep(RETRY_PAUSE).await,
-                Err(NoAnswer::Refused) => return Err(NO_LEADER),
-                open => return Ok(open?),
+        let mut open = self.node.snapshot(Consistency::Linearizable).await;
+        while matches!(open, Err(NoAnswer::Refused)) && Instant::now() < give_up_at {
+            sleep(RETRY_PAUSE).await;
+            open = self.node.snapshot(Consistency::Linearizable).await;
+        }
+        if open.is_err() && !self.node.has_leader().await? {
+            open = self.node.snapshot(Consistency::Stale).await;
+            if open.is_ok() {
+                warn!(
+                    "there is no leader, so a snapshot for an etcd client may lack the last writes"
+                );
             }
         }
+        open.map_err(|why| if matches!(why, NoAnswer::Refused) { NO_LEADER } else { why.into() })
     }
 }
 

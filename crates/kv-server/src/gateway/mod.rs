@@ -15,7 +15,8 @@ use kv_gateway::{
     Pin, Report, ResponseMemory, WatchAnswer, WatchCall,
 };
 use kv_proto::{
-    Bytes, Caller, LeaseId, Limits, Part, Principal, Rpc, RpcError, RpcRequest, Setting,
+    Bytes, Caller, Consistency, LeaseId, Limits, Part, Principal, Rpc, RpcError, RpcRequest,
+    Setting,
 };
 use kv_store::{Need, Pins, SharedAuth};
 use log::debug;
@@ -174,12 +175,25 @@ impl Node for GatewayEntrance {
         }
     }
 
-    fn snapshot(&self, caller: Caller, answer: Answer<OpenSnapshot>) {
-        let timeout = self.timeout;
-        inspect(caller, &self.events, true, timeout, move |node| {
-            if let Some(snapshots) = node.store.snapshots() {
+    fn snapshot(&self, caller: Caller, consistency: Consistency, answer: Answer<OpenSnapshot>) {
+        let (timeout, is_linearizable) = (self.timeout, consistency != Consistency::Stale);
+        inspect(caller, &self.events, is_linearizable, timeout, move |node| {
+            let may_serve = is_linearizable || node.may_serve_stale();
+            if let Some(snapshots) = node.store.snapshots().filter(|_| may_serve) {
                 answer.send(snapshot::opener(snapshots, timeout));
             }
+        });
+    }
+
+    fn own_leases(&self, caller: Caller, answer: Answer<Result<Vec<LeaseId>, RpcError>>) {
+        inspect(caller, &self.events, false, self.timeout, move |node| {
+            let list = || {
+                let mut all: Vec<_> =
+                    node.store.browse(caller.principal())?.leases(None)?.collect();
+                all.sort_by_key(|lease| lease.remaining_millis);
+                Ok(all.iter().map(|lease| lease.id).collect())
+            };
+            answer.send(if node.may_serve_stale() { list() } else { Err(RpcError::NoLeader) });
         });
     }
 

@@ -153,6 +153,14 @@ pub(crate) struct Inspection<'a> {
     pub(crate) history: std::time::Duration,
 }
 
+impl Inspection<'_> {
+    /// Returns false if the state must not pass for the cluster's data: it is still being received,
+    /// or a majority has another one.
+    pub(crate) fn may_serve_stale(&self) -> bool {
+        self.is_complete && !self.replica.is_corrupt
+    }
+}
+
 /// The event loop's part of an inspection.
 #[derive(Clone, Debug)]
 pub struct ReplicaState {

@@ -8,10 +8,11 @@ use kv_gateway::etcd::messages::{
     AuthEnableResponse, AuthStatusRequest, AuthStatusResponse, AuthenticateRequest,
     AuthenticateResponse, DefragmentRequest, DefragmentResponse, HashKVRequest, HashKVResponse,
     HealthCheckRequest, HealthCheckResponse, LeaseGrantRequest, LeaseGrantResponse,
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest, MoveLeaderResponse, PutRequest,
-    PutResponse, RangeRequest, RangeStreamResponse, ServingStatus, SnapshotRequest,
-    SnapshotResponse, StatusRequest, StatusResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, MemberAddRequest, MemberAddResponse,
+    MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MoveLeaderRequest, MoveLeaderResponse, PutRequest, PutResponse, RangeRequest,
+    RangeStreamResponse, ServingStatus, SnapshotRequest, SnapshotResponse, StatusRequest,
+    StatusResponse,
 };
 
 use super::{PUT, connect, failure, keys, put, range, serve};
@@ -136,6 +137,38 @@ fn a_snapshot_is_a_database_of_etcd() {
         ]
     );
     assert_eq!(reader.leases().unwrap(), [etcd_file::Lease { id: 7, ttl_seconds: 100 }]);
+}
+
+#[test]
+fn a_survivor_without_a_quorum_gives_its_hash_its_leases_and_a_snapshot() {
+    let mut served = serve(3);
+    for (id, ttl) in [(7, 900), (8, 600)] {
+        let grant = LeaseGrantRequest { id, ttl };
+        let _: LeaseGrantResponse =
+            served.client.call("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();
+    }
+    served.put("key", "value");
+    let mut survivor = connect(&served.cluster, 1);
+    let (hash_kv, latest) = ("/etcdserverpb.Maintenance/HashKV", HashKVRequest { revision: 0 });
+    let before: HashKVResponse = survivor.call(hash_kv, &latest).unwrap();
+    served.cluster.kill(2);
+    served.cluster.kill(3);
+    wait_for("no leader", || {
+        let status: StatusResponse = survivor.call(STATUS, &StatusRequest::default()).ok()?;
+        (status.leader == 0).then_some(())
+    });
+
+    assert_eq!(survivor.call::<HashKVResponse>(hash_kv, &latest).unwrap().hash, before.hash);
+    let list: LeaseLeasesResponse =
+        survivor.call("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest::default()).unwrap();
+    assert_eq!(list.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [8, 7]);
+    let mut stream = survivor.open("/etcdserverpb.Maintenance/Snapshot", &[]).unwrap();
+    stream.send(&SnapshotRequest::default());
+    stream.finish();
+    let pieces = std::iter::from_fn(|| stream.receive::<SnapshotResponse>().unwrap());
+    let file: Vec<u8> = pieces.flat_map(|piece| piece.blob).collect();
+    let mut reader = etcd_file::Reader::open(Cursor::new(file)).unwrap();
+    assert_eq!((reader.compacted().unwrap(), reader.leases().unwrap().len()), (2, 2));
 }
 
 #[test]
