@@ -47,6 +47,8 @@ tests:
       - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate", instance="bad"}', values: 95+0x60 }
       - { series: 'etcd_server_quota_backend_bytes{job="quorate", instance="good"}', values: 100+0x60 }
       - { series: 'etcd_server_quota_backend_bytes{job="quorate", instance="bad"}', values: 100+0x60 }
+      - { series: 'kv_alarm_nospace{job="quorate", instance="good"}', values: 0+0x60 }
+      - { series: 'kv_alarm_nospace{job="quorate", instance="bad"}', values: 1+0x60 }
       - { series: 'kv_state_corrupt{job="quorate", instance="good"}', values: 0+0x60 }
       - { series: 'kv_state_corrupt{job="quorate", instance="bad"}', values: 1+0x60 }
       - { series: 'kv_client_connections{job="quorate", instance="good", protocol="http"}', values: 40+0x60 }
@@ -75,6 +77,7 @@ tests:
           - { labels: '{alertname="QuorateDiskFull", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFillingUp", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateQuotaNearlyReached", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateNoSpaceAlarm", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateStateCorrupt", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateConnectionsNearLimit", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateCertificateExpiring", instance="bad"}', value: 1 }

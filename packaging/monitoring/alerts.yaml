@@ -94,6 +94,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
           description: Compact the history, delete keys, or raise the quota.
+      - alert: QuorateNoSpaceAlarm
+        expr: kv_alarm_nospace == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes because of the NOSPACE alarm."
+          description: Compact the history or raise the quota. If the alarm stays, run etcdctl alarm disarm.
       - alert: QuorateStateCorrupt
         expr: kv_state_corrupt == 1
         labels: { severity: critical }

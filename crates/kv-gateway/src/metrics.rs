@@ -10,6 +10,7 @@ use std::iter::once;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
+use kv_proto::admin::Alarm;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeLabelSet, EncodeMetric, NoLabelSet, prometheus_text,
@@ -80,6 +81,8 @@ impl Collector for Numbers {
         page.foreign_nodes(&self.report.foreign_nodes)?;
         page.log(log)?;
         page.store(store)?;
+        let help = "Whether the NOSPACE alarm rejects writes that add data";
+        page.gauge(&["kv_alarm_nospace"], help, u64::from(self.report.alarms.has(Alarm::NoSpace)))?;
         let help = "The time to make a batch durable in the state file";
         for name in ["kv_store_commit_seconds", "etcd_disk_backend_commit_duration_seconds"] {
             page.histogram(name, help, once((None, commits)))?;

@@ -109,7 +109,7 @@ impl Given {
                     }
                 }
                 None => {
-                    self.unknown.push(format!("{place:?} in the configuration file has no effect"))
+                    self.unknown.push(format!("{place:?} in the configuration file has no effect"));
                 }
             }
         }

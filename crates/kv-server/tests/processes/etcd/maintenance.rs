@@ -16,6 +16,7 @@ use kv_gateway::etcd::messages::{
 };
 
 use super::{PUT, connect, failure, keys, put, range, serve};
+use crate::http::metrics;
 use crate::node::wait_for;
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
@@ -266,5 +267,7 @@ fn a_raised_alarm_refuses_puts_until_it_is_disarmed() {
         let done: AlarmResponse = client.call("/etcdserverpb.Maintenance/Alarm", &request).unwrap();
         assert_eq!(done.alarms, [AlarmMember { member_id: 1, alarm }]);
         assert_eq!(&client.call::<PutResponse>(PUT, &put("a", "")).err(), refusal);
+        let raised = metrics(&served.cluster.client_address(1)).value("kv_alarm_nospace") > 0.0;
+        assert_eq!(raised, refusal.is_some());
     }
 }
