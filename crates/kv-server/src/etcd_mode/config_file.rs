@@ -10,9 +10,13 @@ use super::catalogue::{self, Fate, Flag};
 
 const CLIENT_SECURITY: &str = "client-transport-security";
 const PEER_SECURITY: &str = "peer-transport-security";
+const SKIP_CHECK: &str = "skip-client-san-verification";
 
 /// The key that copies the entries of other mappings.
 const MERGE: &str = "<<";
+
+/// These end a comment for etcd, which reads YAML 1.1, but not for this parser.
+const OLD_LINE_BREAKS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 
 /// One setting of the file.
 #[derive(Debug)]
@@ -27,23 +31,33 @@ pub(super) struct Line {
 
 /// Returns the settings in the first document of a file.
 pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
+    if let Some(at) = content.lines().position(|line| line.contains(OLD_LINE_BREAKS)) {
+        return Err(format!("line {} has a Unicode line separator: remove it", at + 1));
+    }
     let documents = YamlLoader::load_from_str(content.trim_start_matches('\u{feff}'));
     let documents = documents.map_err(|why| why.to_string())?;
     let mut lines = Vec::new();
     for (key, value) in entries(documents.first().unwrap_or(&Yaml::Null))? {
         if ![CLIENT_SECURITY, PEER_SECURITY].contains(&&*key) {
-            lines.push(line(catalogue::find(&key), key, &value)?);
+            // etcd reads this only in a section, and it would turn a check off.
+            let flag = catalogue::find(&key).filter(|flag| !flag.name.ends_with(SKIP_CHECK));
+            lines.push(line(flag, key, &value)?);
             continue;
         }
         for (name, value) in entries(&value).map_err(|why| format!("{key}: {why}"))? {
             let (flag, place) = (security_flag(&key, &name), format!("{key}.{name}"));
             // To ignore these weakens nothing.
-            let is_harmless = name == "skip-client-san-verification"
-                || scalar(&value).is_some_and(|it| it.is_empty());
+            let is_harmless = name == SKIP_CHECK
+                || scalar(&value).is_some_and(|it| it.is_empty() || it == "false");
             if flag.is_none() && !is_harmless {
                 return Err(format!(
                     "{place:?} is not supported, and may be meant as a restriction"
                 ));
+            }
+            // The flag is a list with commas, in which such a name would allow others, or all.
+            let is_lost = |name: &str| name.trim().is_empty() || name.contains(',');
+            if value.as_vec().into_iter().flatten().filter_map(Yaml::as_str).any(is_lost) {
+                return Err(format!("{place:?} has a name that is empty or contains a comma"));
             }
             lines.push(line(flag, place, &value)?);
         }
@@ -71,7 +85,12 @@ fn security_flag(section: &str, name: &str) -> Option<Flag> {
 /// Returns the entries of a mapping that have a value, with their names in lower case.
 fn entries(mapping: &Yaml) -> Result<Vec<(String, Yaml)>, String> {
     let entry = |(key, value): (Yaml, Yaml)| {
-        Ok((key.as_str().ok_or("expected names before the colons")?.to_lowercase(), value))
+        let key = key.as_str().ok_or("expected names before the colons")?;
+        // Go takes some other letters for their ASCII counterparts.
+        if !key.is_ascii() {
+            return Err(format!("{key:?} has a character that is not ASCII"));
+        }
+        Ok((key.to_lowercase(), value))
     };
     merged(mapping)?.into_iter().filter(|(_, value)| !value.is_null()).map(entry).collect()
 }

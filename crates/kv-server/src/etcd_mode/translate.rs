@@ -594,6 +594,7 @@ mod tests {
             "client-transport-security: {<<: *a, cert-file: b}",
             "client-transport-security: {<<: [*b, *a, *off]}",
             "<<: {client-transport-security: *b}",
+            "client-transport-security: *b\npeer-transport-security: {peer-auto-tls: false}",
             "Client-Transport-Security: {Client-Cert-Auth: y, cert-file: b, allowed-cn: []}",
         ] {
             let words = with_file(&format!("{anchors}{content}")).unwrap();
@@ -607,6 +608,10 @@ mod tests {
             ("client-transport-security: {client-cert-auth: true, <<: *off}", "put that line"),
             ("client-transport-security: *a\nclient-cert-auth: false", "contradicts"),
             ("client-transport-security: {<<: text}", "expected lines"),
+            ("# TLS\u{2028}client-transport-security: *a", "line 5 has a Unicode"),
+            ("client-tran\u{17f}port-security: *a", "not ASCII"),
+            ("peer-transport-security: {allowed-cn: ['']}", "empty or"),
+            ("peer-transport-security: {allowed-cn: ['Acme, Inc']}", "a comma"),
         ] {
             let said = with_file(&format!("{anchors}{content}")).expect_err(content);
             assert!(said.contains(cause), "{content}: {said}");

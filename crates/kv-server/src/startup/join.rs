@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use addresses::Address;
 use kv_client::ConnectionError;
-use kv_proto::{MemberCommand, MemberRecord, Outcome, Wanted};
+use kv_proto::{MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
 use log::info;
 use raft_core::NodeId;
 use raft_lifecycle::{Former, Intent, Marks, WantedId, choose_id};
@@ -71,9 +71,12 @@ fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError>
         return Ok(Joined::Removed(NodeId::new(view.node.id)));
     };
     // The record of such a member may lead to the cluster from which this one was copied.
-    let mut peers = view.roster.iter().flat_map(|roster| &roster.peers);
-    if let Some(left) = peers.find(|peer| peer.addresses.is_empty() && peer.id.get() != id) {
-        let why = format!("it has no address for {}: start that member, or remove it", left.id);
+    let peers = view.roster.iter().flat_map(|roster| &roster.peers);
+    let is_taken_over = |peer| peer == id || settings.role == NewMember::ReplacementOf(peer);
+    let mut left_behind = peers.filter(|peer| peer.addresses.is_empty()).map(|peer| peer.id);
+    if let Some(left) = left_behind.find(|peer| !is_taken_over(peer.get())) {
+        let why =
+            format!("it has no address for {left}: start that member with its data, or remove it");
         return Ok(Joined::NotYet(why));
     }
     let others = view.members.iter().filter(|member| member.id != id);

@@ -354,6 +354,12 @@ fn copies_of_the_founders_do_not_call_the_pods_that_they_do_not_list() {
     }
     original.set_nonblocking(true).unwrap();
     assert_eq!(original.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+
+    drop(original);
+    (1..=3).for_each(|at| machines.start(at));
+    machines.set_flags(5, &["--join", &machines.contacts(&[1]), "--replace", "4"]);
+    machines.start(5);
+    machines.wait_for_voters(&[1, 2, 3, 5]);
 }
 
 #[test]
