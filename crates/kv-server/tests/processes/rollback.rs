@@ -26,7 +26,9 @@ fn roll_back(cluster: &Cluster, id: usize) {
 
 #[test]
 fn a_follower_that_is_shown_its_loss_waits_for_every_member_and_says_so() {
-    let mut cluster = Cluster::start_with(3, &SHORT_LOG);
+    // Only this leader can show the loss, so it must outlast a restart without a quorum.
+    let patient = ["--election-timeout-min=3s", "--election-timeout-max=5s"];
+    let mut cluster = Cluster::start_with(3, &[&SHORT_LOG[..], &patient].concat());
     put_many(&cluster, 0, 10);
     let rolled = cluster.leader() % 3 + 1;
     keep_copy(&mut cluster, rolled);

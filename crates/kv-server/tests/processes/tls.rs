@@ -488,7 +488,11 @@ fn status_and_doctor_tell_a_node_that_is_cut_off_from_one_that_rejects_the_clien
     let files = Files::new();
     let mut cluster = Cluster::unstarted(3);
     // Node 3 has a certificate of the wrong authority, so the leader is one of the others.
-    for (id, peer) in [(1, "/peer."), (2, "/peer."), (3, "/alice.")] {
+    // An empty node would wait for a peer that it cannot ask, so node 3 gets its log alone.
+    for (id, peer) in [(3, "/alice."), (1, "/peer."), (2, "/peer."), (3, "/alice.")] {
+        if id == 1 {
+            cluster.kill(3);
+        }
         files.pki.issue(&format!("server{id}"), &files.ca);
         let own = |flag: &String| {
             flag.replace("/peer.", peer).replace("/server.", &format!("/server{id}."))
