@@ -10,6 +10,7 @@ const MAX_KEYS: usize = 1024;
 #[derive(Debug)]
 pub struct LogThrottle<K = ()> {
     interval: Duration,
+    max_keys: usize,
     /// When a message was last allowed.
     last: BTreeMap<K, Instant>,
 }
@@ -17,7 +18,12 @@ pub struct LogThrottle<K = ()> {
 impl<K: Ord> LogThrottle<K> {
     /// Creates a throttle that allows the first message of each key.
     pub const fn new(interval: Duration) -> Self {
-        Self { interval, last: BTreeMap::new() }
+        Self::with_max_keys(interval, MAX_KEYS)
+    }
+
+    /// Creates a throttle that allows the messages of at most `max_keys` keys per interval.
+    pub const fn with_max_keys(interval: Duration, max_keys: usize) -> Self {
+        Self { interval, max_keys, last: BTreeMap::new() }
     }
 
     /// Returns true if a message with this key is allowed now. The next one is then allowed after
@@ -28,11 +34,11 @@ impl<K: Ord> LogThrottle<K> {
         if self.last.get(&key).is_some_and(is_recent) {
             return false;
         }
-        if self.last.len() >= MAX_KEYS {
+        if self.last.len() >= self.max_keys {
             self.last.retain(|_, last| is_recent(last));
         }
         // With too many recent keys, new ones stay silent: a flood of messages would be worse.
-        if self.last.len() >= MAX_KEYS {
+        if self.last.len() >= self.max_keys {
             return false;
         }
         self.last.insert(key, now);

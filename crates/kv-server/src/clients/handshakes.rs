@@ -13,7 +13,6 @@
 
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, VecDeque};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, ErrorKind, Read};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
@@ -33,7 +32,7 @@ use wire_tls::Handshake;
 
 use super::first_bytes::{Protocol, protocol};
 use super::seats::Seat;
-use super::{Accepted, ClientCounters, HELLO_TIMEOUT, Replies};
+use super::{Accepted, ClientCounters, HELLO_TIMEOUT, Replies, WARNING_PAUSE};
 use crate::config::ClientPortTls;
 
 /// The maximum number of handshakes in progress.
@@ -46,7 +45,7 @@ const TAKEN_TOGETHER: usize = 8;
 const MAX_IGNORED_BYTES: u64 = 64 << 10;
 
 /// The maximum number of different rejections that are logged per `WARNING_PAUSE`.
-const WARNING_KINDS: u64 = 32;
+const WARNING_KINDS: usize = 32;
 
 const WAKER: Token = Token(0);
 
@@ -72,8 +71,20 @@ pub(super) struct Handshakes {
     waker: Waker,
 }
 
-/// Limits the warnings of all threads.
-pub(super) type Warnings = Arc<Mutex<LogThrottle<u64>>>;
+/// Limits the warnings of all threads. Each cause is throttled by itself, so that one noisy client
+/// does not hide the others.
+#[derive(Clone)]
+pub(super) struct Warnings(Arc<Mutex<LogThrottle<String>>>);
+
+impl Warnings {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new(LogThrottle::with_max_keys(WARNING_PAUSE, WARNING_KINDS))))
+    }
+
+    fn is_due(&self, why: &str, now: Instant) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_due(why.to_owned(), now)
+    }
+}
 
 impl Handshakes {
     pub(super) fn start(
@@ -276,12 +287,9 @@ impl HandshakeThread {
         }
     }
 
-    /// Each cause is throttled by itself, so that one noisy client does not hide the others.
     fn report(&mut self, peer: SocketAddr, why: &str) {
         self.counters.rejected_handshakes.fetch_add(1, Ordering::Relaxed);
-        let kind = BuildHasherDefault::<DefaultHasher>::default().hash_one(why) % WARNING_KINDS;
-        let warnings = self.warnings.lock();
-        let is_due = warnings.unwrap_or_else(PoisonError::into_inner).is_due(kind, Instant::now());
+        let is_due = self.warnings.is_due(why, Instant::now());
         let level = if is_due { log::Level::Warn } else { log::Level::Debug };
         log::log!(level, "no TLS connection with client {peer}: {why}");
     }
@@ -335,5 +343,18 @@ pub(crate) fn plaintext_rejection(protocol: Protocol) -> Vec<u8> {
             format!("{head}\r\ncontent-length: {}\r\n\r\n{REQUIRES_TLS}\n", REQUIRES_TLS.len() + 1)
                 .into()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_cause_hides_another_until_there_are_too_many() {
+        let (warnings, now) = (Warnings::new(), Instant::now());
+        let is_due = |cause: usize| warnings.is_due(&format!("cause {cause}"), now);
+        assert!((0..WARNING_KINDS).all(|cause| is_due(cause) && !is_due(cause)));
+        assert!(!is_due(WARNING_KINDS));
     }
 }

@@ -204,13 +204,13 @@ impl Clients {
         let (mut dealt, accepted): (Vec<_>, Vec<_>) = (0..count).map(|_| unbounded()).unzip();
         let held = Held::up_to(Setting::MaxRequestMemory, &bounds.settings);
         let unread = Unread::new(replies.memory(), &bounds.settings);
-        let warnings = Arc::new(Mutex::new(LogThrottle::new(WARNING_PAUSE)));
+        let warnings = handshakes::Warnings::new();
         let mut threads = Vec::new();
         for (thread, ((poll, queue), accepted)) in
             polls.into_iter().zip(queues).zip(accepted).enumerate()
         {
             let start = |tls| {
-                let (counters, warnings) = (Arc::clone(&counters), Arc::clone(&warnings));
+                let (counters, warnings) = (Arc::clone(&counters), warnings.clone());
                 let owner = (replies.clone(), thread);
                 Handshakes::start(tls, bounds.max_connections, counters, owner, warnings)
             };
