@@ -213,9 +213,23 @@ fn examine_links(
 fn examine_foreign_nodes(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
     let met = metrics.samples().iter().filter_map(|(name, _)| {
         let labels = name.strip_prefix("kv_foreign_node{peer=\"")?.strip_suffix("\"}")?;
-        let (peer, address) = labels.split_once("\",address=\"")?;
-        Some(format!("node {peer} at {address}"))
+        labels.split_once("\",address=\"")
     });
+    let (untrusted, met): (Vec<_>, Vec<_>) = met.partition(|(peer, _)| *peer == "0");
+    if !untrusted.is_empty() {
+        let addresses: Vec<_> = untrusted.into_iter().map(|(_, address)| address).collect();
+        findings.push(Finding::new(
+            Some(id),
+            format!(
+                "nodes with other certificates have called it in the last minute, from {}: they \
+                 may be its original cluster",
+                addresses.join(", ")
+            ),
+            "if this node has lost its data, stop it, move its data directory aside, and start it \
+             with --join and a --join-token; otherwise its log says why they are rejected",
+        ));
+    }
+    let met = met.iter().map(|(peer, address)| format!("node {peer} at {address}"));
     let met = met.collect::<Vec<_>>().join(", ");
     if !met.is_empty() {
         findings.push(Finding::new(

@@ -271,6 +271,9 @@ pub(crate) enum HandshakeError {
     NotOurs(String),
     /// One side has rejected the other's certificate, or its lack of TLS.
     Tls(String),
+    /// The same, with a caller that has asked for the host name which only nodes use.
+    #[cfg(feature = "tls")]
+    Untrusted(String),
     /// The owner has served the connection.
     #[cfg(feature = "tls")]
     Diverted,
@@ -604,6 +607,8 @@ impl fmt::Display for HandshakeError {
             Self::Closed => write!(f, "it closed the connection during the handshake"),
             Self::TooSlow(timeout) => write!(f, "the handshake timed out after {timeout:?}"),
             Self::Tls(why) => f.write_str(why),
+            #[cfg(feature = "tls")]
+            Self::Untrusted(why) => f.write_str(why),
             #[cfg(feature = "tls")]
             Self::Diverted => write!(f, "it does not speak the Raft protocol"),
             Self::NotOurs(what) => write!(f, "it does not speak the Raft protocol: {what}"),

@@ -88,6 +88,12 @@ fn start_reader(
             Ok(stream) => serve(&theirs, connection_id, &stream, remote),
             #[cfg(feature = "tls")]
             Err(HandshakeError::Diverted) => {}
+            // Two clusters with their own authorities can learn nothing else about each other.
+            #[cfg(feature = "tls")]
+            Err(HandshakeError::Untrusted(why)) => {
+                lock(&theirs.strangers).note_foreign(NodeId::new(0), &remote.ip().to_string());
+                report_stranger(&theirs, remote, &HandshakeError::Tls(why));
+            }
             Err(error) => report_stranger(&theirs, remote, &error),
         }
         theirs.inbound_connections.remove(connection_id);

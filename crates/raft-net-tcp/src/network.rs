@@ -57,6 +57,7 @@ impl StatsReader {
 
     /// Returns the nodes of other clusters that have called this one, or have responded at the
     /// address of a peer, in the last minute: the id that each claims or takes, and its address.
+    /// A caller that has failed the TLS handshake has the id 0, and only an IP address.
     pub fn foreign_nodes(&self) -> Vec<(NodeId, String)> {
         lock(&self.0.strangers).recent()
     }

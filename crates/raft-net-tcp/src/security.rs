@@ -138,7 +138,14 @@ impl Security {
             }
         }
         if wire_tls::begins_handshake(&first) {
-            return Ok(tls.server().accept(socket)?.complete(left())?);
+            let mut handshake = tls.server().accept(socket)?;
+            return match handshake.finish(left()).map_err(HandshakeError::from) {
+                Ok(()) => Ok(handshake.into_stream()?),
+                Err(HandshakeError::Tls(why)) if handshake.asks_for_own_name() => {
+                    Err(HandshakeError::Untrusted(why))
+                }
+                Err(error) => Err(error),
+            };
         }
         if let Some(Diversion(_, handler)) = self.diversion.as_deref().filter(|it| it.0 == first) {
             (handler.0)(socket);

@@ -100,6 +100,16 @@ impl Handshake {
     /// `TimedOut`, or `InvalidData` with an [`Error`] if one side has rejected the other. Otherwise
     /// the error of the socket.
     pub fn complete(mut self, timeout: Duration) -> io::Result<Arc<Stream>> {
+        self.finish(timeout)?;
+        self.into_stream()
+    }
+
+    /// Like [`complete`](Self::complete), but a failed handshake can still be examined.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub fn finish(&mut self, timeout: Duration) -> io::Result<()> {
         let began = Instant::now();
         while !self.is_complete() {
             // One timeout for all steps, so that single bytes cannot extend it.
@@ -116,7 +126,16 @@ impl Handshake {
                 other => other?,
             }
         }
-        self.into_stream()
+        Ok(())
+    }
+
+    /// Returns true if a client has asked for the [`server_name`](crate::Options::server_name)
+    /// with which this side connects itself. The name is not authenticated.
+    pub fn asks_for_own_name(&self) -> bool {
+        let Connection::Server(session) = &self.session else { return false };
+        session
+            .server_name()
+            .is_some_and(|it| self.context.options.server_name.as_deref() == Some(it))
     }
 
     /// Returns the connection, after [`advance`](Self::advance) has succeeded.

@@ -232,7 +232,7 @@ impl Start<'_> {
             return Ok(());
         }
         let dir = &self.settings.data_dir;
-        // A mount or a rename brings all files at once, and leaves their change times alone.
+        // A mount or a rename is atomic, and leaves the change times of the files alone.
         let is_old = |file: fs::Metadata| {
             let changed = Duration::new(
                 file.ctime().unsigned_abs(),

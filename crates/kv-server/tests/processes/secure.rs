@@ -195,6 +195,31 @@ fn a_token_admits_one_node_and_a_member_that_lost_its_data_needs_one_too() {
 }
 
 #[test]
+fn a_founder_that_has_founded_again_reports_its_original_cluster() {
+    let mut cluster = found(2);
+    join(&mut cluster, 2, 1);
+    (1..=2).for_each(|id| cluster.kill(id));
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.restart_as(1, node(&cluster, 1, &["--secure"]));
+    root(&cluster, 1).put(b"stray", b"value").unwrap();
+    let Some(program) = kv_cli() else { return };
+    let doctor = |cluster: &Cluster| {
+        let mut command = crate::cli::command(&program, &[cluster.client_address(1)]);
+        run(command.arg("--credentials").arg(credentials(cluster, 1)).arg("doctor")).1
+    };
+    let warning = "may be its original cluster";
+    // A client at the wrong port is no node.
+    let (address, deadline) = (cluster.raft_address(1), Deadline::after(TIMEOUT));
+    let of_other = config(&credentials(&cluster, 2), None);
+    assert!(Connection::open_with(&address, &of_other, &deadline).is_err());
+    wait_for("the rejection", || cluster.said(1).contains("closed a connection").then_some(()));
+    assert!(!doctor(&cluster).contains(warning));
+
+    cluster.spawn_as(2, node(&cluster, 2, &["--node-id", "2"]));
+    wait_for("the warning", || doctor(&cluster).contains(warning).then_some(()));
+}
+
+#[test]
 fn a_rotation_waits_for_every_member_and_ends_old_certificates_and_tokens() {
     let mut cluster = found(3);
     join(&mut cluster, 2, 1);
