@@ -124,6 +124,22 @@ fn a_waiting_learner_gets_no_vote() {
 }
 
 #[test]
+fn a_voter_is_not_removed_if_the_rest_would_need_a_waiting_node() {
+    let mut cluster = Cluster::new(3);
+    let copy = led(&mut cluster);
+    commit(&mut cluster, "precious");
+    cluster.cut_between(&[2], &[3]);
+    cluster.roll_back(n(3), copy);
+    commit(&mut cluster, "next");
+    cluster.run(A_WHILE);
+    assert_eq!(awaited(&cluster, 3), [2]);
+    let removal = cluster.change(n(1), ConfigChange::Remove(n(2)));
+    cluster.settle();
+    assert!(matches!(cluster.outcome(removal), Some(Outcome::Rejected(_))));
+    commit(&mut cluster, "later");
+}
+
+#[test]
 fn a_node_that_forgot_an_election_does_not_help_the_deposed_leader() {
     let mut cluster = Cluster::new(3);
     let copy = led(&mut cluster);
