@@ -147,7 +147,9 @@ fn meta_bucket(totals: &Totals, pages: &mut Pages<impl Write>) -> io::Result<Vec
     let Totals { compacted, applied_index, term } = *totals;
     let compacted_at = revision_key(compacted, 0);
     let mut tree = Tree::default();
-    // etcd takes a missing term for a file of version 3.4.
+    // Without a storage version, as after `etcdutl migrate` to 3.5, etcd takes a file that lacks
+    // this field or the term for one of 3.4. The content is unused: a restore names new members.
+    tree.push(0, b"confState", b"{}", pages)?;
     tree.push(0, b"consistent_index", &applied_index.max(1).to_be_bytes(), pages)?;
     if compacted > 1 {
         tree.push(0, b"finishedCompactRev", &compacted_at, pages)?;
