@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -27,7 +28,8 @@ var (
 	kvServer = os.Getenv("TEST_SERVER")
 	kvCli    = os.Getenv("TEST_CLI")
 	// Below the ports of outgoing connections, which could take that of a killed node.
-	lastPort = 5000 + os.Getpid()%20*200
+	firstPort = 5000 + os.Getpid()%20*1000
+	usedPorts atomic.Int32
 )
 
 func tool(name string) string { return filepath.Join(os.Getenv("TEST_TOOLS"), name) }
@@ -47,8 +49,8 @@ func waitFor(t *testing.T, what string, holds func() bool) {
 
 func freeAddress() string {
 	for {
-		lastPort++
-		if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", lastPort)); err == nil {
+		port := firstPort + int(usedPorts.Add(1))
+		if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
 			listener.Close()
 			return listener.Addr().String()
 		}
@@ -140,7 +142,7 @@ func startCluster(t *testing.T, size int) (nodes []*node) {
 func startEtcd(t *testing.T, folder string) *node {
 	address := freeAddress()
 	clients, peers := "http://"+address, "http://"+freeAddress()
-	server := start(t, tool("etcd"), "--data-dir", folder, "--unsafe-no-fsync",
+	server := start(t, tool("etcd-3.7"), "--data-dir", folder, "--unsafe-no-fsync",
 		"--listen-client-urls", clients, "--advertise-client-urls", clients,
 		"--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers,
 		"--initial-cluster", "default="+peers)

@@ -2,101 +2,15 @@
 package etcdclients
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/x509"
-	"encoding/pem"
 	"fmt"
-	"math/big"
-	"net"
 	"os"
-	"path/filepath"
-	"slices"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/client/pkg/v3/transport"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 )
-
-// A site has the command lines of three members with TLS, which either binary can run.
-type site struct {
-	folder    string
-	flags     [][]string
-	endpoints []string
-	running   [3]*process
-}
-
-func newSite(t *testing.T) *site {
-	s := &site{folder: t.TempDir()}
-	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	authority := &x509.Certificate{SerialNumber: big.NewInt(1), NotBefore: time.Now(),
-		NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true}
-	authority.Subject.CommonName = "authority"
-	leaf := &x509.Certificate{SerialNumber: big.NewInt(2), NotBefore: authority.NotBefore,
-		NotAfter: authority.NotAfter, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
-	leaf.Subject.CommonName = "member"
-	write := func(name, kind string, der []byte) {
-		text := pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
-		require.NoError(t, os.WriteFile(s.file(name), text, 0o600))
-	}
-	for name, it := range map[string]*x509.Certificate{"ca": authority, "cert": leaf} {
-		der := must(x509.CreateCertificate(rand.Reader, it, authority, &key.PublicKey, key))
-		write(name, "CERTIFICATE", der)
-	}
-	write("key", "EC PRIVATE KEY", must(x509.MarshalECPrivateKey(key)))
-	var members []string
-	for i := range 3 {
-		members = append(members, fmt.Sprintf("m%d=https://%s", i, freeAddress()))
-	}
-	for _, member := range members {
-		name, peers, _ := strings.Cut(member, "=")
-		clients := "https://" + freeAddress()
-		flags := []string{"--name", name, "--data-dir", s.file(name),
-			"--initial-cluster", strings.Join(members, ","), "--initial-advertise-peer-urls", peers,
-			"--listen-peer-urls", peers, "--listen-client-urls", clients,
-			"--advertise-client-urls", clients}
-		for _, side := range []string{"--", "--peer-"} {
-			flags = append(flags, side+"cert-file", s.file("cert"), side+"key-file", s.file("key"),
-				side+"trusted-ca-file", s.file("ca"), side+"client-cert-auth")
-		}
-		s.flags, s.endpoints = append(s.flags, flags), append(s.endpoints, clients)
-	}
-	return s
-}
-
-func (s *site) file(name string) string { return filepath.Join(s.folder, name) }
-
-func (s *site) start(t *testing.T, program ...string) {
-	for i, flags := range s.flags {
-		s.running[i] = start(t, slices.Concat(program, flags)...)
-	}
-	for _, member := range s.running {
-		member.waitToSay(t, "ready to serve client requests")
-	}
-}
-
-func (s *site) stop(members ...int) {
-	for _, i := range members {
-		s.running[i].Process.Signal(syscall.SIGTERM)
-		s.running[i].Wait()
-	}
-}
-
-func (s *site) connect(t *testing.T, user string, endpoints ...string) *clientv3.Client {
-	files := transport.TLSInfo{
-		CertFile: s.file("cert"), KeyFile: s.file("key"), TrustedCAFile: s.file("ca"),
-	}
-	client := must(clientv3.New(clientv3.Config{Endpoints: endpoints, Username: user, Password: user,
-		TLS: must(files.ClientConfig()), DialTimeout: timeout, Logger: zap.NewNop()}))
-	t.Cleanup(func() { client.Close() })
-	return client
-}
 
 // everything returns all that root can see of a cluster through one member.
 func everything(t *testing.T, root *clientv3.Client, oldest int64) (all []string) {
@@ -118,14 +32,34 @@ func everything(t *testing.T, root *clientv3.Client, oldest int64) (all []string
 	for _, user := range must(root.UserList(ctx)).Users {
 		all = append(all, fmt.Sprint(user, must(root.UserGet(ctx, user)).Roles))
 	}
-	return append(all, fmt.Sprint(must(root.RoleGet(ctx, "app")).Perm),
-		fmt.Sprint(must(root.MemberList(ctx)).Members))
+	for _, role := range must(root.RoleList(ctx)).Roles {
+		all = append(all, fmt.Sprint(role, must(root.RoleGet(ctx, role)).Perm))
+	}
+	return append(all, fmt.Sprint(must(root.MemberList(ctx)).Members))
 }
 
-func TestAnEtcdWithTlsAndUsersIsReplacedInPlace(t *testing.T) {
-	s, ctx := newSite(t), t.Context()
-	s.start(t, tool("etcd"))
-	anyone := s.connect(t, "", s.endpoints[1])
+// takeOver starts Quorate on stopped machines, and waits until all serve.
+func (s *site) takeOver(machines ...*machine) {
+	s.program = quorate
+	s.start(machines...)
+	for _, m := range machines {
+		s.data(m)
+	}
+}
+
+// switchTooEarly replaces etcd on one machine only, which must not work.
+func (s *site) switchTooEarly(m *machine) {
+	s.stop(m)
+	s.program = quorate
+	s.start(m)
+	m.process.waitToSay(s.T, "still runs etcd")
+	require.Error(s, m.process.Wait())
+}
+
+func TestTakeoverOfAnEtcdWithTlsAndUsers(t *testing.T) {
+	s, ctx := newSite(t, "3.7"), t.Context()
+	all := s.found("a", "b", "c")
+	anyone := all[1].client
 	for _, name := range []string{"root", "app"} {
 		must(anyone.UserAdd(ctx, name, name))
 		must(anyone.RoleAdd(ctx, name))
@@ -134,7 +68,8 @@ func TestAnEtcdWithTlsAndUsersIsReplacedInPlace(t *testing.T) {
 	readWrite := clientv3.PermissionType(clientv3.PermReadWrite)
 	must(anyone.RoleGrantPermission(ctx, "app", "app/", "app0", readWrite))
 	must(anyone.AuthEnable(ctx))
-	root, app := s.connect(t, "root", s.endpoints[1]), s.connect(t, "app", s.endpoints...)
+	root := s.connect("member", "root", all[1].clients)
+	app := s.connect("member", "app", all[0].clients, all[1].clients, all[2].clients)
 	lease := must(app.Grant(ctx, 600)).ID
 	must(app.Put(ctx, "app/leased", "v", clientv3.WithLease(lease)))
 	for i := range 60 {
@@ -148,18 +83,13 @@ func TestAnEtcdWithTlsAndUsersIsReplacedInPlace(t *testing.T) {
 	<-events
 
 	// One member alone cannot switch, and then falls behind.
-	s.stop(0)
-	early := start(t, slices.Concat([]string{kvServer, "etcd"}, s.flags[0])...)
-	early.waitToSay(t, "still runs etcd")
+	s.switchTooEarly(all[0])
 	must(app.Put(ctx, "app/last", "write"))
-	expected := everything(t, root, oldest)
-	snapshot := s.file("snapshot")
-	run(t, tool("etcdctl-3.7"), "--endpoints", s.endpoints[1], "--user", "root:root", "--cacert",
-		s.file("ca"), "--cert", s.file("cert"), "--key", s.file("key"), "snapshot", "save", snapshot)
-	s.stop(1, 2)
+	expected, snapshot := everything(t, root, oldest), s.save(all[1])
+	s.stop(all[1:]...)
 
 	// The clients have never been closed.
-	s.start(t, kvServer, "etcd")
+	s.takeOver(all...)
 	require.Equal(t, expected, everything(t, root, oldest))
 	must(app.KeepAliveOnce(ctx, lease))
 	must(app.Put(ctx, "app/live", "on"))
@@ -169,12 +99,75 @@ func TestAnEtcdWithTlsAndUsersIsReplacedInPlace(t *testing.T) {
 	_, err := app.Put(ctx, "other", "v")
 	require.ErrorContains(t, err, "permission denied")
 
-	s.stop(0, 1, 2)
-	for _, flags := range s.flags {
-		require.NoError(t, os.RemoveAll(flags[3]))
-		run(t, slices.Concat([]string{tool("etcdutl"), "snapshot", "restore", snapshot}, flags[:8])...)
+	s.lose(all...)
+	for _, m := range all {
+		run(t, s.restoring(snapshot, m, all)...)
 	}
-	s.start(t, kvServer, "etcd")
+	s.takeOver(all...)
 	// A restore forgets the client URLs, and each member has announced them again.
-	require.Equal(t, expected, everything(t, s.connect(t, "root", s.endpoints[1]), oldest))
+	require.Equal(t, expected, everything(t, s.connect("member", "root", all[1].clients), oldest))
+}
+
+// Each release keeps its members elsewhere: in the database, in a .snap file, or only in the log.
+func TestTakeoverOfAClusterWhoseMembersHaveChanged(t *testing.T) {
+	histories := map[string]func(*site) []*machine{
+		"grown": func(s *site) []*machine { return s.grow("a", "b", "c") },
+		"replaced": func(s *site) []*machine {
+			// This puts the first changes into a .snap file.
+			s.common, s.peerURLCount = append(s.common, "--snapshot-count=20"), 2
+			all := append(s.grow("a", "b", "c"), s.machines("d")...)
+			for range 25 {
+				must(all[0].client.Put(s.Context(), "filler", ""))
+			}
+			s.lose(all[0])
+			s.remove(all[0], all[1])
+			s.join(all[3], true, all[1:3]...)
+			// This one comes back with its name and URLs, and another id.
+			s.lose(all[2])
+			s.remove(all[2], all[1])
+			s.join(all[2], false, all[1], all[3])
+			return all[1:]
+		},
+	}
+	for _, version := range []string{"3.4", "3.5", "3.6", "3.7"} {
+		for name, history := range histories {
+			t.Run(version+"/"+name, func(t *testing.T) {
+				if _, err := os.Stat(tool("etcd-3.4")); version == "3.4" && err != nil {
+					t.Skip("put a binary of etcd 3.4 at ", tool("etcd-3.4"))
+				}
+				t.Parallel()
+				s := newSite(t, version)
+				all := history(s)
+				s.expect(s.write(all[0]), all...)
+				s.switchTooEarly(all[0])
+				data, expected := s.write(all[1]), everything(t, all[1].client, 2)
+				s.stop(all[1:]...)
+				s.takeOver(all...)
+				require.Equal(t, expected, everything(t, all[1].client, 2))
+				s.expect(data, all...)
+				// The other two are a quorum only if both are voters.
+				s.lose(all[0])
+				require.True(t, strings.HasPrefix(s.write(all[2]), data))
+			})
+		}
+	}
+}
+
+func TestTakeoverKeepsTheNoSpaceAlarm(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "3.7")
+	all := s.found("a", "b", "c")
+	data, client := s.write(all[0]), all[0].client
+	must(pb.NewMaintenanceClient(client.ActiveConnection()).Alarm(t.Context(), &pb.AlarmRequest{
+		Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE,
+		MemberID: must(client.Get(t.Context(), "key")).Header.MemberId,
+	}))
+	alarms := s.retry(all[1], "alarm", "list")
+	s.stop(all...)
+	s.takeOver(all...)
+	require.Equal(t, alarms, s.retry(all[1], "alarm", "list"))
+	_, err := client.Put(t.Context(), "key", "")
+	require.ErrorContains(t, err, "database space exceeded")
+	s.retry(all[2], "alarm", "disarm")
+	s.expect(data, all...)
 }

@@ -134,8 +134,8 @@ func TestAStoreMovesToEtcdAndBack(t *testing.T) {
 		return file
 	}
 	file := save(first)
-	run(t, tool("etcdutl"), "snapshot", "status", file)
-	run(t, tool("etcdutl"), "snapshot", "restore", file, "--data-dir", file+".etcd")
+	run(t, tool("etcdutl-3.7"), "snapshot", "status", file)
+	run(t, tool("etcdutl-3.7"), "snapshot", "restore", file, "--data-dir", file+".etcd")
 	etcd := startEtcd(t, file+".etcd")
 	require.Equal(t, first.content(t), etcd.content(t))
 

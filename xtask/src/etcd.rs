@@ -9,9 +9,15 @@ use crate::failure::{Context, Failure};
 use crate::workspace::{self, Profile, succeed};
 
 /// Each tool with the folder of the module that pins it, and its package.
-const TOOLS: [(&str, &str, &str); 4] = [
-    ("etcd", ".", "go.etcd.io/etcd/server/v3"),
-    ("etcdutl", ".", "go.etcd.io/etcd/etcdutl/v3"),
+const TOOLS: [(&str, &str, &str); 8] = [
+    ("etcd-3.7", ".", "go.etcd.io/etcd/server/v3"),
+    // Later patch releases demand less of a snapshot.
+    ("etcd-3.6", "v3.6", "go.etcd.io/etcd/server/v3"),
+    // Up to 3.5.19, the database misses changes of the members.
+    ("etcd-3.5", "v3.5.16", "go.etcd.io/etcd/server/v3"),
+    ("etcdutl-3.7", ".", "go.etcd.io/etcd/etcdutl/v3"),
+    ("etcdutl-3.6", "v3.6", "go.etcd.io/etcd/etcdutl/v3"),
+    ("etcdutl-3.5", "v3.5", "go.etcd.io/etcd/etcdutl/v3"),
     ("etcdctl-3.7", ".", "go.etcd.io/etcd/etcdctl/v3"),
     ("etcdctl-3.5", "v3.5", "go.etcd.io/etcd/etcdctl/v3"),
 ];
@@ -39,7 +45,9 @@ pub fn run(arguments: &[String]) -> Result<(), Failure> {
         .context(|| "cannot build the crate etcd-client, which needs protoc".to_owned())?;
     let programs = workspace::build_programs(Profile::Test)?;
     let mut tests = go(".");
-    tests.args(["test", "-v", "-count=1", "-vet=off", "-timeout=30m"]).args(arguments);
+    tests.args(["test", "-v", "-count=1", "-vet=off", "-timeout=30m"]);
+    // The procedures mostly wait for timeouts, so more of them can run than there are cores.
+    tests.arg("-parallel=6").args(arguments);
     tests.env("TEST_SERVER", programs.server).env("TEST_CLI", programs.cli);
     succeed(tests.env("TEST_TOOLS", tools))
 }

@@ -23,6 +23,8 @@ const ENDPOINT: &str = "10.77.0.1:6443";
 
 const KUBECTL: &str = "kubectl --kubeconfig /etc/kubernetes/super-admin.conf";
 
+const RUNNING: &str = r#"{"status": {"phase": "Running"}}"#;
+
 /// The flags of `cargo xtask kubeadm`.
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -85,7 +87,7 @@ fn check(server: &Path, work: &Path) -> Result<(), Failure> {
     first.sh(&format!("{KUBECTL} create configmap before --from-literal=members=1"))?;
     println!("kubeadm {version}: the first member carries an API server");
 
-    let _others = [second.join(&first)?, third.join(&first)?];
+    let [_second_member, third_member] = [second.join(&first)?, third.join(&first)?];
     // Only a majority of three real voters can commit this.
     first_member.kill().and_then(|()| first_member.wait()).context(|| "cannot stop cp1".into())?;
     second.until("curl -fsS http://127.0.0.1:2381/readyz")?;
@@ -93,7 +95,11 @@ fn check(server: &Path, work: &Path) -> Result<(), Failure> {
     first.until(&format!("{KUBECTL} create configmap after --from-literal=members=3"))?;
     println!("the cluster has survived the loss and the return of its first member");
 
-    let reset = third.reset()?;
+    third.identify()?;
+    let _third_member = third.upgrade(third_member)?;
+    println!("kubeadm upgrade has copied the data of cp3, and restarted it with new certificates");
+
+    let reset = third.sh("kubeadm reset phase remove-etcd-member 2>&1")?;
     let members = first.sh(
         "cd /etc/kubernetes/pki/etcd; curl -fsS --cacert ca.crt --cert healthcheck-client.crt \
          --key healthcheck-client.key https://127.0.0.1:2379/v3/cluster/member/list \
@@ -204,12 +210,19 @@ impl Node {
         let node = format!("cp{}", self.number);
         let rename = format!("s/^  name: {name}$/&-{node}/; s/^spec:$/&\\n  nodeName: {node}/");
         let manifest = format!("/etc/kubernetes/manifests/{name}.yaml");
-        self.until(&format!("sed '{rename}' {manifest} | {KUBECTL} apply -f -")).map(drop)
+        let (kubectl, pod) = (format!("{KUBECTL} -n kube-system"), format!("pod/{name}-{node}"));
+        // kubeadm takes a new hash for a restart of the pod.
+        let script = format!(
+            "{kubectl} delete {pod} --force --ignore-not-found; \
+             sed '{rename}' {manifest} | {kubectl} create -f -; \
+             {kubectl} annotate {pod} kubernetes.io/config.hash=$(date +%s%N); \
+             {kubectl} patch {pod} --subresource status -p '{RUNNING}'"
+        );
+        self.until(&script).map(drop)
     }
 
-    /// Lets kubeadm remove this member, and returns what it says.
-    fn reset(&self) -> Result<String, Failure> {
-        // It first identifies the node by the kubelet's certificate, its object and its API server.
+    /// Creates what kubeadm knows a node by: the kubelet's certificate, its object and its pods.
+    fn identify(&self) -> Result<(), Failure> {
         let name = format!("cp{}", self.number);
         let metadata = serde_json::json!({
             "name": name,
@@ -221,8 +234,26 @@ impl Node {
              kubeadm join phase control-plane-prepare control-plane --config /etc/kubeadm; \
              echo '{node}' | {KUBECTL} create -f -"
         ))?;
-        self.register("kube-apiserver")?;
-        self.sh("kubeadm reset phase remove-etcd-member 2>&1")
+        let pods = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+        pods.into_iter().try_for_each(|pod| self.register(pod))
+    }
+
+    /// Lets kubeadm upgrade this member. Returns its new process.
+    fn upgrade(&self, mut member: Child) -> Result<Child, Failure> {
+        let command = "kubeadm upgrade node phase control-plane \
+                       --kubeconfig /etc/kubernetes/super-admin.conf";
+        let mut kubeadm = self.start("upgrade", command.split(' '))?;
+        // The version stays, but the new manifest lacks the flags for joining.
+        self.until("grep -L initial-cluster-state /etc/kubernetes/manifests/etcd.yaml | grep .")?;
+        self.sh(&format!("kill {}", member.id()))?;
+        member.wait().context(|| "cannot stop the member".into())?;
+        let member = self.start_pod("etcd")?;
+        self.register("etcd")?;
+        if !kubeadm.wait().is_ok_and(|status| status.success()) {
+            return Err(Failure::new(format!("kubeadm could not upgrade cp{}", self.number)));
+        }
+        self.until("curl -fsS http://127.0.0.1:2381/readyz")?;
+        Ok(member)
     }
 
     /// Lets kubeadm add this node as a learner, and promote it. Returns the member's process.

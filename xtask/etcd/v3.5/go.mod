@@ -2,7 +2,10 @@ module etcdctl35
 
 go 1.26.8
 
-tool go.etcd.io/etcd/etcdctl/v3
+tool (
+	go.etcd.io/etcd/etcdctl/v3
+	go.etcd.io/etcd/etcdutl/v3
+)
 
 require (
 	cloud.google.com/go/compute/metadata v0.9.0 // indirect
