@@ -119,3 +119,43 @@ fn sha256(file: &Path) -> Result<String, Failure> {
     let line = output_of(Command::new("sha256sum").arg(file))?;
     Ok(line.chars().take_while(char::is_ascii_hexdigit).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    /// The build machine has a glibc older than 2.34, which loads its resolver at run time, and a
+    /// library that only its `ld.so.cache` finds.
+    #[test]
+    fn the_image_has_the_resolver_and_every_library_beside_the_c_library() {
+        let work = tempfile::tempdir().unwrap();
+        let (host, root) = (work.path().join("host"), work.path().join("root"));
+        let libraries = ["libc.so.6", "libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2"];
+        let files = libraries.map(|name| format!("lib/{name}"));
+        for file in files.iter().map(String::as_str).chain(BINARIES) {
+            write(&host.join(file), "").unwrap();
+        }
+        write(&host.join("gcc/libgcc_s.so.1"), "").unwrap();
+        write(&host.join("ld.so"), "").unwrap();
+        let ldd = r#"#!/bin/sh
+            found() { printf '\t%s => %s (0x1)\n' "${1##*/}" "$HOST/$1"; }
+            printf '\tlinux-vdso.so.1 (0x1)\n\t%s (0x1)\n' "$HOST/ld.so"
+            found lib/libc.so.6
+            case "$*" in *kv-server*) found gcc/libgcc_s.so.1;; esac
+            case "$*" in *libnss_dns*) found lib/libresolv.so.2;; esac"#;
+        write(&host.join("ldd"), ldd).unwrap();
+        fs::set_permissions(host.join("ldd"), fs::Permissions::from_mode(0o755)).unwrap();
+
+        let mut script = Command::new("sh");
+        script.arg(source_path("packaging/image-root")).args([&host, &root]).env("HOST", &host);
+        let path = format!("{}:{}", host.display(), std::env::var("PATH").unwrap());
+        output_of(script.env("PATH", path)).unwrap();
+
+        let copied = root.join(host.strip_prefix("/").unwrap());
+        for file in files.iter().map(String::as_str).chain(["lib/libgcc_s.so.1", "ld.so"]) {
+            assert!(copied.join(file).exists(), "{file} is missing");
+        }
+    }
+}
