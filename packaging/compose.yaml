@@ -13,7 +13,8 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   healthcheck:
-    test: [CMD, kv-cli, status]
+    # This read needs a quorum, but no login, so it also works once you enable authentication.
+    test: [CMD, kv-cli, auth, status]
     interval: 5s
     timeout: 10s
     start_period: 1m

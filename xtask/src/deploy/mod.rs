@@ -5,8 +5,8 @@
 //! them from the image's files with the names of `dns`, and `scenario` disrupts them.
 //!
 //! All parts but the first run in new namespaces for processes, mounts and the network. So they
-//! need root, change nothing on this machine, and leave no process behind. No container engine,
-//! kubelet or systemd is involved.
+//! need root, change nothing on this machine, and leave no process behind. The pods run under
+//! `runc`, but no container engine, kubelet or systemd is involved.
 
 mod dns;
 mod monitoring;
@@ -46,7 +46,7 @@ enum Part {
     Monitoring,
     /// The Debian package and the archive (needs dpkg)
     Packages,
-    /// The image, started as etcd's is
+    /// The image, started as etcd's is (needs runc, as the following do)
     Image,
     /// The Compose file (needs Docker Compose, but no engine)
     Compose,
@@ -109,7 +109,7 @@ pub fn run_briefly() -> Result<(), Failure> {
     for (part, is_possible, needs) in [
         (Part::Monitoring, exists("promtool"), "promtool"),
         (Part::Packages, exists("dpkg") && allows(overlay), "dpkg, ip and root's mount namespaces"),
-        (Part::Image, allows(bridge), "ip and root's network namespaces"),
+        (Part::Image, exists("runc") && allows(bridge), "runc, ip and root's network namespaces"),
     ] {
         if is_possible {
             parts.push(part);
@@ -134,10 +134,10 @@ fn run_isolated(part: Part, packages: &Packages) -> Result<(), Failure> {
             succeed(script.args([&packages.debian, &packages.archive]))
         }
         Part::Image => scenario::as_etcd(&mut site(work.path())?),
-        Part::Compose => scenario::heal(&mut site(work.path())?, &render::compose()?, 3),
+        Part::Compose => scenario::compose(&mut site(work.path())?, &render::compose()?),
         Part::Chart | Part::ChartTls => {
             let pods = render::chart(part == Part::ChartTls, 5)?;
-            scenario::heal(&mut site(work.path())?, &pods, 3)
+            scenario::chart(&mut site(work.path())?, &pods, render::restore()?)
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Lets Docker Compose and Helm render their files, and reads the [`Pod`]s from the result.
 
+use std::fs;
 use std::process::Command;
 
 use base64::Engine;
@@ -101,6 +102,24 @@ pub(super) fn chart(has_tls: bool, replicas: usize) -> Result<Vec<Pod>, Failure>
         }
     };
     Ok((0..replicas).map(pod).collect())
+}
+
+/// Returns the pod of `restore.yaml`, which works on the volume of the first pod of the chart.
+pub(super) fn restore() -> Result<Pod, Failure> {
+    let file = source_path("packaging/restore.yaml");
+    let cannot_read = || format!("cannot read {}", file.display());
+    let objects = YamlLoader::load_from_str(&fs::read_to_string(&file).context(cannot_read)?);
+    let spec = &objects.context(cannot_read)?[1]["spec"];
+    let container = &spec["containers"][0];
+    check_image(container)?;
+    let claim = text(&spec["volumes"][0]["persistentVolumeClaim"]["claimName"]);
+    Ok(Pod {
+        name: claim.trim_start_matches("data-").to_owned(),
+        command: items(&container["command"]).map(text).collect(),
+        user: number(&spec["securityContext"]["runAsUser"]).unwrap_or(0),
+        volume: text(&container["volumeMounts"][0]["mountPath"]),
+        ..Pod::default()
+    })
 }
 
 fn check_image(container: &Yaml) -> Result<(), Failure> {

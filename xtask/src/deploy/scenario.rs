@@ -1,12 +1,13 @@
 //! What happens to the pods. They are only stopped and started, always with the same command line.
-//! The one repair is the removal of a member when two have lost their volumes.
+//! The only repairs are the removal of a member when two have lost their volumes, and a restore.
 
+use std::fs;
 use std::time::Instant;
 
 use rustix::process::Signal;
 
-use super::site::{Pod, Probe, Site};
-use crate::failure::Failure;
+use super::site::{MEMORY_MIB, Pod, Probe, Site};
+use crate::failure::{Context, Failure};
 
 /// Starts the image in the two ways in which etcd's is started: with its own command, and with a
 /// command line that finds `etcd` in the path.
@@ -28,13 +29,77 @@ pub(super) fn as_etcd(site: &mut Site) -> Result<(), Failure> {
         run.site.stop(&pod, Signal::TERM)?;
     }
     println!("the image serves with its own command and with 'etcd FLAGS', and passes '{check}'");
+    exceed_memory(&mut run, &pod)
+}
+
+/// The node must notice the limit of its container, and store more than fits into it.
+fn exceed_memory(run: &mut Run<'_>, pod: &Pod) -> Result<(), Failure> {
+    run.start(pod)?;
+    let settings = run.site.wait("the settings", |site| site.exec(pod, "kv-cli config list"))?;
+    if !settings.contains(&format!("cache-size\t{}MiB", MEMORY_MIB / 64)) {
+        return Err(Failure::new(format!("the node ignores the memory limit:\n{settings}")));
+    }
+    let stored_mib = MEMORY_MIB * 5 / 4;
+    let keys = stored_mib * 16;
+    let fill = format!(
+        "kv-cli --timeout 60s bench --connections 4 --in-flight 4 --value-size 64KiB \
+         --distribution sequential --keep-keys --keys {keys} --total {keys}"
+    );
+    run.site.exec(pod, &fill)?;
+    run.site.stop(pod, Signal::KILL)?;
+    run.start(pod)?;
+    let listed = run.site.wait("the restart", |site| site.exec(pod, "kv-cli list bench/"))?;
+    if listed.lines().count() as u64 != keys {
+        return Err(run.site.failure("keys are missing after the restart"));
+    }
+    println!("with {MEMORY_MIB} MiB of memory, it stores {stored_mib} MiB and restarts with them");
+    run.site.stop(pod, Signal::TERM)
+}
+
+/// Disrupts the Compose file's pods. Their health check must then work without credentials, and
+/// still depend on a quorum.
+pub(super) fn compose(site: &mut Site, pods: &[Pod]) -> Result<(), Failure> {
+    let mut run = Run { site, keys: 0, address: 0 };
+    heal(&mut run, pods, pods.len())?;
+    run.site.exec(&pods[0], "kv-cli user add root --no-password")?;
+    run.site.exec(&pods[0], "kv-cli auth enable")?;
+    for pod in pods {
+        run.site.wait("the health check with users", |site| site.probe(pod, &pod.readiness))?;
+    }
+    run.kill_all(&pods[1..])?;
+    run.site.wait("a failing health check", |site| {
+        let outcome = site.probe(&pods[0], &pods[0].readiness);
+        outcome.err().ok_or_else(|| Failure::new("it passes without a quorum"))
+    })?;
+    println!("the health check passes with users, and fails without a quorum");
     Ok(())
 }
 
-/// Disrupts the first pods, the `founders`, and then adds the others.
-pub(super) fn heal(site: &mut Site, all: &[Pod], founders: usize) -> Result<(), Failure> {
-    let (pods, further) = all.split_at(founders);
+/// Disrupts the chart's pods, and then restores a backup with the pod `restore`.
+pub(super) fn chart(site: &mut Site, pods: &[Pod], mut restore: Pod) -> Result<(), Failure> {
     let mut run = Run { site, keys: 0, address: 0 };
+    heal(&mut run, pods, 3)?;
+    run.step("all volumes are replaced by a backup", pods, |run| {
+        let source = &pods[1];
+        run.site.exec(source, &format!("kv-cli snapshot save {}/backup", source.volume))?;
+        let backup = fs::read(run.site.volume(source).join("backup"));
+        restore.files.push(("/backup/snapshot".into(), backup.context(|| "the backup".into())?));
+        // `verify` would find this key if any of the old data remained.
+        run.site.exec(source, "kv-cli put key/after-the-backup lost")?;
+        for pod in pods {
+            run.site.stop(pod, Signal::TERM)?;
+            run.site.empty_volume(pod)?;
+        }
+        run.address += 1;
+        run.site.complete(&restore, run.address)?;
+        // The restored pod comes last, so the empty ones have the chance to found a cluster.
+        pods.iter().rev().try_for_each(|pod| run.start(pod))
+    })
+}
+
+/// Disrupts the first pods, the `founders`, and then adds the others.
+fn heal(run: &mut Run<'_>, all: &[Pod], founders: usize) -> Result<(), Failure> {
+    let (pods, further) = all.split_at(founders);
     run.step("the pods found a cluster", pods, |run| run.start_all(pods))?;
     for (is_emptied, signal) in [(false, Signal::TERM), (true, Signal::KILL)] {
         for (at, pod) in pods.iter().enumerate() {

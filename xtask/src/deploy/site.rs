@@ -1,7 +1,8 @@
-//! [`Site`]: runs pods as a container engine would, as far as a node can tell.
+//! [`Site`]: runs pods with `runc`, and does the rest of a container engine's work.
 //!
-//! Each pod is process 1 in the read-only files of the image, with its own user, volume and network
-//! namespace. A bridge connects the pods with each other, and with nothing but this process.
+//! Each pod is a container with the read-only files of the image, a memory limit, no capabilities,
+//! and its own user, volume and network namespace. A bridge connects the pods with each other, and
+//! with nothing but this process.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,12 +10,12 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
+use rustix::process::Signal;
+use serde_json::{Value, json};
 
 use super::dns::NameServer;
 use crate::dist::{make_directory, output_of, write};
@@ -27,9 +28,8 @@ const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
 /// The time limit for something that takes a few seconds.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Takes the root, the volume and its place, and then the command.
-const ENTER: &str = r#"mount --bind "$1" "$1"; mount -o remount,bind,ro "$1"
-    mount -t proc proc "$1/proc"; mount --bind "$2" "$1$3"; shift 3; exec "$@""#;
+/// The memory limit of each pod, which is what the chart requests.
+pub(super) const MEMORY_MIB: u64 = 256;
 
 /// What an orchestrator knows of a container.
 #[derive(Clone, Debug, Default)]
@@ -92,7 +92,6 @@ impl Site {
         let manifest = read(blob(&read(layout.join("index.json"))?["manifests"][0]))?;
         unpack(&blob(&manifest["layers"][0]), &root)?;
         let config = read(blob(&manifest["config"]))?["config"].take();
-        make_directory(&root.join("proc"))?;
         write(&root.join("etc/hosts"), "127.0.0.1 localhost\n")?;
         write(&root.join("etc/resolv.conf"), format!("nameserver {GATEWAY}\n"))?;
         // Otherwise the bridge takes the hardware address of one of the pods, which come and go.
@@ -122,7 +121,6 @@ impl Site {
 
         let inside = |path: &str| self.root.join(path.trim_start_matches('/'));
         let volume = self.volume(pod);
-        make_directory(&inside(&pod.volume))?;
         // As on a new ext4 volume.
         make_directory(&volume.join("lost+found"))?;
         chown(&volume, Some(pod.user), Some(pod.user)).context(|| "cannot own a volume".into())?;
@@ -131,9 +129,10 @@ impl Site {
         }
         let log = File::options().create(true).append(true).open(self.log(name));
         let log = log.context(|| format!("cannot open the log of {name}"))?;
-        let words =
-            if pod.command.is_empty() { &strings(&self.config["Cmd"]) } else { &pod.command };
-        let mut command = self.command(pod, words);
+        let bundle = self.work.join("bundles").join(name);
+        write(&bundle.join("config.json"), self.specification(pod).to_string())?;
+        let mut command = Command::new("runc");
+        command.args(["run", "--bundle"]).arg(bundle).arg(self.container(name));
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
         let child = child.context(|| format!("cannot start {name}"))?;
         self.running.insert(name.clone(), (child, address));
@@ -142,23 +141,38 @@ impl Site {
 
     /// Signals a pod, waits for its end, and removes its address.
     pub(super) fn stop(&mut self, pod: &Pod, signal: Signal) -> Result<(), Failure> {
-        let name = &pod.name;
-        let Some((mut child, _)) = self.running.remove(name) else { return Ok(()) };
-        let processes = || ip(&format!("netns pids {name}"));
-        // Its parent only waits for it, and reports how it has ended.
-        let ids: Vec<u32> = processes()?.lines().filter_map(|id| id.parse().ok()).collect();
-        let ids = ids.into_iter().filter(|id| *id != child.id());
-        for id in ids.filter_map(|id| Pid::from_raw(id.cast_signed())) {
-            kill_process(id, signal).context(|| format!("cannot signal {name}"))?;
+        if !self.running.contains_key(&pod.name) {
+            return Ok(());
         }
+        let arguments = ["kill", &self.container(&pod.name), &signal.as_raw().to_string()];
+        // The container may not exist yet.
+        self.wait("a signal", |_| output_of(Command::new("runc").args(arguments)))?;
+        let status = self.reap(&pod.name)?;
+        if signal == Signal::TERM { self.expect_success(&pod.name, status) } else { Ok(()) }
+    }
+
+    /// Runs a pod that exits by itself.
+    pub(super) fn complete(&mut self, pod: &Pod, number: u8) -> Result<(), Failure> {
+        self.start(pod, number)?;
+        let status = self.reap(&pod.name)?;
+        self.expect_success(&pod.name, status)
+    }
+
+    fn reap(&mut self, name: &str) -> Result<ExitStatus, Failure> {
+        let (mut child, _) = self.running.remove(name).ok_or_else(|| Failure::new("no pod"))?;
         let status = self.wait(&format!("the end of {name}"), |_| {
             child.try_wait().ok().flatten().ok_or_else(|| Failure::new("it still runs"))
         })?;
-        if signal == Signal::TERM && !status.success() {
-            return Err(self.failure(&format!("{name} ended with {status}")));
-        }
         ip(&format!("-n {name} link delete eth0"))?;
-        ip(&format!("netns delete {name}")).map(drop)
+        ip(&format!("netns delete {name}"))?;
+        Ok(status)
+    }
+
+    fn expect_success(&self, name: &str, status: ExitStatus) -> Result<(), Failure> {
+        if status.success() {
+            return Ok(());
+        }
+        Err(self.failure(&format!("{name} ended with {status}:\n{}", self.last_words(name))))
     }
 
     pub(super) fn empty_volume(&self, pod: &Pod) -> Result<(), Failure> {
@@ -167,8 +181,9 @@ impl Site {
 
     /// Runs a command in a running pod, as `kubectl exec` does, and returns its output.
     pub(super) fn exec(&self, pod: &Pod, line: &str) -> Result<String, Failure> {
-        let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        output_of(&mut self.command(pod, &words)).context(|| format!("'{line}' in {}", pod.name))
+        let mut runc = Command::new("runc");
+        runc.arg("exec").arg(self.container(&pod.name)).args(line.split(' '));
+        output_of(&mut runc).context(|| format!("'{line}' in {}", pod.name))
     }
 
     pub(super) fn probe(&self, pod: &Pod, probe: &Probe) -> Result<(), Failure> {
@@ -218,32 +233,74 @@ impl Site {
     /// Prints the end of each log, and returns a failure.
     pub(super) fn failure(&self, why: &str) -> Failure {
         for name in self.running.keys() {
-            let said = self.said(name);
-            let lines: Vec<_> = said.lines().collect();
-            eprintln!("--- {name}\n{}", lines[lines.len().saturating_sub(20)..].join("\n"));
+            eprintln!("--- {name}\n{}", self.last_words(name));
         }
         Failure::new(why)
     }
 
-    fn command(&self, pod: &Pod, words: &[String]) -> Command {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &pod.name, "unshare", "--pid", "--fork"]);
-        command.args(["sh", "-ec", ENTER, "sh"]).arg(&self.root).arg(self.volume(pod));
-        command.args([&pod.volume, "env", "-i"]).args(strings(&self.config["Env"]));
-        command.args(pod.variables.iter().map(|(name, value)| format!("{name}={value}")));
-        command.args(["unshare", "--root"]).arg(&self.root);
-        command.args(["--wd", self.config["WorkingDir"].as_str().unwrap_or("/")]);
-        let user = pod.user.to_string();
-        command.args(["--setuid", &user, "--setgid", &user]).args(words);
-        command
+    fn last_words(&self, name: &str) -> String {
+        let said = self.said(name);
+        let lines: Vec<_> = said.lines().collect();
+        lines[lines.len().saturating_sub(20)..].join("\n")
     }
 
-    fn volume(&self, pod: &Pod) -> PathBuf {
+    /// Returns the `config.json` of the OCI runtime specification.
+    fn specification(&self, pod: &Pod) -> Value {
+        let mut variables = strings(&self.config["Env"]);
+        variables.extend(pod.variables.iter().map(|(name, value)| format!("{name}={value}")));
+        let command =
+            if pod.command.is_empty() { &strings(&self.config["Cmd"]) } else { &pod.command };
+        json!({
+            "ociVersion": "1.0.2",
+            "root": { "path": self.root, "readonly": true },
+            "process": {
+                "args": command,
+                "env": variables,
+                "cwd": self.config["WorkingDir"],
+                "user": { "uid": pod.user, "gid": pod.user },
+                "capabilities": {},
+                "noNewPrivileges": true,
+            },
+            "mounts": [
+                { "destination": "/proc", "type": "proc", "source": "proc" },
+                { "destination": "/dev", "type": "tmpfs", "source": "tmpfs" },
+                { "destination": "/sys/fs/cgroup", "type": "cgroup", "options": ["ro"] },
+                { "destination": pod.volume, "source": self.volume(pod), "options": ["bind"] },
+            ],
+            "linux": {
+                "resources": { "memory": { "limit": MEMORY_MIB << 20 } },
+                "namespaces": [
+                    { "type": "pid" },
+                    { "type": "mount" },
+                    { "type": "network", "path": format!("/run/netns/{}", pod.name) },
+                ],
+            },
+        })
+    }
+
+    /// Returns the id of a pod's container. It also names a control group, which is not isolated
+    /// from those of concurrent runs.
+    fn container(&self, name: &str) -> String {
+        format!("xtask{}-{name}", self.work.file_name().unwrap_or_default().display())
+    }
+
+    /// Returns the directory of a pod's volume, outside of the container.
+    pub(super) fn volume(&self, pod: &Pod) -> PathBuf {
         self.work.join("volumes").join(&pod.name)
     }
 
     fn log(&self, name: &str) -> PathBuf {
         self.work.join(format!("{name}.log"))
+    }
+}
+
+impl Drop for Site {
+    /// The processes would end with the namespace, but their control groups would stay.
+    fn drop(&mut self) {
+        let containers = output_of(Command::new("runc").args(["list", "--quiet"]));
+        for container in containers.unwrap_or_default().lines() {
+            let _ = Command::new("runc").args(["delete", "--force", container]).output();
+        }
     }
 }
 

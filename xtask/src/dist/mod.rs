@@ -140,6 +140,7 @@ fn fill_prefix(programs: &Programs, prefix: &Path) -> Result<(), Failure> {
         ("packaging/kv-server.toml", "share/quorate"),
         ("packaging/compose.yaml", "share/quorate"),
         ("packaging/chart", "share/quorate"),
+        ("packaging/restore.yaml", "share/quorate"),
         ("packaging/monitoring/alerts.yaml", "share/quorate/monitoring"),
         ("packaging/monitoring/dashboard.json", "share/quorate/monitoring"),
         ("LICENSE-APACHE", "share/doc/quorate"),
@@ -185,6 +186,7 @@ mod tests {
     fn the_compose_file_and_the_chart_name_the_image_of_this_version() {
         let read = |file| std::fs::read_to_string(source_path(file)).expect(file);
         assert!(read("packaging/compose.yaml").contains(&format!(":-quorate:{VERSION}}}")));
+        assert!(read("packaging/restore.yaml").contains(&format!("image: quorate:{VERSION} ")));
         let versions = format!("\nversion: {VERSION}\nappVersion: \"{VERSION}\"\n");
         assert!(read("packaging/chart/Chart.yaml").contains(&versions));
     }
