@@ -3,7 +3,7 @@
 //! It responds to inquiries, so that other nodes need not guess from silence. It admits nobody, and
 //! notes who calls: members keep calling one that is gone.
 
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use raft_core::NodeId;
 use raft_lifecycle::{Caller, Response};
 use wire::frame::FrameReader;
+use wire::transport::Transport;
 
 use crate::handshake::{self, HandshakeError, Purpose};
 use crate::inbound_connections::MAX_UNIDENTIFIED;
@@ -26,6 +27,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
 /// The time for each step of a caller.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The maximum length of an HTTP request.
+const MAX_REQUEST_BYTES: usize = 4096;
+
 /// Serves a listener until it is dropped. The listener stays open.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -38,6 +42,8 @@ pub struct Reception {
 struct Desk {
     security: Security,
     response: Mutex<Response>,
+    /// The response to HTTP requests.
+    page: Mutex<String>,
     callers: Mutex<Vec<Caller>>,
     is_closed: AtomicBool,
 }
@@ -58,6 +64,7 @@ impl Reception {
         let desk = Arc::new(Desk {
             security,
             response: Mutex::new(response),
+            page: Mutex::default(),
             callers: Mutex::default(),
             is_closed: AtomicBool::new(false),
         });
@@ -69,6 +76,12 @@ impl Reception {
     /// Changes the response.
     pub fn respond_with(&self, response: Response) {
         *lock(&self.desk.response) = response;
+    }
+
+    /// Responds to HTTP requests with this text. Other stores speak HTTP on their peer ports, so
+    /// such a request tells them apart from a node.
+    pub fn respond_to_http_with(&self, page: String) {
+        *lock(&self.desk.page) = page;
     }
 
     /// Returns the nodes that have called since the last time.
@@ -110,7 +123,12 @@ fn serve(desk: &Desk, stream: TcpStream, remote: IpAddr) -> Result<(), Handshake
     stream.set_write_timeout(Some(TIMEOUT))?;
     let stream = desk.security.accept(Arc::new(stream), TIMEOUT)?;
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
-    let body = handshake::read_frame(&*stream, &mut frames, TIMEOUT)?;
+    let body = match handshake::read_frame(&*stream, &mut frames, TIMEOUT) {
+        Err(_) if frames.unread().starts_with(b"GET ") => {
+            return Ok(serve_http(desk, &*stream, frames.unread().to_vec())?);
+        }
+        body => body?,
+    };
     let (protocol, Ok(hello)) = handshake::read_hello(&body)? else { return Ok(()) };
     if let Some(caller) = hello.caller(protocol.purpose, remote) {
         let mut callers = lock(&desk.callers);
@@ -123,6 +141,18 @@ fn serve(desk: &Desk, stream: TcpStream, remote: IpAddr) -> Result<(), Handshake
         write_response(&*stream, response)?;
     }
     Ok(())
+}
+
+fn serve_http(desk: &Desk, mut stream: &dyn Transport, mut request: Vec<u8>) -> io::Result<()> {
+    // Closing a socket with unread input would reset the connection.
+    while !request.ends_with(b"\r\n\r\n") && request.len() < MAX_REQUEST_BYTES {
+        let mut byte = [0];
+        stream.read_exact(&mut byte)?;
+        request.extend(byte);
+    }
+    let page = lock(&desk.page).clone();
+    stream.write_all(page.as_bytes())?;
+    stream.end_sending()
 }
 
 /// Listens for up to `timeout` for a node that connects to this one as its peer `own`, or as any
