@@ -9,6 +9,7 @@
 //! * `page`: one page, as bytes. `tree`: builds a tree from sorted elements.
 //! * `writer` and `reader`: the whole file. `record`, `auth` and `member`: the buckets' content.
 //! * `auth_commands`: users and roles for Quorate. `wal`: the log beside a member's database.
+//! * `membership`: the members according to that log and the `.snap` files.
 //! * `checksum`: the SHA-256 behind a snapshot. `stream`: writes a file without seeking.
 //!
 //! A file from elsewhere may be damaged on purpose. The reader checks every length and place before
@@ -18,6 +19,7 @@ mod auth;
 mod auth_commands;
 mod checksum;
 mod member;
+mod membership;
 mod page;
 mod reader;
 mod record;
@@ -30,6 +32,7 @@ pub use auth::{Auth, Permission, Role, User};
 pub use auth_commands::Unsupported;
 pub use checksum::{CHECKSUM_BYTES, checksum};
 pub use member::Member;
+pub use membership::members_of_log;
 pub use page::is_database;
 pub use reader::{ReadError, Reader};
 pub use record::{Lease, Put, Version};

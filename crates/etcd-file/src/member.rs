@@ -1,4 +1,4 @@
-//! The members of a cluster: the bucket `members`, whose values are JSON.
+//! [`Member`]: a member of a cluster, which etcd stores as JSON.
 
 use serde_json::Value;
 
@@ -20,17 +20,22 @@ pub struct Member {
 impl Member {
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {
         let member: Value = serde_json::from_slice(value).ok()?;
+        Self::of_parts(member["id"].as_u64()?, &member, &member)
+    }
+
+    /// Combines what etcd calls the Raft attributes with those that the member has published.
+    pub(crate) fn of_parts(id: u64, raft: &Value, published: &Value) -> Option<Self> {
         // Empty fields are left out.
-        let urls = |field: &str| {
-            let urls = member[field].as_array().into_iter().flatten();
+        let urls = |urls: &Value| {
+            let urls = urls.as_array().into_iter().flatten();
             urls.map(|url| url.as_str().map(str::to_owned)).collect::<Option<_>>()
         };
         Some(Self {
-            id: member["id"].as_u64()?,
-            name: member["name"].as_str().unwrap_or_default().to_owned(),
-            peer_urls: urls("peerURLs")?,
-            client_urls: urls("clientURLs")?,
-            is_learner: member["isLearner"].as_bool().unwrap_or(false),
+            id,
+            name: published["name"].as_str().unwrap_or_default().to_owned(),
+            peer_urls: urls(&raft["peerURLs"])?,
+            client_urls: urls(&published["clientURLs"])?,
+            is_learner: raft["isLearner"].as_bool().unwrap_or(false),
         })
     }
 }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io::{self, Read, Seek, SeekFrom};
 
+use kv_proto::admin::Alarm;
+
 use crate::auth::{self, Auth, Role, User};
 use crate::checksum::{CHECKSUM_BYTES, checksum};
 use crate::member::Member;
@@ -169,34 +171,48 @@ impl<R: Read + Seek> Reader<R> {
         Ok(index)
     }
 
-    /// Returns the members.
+    /// Returns the members, if a cluster of etcd 3.6 or later has written the database. Otherwise
+    /// its list may be outdated: see [`members_of_log`](crate::members_of_log).
     ///
     /// # Errors
     ///
     /// If the file cannot be read, or is damaged.
-    pub fn members(&mut self) -> Result<Vec<Member>, ReadError> {
-        let mut members = Vec::new();
+    pub fn members(&mut self) -> Result<Option<Vec<Member>>, ReadError> {
+        let (mut members, mut version) = (Vec::new(), Vec::<u32>::new());
+        self.for_each::<ReadError>(b"cluster", &mut |key, value| {
+            if let (b"clusterVersion", Ok(text)) = (key, str::from_utf8(value)) {
+                version = text.split('.').map_while(|part| part.parse().ok()).collect();
+            }
+            Ok(())
+        })?;
+        if version < vec![3, 6] {
+            return Ok(None);
+        }
         self.for_each::<ReadError>(b"members", &mut |_, value| {
             members.push(Member::decode(value).ok_or(ReadError::Damaged("invalid member record"))?);
             Ok(())
         })?;
-        Ok(members)
+        Ok(Some(members))
     }
 
-    /// Returns whether the alarm `CORRUPT` is raised.
+    /// Returns the alarms that are raised, each with the member that it names.
     ///
     /// # Errors
     ///
     /// If the file cannot be read, or is damaged.
-    pub fn is_corrupt(&mut self) -> Result<bool, ReadError> {
-        const CORRUPT: u64 = 2;
-        let mut is_corrupt = false;
+    pub fn alarms(&mut self) -> Result<Vec<(Alarm, u64)>, ReadError> {
+        let mut alarms = Vec::new();
         // Each key is an `etcdserverpb.AlarmMember`.
         self.for_each::<ReadError>(b"alarm", &mut |key, _| {
-            is_corrupt |= number(key, 2) == CORRUPT;
+            let kind = match number(key, 2) {
+                1 => Alarm::NoSpace,
+                2 => Alarm::Corrupt,
+                _ => return Ok(()),
+            };
+            alarms.push((kind, number(key, 1)));
             Ok(())
         })?;
-        Ok(is_corrupt)
+        Ok(alarms)
     }
 
     /// Calls `take` with every version of every key, in the order of their revisions.

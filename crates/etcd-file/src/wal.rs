@@ -13,7 +13,9 @@ use crate::record::{bytes, for_each_field, number};
 /// The types of records.
 const METADATA: u64 = 1;
 const ENTRY: u64 = 2;
+const STATE: u64 = 3;
 const CHECKSUM: u64 = 4;
+const SNAPSHOT: u64 = 5;
 
 /// The fields of `InternalRaftRequest` that change no key, lease, user or member: the id and the
 /// header, reads, logins, alarms, lease checkpoints and the cluster's version.
@@ -30,6 +32,31 @@ pub struct WalSummary {
     pub last_unapplied: u64,
     /// Whether etcd has closed the log. Then it has also saved all that it applied.
     pub is_closed: bool,
+    /// Whether a restore has created the log, and no leader has added to it.
+    pub is_restored: bool,
+}
+
+/// A record of the log.
+pub(crate) enum Record<'a> {
+    Owner {
+        member_id: u64,
+        cluster_id: u64,
+    },
+    /// It replaces the entries from its index on.
+    Entry(Entry<'a>),
+    /// The entries up to this index are committed.
+    Commit(u64),
+    /// There is a snapshot at this index.
+    Snapshot(u64),
+}
+
+/// A `raftpb.Entry`.
+pub(crate) struct Entry<'a> {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+    /// Whether `data` is a `raftpb.ConfChange`, or a request.
+    pub(crate) changes_members: bool,
+    pub(crate) data: &'a [u8],
 }
 
 impl WalSummary {
@@ -39,39 +66,64 @@ impl WalSummary {
     ///
     /// If a file cannot be read, or there is no log.
     pub fn read(dir: &Path, applied_index: u64) -> Result<Self, ReadError> {
-        let mut summary = Self { is_closed: true, ..Self::default() };
-        let mut files = Vec::new();
-        for item in fs::read_dir(dir)? {
-            let name = item?.file_name();
-            match name.to_str().and_then(|name| name.split_once('.')) {
-                Some((stem, "wal")) => files.extend(numbers(stem).map(|it| (it, name.clone()))),
-                // etcd allocates its next file in advance, and removes it when it closes the log.
-                Some((_, "tmp")) => summary.is_closed = false,
-                _ => {}
+        let mut summary = Self::default();
+        let (mut unapplied, mut last_term, mut has_snapshot) = (Vec::new(), 0, false);
+        read_from(dir, applied_index, |record| match record {
+            Record::Owner { member_id, cluster_id } => {
+                (summary.member_id, summary.cluster_id) = (member_id, cluster_id);
             }
-        }
-        files.sort();
-        let first = files.iter().rposition(|((_, index), _)| *index <= applied_index).unwrap_or(0);
-        let mut unapplied = Vec::new();
-        for (_, name) in &files[first..] {
-            for_each_record(&fs::read(dir.join(name))?, |kind, data| match kind {
-                METADATA => {
-                    (summary.member_id, summary.cluster_id) = (number(data, 1), number(data, 2));
-                }
-                ENTRY => {
-                    // A new leader has replaced the entries from this index on.
-                    let index = number(data, 3);
-                    unapplied.truncate(unapplied.partition_point(|earlier| *earlier < index));
-                    unapplied.extend((index > applied_index && may_change(data)).then_some(index));
-                }
-                _ => {}
-            });
-        }
+            Record::Entry(entry @ Entry { term, index, .. }) => {
+                last_term = term;
+                unapplied.truncate(unapplied.partition_point(|earlier| *earlier < index));
+                unapplied.extend((index > applied_index && may_change(&entry)).then_some(index));
+            }
+            Record::Snapshot(index) => has_snapshot |= index > 0,
+            Record::Commit(_) => {}
+        })?;
         if summary.member_id == 0 {
             return Err(ReadError::Damaged("its write-ahead log names no member"));
         }
+        // etcd allocates its next file in advance, and removes it when it closes the log.
+        let is_spare = |item: fs::DirEntry| item.path().extension().is_some_and(|it| it == "tmp");
+        summary.is_closed = !fs::read_dir(dir)?.flatten().any(is_spare);
+        // The first election begins term 2. Only a restore writes a snapshot before that.
+        summary.is_restored = has_snapshot && last_term == 1;
         Ok(Self { last_unapplied: unapplied.pop().unwrap_or(0), ..summary })
     }
+}
+
+/// Calls `take` with the records of the file that has `index`, and of all later ones.
+pub(crate) fn read_from(
+    dir: &Path,
+    index: u64,
+    mut take: impl FnMut(Record<'_>),
+) -> Result<(), ReadError> {
+    let mut files = Vec::new();
+    for item in fs::read_dir(dir)? {
+        let name = item?.file_name();
+        let stem = name.to_str().and_then(|name| name.strip_suffix(".wal"));
+        files.extend(stem.and_then(numbers).map(|it| (it, name.clone())));
+    }
+    files.sort();
+    let first = files.iter().rposition(|((_, first), _)| *first <= index).unwrap_or(0);
+    for (_, name) in &files[first..] {
+        for_each_record(&fs::read(dir.join(name))?, |kind, data| {
+            let field = |field| number(data, field);
+            take(match kind {
+                METADATA => Record::Owner { member_id: field(1), cluster_id: field(2) },
+                ENTRY => Record::Entry(Entry {
+                    changes_members: field(1) != 0,
+                    term: field(2),
+                    index: field(3),
+                    data: bytes(data, 4),
+                }),
+                STATE => Record::Commit(field(3)),
+                SNAPSHOT => Record::Snapshot(field(1)),
+                _ => return,
+            });
+        });
+    }
+    Ok(())
 }
 
 /// Returns the sequence number and the first index in the name of a file.
@@ -99,10 +151,9 @@ fn for_each_record(mut file: &[u8], mut take: impl FnMut(u64, &[u8])) -> Option<
     }
 }
 
-/// Returns false for a `raftpb.Entry` that certainly changes nothing that a client has written.
-fn may_change(entry: &[u8]) -> bool {
-    let mut is_harmless = number(entry, 1) == 0;
-    let request = bytes(entry, 4);
+/// Returns false for an entry that certainly changes nothing that a client has written.
+fn may_change(entry: &Entry<'_>) -> bool {
+    let (mut is_harmless, request) = (!entry.changes_members, entry.data);
     let decoded =
         for_each_field(request, |(field, _)| is_harmless &= HARMLESS_FIELDS.contains(&field));
     decoded.is_none() || !is_harmless

@@ -68,7 +68,7 @@ pub use report::{
     RequestReport, StoreReport, WatchReport,
 };
 pub use response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
-pub use settings::Settings;
+pub use settings::{MemberRules, Settings};
 pub use shared_event::SharedEvent;
 pub use waiting::Waiting;
 pub use watches::{SharedReply, Unfetched, WatchAnswer, WatchCall, WatchSender};

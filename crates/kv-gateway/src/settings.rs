@@ -13,6 +13,8 @@ pub struct Settings {
     pub clients_use_tls: bool,
     /// Whether their peer URLs do.
     pub peers_use_tls: bool,
+    /// The rules for changes of the members.
+    pub member_rules: MemberRules,
     /// The id of the cluster.
     pub cluster_id: u64,
     /// The id of the node.
@@ -22,4 +24,13 @@ pub struct Settings {
     /// How long a client may take to send the head of a request. A connection that is idle
     /// between two requests stays open.
     pub head_timeout: Duration,
+}
+
+/// The rules for changes of the members through etcd's API, besides those of the node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemberRules {
+    /// The address of a removed member stays on record, so that it cannot add itself again.
+    pub keeps_removed_urls: bool,
+    /// A change must pass etcd's `--strict-reconfig-check`.
+    pub checks_quorum: bool,
 }

@@ -77,6 +77,7 @@ pub(crate) fn serve_with(
         names,
         clients_use_tls: false,
         peers_use_tls: false,
+        member_rules: kv_gateway::MemberRules::default(),
         allowed_origins: vec!["https://admin.example".to_owned()],
         cluster_id: 7,
         node_id: 1,

@@ -17,6 +17,7 @@ use super::messages::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
+use super::reconfiguration::Change;
 use super::status::{
     BAD_URLS, Code, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_A_LEARNER, Result, Status, TIMED_OUT,
     TOO_FEW_STARTED, URL_EXISTS,
@@ -53,6 +54,7 @@ impl<N: Node> Etcd<N> {
         let raft_address = address(&request.peer_urls, self.shared.settings.peers_use_tls)?;
         let role = if request.is_learner { NewMember::Learner } else { NewMember::Voter };
         let mut id = self.free_id(&raft_address).await?;
+        self.check(Change::Add { is_learner: request.is_learner }).await?;
         loop {
             let (address, client_address) = (raft_address.clone(), String::new());
             let add = MemberCommand::Add { id, raft_address: address, client_address, role };
@@ -96,6 +98,8 @@ impl<N: Node> Etcd<N> {
         // A node that removes itself may not be able to list the members afterwards.
         let (header, mut members) = self.members().await?;
         find(&members, id)?;
+        self.check(Change::Remove(id)).await?;
+        self.keep_address(id).await?;
         members.retain(|member| member.id != id);
         self.change_members(MemberCommand::Remove { id }).await.map_err(|error| match error {
             RpcError::InvalidArgument { reason } if reason == NO_SUCCESSOR => {
@@ -153,11 +157,35 @@ impl<N: Node> Etcd<N> {
         if !is_connected(&self.node.report().await?, id) {
             return Err(LEARNER_NOT_READY);
         }
+        self.check(Change::Promote).await?;
         self.change_members(MemberCommand::Promote { id }).await?;
         self.wait_until(|report| !follows_as_learner(report, id)).await?;
         self.calls.confirm().await?;
         let (header, members) = self.members().await?;
         Ok(MemberPromoteResponse { header: Some(header), members })
+    }
+
+    async fn check(&self, change: Change) -> Result<()> {
+        if !self.shared.settings.member_rules.checks_quorum {
+            return Ok(());
+        }
+        let (members, report) = (self.members().await?.1, self.node.report().await?);
+        change.check(&members, |id| is_connected(&report, id))
+    }
+
+    /// Records the address of a founder, which the cluster would forget with its removal.
+    async fn keep_address(&self, id: u64) -> Result<()> {
+        if !self.shared.settings.member_rules.keeps_removed_urls {
+            return Ok(());
+        }
+        let records = self.node.report().await?.members;
+        let is_recorded = records.0.get(&id).is_some_and(|it| !it.raft_address.is_empty());
+        let member = self.calls.status().await?.1.members.into_iter().find(|it| it.id == id);
+        if let Some(member) = member.filter(|_| !is_recorded) {
+            let (raft_address, client_address) = (member.raft_address, String::new());
+            self.change_members(MemberCommand::Move { id, raft_address, client_address }).await?;
+        }
+        Ok(())
     }
 
     /// Records the peer URLs of a member, unless its address is all there is to them.

@@ -36,6 +36,7 @@ mod meters;
 mod nested;
 mod queue;
 mod ranges;
+mod reconfiguration;
 mod schema;
 mod snapshot;
 mod status;

@@ -81,6 +81,8 @@ pub(crate) const LEARNER_NOT_READY: Status = Status::new(
     Code::FailedPrecondition,
     "etcdserver: can only promote a learner member which is in sync with leader",
 );
+pub(crate) const UNHEALTHY: Status =
+    Status::new(Code::Unavailable, "etcdserver: unhealthy cluster");
 pub(crate) const TOO_FEW_STARTED: Status = Status::new(
     Code::FailedPrecondition,
     "etcdserver: re-configuration failed due to not enough started members",

@@ -82,6 +82,7 @@ fn count(version: HttpVersion, request: Client) -> [u64; 2] {
         allowed_origins: Vec::new(),
         clients_use_tls: false,
         peers_use_tls: false,
+        member_rules: crate::MemberRules::default(),
         cluster_id: 7,
         node_id: 1,
         answer_timeout: head_timeout,

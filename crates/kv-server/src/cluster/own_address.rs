@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use addresses::Address;
 use kv_proto::{Member, MemberCommand, MemberRecords};
 
+use super::given_urls::GivenUrls;
 use crate::config::is_anywhere;
 
 /// The addresses of this node, as its flags give them.
@@ -18,6 +19,10 @@ pub(crate) struct OwnAddress {
     pub(crate) client: Address,
     /// The node is where it was when it became a member, so the others know it without a record.
     pub(crate) is_original: bool,
+    /// The flags, if they are etcd's.
+    pub(crate) given: Option<GivenUrls>,
+    /// Those have not changed, so the cluster's record outranks them.
+    pub(crate) follows_record: bool,
 }
 
 impl OwnAddress {
@@ -35,8 +40,11 @@ impl OwnAddress {
             let ip = local_ip(others.map(|member| member.raft_address.clone()))?;
             Some(SocketAddr::new(ip, address.port()).to_string())
         };
-        let (raft_address, client_address) = (reachable(&self.raft)?, reachable(&self.client)?);
-        let is_known = match records.0.get(&self.id).filter(|it| !it.raft_address.is_empty()) {
+        let record = records.0.get(&self.id).filter(|it| !it.raft_address.is_empty());
+        let recorded = record.filter(|_| self.follows_record).map(|it| it.raft_address.clone());
+        let raft_address = recorded.or_else(|| reachable(&self.raft))?;
+        let client_address = reachable(&self.client)?;
+        let is_known = match record {
             Some(record) => {
                 record.raft_address == raft_address
                     && (record.client_address.is_empty() || record.client_address == client_address)

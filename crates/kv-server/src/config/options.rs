@@ -145,6 +145,7 @@ pub struct NodeOptions {
 
 /// The flags for behaviour that etcd's tools and installers expect.
 #[derive(Clone, Copy, Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct EtcdOptions {
     /// Take over etcd's data in the data directory, or leave placeholders for its files
     #[arg(long, hide = true, requires = "bind")]
@@ -153,6 +154,10 @@ pub struct EtcdOptions {
     /// Become the only member of a new cluster, with this node's data or with etcd's
     #[arg(long, hide = true, requires = "etcd_layout", alias = "take-over-alone")]
     pub(crate) force_new_cluster: bool,
+
+    /// Reject changes of the members through etcd's API as etcd does, if they endanger the quorum
+    #[arg(long, hide = true)]
+    pub(crate) strict_reconfig_check: bool,
 
     /// Keep the alarm of --quota raised until it is disarmed
     #[arg(long, hide = true)]

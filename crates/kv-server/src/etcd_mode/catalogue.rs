@@ -26,7 +26,7 @@ const FLAGS: &[(Fate, &str)] = &[
          election-timeout auto-compaction-mode auto-compaction-retention quota-backend-bytes \
          max-txn-ops max-request-bytes max-concurrent-streams auth-token auth-token-ttl cors \
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
-         initial-cluster-token print-config? check-config?",
+         initial-cluster-token strict-reconfig-check? print-config? check-config?",
     ),
     (
         Tls("listen-client-urls"),
@@ -46,10 +46,7 @@ const FLAGS: &[(Fate, &str)] = &[
          compaction-batch-limit compaction-sleep-interval bootstrap-defrag-threshold-megabytes",
     ),
     (Ignored("every write is synced"), "unsafe-no-fsync?"),
-    (
-        Ignored("the check is always on"),
-        "strict-reconfig-check? pre-vote? corrupt-check-time compact-hash-check-time",
-    ),
+    (Ignored("the check is always on"), "pre-vote? corrupt-check-time compact-hash-check-time"),
     (Ignored("watches report progress every five seconds"), "watch-progress-notify-interval"),
     (Ignored("JSON is always served"), "enable-grpc-gateway?"),
     (Ignored("passwords are hashed with cost 10"), "bcrypt-cost"),

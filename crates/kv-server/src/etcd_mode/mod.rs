@@ -17,8 +17,9 @@ use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, LogIdentity};
 
 use self::given::Given;
-use self::translate::translate;
-use crate::startup::has_etcd_data;
+use self::translate::{Stored, translate};
+use crate::cluster::given_urls::GivenUrls;
+use crate::startup::layout;
 
 /// What the process does.
 #[derive(Debug)]
@@ -65,8 +66,14 @@ pub fn prepare(
         return Ok(Start::Print(format!("etcd Version: {etcd}\n{own}")));
     }
     let data_dir = given.data_dir();
-    let stored = stored_identity(&data_dir);
-    translate(&given, stored.as_ref(), has_etcd_data(&data_dir)).map(Start::Node)
+    // The node reports an error of `member/` when it starts.
+    let is_replaced = layout::is_replaced(&data_dir).unwrap_or(false);
+    let stored = Stored {
+        identity: stored_identity(&data_dir).filter(|_| !is_replaced),
+        given_urls: GivenUrls::read(&data_dir),
+        has_etcd_data: layout::has_etcd_data(&data_dir),
+    };
+    translate(&given, &stored).map(Start::Node)
 }
 
 /// Returns whom the data directory belongs to, unless the node must find its cluster again. A

@@ -14,6 +14,7 @@ use raft_storage::LogIdentity;
 use super::Translation;
 use super::catalogue::{self, Fate};
 use super::given::Given;
+use crate::cluster::given_urls::GivenUrls;
 use crate::config::{Members, is_anywhere};
 
 /// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
@@ -25,12 +26,16 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 /// etcd's default for `--quota-backend-bytes`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
-/// `stored` is the identity in the data directory, if that has one.
-pub(super) fn translate(
-    given: &Given,
-    stored: Option<&LogIdentity>,
-    has_etcd_data: bool,
-) -> Result<Translation, String> {
+/// What the data directory has.
+#[derive(Default)]
+pub(super) struct Stored {
+    /// That of a log which the node resumes.
+    pub(super) identity: Option<LogIdentity>,
+    pub(super) given_urls: Option<GivenUrls>,
+    pub(super) has_etcd_data: bool,
+}
+
+pub(super) fn translate(given: &Given, stored: &Stored) -> Result<Translation, String> {
     let out = Translation {
         arguments: vec!["kv-server".into()],
         notes: given.unknown.clone(),
@@ -41,7 +46,10 @@ pub(super) fn translate(
     translator.flag("data-dir", given.data_dir().display());
     translator.switch("etcd-layout");
     translator.clients()?;
-    translator.peers(stored, has_etcd_data)?;
+    translator.peers(stored)?;
+    if given.get("strict-reconfig-check") != Some("false") {
+        translator.switch("strict-reconfig-check");
+    }
     translator.by_fate()?;
     translator.timing()?;
     translator.history()?;
@@ -246,7 +254,7 @@ impl<'a> Translator<'a> {
         Ok(members)
     }
 
-    fn peers(&mut self, stored: Option<&LogIdentity>, has_etcd_data: bool) -> Result<(), String> {
+    fn peers(&mut self, stored: &Stored) -> Result<(), String> {
         let (listeners, name) = (self.listeners("listen-peer-urls"), self.given.name());
         self.check_certificate("peer-", &listeners)?;
         let listeners = listeners.iter().map(|url| Url::parse("listen-peer-urls", url));
@@ -257,7 +265,7 @@ impl<'a> Translator<'a> {
             own = members.get(name).cloned().unwrap_or_default();
         }
         if own.is_empty() {
-            let known = stored.and_then(|it| {
+            let known = stored.identity.as_ref().and_then(|it| {
                 it.description.parse::<Members>().ok()?.address(it.node_id.get()).cloned()
             });
             let known = known.filter(|known| known.port() == listeners[0].address.port());
@@ -281,13 +289,17 @@ impl<'a> Translator<'a> {
             self.note("listen-peer-urls", &format!("has several; only {} is used", listener.text));
         }
         self.flag("bind", listener.bind());
-        self.flag("advertise", &advertised.address);
-        self.flag("peer-urls", joined(own.iter().map(|url| &url.text)));
+        let urls = joined(own.iter().map(|url| &url.text));
+        // An unchanged flag may be older than a `member update`.
+        let last =
+            stored.given_urls.as_ref().filter(|it| stored.identity.is_some() && it.urls == urls);
+        self.flag("advertise", last.map_or(&advertised.address, |last| &last.address));
+        self.flag("peer-urls", urls);
         if self.given.is_on("force-new-cluster") {
             self.switch("force-new-cluster");
         }
         // As in etcd, the other flags that begin with `initial` count only at the first start.
-        if let Some(stored) = stored {
+        if let Some(stored) = &stored.identity {
             self.flag("node-id", stored.node_id.get());
             self.flag("cluster-id", format!("{:x}", stored.cluster_id));
             // Except that a copy of a cluster must find its own members, and not the original.
@@ -298,7 +310,7 @@ impl<'a> Translator<'a> {
             return Ok(());
         }
         // The takeover finds the members in etcd's files.
-        if has_etcd_data {
+        if stored.has_etcd_data {
             return Ok(());
         }
         if members.is_empty() {
@@ -493,7 +505,7 @@ mod tests {
     fn with_variables(flags: &str, variables: &[(&str, &str)]) -> Result<Translation, String> {
         let flags: Vec<OsString> = flags.split_whitespace().map(Into::into).collect();
         let variables = variables.iter().map(|(name, value)| (name.into(), value.into()));
-        translate(&Given::read(&flags, variables)?, None, false)
+        translate(&Given::read(&flags, variables)?, &Stored::default())
     }
 
     fn words(flags: &str) -> String {

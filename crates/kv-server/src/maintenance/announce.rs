@@ -1,11 +1,11 @@
 //! Tells the cluster what `--name` and `--set` say, once after each start.
 
-use std::io;
 use std::time::{Duration, Instant};
+use std::{io, iter};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use kv_client::ConnectionError;
-use kv_proto::{ClusterCommand, Range, Rpc};
+use kv_proto::{ClusterCommand, MemberProfiles, Rpc};
 use log::{debug, info};
 
 use crate::cluster::node_calls::NodeCalls;
@@ -20,35 +20,42 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// While an older release is a member, the cluster accepts none.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts a thread that ends when it is done, or when the sender of `stop` is dropped.
+/// Starts a thread that ends when it is done, or when the sender of `stop` is dropped. With
+/// `keeps_urls`, the peer URLs that the cluster has recorded outrank those in the flags.
 pub(super) fn start(
-    Announcement { profile, settings }: Announcement,
+    (Announcement { mut profile, settings }, keeps_urls): (Announcement, bool),
     (id, calls): (u64, NodeCalls),
     stop: Receiver<()>,
+    await_quorum: impl Fn() -> Option<MemberProfiles> + Send + 'static,
 ) -> io::Result<()> {
     let settings = settings.values().next().map(|_| ClusterCommand::Settings(settings.clone()));
-    let profile = profile.map(|profile| ClusterCommand::Describe(id, Box::new(profile)));
-    let mut commands: Vec<_> = profile.into_iter().chain(settings).collect();
-    if commands.is_empty() {
+    if profile.is_none() && settings.is_none() {
         return Ok(());
     }
     let run = move || {
-        let (mut pause, mut serves_since, mut is_ready) = (PAUSES[0], None, false);
-        while !(is_ready && commands.is_empty())
-            && stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)
-        {
+        let goes_on = |pause| stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+        let mut attempts = iter::from_fn(|| goes_on(PAUSES[0]).then(&await_quorum));
+        let Some(mut known) = attempts.find_map(|known| known) else { return };
+        let recorded = known.0.remove(&id).filter(|it| keeps_urls && !it.peer_urls.is_empty());
+        if let Some((profile, recorded)) = profile.as_mut().zip(recorded) {
+            profile.peer_urls = recorded.peer_urls;
+        }
+        let profile = profile.map(|profile| ClusterCommand::Describe(id, Box::new(profile)));
+        let mut commands: Vec<_> = profile.into_iter().chain(settings).collect();
+        let (mut pause, serves_since, mut is_ready) = (PAUSES[0], Instant::now(), false);
+        loop {
             if let Err(why) = propose(&mut commands, &calls) {
                 debug!("cannot announce this node's name and settings yet: {why}");
             }
+            let is_due = commands.is_empty() || serves_since.elapsed() > ANNOUNCE_TIMEOUT;
             // After this read, the node has applied what it has proposed.
-            if !is_ready && calls.call(&Rpc::Range(Range::key(*b"\0")), TIMEOUT).is_ok() {
-                let has_waited =
-                    serves_since.get_or_insert_with(Instant::now).elapsed() > ANNOUNCE_TIMEOUT;
-                is_ready = commands.is_empty() || has_waited;
-                if is_ready {
-                    // etcd logs this at the same point, and start scripts wait for it.
-                    info!("ready to serve client requests");
-                }
+            if !is_ready && is_due && await_quorum().is_some() {
+                // etcd logs this at the same point, and start scripts wait for it.
+                info!("ready to serve client requests");
+                is_ready = true;
+            }
+            if is_ready && commands.is_empty() || !goes_on(pause) {
+                return;
             }
             pause = (pause * 5 / 4).min(PAUSES[1]);
         }

@@ -30,7 +30,7 @@ use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
     AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, Difference,
-    DigestsReply, Error, Member, Revision, Role, Rpc, RpcReply, StatusReply,
+    DigestsReply, Error, Member, MemberProfiles, Revision, Role, Rpc, RpcReply, StatusReply,
 };
 use log::{debug, error, info, warn};
 use raft_core::NodeId;
@@ -41,6 +41,7 @@ use compare::{Comparison, compare};
 use revision_ages::RevisionAges;
 
 use crate::auth::reset;
+use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::own_address::OwnAddress;
 use crate::cluster::peers::Peers;
@@ -80,6 +81,8 @@ pub(crate) struct Maintenance {
     pub(crate) announcement: Announcement,
     /// What the cluster must learn of this node, and the node of the cluster.
     pub(crate) news: NodeNews,
+    /// etcd's flags, once the cluster has learned them.
+    pub(crate) given: Option<GivenUrls>,
     pub(crate) halt: Halt,
 }
 
@@ -109,7 +112,7 @@ pub(crate) struct MaintenanceThread {
 
 impl Maintenance {
     /// Starts the thread. It calls `on_change` when the known difference between the state of this
-    /// node and that of others changes.
+    /// node and that of others changes. `await_quorum` returns the current profiles, or fails.
     ///
     /// # Errors
     ///
@@ -117,13 +120,16 @@ impl Maintenance {
     pub(crate) fn start(
         self,
         on_change: impl Fn(Option<Difference>) + Send + 'static,
+        await_quorum: impl Fn() -> Option<MemberProfiles> + Send + 'static,
     ) -> io::Result<MaintenanceThread> {
         let (until_dropped, stop) = bounded(0);
         let (reloaded_flags, flags) = unbounded();
+        let keeps_urls = self.news.own_address.as_ref().is_some_and(|own| own.follows_record);
         announce::start(
-            self.announcement.clone(),
+            (self.announcement.clone(), keeps_urls),
             (self.node_id, self.calls.clone()),
             stop.clone(),
+            await_quorum,
         )?;
         // The thread is not joined, because a stop must not wait for a late answer of another node.
         std::thread::Builder::new()
@@ -156,6 +162,7 @@ impl Maintenance {
             if status.reply.node.leader.is_none() {
                 self.look_for_members(&status.reply.members, timeout);
             }
+            self.follow_update(&status.reply.node.member);
             if let Err(why) = self.record_address(&status.reply) {
                 debug!("cannot record this node's address yet: {why}");
             }
@@ -233,8 +240,9 @@ impl Maintenance {
     /// Records where this node is, unless the cluster knows it there.
     fn record_address(&mut self, status: &StatusReply) -> Result<(), ConnectionError> {
         let StatusReply { node, members } = status;
-        // A node that is alone has nobody to tell yet.
-        let Some(own) = self.news.own_address.as_ref().filter(|_| members.len() > 1) else {
+        // A node that is alone has nobody to tell yet, unless its next start depends on the record.
+        let is_due = |own: &&OwnAddress| members.len() > 1 || own.given.is_some();
+        let Some(own) = self.news.own_address.as_ref().filter(is_due) else {
             return Ok(());
         };
         // The state of this node may be far behind. Without a leader it is all there is: members
@@ -249,8 +257,21 @@ impl Maintenance {
             None if leader.is_none() || known.index < node.commit_index => return Ok(()),
             None => {}
         }
-        self.news.own_address = None;
+        if let Some(given) = own.given.as_ref().filter(|_| !own.follows_record) {
+            given.write(&self.data_dir);
+        }
+        self.given = self.news.own_address.take().and_then(|own| own.given);
         Ok(())
+    }
+
+    /// Stores the address of a `member update`, which the next start must announce.
+    fn follow_update(&mut self, own: &Member) {
+        if let (Some(given), Ok(address)) = (&mut self.given, own.raft_address.parse())
+            && given.address != address
+        {
+            given.address = address;
+            given.write(&self.data_dir);
+        }
     }
 
     /// Sends a command to the leader. If this node knows none, it tries `members`.

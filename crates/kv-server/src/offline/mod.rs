@@ -18,6 +18,7 @@ pub mod recover;
 pub mod reset_root;
 pub mod resolve;
 pub mod restore;
+pub(crate) mod set_aside;
 pub mod snapshot;
 
 use std::fmt;

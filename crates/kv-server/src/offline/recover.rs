@@ -25,6 +25,7 @@ use raft_storage::{
 };
 
 use super::bootstrap::{ClusterOrigin, record_bump};
+use super::set_aside::is_of_node;
 use super::{OfflineError, files};
 use crate::config::{Members, RecoverOptions, state_file};
 use crate::log_messages;
@@ -277,7 +278,7 @@ fn finish(dir: &Path) -> Result<String, OfflineError> {
         // The `meta` file makes a directory a log. The old one moves first and the new one last, so
         // that no server starts on a mixture of files.
         files::move_all(dir, &recovering.join(OLD), |name| name == META_FILE)?;
-        files::move_all(dir, &recovering.join(OLD), |name| name != LOCK_FILE)?;
+        files::move_all(dir, &recovering.join(OLD), is_of_node)?;
         files::rename(&recovering, &recovered)?;
         files::sync(dir)?;
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use raft_node::{Resolution, Superseded};
 use raft_storage::{FileDisk, LOCK_FILE};
 
+use super::set_aside::numbered;
 use super::{OfflineError, files};
 use crate::config::ResolveOptions;
 
@@ -50,8 +51,7 @@ pub(crate) fn copy_aside(dir: &Path) -> Result<PathBuf, OfflineError> {
     // Copies, because the log reuses its files. This is rare, and the data may be the only copy.
     files::copy_all(dir, &partial, |name| name != LOCK_FILE)?;
     files::sync(&partial)?;
-    let names = (1..u32::MAX).map(|number| dir.join(format!("{SET_ASIDE}-{number}")));
-    let aside = names.into_iter().find(|it| !it.exists()).unwrap_or_else(|| partial.clone());
+    let aside = numbered(dir, SET_ASIDE);
     files::rename(&partial, &aside)?;
     files::sync(dir)?;
     Ok(aside)

@@ -5,7 +5,7 @@ mod signals;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,8 +20,7 @@ use raft_node::{
 };
 
 pub use self::signals::SignalThread;
-use crate::admission::inspect;
-use crate::admission::searcher;
+use crate::admission::{inspect, inspect_now, searcher};
 use crate::auth::Tokens;
 use crate::clients::{
     Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Listener, Replies, Reply,
@@ -40,7 +39,7 @@ use crate::secure::{Agent, AgentThread};
 use crate::snapshots::{OutboundSnapshots, StateFile};
 use crate::startup::{
     Arrived, Lobby, Ports, RaftPort, Recovery, StartError, descriptors, directory, discovery,
-    follow_records, network_config, recover, restart_if_superseded, store_options,
+    follow_records, layout, network_config, recover, restart_if_superseded, store_options,
 };
 use crate::state::apply::{KvBackend, ReportRequest, ServerParts};
 use crate::state::completeness::Completeness;
@@ -62,6 +61,7 @@ pub struct Server {
     _revision_time: Recorder,
     _certificates: Option<AgentThread>,
     advertised_address: String,
+    etcd_dir: Option<PathBuf>,
     data: String,
 }
 
@@ -231,6 +231,7 @@ impl Server {
             watches,
             maintenance,
             advertised_address: endpoint(settings),
+            etcd_dir: etcd_dir(settings),
             data,
         })
     }
@@ -282,7 +283,7 @@ impl Server {
     ///
     /// If it stopped because clients could no longer be served.
     pub fn wait(self) -> io::Result<()> {
-        let Self { engine, clients, gateway, watches, maintenance, .. } = self;
+        let Self { engine, clients, gateway, watches, maintenance, etcd_dir, .. } = self;
         let replies = clients.replies();
         let close = || {
             drop(maintenance);
@@ -293,6 +294,9 @@ impl Server {
         engine.wait(close, |requests| {
             replies.send(requests.iter().map(Reply::shutting_down).collect());
         });
+        if let Some(dir) = etcd_dir {
+            layout::mark_stop(&dir);
+        }
         gateway.stop();
         clients.stop()
     }
@@ -417,6 +421,10 @@ fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Setting
         allowed_origins: settings.allowed_origins.clone(),
         clients_use_tls: settings.tls.do_all_serve_clients() && !settings.advertises_plaintext(),
         peers_use_tls: settings.tls.security().dials_tls(),
+        member_rules: kv_gateway::MemberRules {
+            keeps_removed_urls: settings.etcd.etcd_layout,
+            checks_quorum: settings.etcd.strict_reconfig_check,
+        },
         cluster_id,
         node_id: settings.node_id,
         answer_timeout: request_timeout(&settings.timing),
@@ -540,18 +548,32 @@ fn start_maintenance(
         client_delay: settings.timing.client_delay,
         data_dir: settings.data_dir.clone(),
         announcement: settings.announcement.clone(),
+        given: None,
         news,
         halt: settings.halt.clone(),
     };
-    let node = settings.node_id;
-    maintenance.start(move |difference| {
+    let (node, etcd_dir, to_loop) = (settings.node_id, etcd_dir(settings), events.clone());
+    let await_quorum = move || {
+        let profiles = inspect_now(&to_loop, true, |node| node.store.member_profiles())?;
+        if let Some(dir) = &etcd_dir {
+            layout::retire(dir);
+        }
+        Some(profiles)
+    };
+    let on_change = move |difference: Option<kv_proto::Difference>| {
         // A node with a corrupt state reports no changes of it.
         let corrupt = difference.as_ref().filter(|it| it.is_outvoted);
         watches.refuse_all(corrupt.map(|it| RpcError::Diverged { node, index: it.index }));
         // An error means that the loop has stopped, and with it the service that this would
         // restrict.
         let _ = events.send(Event::Notice(Notice::Difference(difference)));
-    })
+    };
+    maintenance.start(on_change, await_quorum)
+}
+
+/// Returns the data directory if the node looks after etcd's files in it.
+fn etcd_dir(settings: &Settings) -> Option<PathBuf> {
+    settings.etcd.etcd_layout.then(|| settings.data_dir.clone())
 }
 
 #[cfg(test)]

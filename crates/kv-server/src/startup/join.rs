@@ -63,6 +63,13 @@ fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError>
     };
     let own = settings.own_address();
     let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
+    let was_here =
+        |it: &MemberRecord| it.wanted == Wanted::Removed && it.raft_address == own.to_string();
+    // An installer may start it once more between the removal and switching the machine off.
+    if settings.has_etcd_layout() && at_address.is_none() && view.records.values().any(was_here) {
+        let why = format!("the member at {own} was removed");
+        return Err(format!("{why}: to add it again, run 'etcdctl member add' first").into());
+    }
     let id = at_address.map(|member| member.id).or_else(|| new_id(settings, &view));
     let flags = settings.intent();
     // A log with another id than --node-id would be rejected at the next start.

@@ -31,4 +31,4 @@ pub(crate) use recovery::{Recovery, recover, store_options};
 pub use sequence::{Arrived, arrive};
 pub(crate) use sequence::{RaftPort, restart_if_superseded};
 pub use start_error::StartError;
-pub(crate) use takeover::layout::has_etcd_data;
+pub(crate) use takeover::layout;

@@ -15,10 +15,11 @@ use raft_node::{Clock, OpenLogError, Rejoin, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Repaired};
 
 use super::start_error::StartError;
-use super::takeover::layout::leave_placeholder;
+use super::takeover::layout;
+use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::own_address::OwnAddress;
-use crate::config::{Members, Settings};
-use crate::offline;
+use crate::config::{Members, Settings, is_anywhere};
+use crate::offline::{self, etcd::Conversion};
 use crate::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
 use crate::snapshots::{position, read_members};
 use crate::timeline::begin_timeline;
@@ -72,9 +73,6 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     }
     let options = log_options(settings, &disk)?;
     let (log, recovered) = open(settings, &disk, &options)?;
-    if settings.etcd.etcd_layout {
-        leave_placeholder(&settings.data_dir)?;
-    }
     if let Some(torn) = &recovered.torn {
         info!(
             "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",
@@ -85,6 +83,13 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     settings.timing.apply_to(&mut config);
     config.seed = seed(NodeId::new(settings.node_id));
     let store = open_store(settings, &disk, &recovered)?;
+    if settings.etcd.etcd_layout {
+        // Only a majority with the state can have committed an entry of a later term.
+        if store.position().term > Conversion::TERM {
+            layout::retire(&settings.data_dir);
+        }
+        layout::mark(&settings.data_dir);
+    }
     let boot =
         boot(&settings.bootstrap_members(), &recovered, &store).map_err(StartError::Members)?;
     let raft = Raft::restore(config.clone(), boot, Time::ZERO)?;
@@ -120,7 +125,20 @@ fn own_address(settings: &Settings, disk: &FileDisk) -> Result<OwnAddress, Start
     // A node that rejoins has lost the address that it had.
     let is_original =
         !settings.rejoins && founded_as.is_none_or(|members| members.address(id) == Some(&raft));
-    Ok(OwnAddress { id, raft, client: settings.client_address.clone(), is_original })
+    // A wildcard stands for an address that may change at any start.
+    let profile = settings.announcement.profile.as_ref();
+    let profile = profile.filter(|_| settings.etcd.etcd_layout && !is_anywhere(&raft));
+    let given = profile.map(|it| GivenUrls { urls: it.peer_urls.join(","), address: raft.clone() });
+    let follows_record = match (&given, GivenUrls::read(&settings.data_dir)) {
+        (Some(given), Some(last)) => given.urls == last.urls,
+        (Some(given), None) if is_original => {
+            given.write(&settings.data_dir);
+            true
+        }
+        _ => false,
+    };
+    let client = settings.client_address.clone();
+    Ok(OwnAddress { id, raft, client, is_original, given, follows_record })
 }
 
 /// Returns the options for the log, with the identity of its node and cluster.

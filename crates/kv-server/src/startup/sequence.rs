@@ -67,7 +67,7 @@ pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
     let resolve = |it| addresses::resolve(&format!("{it}"), LOOK_UP_TIMEOUT).ok().map(|it| it[0]);
     let lobby = Lobby::open(&options.metrics_bind.iter().filter_map(resolve).collect::<Vec<_>>())?;
     let mut waiting = Waiting::new(&lobby);
-    takeover::layout::check(&options.member.data_dir, options.etcd.etcd_layout)?;
+    takeover::layout::prepare(&options.member.data_dir, options.etcd.etcd_layout)?;
     let founds_secure = secure::prepare(&mut options, &mut |why| waiting.because(why, None))?;
     let mut settings = placement::settings(&options, &mut waiting)?;
     settings.restarts_itself = true;
@@ -144,8 +144,11 @@ impl Start<'_> {
                 }
                 Plan::TakeOver => {
                     drop(port);
-                    takeover::run(&mut self.settings, &mut self.waiting)?;
+                    let is_placed = takeover::run(&mut self.settings, &mut self.waiting)?;
                     port = RaftPort::open(&self.settings)?;
+                    if is_placed {
+                        break;
+                    }
                     self.intent = self.settings.intent_as_member();
                     contents = self.markers.contents(|_| true)?;
                 }

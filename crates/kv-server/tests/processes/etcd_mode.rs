@@ -80,7 +80,7 @@ impl Site {
         self.folder.path().join(format!("{name}.etcd"))
     }
 
-    fn url(&self, name: char, kind: usize) -> String {
+    pub(crate) fn url(&self, name: char, kind: usize) -> String {
         format!("http://{}", self.address(name, kind))
     }
 
@@ -182,7 +182,8 @@ fn a_cluster_grows_as_kubeadm_grows_it_and_lists_its_members_as_given() {
     assert_eq!(members.len(), 2);
     for (member, name) in members.into_iter().zip(['b', 'a']) {
         assert_eq!((member.name, member.is_learner), (name.to_string(), false));
-        assert_eq!(member.peer_urls, [site.url(name, 0)]);
+        let founded = vec![site.url('b', 0)];
+        assert_eq!(&member.peer_urls, if name == 'a' { &peer_urls } else { &founded });
         assert_eq!(member.client_urls, [site.url(name, 1), format!("http://{name}.example:1")]);
     }
     assert_eq!(&*site.kv('a').get("k").unwrap().unwrap().value, b"v");

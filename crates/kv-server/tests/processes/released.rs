@@ -21,7 +21,7 @@ use crate::etcd_mode::{Running, Site};
 use crate::node::{Cluster, TIMEOUT, refused, run, server, wait_for};
 use crate::restore::{everything, restore};
 use crate::snapshots::wait_until_equal;
-use crate::takeover::install;
+use crate::takeover::{has_placeholder, install};
 use crate::users::{PASSWORD, endpoints};
 
 /// Written by the first release: the data directories `1`, `2` and `3` of a cluster that was
@@ -60,7 +60,7 @@ fn reserve_ports() -> MutexGuard<'static, ()> {
     reserved
 }
 
-fn unpack(archive: &str, folder: &Path) {
+pub(crate) fn unpack(archive: &str, folder: &Path) {
     let unpacked = Command::new("tar").args(["-xzf", archive, "-C"]).arg(folder).status();
     assert!(unpacked.expect("tar runs").success());
 }
@@ -333,11 +333,20 @@ fn directories_that_were_taken_over_from_etcd_open_completely() {
     app.put(b"app/later", b"").unwrap();
     let denied = app.put(b"other", b"").unwrap_err();
     assert_eq!(denied.rpc_error(), Some(RpcError::NotPermitted));
+    assert!(NAMES.iter().all(|name| has_placeholder(&site.data(*name))));
     drop(nodes);
 
-    // The release's record of etcd's database still counts: a node notices another database.
+    // The release has written no marker, and has told operators to remove `member/`.
+    for name in NAMES {
+        fs::remove_dir_all(site.data(name)).unwrap();
+    }
+    unpack(TAKEN_OVER, site.folder());
+    fs::remove_dir_all(site.data('b').join("member")).unwrap();
+    // Its record of etcd's database still counts: a node notices another database.
     install(&site, 'a', "a");
     site.start('a', "abc", &[]).until("etcd has run on");
+    let _nodes = ['b', 'c'].map(|name| site.start(name, "abc", &[])).map(Running::ready);
+    assert_pairs_and_leases(&mut log_in(&addresses[1..], ROOT, PASSWORD), &expected, 5);
 }
 
 /// `cargo xtask upgrade` shows the way back while it is open, with the releases themselves.

@@ -1,4 +1,4 @@
-//! Nodes that start on the data directories of a stopped etcd. `tests/data/etcd-3.7` has those.
+//! Nodes that start on the data directories of a stopped etcd. `tests/data` has those.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -6,23 +6,27 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
-use kv_gateway::etcd::messages::{StatusRequest, StatusResponse};
-use kv_proto::{LeaseQuery, LeaseReply, Range, Revision};
+use kv_gateway::etcd::messages::{Member, StatusRequest, StatusResponse};
+use kv_proto::admin::Alarm;
+use kv_proto::{LeaseQuery, LeaseReply, Range, Revision, RpcError};
 
 use crate::etcd::client::Client;
 use crate::etcd_mode::{Running, Site};
+use crate::released::unpack;
 
 const DATABASE: &str = "member/snap/db";
 
+const GROWN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/etcd-3.5-grown.tar.gz");
+
 /// Gives a member a sample's files, with the peer ports of this site. Returns the database.
 pub(crate) fn install(site: &Site, name: char, sample: &str) -> Vec<u8> {
-    let unpack = |kind| {
+    let read = |kind| {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/etcd-3.7");
         let (file, mut bytes) = (File::open(path.join(format!("{sample}.{kind}.gz"))), Vec::new());
         GzDecoder::new(file.unwrap()).read_to_end(&mut bytes).unwrap();
         bytes
     };
-    let mut database = unpack("db");
+    let mut database = read("db");
     for (member, port) in ['a', 'b', 'c'].into_iter().zip(61001..) {
         let (old, new) = (format!("localhost:{port}"), site.address(member, 0));
         while let Some(at) = database.windows(old.len()).position(|it| it == old.as_bytes()) {
@@ -33,18 +37,23 @@ pub(crate) fn install(site: &Site, name: char, sample: &str) -> Vec<u8> {
     fs::create_dir_all(dir.join("member/snap")).unwrap();
     fs::create_dir_all(dir.join("member/wal")).unwrap();
     fs::write(dir.join(DATABASE), &database).unwrap();
-    fs::write(dir.join("member/wal/0000000000000000-0000000000000000.wal"), unpack("wal")).unwrap();
+    fs::write(dir.join("member/wal/0000000000000000-0000000000000000.wal"), read("wal")).unwrap();
     database
 }
 
-fn value(site: &Site, at: char, key: &str, revision: Option<u64>) -> Option<String> {
+/// Returns true if etcd's files have made way for the placeholder.
+pub(crate) fn has_placeholder(dir: &Path) -> bool {
+    fs::read(dir.join(DATABASE)).unwrap().starts_with(b"This directory belongs to Quorate")
+}
+
+pub(crate) fn value(site: &Site, at: char, key: &str, revision: Option<u64>) -> Option<String> {
     let mut range = Range::key(key);
     range.options.revision = revision.map(Revision::new);
     let pairs = site.kv(at).range(&range).ok()?.reply.kvs;
     Some(pairs.iter().map(|it| String::from_utf8_lossy(&it.value)).collect())
 }
 
-fn rejection(mut node: Running) -> String {
+pub(crate) fn rejection(mut node: Running) -> String {
     let said = node.until(r#""level":"error""#);
     assert_eq!(node.0.wait().unwrap().code(), Some(1), "{said}");
     said
@@ -57,6 +66,7 @@ fn the_most_recent_database_is_taken_over_once() {
     // A majority is not enough: the third member may have the last write.
     let [a, c] = ['a', 'c'].map(|name| site.start(name, "abc", &[]));
     assert!(c.until("waits for all members").contains("b at localhost"));
+    assert!(!has_placeholder(&site.data('a')));
     let [a, b, c] = [a, site.start('b', "abc", &[]), c].map(Running::ready);
     for at in ['a', 'b', 'c'] {
         let found = |key, revision| value(&site, at, key, revision);
@@ -95,12 +105,39 @@ fn the_most_recent_database_is_taken_over_once() {
     assert_eq!(value(&site, 'b', "k", Some(6)).unwrap(), "3");
     drop(nodes);
     for (name, database) in databases.into_iter().filter(|(name, _)| *name != 'b') {
-        assert!(fs::read(site.data(name).join(DATABASE)).unwrap() == database, "{name}");
+        let retired = site.data(name).join("member-before-takeover-1/snap/db");
+        assert!(fs::read(retired).unwrap() == database && has_placeholder(&site.data(name)));
     }
+}
 
-    // The same snapshot is restored again, into the directory that the node uses.
-    install(&site, 'c', "c");
-    assert!(rejection(site.start('c', "abc", &[])).contains("etcd has run on"));
+#[test]
+fn a_grown_cluster_of_etcd_3_5_has_the_members_of_its_log_and_keeps_its_alarm() {
+    let site = Site::with_peer_ports([61_021, 61_022, 61_023]);
+    unpack(GROWN, site.folder());
+    // Its database lists the others as learners that never started.
+    let a = site.start('a', "a", &[]);
+    assert!(a.until("waits for all members").contains("b at localhost"));
+    let existing = ["--initial-cluster-state=existing"];
+    let (b, c) = (site.start('b', "ab", &existing), site.start('c', "abc", &existing));
+    let [a, _b, _c] = [a, b, c].map(Running::ready);
+    drop(a);
+    let listed = |it: Member| format!("{} {} {}", it.name, it.peer_urls.join(","), it.is_learner);
+    let expected = [
+        "c http://127.0.0.2:61023,http://localhost:61023 false",
+        "b http://localhost:61022 false",
+        "a http://localhost:61021 false",
+    ];
+    assert_eq!(site.members('c').into_iter().map(listed).collect::<Vec<_>>(), expected);
+    assert_eq!(value(&site, 'c', "last", None).unwrap(), "write");
+    let rejected = site.kv('b').put("k", "v").unwrap_err();
+    assert_eq!(rejected.rpc_error(), Some(RpcError::Alarm(Alarm::NoSpace)));
+
+    // Without its .snap file, the log of a member that has joined does not name the others.
+    let site = Site::new();
+    unpack(GROWN, site.folder());
+    let snap = site.data('c').join("member/snap/0000000000000002-000000000000002b.snap");
+    fs::write(snap, "damaged").unwrap();
+    assert!(rejection(site.start('c', "abc", &[])).contains("members cannot be established"));
 }
 
 #[test]

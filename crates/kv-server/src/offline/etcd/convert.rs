@@ -6,19 +6,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use addresses::Address;
 use etcd_file::{Member, ReadError, Version, WalSummary};
 use kv_proto::auth::AuthCommand;
 use kv_proto::lease::MAX_TTL_MILLIS;
 use kv_proto::{
-    ClusterCommand, FEATURE_LEVEL, Import, ImportedChange, ImportedPut, LeaseCommand, LeaseId,
-    Limits, MemberCommand, MemberProfile, NewMember, Range, Revision, RpcError, Write,
+    AlarmCommand, ClusterCommand, FEATURE_LEVEL, Import, ImportedChange, ImportedPut, LeaseCommand,
+    LeaseId, Limits, MemberCommand, MemberProfile, NewMember, Range, Revision, RpcError, Write,
 };
 use kv_store::{Position, Store, StoreError};
 use log::error;
-use raft_core::NodeId;
 use raft_storage::FileDisk;
 
-use super::{Database, explain, first_address, raft_address};
+use super::{Database, addresses, explain};
 use crate::config::Members;
 use crate::offline::bootstrap::ClusterOrigin;
 use crate::offline::{OfflineError, files};
@@ -27,29 +27,30 @@ use crate::snapshots::write_members;
 /// The directory of the files until all of them are complete.
 const CONVERTING: &str = "converting";
 
-/// The term of all entries of the state. They were in no log of this cluster.
-const TERM: u64 = 1;
-
 /// Returns true if a conversion in `dir` was interrupted.
 pub(crate) fn is_unfinished(dir: &Path) -> bool {
     dir.join(CONVERTING).exists()
 }
 
-/// Creates the files of the node that `wal` names in `dir`. Returns the ids and the addresses of
-/// the members with which its cluster begins.
-pub(crate) fn convert(
-    database: &mut Database,
-    dir: &Path,
-    wal: WalSummary,
-    members: &[Member],
-) -> Result<Vec<(u64, String)>, String> {
-    let voters = members.iter().filter(|member| is_founder(member));
-    let voters = voters.map(|member| Ok((member.id, raft_address(member)?)));
-    let voters = voters.collect::<Result<Vec<_>, String>>()?;
-    let listed = voters.iter().map(|(id, address)| format!("{id}={address}"));
-    let listed: Members = listed.collect::<Vec<_>>().join(",").parse()?;
-    let partial = dir.join(CONVERTING);
-    let mut create = || {
+/// What a node needs besides etcd's database.
+pub(crate) struct Conversion<'a> {
+    /// Names the node and its cluster.
+    pub(crate) wal: WalSummary,
+    pub(crate) timeline: u64,
+    /// Each with its Raft address.
+    pub(crate) members: &'a [(Member, Address)],
+}
+
+impl Conversion<'_> {
+    /// The term of all entries of the state. They were in no log of this cluster.
+    pub(crate) const TERM: u64 = 1;
+
+    /// Creates the files of the node in `dir`. Returns the members with which its cluster begins.
+    pub(crate) fn run(&self, database: &mut Database, dir: &Path) -> Result<Members, OfflineError> {
+        let Self { wal, timeline, members } = *self;
+        let voters = members.iter().filter(|(member, _)| is_founder(member));
+        let listed: Members = voters.map(|(member, at)| (member.id, at.clone())).collect();
+        let partial = dir.join(CONVERTING);
         // The directory itself stays, because it marks the files that have moved up already.
         files::remove_files(&partial)?;
         FileDisk::create(&partial)?;
@@ -64,19 +65,23 @@ pub(crate) fn convert(
         let mut state = State { store };
         state.cluster(&ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL))?;
         // Unlike a founding, this leaves the cluster id that clients see as it was.
-        let id = raft_node::seed(NodeId::new(wal.member_id));
-        state.cluster(&ClusterCommand::NameTimeline { id, is_founding: false })?;
+        state.cluster(&ClusterCommand::NameTimeline { id: timeline, is_founding: false })?;
         state.copy_keys(database)?;
         state.copy_leases(database)?;
         state.copy_members(members, &listed)?;
+        // Behind the leases, because an alarm would reject them.
+        for (kind, member) in database.reader.alarms()? {
+            let raise = AlarmCommand::Raise { kind, member, clears_itself: false };
+            state.cluster(&ClusterCommand::Alarm(raise))?;
+        }
         state.copy_users(database)?;
         let (at, (_, state_digest)) = (state.store.flush()?, state.store.digest());
         drop(state);
-        let origin = ClusterOrigin { at, state_digest, term: TERM };
+        let origin = ClusterOrigin { at, state_digest, term: Conversion::TERM };
         origin.create_log(&partial, wal.member_id, &listed, wal.cluster_id)?;
-        files::move_up(&partial, dir)
-    };
-    create().map(|()| voters).map_err(|why| why.to_string())
+        files::move_up(&partial, dir)?;
+        Ok(listed)
+    }
 }
 
 /// The others are added by the first leader, as after `member add`.
@@ -107,7 +112,7 @@ struct Pair {
 
 impl State {
     fn next(&self) -> Position {
-        Position { term: TERM, index: self.store.applied_index() + 1 }
+        Position { term: Conversion::TERM, index: self.store.applied_index() + 1 }
     }
 
     fn apply(&mut self, command: &[u8]) -> Result<Result<(), RpcError>, StoreError> {
@@ -215,15 +220,20 @@ impl State {
         Ok(())
     }
 
-    fn copy_members(&mut self, members: &[Member], voters: &Members) -> Result<(), OfflineError> {
+    fn copy_members(
+        &mut self,
+        members: &[(Member, Address)],
+        voters: &Members,
+    ) -> Result<(), OfflineError> {
         // The other nodes learn the members from the state alone.
         self.store.set_members(self.next(), &write_members(&voters.to_config()))?;
-        for member in members {
+        for (member, address) in members {
             let Member { id, name, peer_urls, client_urls, is_learner } = member.clone();
             if !is_founder(member) {
-                let raft_address = raft_address(member).map_err(OfflineError::Refused)?;
+                let raft_address = address.to_string();
                 // An empty client address marks a member that has never started.
-                let known = first_address(&client_urls).unwrap_or_else(|| raft_address.clone());
+                let known =
+                    addresses(&client_urls).next().unwrap_or_else(|| address.clone()).to_string();
                 let client_address = if name.is_empty() { String::new() } else { known };
                 let role = if is_learner { NewMember::Learner } else { NewMember::Voter };
                 let add = MemberCommand::Add { id, raft_address, client_address, role };

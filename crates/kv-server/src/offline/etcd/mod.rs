@@ -1,4 +1,4 @@
-//! [`Database`]: the files of a stopped etcd member, which [`convert`] turns into those of a node.
+//! [`Database`]: the files of a stopped etcd member. A [`Conversion`] makes a node of them.
 
 mod convert;
 
@@ -6,9 +6,11 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use addresses::Address;
-use etcd_file::{Member, ReadError, Reader, WalSummary};
+use etcd_file::{Member, ReadError, Reader, WalSummary, members_of_log};
+use kv_proto::admin::Alarm;
+use sha2::{Digest, Sha256};
 
-pub(crate) use self::convert::{convert, is_unfinished};
+pub(crate) use self::convert::{Conversion, is_unfinished};
 
 /// etcd's database and its write-ahead log, in the data directory.
 pub(crate) const DATABASE: &str = "member/snap/db";
@@ -58,27 +60,55 @@ impl Database {
         read.map(|()| revision).map_err(explain)
     }
 
-    pub(crate) fn members(&mut self) -> Result<Vec<Member>, String> {
-        if self.reader.is_corrupt().map_err(explain)? {
+    /// Returns a number that differs between the databases of two snapshots.
+    pub(crate) fn fingerprint(&mut self) -> Result<u32, String> {
+        let mut hash = Sha256::new();
+        let read = self.reader.versions(|version| {
+            hash.update(version.revision.to_be_bytes());
+            hash.update(version.key);
+            hash.update(version.put.map_or(&[][..], |put| put.value));
+            Ok(())
+        });
+        read.map_err(explain)?;
+        // These change without a new revision.
+        hash.update(self.reader.auth().map_err(explain)?.revision.to_be_bytes());
+        for lease in self.reader.leases().map_err(explain)? {
+            hash.update(lease.id.to_be_bytes());
+        }
+        Ok(hash.finalize().first_chunk().copied().map_or(0, u32::from_be_bytes))
+    }
+
+    pub(crate) fn members(&mut self, wal: WalSummary) -> Result<Vec<Member>, String> {
+        if self.reader.alarms().map_err(explain)?.iter().any(|it| it.0 == Alarm::Corrupt) {
             return Err("etcd has raised the CORRUPT alarm, so its members may differ: replace \
                         the member that it names, and disarm it, before the takeover"
                 .into());
         }
-        self.reader.members().map_err(explain)
+        // The restore of an earlier release leaves the members of the old cluster in the database.
+        if let Some(members) = self.reader.members().map_err(explain)?.filter(|_| !wal.is_restored)
+        {
+            return Ok(members);
+        }
+        members_of_log(&self.dir.join("member"), self.applied_index, wal).map_err(|why| {
+            let why = match why {
+                ReadError::Damaged(what) => what.to_owned(),
+                ReadError::Io(why) => why.to_string(),
+                other => other.to_string(),
+            };
+            format!(
+                "its members cannot be established: {why}. Nothing was changed. Start etcd again, \
+                 save a snapshot, and restore that on all members"
+            )
+        })
     }
 }
 
-/// Returns the address in the first peer URL of a member.
-pub(crate) fn raft_address(member: &Member) -> Result<String, String> {
-    first_address(&member.peer_urls).ok_or_else(|| {
-        format!("the peer URLs of member {:x} are not supported: {:?}", member.id, member.peer_urls)
+/// Returns the addresses in those URLs that a node can connect to.
+pub(crate) fn addresses(urls: &[String]) -> impl Iterator<Item = Address> {
+    urls.iter().filter_map(|url| {
+        let address = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))?;
+        address.trim_end_matches('/').parse().ok()
     })
-}
-
-fn first_address(urls: &[String]) -> Option<String> {
-    let url = urls.first()?;
-    let address = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))?;
-    address.trim_end_matches('/').parse::<Address>().ok().map(|it| it.to_string())
 }
 
 fn explain(error: ReadError) -> String {

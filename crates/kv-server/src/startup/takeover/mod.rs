@@ -1,37 +1,42 @@
 //! A node that starts on the data directory of a stopped etcd takes its place.
 //!
 //! 1. Each node reads etcd's files, and [offers](Offer) a summary to the other members.
-//! 2. When all have responded, the one that has applied the most [converts](convert) its database,
-//!    and starts. It is a founder, with etcd's member ids and cluster id.
+//! 2. The one that has applied the most claims the conversion, and asks again. If no other one
+//!    claims it, it [converts](Conversion) its database, and starts. It is a founder, with etcd's
+//!    member ids and cluster id.
 //! 3. The others keep offering until they find a member that runs. Then they start without data, as
 //!    if they had joined: they vote, but cannot campaign before they have received the state. So
 //!    the cluster has no leader with an empty store, and commits nothing without a real majority.
 //!
-//! The offers never change, so there is only one founder. Once a node has a log it offers no more,
-//! so there is no second takeover while any member has one. A node that has lost its own files, but
-//! still has etcd's, goes through step 3 and [rejoins](super::rejoin).
+//! Once a node has a log it offers no more, so there is no second takeover while any member has
+//! one. A node that has lost its own files, but still has etcd's, goes through step 3 and
+//! [rejoins](super::rejoin).
 //!
-//! etcd's files are only read. `layout` recognises them, `offer` has the protocol, and `choice` the
-//! decision. What this does not do: it does not replay etcd's log, or run beside a live etcd.
+//! `layout` and `marker` look after etcd's files, `offer` has the protocol, and `choice` the
+//! decision. What this does not do: it does not replay etcd's writes, or run beside a live etcd.
 
 mod choice;
-pub(super) mod layout;
+pub(crate) mod layout;
+mod marker;
 mod offer;
 
 use std::net::TcpListener;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use etcd_file::{Member, WalSummary};
+use addresses::Address;
+use etcd_file::Member;
 use log::info;
 use raft_core::NodeId;
-use raft_net_tcp::Roster;
+use raft_lifecycle::Marks;
+use raft_net_tcp::{Reception, Roster};
 use raft_node::life_cycle::Markers;
 
-use self::offer::{Offer, Offering, Response, TIMEOUT};
+use self::choice::{Found, Step};
+use self::offer::{Offer, Response, TIMEOUT};
 use super::waiting::Waiting;
 use crate::config::{Members, Settings};
-use crate::offline::etcd::{Database, convert, is_unfinished, raft_address};
+use crate::offline::etcd::{Conversion, Database, addresses, is_unfinished};
 
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -44,175 +49,208 @@ pub(super) fn is_due(settings: &Settings) -> bool {
     settings.etcd.etcd_layout && layout::has_etcd_data(dir) && !has_own_state
 }
 
-/// Makes the node a member of the cluster that has taken over. The founder has a log by then. Waits
-/// for the other members without a time limit.
-pub(super) fn run(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<(), String> {
-    let shown = settings.data_dir.display();
-    let (id, cluster_id, members) = take_over(settings, waiting)
-        .map_err(|why| format!("cannot take over etcd's data in {shown}: {why}"))?;
-    // As for etcd, the recorded address counts, and not the flags of a first start.
-    let parse = |(id, address): (u64, String)| address.parse().map(|address| (id, address));
-    let members = members.into_iter().map(parse).collect::<Result<Members, _>>();
-    settings.place(id, members.map_err(|why| format!("{why}"))?.with_cluster_id(cluster_id));
-    Ok(())
+/// Makes the node a member of the cluster that has taken over. Waits for the other members without
+/// a time limit. Returns false if the node may have been a member before, and must find that out.
+pub(super) fn run(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool, String> {
+    take_over(settings, waiting).map_err(|why| {
+        format!("cannot take over etcd's data in {}: {why}", settings.data_dir.display())
+    })
 }
 
-/// The id of this node, that of its cluster, and the Raft addresses of the members.
-type Place = (u64, u64, Vec<(u64, String)>);
-
-fn take_over(settings: &Settings, waiting: &mut Waiting<'_>) -> Result<Place, String> {
-    let (dir, is_alone) = (&settings.data_dir, settings.etcd.force_new_cluster);
+fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool, String> {
+    let dir = &settings.data_dir.clone();
     // Its lock keeps etcd from starting meanwhile.
     let mut database = Database::open(dir)?;
-    let (wal, applied_index) = (database.wal()?, database.applied_index);
-    let offer = Offer { wal, applied_index, revision: database.revision()? };
-    let mut members = database.members()?;
+    let (wal, applied_index, revision) =
+        (database.wal()?, database.applied_index, database.revision()?);
+    let fingerprint = if wal.is_restored { database.fingerprint()? } else { 0 };
+    let offer = Offer { wal, applied_index, revision, fingerprint, claims: false };
+    let mut members = database.members(wal)?;
     let Some(own) = members.iter().find(|member| member.id == wal.member_id).cloned() else {
-        return Err("it belongs to a member that was removed, or has never received the data: \
-                    empty the directory, and add the member again"
+        return Err("it belongs to a member that was removed, or has never received the data. \
+                    Nothing was changed. When the other members serve, move the directory aside, \
+                    and add this member again"
             .into());
     };
-    if is_alone {
+    if settings.etcd.force_new_cluster {
         let name = if own.name.is_empty() { "default".into() } else { own.name.clone() };
         members = vec![Member { is_learner: false, name, ..own.clone() }];
     }
     info!(
         "taking over from etcd: member {:x} of cluster {:x}, at index {applied_index} and \
-         revision {}",
-        own.id, wal.cluster_id, offer.revision
+         revision {revision}",
+        own.id, wal.cluster_id
     );
-    let bind = settings.raft_bind;
-    let cannot_listen = |why| format!("cannot listen on {bind}: {why}");
-    let listener = TcpListener::bind(bind).map_err(cannot_listen)?;
-    let caller = if is_alone { None } else { await_caller(settings, &listener, wal) };
-    let offering = Offering::start(listener, offer, settings.tls.peers.clone());
-    let _offering = offering.map_err(cannot_listen)?;
-    let running = match caller {
-        Some(roster) => Some(roster),
-        None => await_members(settings, &members, offer, waiting).inspect_err(|_| {
-            // The others need this offer to come to the same conclusion.
-            thread::sleep(if members.len() > 1 { TIMEOUT } else { Duration::ZERO });
-        })?,
-    };
+    let own_address = own_address(&own, settings)?;
+    let mut meeting = Meeting::open(settings, members, (offer, &own_address))?;
+    let running = meeting.attend(settings, waiting)?;
     let failed = |why| format!("cannot write to the directory: {why}");
-    layout::Record::write(dir, applied_index).map_err(failed)?;
-    let Some(roster) = running else {
+    layout::adopt(dir, applied_index).map_err(failed)?;
+    let (members, is_new) = if let Some(roster) = running {
+        let at = &roster.address;
+        info!("the member at {at} has taken over: this node gets its data from the cluster");
+        let markers = Markers::new(dir);
+        markers.set_joined(Some(own.id)).map_err(failed)?;
+        if wal.is_restored {
+            // Members from before the restore may still call, with the same ids.
+            let mut marks = Marks::default();
+            (marks.timeline, marks.lineage) = (roster.timeline, roster.lineage.clone());
+            markers.store(&marks).map_err(failed)?;
+        }
+        (members_of(&roster, (own.id, own_address))?, wal.is_restored)
+    } else {
         info!("converting etcd's database, which is the most recent one");
-        let voters = convert(&mut database, dir, wal, &members)?;
-        return Ok((own.id, wal.cluster_id, voters));
+        let timeline = choice::timeline(&offer, raft_node::seed(NodeId::new(own.id)));
+        let conversion = Conversion { wal, timeline, members: &meeting.members };
+        (conversion.run(&mut database, dir).map_err(|why| why.to_string())?, true)
     };
-    info!(
-        "the member at {} has taken over: this node gets its data from the cluster",
-        roster.address
-    );
-    Markers::new(dir).set_joined(Some(own.id)).map_err(failed)?;
-    let others = roster.peers.iter().filter(|peer| peer.id.get() != own.id);
-    let others = others.filter_map(|peer| Some((peer.id.get(), peer.addresses.first()?.clone())));
-    let known = [(roster.node_id.get(), roster.address.clone()), (own.id, raft_address(&own)?)];
-    Ok((own.id, wal.cluster_id, others.chain(known).collect()))
+    // As for etcd, the recorded URLs count, and not the flags of a first start.
+    settings.place(own.id, members.with_cluster_id(wal.cluster_id));
+    Ok(is_new)
 }
 
-/// Listens briefly for a member that has taken over, because such members keep calling one that is
-/// gone. It may have joined later, so that etcd's database does not know it.
-fn await_caller(settings: &Settings, listener: &TcpListener, wal: WalSummary) -> Option<Roster> {
-    let (own, security) = (NodeId::new(wal.member_id), settings.tls.security());
-    let listening = 3 * raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
-    let caller = raft_net_tcp::await_caller(listener, own, &security, listening).ok()??;
-    let roster = raft_net_tcp::inquire(&caller, &security, TIMEOUT).ok()?;
-    (roster.cluster_id == wal.cluster_id).then_some(roster)
+/// Returns the first peer URL of a member as an address.
+fn first_address(member: &Member) -> Result<Address, String> {
+    addresses(&member.peer_urls).next().ok_or_else(|| {
+        format!("the peer URLs of member {:x} are not supported: {:?}", member.id, member.peer_urls)
+    })
 }
 
-/// What a member responds.
-enum Found {
-    Offer(Offer),
-    /// It has taken over.
-    Running(Roster),
-    /// The reason to keep waiting.
-    Nothing(String),
+/// etcd listens at all of its peer URLs, and a node only at one.
+fn own_address(own: &Member, settings: &Settings) -> Result<Address, String> {
+    let is_bound = |address: &Address| {
+        let resolved = addresses::resolve(&address.to_string(), TIMEOUT);
+        resolved.is_ok_and(|resolved| resolved.contains(&settings.raft_bind))
+    };
+    let advertised = addresses(&own.peer_urls).find(|it| *it == settings.own_address());
+    advertised
+        .or_else(|| addresses(&own.peer_urls).find(is_bound))
+        .map_or_else(|| first_address(own), Ok)
 }
 
-/// Returns the roster of a member that has taken over, or `None` if this node must be the first.
-fn await_members(
-    settings: &Settings,
-    members: &[Member],
+fn members_of(roster: &Roster, (own, address): (u64, Address)) -> Result<Members, String> {
+    let peers = roster.peers.iter().filter(|peer| peer.id.get() != own);
+    let peers = peers.filter_map(|peer| Some((peer.id, peer.addresses.first()?)));
+    let others = peers.chain([(roster.node_id, &roster.address)]).map(|(id, address)| {
+        address.parse().map(|address| (id.get(), address)).map_err(|why| format!("{why}"))
+    });
+    others.chain([Ok((own, address))]).collect()
+}
+
+/// A member's exchange with the others. It responds to them until it is dropped.
+struct Meeting {
+    reception: Reception,
     own: Offer,
-    waiting: &mut Waiting<'_>,
-) -> Result<Option<Roster>, String> {
-    let has_run = |member: &&Member| !member.name.is_empty();
-    let others: Vec<_> =
-        members.iter().filter(has_run).filter(|it| it.id != own.wal.member_id).collect();
-    loop {
-        // Concurrently, so that hosts which are down cost one timeout together.
-        let found: Vec<_> = thread::scope(|scope| {
-            let start = |member| scope.spawn(move || examine(settings, member, own));
-            let threads: Vec<_> = others.iter().copied().map(start).collect();
-            threads
-                .into_iter()
-                .map(|it| it.join().unwrap_or_else(|_| Err("a thread has panicked".into())))
-                .collect()
+    /// Each with the address at which it has last responded.
+    members: Vec<(Member, Address)>,
+}
+
+impl Meeting {
+    fn open(
+        settings: &Settings,
+        members: Vec<Member>,
+        (own, own_address): (Offer, &Address),
+    ) -> Result<Self, String> {
+        let with_address = |member: Member| {
+            let is_own = member.id == own.wal.member_id;
+            let address = if is_own { own_address.clone() } else { first_address(&member)? };
+            Ok((member, address))
+        };
+        let members = members.into_iter().map(with_address).collect::<Result<_, String>>()?;
+        // Empty nodes learn from this response that there is data, and found no cluster.
+        let (security, response) = (settings.tls.security(), raft_lifecycle::Response::Starting);
+        let reception = TcpListener::bind(settings.raft_bind)
+            .and_then(|listener| Reception::start(&listener, security, response))
+            .map_err(|why| format!("cannot listen on {}: {why}", settings.raft_bind))?;
+        reception.respond_to_http_with(own.encode());
+        Ok(Self { reception, own, members })
+    }
+
+    /// Returns the roster of a member that has taken over, or `None` if this node is the first.
+    fn attend(
+        &mut self,
+        settings: &Settings,
+        waiting: &mut Waiting<'_>,
+    ) -> Result<Option<Roster>, String> {
+        if settings.etcd.force_new_cluster {
+            return Ok(None);
+        }
+        // Members keep calling one that is gone, but not all the time.
+        let redial = raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
+        let listened_at = Instant::now() + 3 * redial;
+        loop {
+            let has_listened = Instant::now() >= listened_at;
+            let step = self.ask_and_decide(settings).inspect_err(|_| {
+                // The others need this offer to come to the same conclusion.
+                thread::sleep(if self.members.len() > 1 { TIMEOUT } else { Duration::ZERO });
+            })?;
+            match &step {
+                Step::Join(roster) => return Ok(Some(roster.clone())),
+                // Of two members that claim at the same time, at least one has seen the other.
+                Step::Convert if self.own.claims && has_listened => return Ok(None),
+                Step::Convert => {}
+                Step::Wait(why) => waiting.because(why, Some(settings)),
+            }
+            self.own.claims = step == Step::Convert;
+            self.reception.respond_to_http_with(self.own.encode());
+            thread::sleep(PAUSE);
+        }
+    }
+
+    fn ask_and_decide(&mut self, settings: &Settings) -> Result<Step, String> {
+        let own = NodeId::new(self.own.wal.member_id);
+        let callers = self.reception.take_callers().into_iter();
+        let callers = callers.filter(|it| it.has_entries && it.to == Some(own));
+        let callers = callers.map(|it| it.address).filter(|it| !it.is_empty()).collect();
+        let callers = raft_net_tcp::inquire_all(callers, &settings.tls.security(), TIMEOUT);
+        let callers = callers.into_iter().filter_map(|(_, response)| match response {
+            Ok(raft_lifecycle::Response::Running(roster)) => Some(roster),
+            _ => None,
         });
-        let is_member = members.iter().filter(has_run).count() > others.len();
-        let (mut offers, mut obstacles) = (Vec::from_iter(is_member.then_some(own)), Vec::new());
-        for found in found {
-            match found? {
-                Found::Offer(offer) => offers.push(offer),
-                Found::Running(roster) => return Ok(Some(roster)),
-                Found::Nothing(why) => obstacles.push(why),
-            }
-        }
-        if obstacles.is_empty() {
-            let chosen = choice::choose(members, &offers)?;
-            if chosen.id == own.wal.member_id {
-                return Ok(None);
-            }
-            obstacles.push(format!("{} is converting its database", chosen.name.escape_debug()));
-        }
-        let why = format!(
-            "the takeover waits for all members: {}. If one no longer exists, restore a snapshot \
-             with etcdutl 3.6 or later, and start on that",
-            obstacles.join("; ")
-        );
-        waiting.because(&why, Some(settings));
-        thread::sleep(PAUSE);
+        let callers: Vec<_> = callers.collect();
+        let members: Vec<_> = self.members.iter().map(|(member, _)| member.clone()).collect();
+        let others = self.members.iter_mut().filter(|(member, _)| member.id != own.get());
+        // Concurrently, so that hosts which are down cost one timeout together.
+        let found: Result<Vec<_>, _> = thread::scope(|scope| {
+            let threads = others.map(|(member, address)| {
+                scope.spawn(move || {
+                    let found = find(settings, member, address);
+                    (&*member, address.to_string(), found)
+                })
+            });
+            threads.collect::<Vec<_>>().into_iter().map(thread::ScopedJoinHandle::join).collect()
+        });
+        let found = found.map_err(|_| "a thread has panicked")?;
+        choice::decide(&members, &self.own, &found, &callers)
     }
 }
 
-/// Fails if waiting for this member cannot help.
-fn examine(settings: &Settings, member: &Member, own: Offer) -> Result<Found, String> {
-    let (address, cluster_id) = (raft_address(member)?, own.wal.cluster_id);
-    let who = format!("{} at {address}", member.name.escape_debug());
-    let silence = match offer::ask(&address, settings.tls.peers.as_ref()) {
-        Ok(Response::Etcd) => {
-            return Err(format!(
-                "{who} still runs etcd, and the two cannot be in one cluster: stop etcd on all \
-                 members first. Nothing was changed"
-            ));
+/// Tries each peer URL of a member, and sets `address` to the one that responds.
+fn find(settings: &Settings, member: &Member, address: &mut Address) -> Found {
+    let mut found = examine(settings, &address.to_string());
+    for other in addresses(&member.peer_urls) {
+        if other != *address && matches!(found, Found::Nothing(_)) {
+            match examine(settings, &other.to_string()) {
+                Found::Nothing(_) => {}
+                response => (found, *address) = (response, other),
+            }
         }
-        Ok(Response::Offer(offer)) if offer.wal.cluster_id != cluster_id => {
-            return Err(format!(
-                "{who} has the data of cluster {:x}, and this member that of {cluster_id:x}: \
-                 give all members the directories of one cluster, or restore one snapshot with the \
-                 same flags",
-                offer.wal.cluster_id
-            ));
-        }
-        Ok(Response::Offer(offer)) if offer.wal.member_id != member.id => {
-            let id = offer.wal.member_id;
-            return Ok(Found::Nothing(format!("{who} has the directory of member {id:x}")));
-        }
-        Ok(Response::Offer(offer)) => return Ok(Found::Offer(offer)),
+    }
+    found
+}
+
+fn examine(settings: &Settings, address: &str) -> Found {
+    let silence = match offer::ask(address, settings.tls.peers.as_ref()) {
+        Ok(Response::Etcd) => return Found::Etcd,
+        Ok(Response::Offer(offer)) => return Found::Offer(offer),
         Err(why) => why,
     };
-    Ok(match raft_net_tcp::inquire(&address, &settings.tls.security(), TIMEOUT) {
-        Ok(roster) if roster.cluster_id != cluster_id => Found::Nothing(format!(
-            "{who} runs another cluster: it has lost etcd's data, or was recovered since"
-        )),
-        Ok(roster) if roster.peers.iter().all(|it| it.id.get() != own.wal.member_id) => {
-            Found::Nothing(format!(
-                "{who} does not list this member; to add it again, empty its data directory"
-            ))
-        }
-        Ok(roster) => Found::Running(roster),
-        Err(_) => Found::Nothing(format!("{who} does not respond: {silence}")),
-    })
+    let mut responses =
+        raft_net_tcp::inquire_all([address.to_owned()].into(), &settings.tls.security(), TIMEOUT);
+    match responses.pop().map(|(_, response)| response) {
+        Some(Ok(raft_lifecycle::Response::Running(roster))) => Found::Running(roster),
+        Some(Ok(raft_lifecycle::Response::Starting)) => Found::Starting,
+        Some(Ok(_)) => Found::Nothing("has no data".into()),
+        _ => Found::Nothing(format!("does not respond: {silence}")),
+    }
 }

@@ -1,0 +1,226 @@
+//! [`members_of_log`]: the members of a cluster, as etcd 3.5 and earlier keep them.
+//!
+//! Those releases write a list into the database too, but do not keep it current. The one that
+//! counts is in the newest `.snap` file, followed by the changes in the log. The log also has
+//! changes that etcd rejected when it applied them, so the same checks are repeated here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::member::Member;
+use crate::reader::ReadError;
+use crate::record::{Field, bytes, for_each_field, number};
+use crate::wal::{self, Entry, Record, WalSummary};
+
+/// The types of `raftpb.ConfChange`.
+const ADD: u64 = 0;
+const REMOVE: u64 = 1;
+const UPDATE: u64 = 2;
+const ADD_LEARNER: u64 = 3;
+
+/// The field of `InternalRaftRequest` in which etcd 3.6 publishes a name.
+const PUBLICATION: u64 = 1301;
+
+/// Before etcd 3.6, this is not configurable.
+const MAX_LEARNERS: usize = 1;
+
+/// Returns the members according to `dir`, which is the directory `member` of a stopped etcd whose
+/// database has the entries up to `applied_index`.
+///
+/// # Errors
+///
+/// If a file cannot be read, or the files do not have the whole history of the members.
+pub fn members_of_log(
+    dir: &Path,
+    applied_index: u64,
+    wal: WalSummary,
+) -> Result<Vec<Member>, ReadError> {
+    // The log of a restore is complete, and its snapshot lacks the names.
+    let snapshot = if wal.is_restored { None } else { newest_snapshot(&dir.join("snap"))? };
+    let (start, mut membership) = snapshot.unwrap_or_default();
+    let (mut changes, mut last, mut commit) = (BTreeMap::new(), start, applied_index);
+    let mut has_gap = false;
+    wal::read_from(&dir.join("wal"), start, |record| match record {
+        Record::Entry(entry @ Entry { index, .. }) if index > start => {
+            has_gap |= index - 1 > last;
+            last = index;
+            changes.split_off(&index);
+            changes.extend(Change::of(&entry).map(|change| (index, change)));
+        }
+        Record::Commit(index) => commit = commit.max(index),
+        _ => {}
+    })?;
+    if has_gap || last < applied_index {
+        return Err(ReadError::Damaged("entries are missing after the newest valid .snap file"));
+    }
+    for (_, change) in changes.into_iter().take_while(|(index, _)| *index <= commit) {
+        let applied = membership.apply(change);
+        applied.ok_or(ReadError::Damaged("the log contradicts the list of members"))?;
+    }
+    Ok(membership.members.into_values().collect())
+}
+
+/// Returns the index and the members of the newest snapshot that is intact.
+fn newest_snapshot(dir: &Path) -> Result<Option<(u64, Membership)>, ReadError> {
+    let mut files =
+        fs::read_dir(dir)?.map(|it| Ok(it?.path())).collect::<std::io::Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|it| it == "snap"));
+    // A name has the term and the index, with a fixed number of digits.
+    files.sort();
+    for file in files.iter().rev() {
+        let file = fs::read(file)?;
+        let snapshot = bytes(&file, 2);
+        if u64::from(crc32c::crc32c(snapshot)) == number(&file, 1)
+            && let Some(membership) = Membership::decode(bytes(snapshot, 1))
+        {
+            return Ok(Some((number(bytes(snapshot, 2), 2), membership)));
+        }
+    }
+    Ok(None)
+}
+
+/// What an entry does to the member with an id. A value that is `None` could not be decoded.
+struct Change(u64, Option<Action>);
+
+enum Action {
+    Add(Member),
+    Promote,
+    Remove,
+    Update { peer_urls: Vec<String> },
+    Publish { name: String, client_urls: Vec<String> },
+}
+
+impl Change {
+    fn of(entry: &Entry<'_>) -> Option<Self> {
+        let data = entry.data;
+        if entry.changes_members {
+            return Some(Self(number(data, 3), Action::of_change(number(data, 2), bytes(data, 4))));
+        }
+        if let publication @ [_, ..] = bytes(data, PUBLICATION) {
+            let (attributes, mut client_urls) = (bytes(publication, 2), Vec::new());
+            let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+            for_each_field(attributes, |field| {
+                if let (2, Field::Bytes(url)) = field {
+                    client_urls.push(text(url));
+                }
+            });
+            let name = text(bytes(attributes, 1));
+            return Some(Self(number(publication, 1), Some(Action::Publish { name, client_urls })));
+        }
+        // Earlier releases use a request of the v2 API, by itself or within a newer one.
+        let request = [data, bytes(data, 2)].into_iter().find(|it| bytes(it, 2) == b"PUT")?;
+        let path = str::from_utf8(bytes(request, 3)).ok()?;
+        let id = hexadecimal(path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?)?;
+        let published = serde_json::from_slice(bytes(request, 4)).ok();
+        let member = published.and_then(|it| Member::of_parts(id, &Value::Null, &it));
+        Some(Self(
+            id,
+            member.map(|it| Action::Publish { name: it.name, client_urls: it.client_urls }),
+        ))
+    }
+}
+
+impl Action {
+    fn of_change(kind: u64, context: &[u8]) -> Option<Self> {
+        let is_promotion =
+            || serde_json::from_slice::<Value>(context).is_ok_and(|it| it["isPromote"] == true);
+        match kind {
+            ADD | ADD_LEARNER if is_promotion() => Some(Self::Promote),
+            ADD | ADD_LEARNER => Member::decode(context).map(Self::Add),
+            REMOVE => Some(Self::Remove),
+            UPDATE => Member::decode(context).map(|it| Self::Update { peer_urls: it.peer_urls }),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Membership {
+    members: BTreeMap<u64, Member>,
+    removed: BTreeSet<u64>,
+}
+
+impl Membership {
+    /// Decodes the tree of the v2 store.
+    fn decode(store: &[u8]) -> Option<Self> {
+        let store: Value = serde_json::from_slice(store).ok()?;
+        let cluster = &store["Root"]["Children"]["0"]["Children"];
+        let members = cluster["members"]["Children"].as_object()?.iter().map(|(id, node)| {
+            let part =
+                |name: &str| serde_json::from_str(node["Children"][name]["Value"].as_str()?).ok();
+            let (id, published) = (hexadecimal(id)?, part("attributes").unwrap_or_default());
+            Some((id, Member::of_parts(id, &part("raftAttributes")?, &published)?))
+        });
+        let removed = cluster["removed_members"]["Children"].as_object().into_iter().flatten();
+        let removed = removed.map(|(id, _)| hexadecimal(id)).collect::<Option<_>>()?;
+        Some(Self { members: members.collect::<Option<_>>()?, removed })
+    }
+
+    /// Returns `None` if etcd must have had another list than this one.
+    fn apply(&mut self, Change(id, action): Change) -> Option<()> {
+        let others = || self.members.values().filter(|other| other.id != id);
+        let is_taken =
+            |urls: &[String]| others().flat_map(|it| &it.peer_urls).any(|it| urls.contains(it));
+        let learners = others().filter(|other| other.is_learner).count();
+        match action? {
+            _ if self.removed.contains(&id) => {}
+            Action::Add(Member { peer_urls, .. }) | Action::Update { peer_urls }
+                if is_taken(&peer_urls) => {}
+            Action::Add(member) if member.is_learner && learners >= MAX_LEARNERS => {}
+            Action::Add(member) => _ = self.members.entry(id).or_insert(member),
+            Action::Remove => self.removed.extend(self.members.remove(&id).map(|it| it.id)),
+            Action::Update { peer_urls } => {
+                self.members.entry(id).and_modify(|member| member.peer_urls = peer_urls);
+            }
+            // etcd proposes these two only for a member.
+            Action::Promote => self.members.get_mut(&id)?.is_learner = false,
+            Action::Publish { name, client_urls } => {
+                let member = self.members.get_mut(&id)?;
+                (member.name, member.client_urls) = (name, client_urls);
+            }
+        }
+        Some(())
+    }
+}
+
+fn hexadecimal(id: &str) -> Option<u64> {
+    u64::from_str_radix(id, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(id: u64, url: &str, is_learner: bool) -> Change {
+        let (name, peer_urls, client_urls) = (String::new(), vec![url.to_owned()], Vec::new());
+        Change(id, Some(Action::Add(Member { id, name, peer_urls, client_urls, is_learner })))
+    }
+
+    #[test]
+    fn changes_that_etcd_rejects_have_no_effect() {
+        let mut membership = Membership::default();
+        let update =
+            |id, url: &str| Change(id, Some(Action::Update { peer_urls: vec![url.into()] }));
+        let remove = |id| Change(id, Some(Action::Remove));
+        let accepted = [add(1, "a", false), add(2, "b", true), add(3, "c", false), remove(3)];
+        let rejected = [
+            add(3, "c", false),
+            add(1, "d", false),
+            add(4, "a", false),
+            add(5, "e", true),
+            update(2, "a"),
+            update(6, "f"),
+            remove(7),
+        ];
+        for change in accepted.into_iter().chain(rejected).chain([add(7, "g", false)]) {
+            membership.apply(change).unwrap();
+        }
+        let members = membership.members.values().map(|it| (it.id, &*it.peer_urls[0]));
+        assert_eq!(members.collect::<Vec<_>>(), [(1, "a"), (2, "b"), (7, "g")]);
+        // A later release may have accepted the second learner.
+        assert_eq!(membership.apply(Change(5, Some(Action::Promote))), None);
+    }
+}

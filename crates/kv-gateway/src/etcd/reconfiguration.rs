@@ -1,0 +1,84 @@
+//! etcd's `--strict-reconfig-check`: the voters that have started, and those that are connected,
+//! must still be a majority after a change.
+//!
+//! etcd also demands that a connection is five seconds old. Its clients retry until then, and gain
+//! nothing by it.
+
+use super::messages::Member;
+use super::status::{Result, TOO_FEW_STARTED, UNHEALTHY};
+
+/// A change of the members.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Change {
+    Add { is_learner: bool },
+    Promote,
+    Remove(u64),
+}
+
+impl Change {
+    pub(super) fn check(
+        self,
+        members: &[Member],
+        is_connected: impl Fn(u64) -> bool,
+    ) -> Result<()> {
+        let is_leaving = |member: &Member| matches!(self, Self::Remove(id) if id == member.id);
+        let staying = || members.iter().filter(|it| !it.is_learner && !is_leaving(it));
+        let (voters, started) =
+            (staying().count(), staying().filter(|it| !it.name.is_empty()).count());
+        let connected = staying().filter(|member| is_connected(member.id)).count();
+        let (are_started, are_connected) = match self {
+            // Otherwise one member could never become two.
+            Self::Add { .. } if voters == 1 => (true, true),
+            Self::Add { is_learner } => {
+                (is_learner || 2 * started > voters + 1, 2 * connected > voters + 1)
+            }
+            Self::Promote => (2 * (started + 1) > voters + 1, true),
+            Self::Remove(_) if members.iter().any(|it| is_leaving(it) && it.is_learner) => {
+                (true, true)
+            }
+            Self::Remove(id) => (2 * started > voters, !is_connected(id) || 2 * connected > voters),
+        };
+        match (are_started, are_connected) {
+            (false, _) => Err(TOO_FEW_STARTED),
+            (_, false) => Err(UNHEALTHY),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter is a member: `v` is up, `d` is down, `n` has never started, `l` is a learner.
+    fn check(change: Change, members: &str) -> Result<()> {
+        let member = |(id, kind)| {
+            let name = if kind == 'n' { "" } else { "name" }.to_owned();
+            Member { id, name, is_learner: kind == 'l', ..Member::default() }
+        };
+        let is_connected = |id| (1..).zip(members.chars()).any(|it| it == (id, 'v'));
+        change.check(&(1..).zip(members.chars()).map(member).collect::<Vec<_>>(), is_connected)
+    }
+
+    #[test]
+    fn a_change_must_leave_a_majority() {
+        let [voter, learner] = [false, true].map(|is_learner| Change::Add { is_learner });
+        for (change, members, expected) in [
+            (voter, "vl", Ok(())),
+            (voter, "vvvn", Ok(())),
+            (voter, "vn", Err(TOO_FEW_STARTED)),
+            (voter, "vvd", Err(UNHEALTHY)),
+            (learner, "vvd", Err(UNHEALTHY)),
+            (Change::Promote, "vl", Ok(())),
+            (Change::Promote, "vnnl", Err(TOO_FEW_STARTED)),
+            (Change::Remove(2), "vv", Ok(())),
+            (Change::Remove(3), "vvd", Ok(())),
+            (Change::Remove(4), "vvdl", Ok(())),
+            (Change::Remove(2), "vvd", Err(UNHEALTHY)),
+            (Change::Remove(2), "vvn", Err(TOO_FEW_STARTED)),
+            (Change::Remove(1), "v", Err(TOO_FEW_STARTED)),
+        ] {
+            assert_eq!(check(change, members), expected, "{change:?} in {members}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! etcd's runbooks that remove or replace `member/`.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::etcd_mode::{Running, Site};
+use crate::http::get;
+use crate::node::terminate;
+use crate::released::unpack;
+use crate::takeover::{has_placeholder, rejection, value};
+
+const RESTORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/etcd-restored.tar.gz");
+
+/// Replaces `member/` with that of a sample, in which the key `state` is `good`.
+fn restore(site: &Site, name: char, sample: &str) {
+    unpack(RESTORED, site.folder());
+    let member = site.data(name).join("member");
+    fs::create_dir_all(&member).unwrap();
+    fs::remove_dir_all(&member).unwrap();
+    fs::rename(site.folder().join("restored").join(sample).join("member"), member).unwrap();
+}
+
+fn state(site: &Site, at: char) -> String {
+    value(site, at, "state", None).unwrap()
+}
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    assert!(Command::new("cp").arg("-rT").args([from, to]).status().unwrap().success());
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let names = fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<_> = names.collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn a_node_follows_its_member_directory_and_keeps_what_it_had() {
+    let site = Site::new();
+    let (data, start) = (site.data('a'), || site.start('a', "a", &[]).ready());
+    for earlier in ["", "good", "good"] {
+        let a = start();
+        assert_eq!(state(&site, 'a'), earlier);
+        site.kv('a').put("state", "ruined").unwrap();
+        drop(a);
+        restore(&site, 'a', "alone");
+    }
+    drop(start());
+    // It may be removed while the node is still stopping.
+    let mut a = start();
+    fs::write(data.join("config"), "of an installer").unwrap();
+    fs::remove_dir_all(data.join("member")).unwrap();
+    assert!(terminate(&mut a.0, "-TERM").success());
+    // This stops the next start before it creates a file.
+    let a = site.start('a', "ab", &["--initial-cluster-state=existing"]);
+    a.until("before-restore-4");
+    let left = names(&data).into_iter().filter(|name| !name.contains("before-"));
+    assert_eq!(left.collect::<Vec<_>>(), ["config", "lock"]);
+    drop(a);
+    let a = start();
+    assert_eq!(state(&site, 'a'), "");
+    drop(a);
+
+    let aside = format!("--data-dir={}", data.join("before-restore-1").display());
+    fs::remove_file(data.join("before-restore-1/etcd-index")).unwrap();
+    let _a = site.start('a', "a", &[&aside]).ready();
+    assert_eq!(state(&site, 'a'), "ruined");
+}
+
+#[test]
+fn a_member_directory_that_restores_nothing_stops_the_start() {
+    let site = Site::new();
+    let (data, saved) = (site.data('a'), site.folder().join("saved"));
+    let mut a = site.start('a', "a", &[]).ready();
+    site.kv('a').put("state", "current").unwrap();
+    copy(&data.join("member"), &saved.join("member"));
+    assert!(terminate(&mut a.0, "-TERM").success());
+    let rejects = |flags: &[&str], cause: &str| {
+        let before = names(&data);
+        let said = rejection(site.start('a', "a", flags));
+        assert!(said.contains(cause) && names(&data) == before, "{said}");
+    };
+    rejects(&[&format!("--data-dir={}", saved.display())], "that node's data, which was beside it");
+    copy(&saved, &data);
+    rejects(&[], "replaced with a copy");
+    restore(&site, 'a', "alone");
+    fs::write(data.join("member/snap/db"), "damaged").unwrap();
+    rejects(&[], "is damaged");
+
+    // The remedy in those messages, and then a copy of everything, with other times.
+    fs::remove_dir_all(data.join("member")).unwrap();
+    fs::remove_file(data.join("etcd-index")).unwrap();
+    drop(site.start('a', "a", &[]).ready());
+    copy(&data, &saved);
+    copy(&saved, &data);
+    let _a = site.start('a', "a", &[]).ready();
+    assert_eq!(state(&site, 'a'), "current");
+}
+
+#[test]
+fn a_restore_takes_effect_with_a_majority_also_on_one_machine_after_the_other() {
+    let site = Site::with_peer_ports([61_031, 61_032, 61_033]);
+    let restored = |name: char| {
+        restore(&site, name, &name.to_string());
+        site.start(name, "abc", &[])
+    };
+    // Empty members must not found a cluster beside the only copy.
+    let a = restored('a');
+    a.until("waits for a majority");
+    assert_eq!(get(&site.address('a', 2), "/livez").0, 200);
+    let empty = ['b', 'c'].map(|name| site.start(name, "abc", &[]));
+    for node in empty {
+        node.until("has an empty data directory and is waiting");
+    }
+    let [a, b] = [a, restored('b')].map(Running::ready);
+    assert_eq!(state(&site, 'a'), "good");
+    site.kv('a').put("state", "ruined").unwrap();
+    let c = restored('c').ready();
+    assert_eq!(state(&site, 'c'), "ruined");
+
+    // The same snapshot, with the same ids.
+    drop(a);
+    let a = restored('a');
+    a.until("does not come from this restore");
+    assert!(!has_placeholder(&site.data('a')));
+    drop(b);
+    let _majority = [a, restored('b')].map(Running::ready);
+    assert_eq!(state(&site, 'a'), "good");
+    site.kv('b').put("state", "new").unwrap();
+    drop(c);
+    let _c = restored('c').ready();
+    assert_eq!(state(&site, 'c'), "new");
+}
