@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -15,14 +16,15 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// actOut runs a procedure against Quorate, and against a release of etcd that the installer uses.
-// That run shows that the steps are right.
+// actOut runs a procedure against a release of etcd that the installer uses, which shows that the
+// steps are right. It also runs against Quorate: a new cluster, and one that was that etcd before.
 func actOut(t *testing.T, version string, procedure func(*site)) {
 	t.Parallel()
-	for _, name := range []string{"etcd", "quorate"} {
+	for _, name := range []string{"etcd", "quorate", "takeover"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t, version)
+			s.takesOver = name == "takeover"
 			if name == "quorate" {
 				s.program = quorate
 			}
@@ -107,13 +109,7 @@ func TestRunbookKubernetesReplacesAFailedMember(t *testing.T) {
 // and what lies in its place must not pass for the data, not even after a takeover.
 func TestRunbookKubernetesAndTalosCopyTheDatabase(t *testing.T) {
 	actOut(t, "3.7", func(s *site) {
-		program := s.program
-		s.program = []string{tool("etcd-3.7")}
 		m := s.found("a")[0]
-		s.write(m)
-		s.stop(m)
-		s.program = program
-		s.start(m)
 		data := s.write(m)
 		s.stop(m)
 		run(s.T, "cp", filepath.Join(m.dir, "member/snap/db"), s.file("copy"))
@@ -257,8 +253,17 @@ func TestRunbookTalosReplacesMembers(t *testing.T) {
 		all := talos(s)
 		data := s.write(all[0])
 		// A graceful reset: the node hands over leadership, and removes itself.
-		s.retry(all[0], "move-leader", s.id(all[1], all[0]))
-		id := s.id(all[0], all[0])
+		leads := func(m *machine) bool {
+			status, err := m.client.Status(s.Context(), m.clients)
+			return err == nil && status.Leader == status.Header.MemberId
+		}
+		leader := max(0, slices.IndexFunc(all, leads))
+		all[0], all[leader] = all[leader], all[0]
+		id, successor := s.id(all[0], all[0]), s.id(all[1], all[0])
+		s.eventually(func(t *assert.CollectT) {
+			said, _ := s.etcdctl(all[0], "move-leader", successor)
+			require.False(t, leads(all[0]), said)
+		})
 		s.eventually(func(t *assert.CollectT) {
 			// The member may stop before it responds.
 			s.etcdctl(all[0], "member", "remove", id)
@@ -296,8 +301,8 @@ func TestRunbookTalosRecoversALostQuorum(t *testing.T) {
 	})
 }
 
-// The scripts of Kamaji's chart `kamaji-etcd`. Its restore is also its only way to replace a member
-// or to regain a quorum.
+// The scripts of Kamaji's chart `kamaji-etcd`. It has no procedure but this restore for a lost member
+// or a lost quorum.
 func TestRunbookKamajiBacksUpAndRestores(t *testing.T) {
 	actOut(t, "3.5", func(s *site) {
 		s.common = append(s.common, "--initial-cluster-token=kamaji", "--snapshot-count=10000",
@@ -332,14 +337,12 @@ func TestRunbookKamajiBacksUpAndRestores(t *testing.T) {
 		// The pods start in order, and the first one must pass its liveness probe alone.
 		for _, m := range all {
 			s.start(m)
-			if s.runsQuorate() {
-				s.eventually(func(t *assert.CollectT) {
-					response, err := http.Get(m.metrics + "/livez")
-					require.NoError(t, err)
-					response.Body.Close()
-					require.Equal(t, http.StatusOK, response.StatusCode)
-				})
-			}
+			s.eventually(func(t *assert.CollectT) {
+				response, err := http.Get(m.metrics + "/livez")
+				require.NoError(t, err)
+				response.Body.Close()
+				require.Equal(t, http.StatusOK, response.StatusCode)
+			})
 		}
 		s.expect(data, all...)
 		tenant := s.connect("tenant", "", all[2].clients)

@@ -34,6 +34,8 @@ type site struct {
 	folder string
 	// The command that starts a server.
 	program []string
+	// Whether Quorate replaces that program as soon as a cluster stands.
+	takesOver bool
 	// The release of etcdutl.
 	version string
 	// The flags of every server, each as --NAME=VALUE.
@@ -162,13 +164,26 @@ func (s *site) lose(machines ...*machine) {
 }
 
 // found starts a new cluster.
-func (s *site) found(names ...string) []*machine {
-	machines := s.machines(names...)
+func (s *site) found(names ...string) []*machine { return s.build(names, nil) }
+
+// grow founds a cluster of one, and lets the others join it as learners.
+func (s *site) grow(names ...string) []*machine { return s.build(names[:1], names[1:]) }
+
+func (s *site) build(founders, learners []string) []*machine {
+	machines := s.machines(founders...)
 	for _, m := range machines {
 		m.flags = []string{initialCluster(machines...), "--initial-cluster-state=new"}
 	}
 	s.start(machines...)
 	s.expect("", machines...)
+	for _, m := range s.machines(learners...) {
+		s.join(m, true, machines...)
+		machines = append(machines, m)
+	}
+	if s.takesOver {
+		s.stop(machines...)
+		s.takeOver(machines...)
+	}
 	return machines
 }
 
@@ -183,16 +198,6 @@ func (s *site) join(m *machine, asLearner bool, others ...*machine) {
 		s.retry(others[0], "member", "promote", s.id(m, others[0]))
 	}
 	s.data(m)
-}
-
-// grow founds a cluster of one, and lets the others join it as learners.
-func (s *site) grow(names ...string) []*machine {
-	machines := s.found(names[0])
-	for _, m := range s.machines(names[1:]...) {
-		s.join(m, true, machines...)
-		machines = append(machines, m)
-	}
-	return machines
 }
 
 // id finds a member by its peer URLs, in the list that another one has.
