@@ -86,14 +86,17 @@ impl Channel {
             None => (socket, format!("http://{address}")),
         };
         transport.socket().set_read_timeout(None)?;
-        let failure = Arc::default();
+        let failure = Arc::<OnceLock<String>>::default();
         let pipe = relay(transport, Arc::clone(&failure))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let requests = runtime.block_on(async {
             let mut client = h2::client::Builder::new();
             client.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
             let handshake = client.handshake(tokio::net::UnixStream::from_std(pipe)?);
-            let (requests, connection) = handshake.await.map_err(io::Error::other)?;
+            // A rejection may arrive before the first byte has been sent.
+            let cause = |why: h2::Error| failure.get().cloned().unwrap_or_else(|| why.to_string());
+            let (requests, connection) =
+                handshake.await.map_err(cause).map_err(io::Error::other)?;
             tokio::spawn(connection);
             Ok::<_, io::Error>(requests)
         })?;
