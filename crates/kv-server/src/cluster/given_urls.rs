@@ -3,7 +3,9 @@
 //! etcd reads that flag only at the first start, so it keeps its old value after a `member update`.
 //! It must not undo the update. A new value, though, moves the node.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use addresses::Address;
@@ -29,9 +31,13 @@ impl GivenUrls {
 
     pub(crate) fn write(&self, dir: &Path) {
         let partial = dir.join(FILE).with_extension("tmp");
-        let written = fs::write(&partial, format!("{}\n{}\n", self.urls, self.address))
-            .and_then(|()| fs::File::open(&partial)?.sync_all())
-            .and_then(|()| durable_fs::rename(&partial, dir.join(FILE)));
+        let written =
+            (File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial))
+                .and_then(|mut file| {
+                    writeln!(file, "{}\n{}", self.urls, self.address)?;
+                    file.sync_all()
+                })
+                .and_then(|()| durable_fs::rename(&partial, dir.join(FILE)));
         if let Err(why) = written {
             warn!(
                 "cannot write {}, so a restart may undo a member update: {why}",

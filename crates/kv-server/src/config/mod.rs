@@ -26,6 +26,7 @@ pub(crate) use command_line::{
 pub use members::Members;
 pub(crate) use members::cluster_id_of;
 pub(crate) use node_id::host_name;
+pub(crate) use options::EtcdOptions;
 pub use options::NodeOptions;
 pub use origins::Origins;
 pub(crate) use place::is_anywhere;

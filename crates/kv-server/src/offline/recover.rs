@@ -55,6 +55,18 @@ pub(crate) fn is_unfinished(dir: &Path) -> bool {
     [RECOVERING, RECOVERED].iter().any(|name| dir.join(name).exists())
 }
 
+/// Returns true for a node that has entered a cluster, and has not received its state.
+pub(crate) fn has_no_data(dir: &Path) -> bool {
+    let verified = || raft_storage::verify(&FileDisk::existing(dir).ok()?).ok();
+    let is_empty =
+        |it: Verified| it.recovered.last.index == Index::ZERO && it.recovered.damage.is_none();
+    // A snapshot is installed before the log follows it.
+    let has_state = || Store::open(dir, &store_options()).map_or(true, |it| it.applied_index() > 0);
+    Markers::new(dir).has_joined()
+        && verified().is_some_and(is_empty)
+        && lock(dir).is_ok_and(|_lock| !has_state())
+}
+
 /// Describes the data of the survivor, asks for confirmation, and creates the new cluster.
 ///
 /// # Errors
@@ -68,6 +80,13 @@ pub fn run(
 ) -> Result<(), OfflineError> {
     let dir = &options.data_dir;
     if !is_unfinished(dir) {
+        if has_no_data(dir) {
+            return Err(OfflineError::Refused(format!(
+                "the node in {} has never received its cluster's data: recover another one, or \
+                 restore a backup",
+                dir.display()
+            )));
+        }
         let survivor = Survivor::open(dir)?;
         survivor.describe(out)?;
         if !options.yes {

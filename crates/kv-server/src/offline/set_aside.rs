@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use raft_storage::FileDisk;
 
 use super::{OfflineError, files, recover};
+use crate::config::{CREDENTIALS_DIR, TLS_DIR};
+use crate::secure::keyring_file;
 
 /// The directory for the files, followed by a number.
 const SET_ASIDE: &str = "before-restore";
@@ -15,11 +17,10 @@ const SET_ASIDE: &str = "before-restore";
 const PARTIAL: &str = "before-restore.partial";
 
 /// The files and directories of a node that have a fixed name, without an extension.
-const NAMES: [&str; 21] = [
+const NAMES: [&str; 19] = [
     "addresses",
     "audit",
     "converting",
-    "credentials",
     "flags",
     "identity",
     "incomplete",
@@ -36,7 +37,6 @@ const NAMES: [&str; 21] = [
     "revision-bump",
     "revision-time",
     "superseded",
-    "tls",
 ];
 
 /// Returns true for the name of a file or directory that belongs to a node's state.
@@ -57,6 +57,12 @@ pub(crate) fn run(dir: &Path, also: &str) -> Result<PathBuf, OfflineError> {
     let (_lock, partial) = (recover::lock(dir)?, dir.join(PARTIAL));
     FileDisk::create(&partial)?;
     files::sync(dir)?;
+    // Without a keyring, these have an operator's certificates. The keyring moves last.
+    if keyring_file(dir).exists() {
+        for name in [CREDENTIALS_DIR, TLS_DIR].into_iter().filter(|it| dir.join(it).exists()) {
+            files::rename(&dir.join(name), &partial.join(name))?;
+        }
+    }
     let unreadable = |error| OfflineError::io("read the directory", dir, error);
     for item in fs::read_dir(dir).map_err(unreadable)? {
         let name = item.map_err(unreadable)?.file_name();

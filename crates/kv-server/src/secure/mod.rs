@@ -24,4 +24,4 @@ mod saved;
 
 pub(crate) use self::agent::{Agent, AgentThread};
 pub(crate) use self::prepare::{await_member, prepare};
-pub(crate) use self::saved::copy_keyring;
+pub(crate) use self::saved::{copy_keyring, has_only_own_authority, keyring_file};

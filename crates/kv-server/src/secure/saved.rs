@@ -25,7 +25,7 @@ pub(super) struct Saved {
 }
 
 /// Returns the path of the file. A node that has it is secure, whatever its flags say.
-pub(super) fn keyring_file(data_dir: &Path) -> PathBuf {
+pub(crate) fn keyring_file(data_dir: &Path) -> PathBuf {
     data_dir.join(TLS_DIR).join("keyring")
 }
 
@@ -97,4 +97,9 @@ pub(super) fn write_private(path: &Path, bytes: &[u8], is_durable: bool) -> Resu
         durable_fs::sync_name(dir)
     };
     write().map_err(|why| format!("cannot write {}: {why}", path.display()))
+}
+
+/// Returns true for a secure node that has not received the keyring of a cluster.
+pub(crate) fn has_only_own_authority(dir: &Path) -> bool {
+    keyring_file(dir).exists() && Saved::read(dir).is_ok_and(|saved| !saved.is_founded())
 }

@@ -84,11 +84,11 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     config.seed = seed(NodeId::new(settings.node_id));
     let store = open_store(settings, &disk, &recovered)?;
     if settings.etcd.etcd_layout {
+        layout::mark(&settings.data_dir);
         // Only a majority with the state can have committed an entry of a later term.
         if store.position().term > Conversion::TERM {
             layout::retire(&settings.data_dir);
         }
-        layout::mark(&settings.data_dir);
     }
     let boot =
         boot(&settings.bootstrap_members(), &recovered, &store).map_err(StartError::Members)?;

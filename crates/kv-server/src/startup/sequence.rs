@@ -67,7 +67,7 @@ pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
     let resolve = |it| addresses::resolve(&format!("{it}"), LOOK_UP_TIMEOUT).ok().map(|it| it[0]);
     let lobby = Lobby::open(&options.metrics_bind.iter().filter_map(resolve).collect::<Vec<_>>())?;
     let mut waiting = Waiting::new(&lobby);
-    takeover::layout::prepare(&options.member.data_dir, options.etcd.etcd_layout)?;
+    takeover::layout::prepare(&options.member.data_dir, options.etcd)?;
     let founds_secure = secure::prepare(&mut options, &mut |why| waiting.because(why, None))?;
     let mut settings = placement::settings(&options, &mut waiting)?;
     settings.restarts_itself = true;
@@ -108,6 +108,14 @@ impl Start<'_> {
         }
         loop {
             self.check_unchanged(contents, &mut port)?;
+            // After a takeover, the node is added, and etcd's files are its own.
+            if contents == Contents::Empty
+                && !self.intent.is_added
+                && takeover::is_due(&self.settings)
+            {
+                let dir = self.settings.data_dir.display();
+                return Err(format!("etcd's files have appeared in {dir}: start again").into());
+            }
             let mut plan = self.decide(&mut port, &self.intent, contents)?;
             if let Plan::Join(contact) = &plan {
                 plan = match join::join(&self.settings, contact.as_deref())? {

@@ -1,12 +1,13 @@
 //! etcd's runbooks that remove or replace `member/`.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
 use crate::etcd_mode::{Running, Site};
 use crate::http::get;
-use crate::node::terminate;
+use crate::node::{terminate, wait_for};
 use crate::released::unpack;
 use crate::takeover::{has_placeholder, rejection, value};
 
@@ -52,13 +53,14 @@ fn a_node_follows_its_member_directory_and_keeps_what_it_had() {
     // It may be removed while the node is still stopping.
     let mut a = start();
     fs::write(data.join("config"), "of an installer").unwrap();
+    fs::create_dir(data.join("tls")).unwrap();
     fs::remove_dir_all(data.join("member")).unwrap();
     assert!(terminate(&mut a.0, "-TERM").success());
     // This stops the next start before it creates a file.
     let a = site.start('a', "ab", &["--initial-cluster-state=existing"]);
     a.until("before-restore-4");
     let left = names(&data).into_iter().filter(|name| !name.contains("before-"));
-    assert_eq!(left.collect::<Vec<_>>(), ["config", "lock"]);
+    assert_eq!(left.collect::<Vec<_>>(), ["config", "lock", "tls"]);
     drop(a);
     let a = start();
     assert_eq!(state(&site, 'a'), "");
@@ -68,6 +70,52 @@ fn a_node_follows_its_member_directory_and_keeps_what_it_had() {
     fs::remove_file(data.join("before-restore-1/etcd-index")).unwrap();
     let _a = site.start('a', "a", &[&aside]).ready();
     assert_eq!(state(&site, 'a'), "ruined");
+}
+
+#[test]
+fn a_member_directory_on_another_disk_stays_there() {
+    let site = Site::new();
+    fs::create_dir(site.data('a')).unwrap();
+    symlink(site.data('b').join("member"), site.data('a').join("member")).unwrap();
+    assert!(rejection(site.start('a', "a", &[])).contains("a link whose target is missing"));
+    for _ in 0..2 {
+        restore(&site, 'b', "alone");
+        let _a = site.start('a', "a", &[]).ready();
+        assert!(state(&site, 'a') == "good" && has_placeholder(&site.data('b')));
+        site.kv('a').put("state", "ruined").unwrap();
+    }
+}
+
+#[test]
+fn a_restore_under_a_running_node_counts_at_its_next_start() {
+    let site = Site::new();
+    drop(['a', 'b'].map(|name| site.start(name, "ab", &[])).map(Running::ready));
+    let marker = || fs::read(site.data('a').join("etcd-index")).unwrap();
+    let before = marker();
+    let a = site.start('a', "ab", &[]);
+    wait_for("its marker", || (marker() != before).then_some(()));
+    restore(&site, 'a', "alone");
+    drop([a, site.start('b', "ab", &[])].map(Running::ready));
+    let _a = site.start('a', "ab", &[]).ready();
+    assert_eq!(state(&site, 'a'), "good");
+}
+
+#[test]
+fn a_restore_over_one_that_version_0_1_2_has_served_is_not_ignored() {
+    let site = Site::new();
+    let record = site.data('a').join("etcd-index");
+    restore(&site, 'a', "alone");
+    let a = site.start('a', "a", &[]).ready();
+    site.kv('a').put("state", "later").unwrap();
+    drop(a);
+    restore(&site, 'a', "alone");
+    let inode = fs::metadata(&record).unwrap().ino();
+    fs::write(&record, format!("1 1700000000000000000 {inode}\n")).unwrap();
+    assert!(rejection(site.start('a', "a", &[])).contains("a snapshot was restored into it"));
+    // In a copy of the directory, another time is no sign of a restore.
+    fs::write(&record, format!("1 1700000000000000000 {}\n", inode + 1)).unwrap();
+    let _a = site.start('a', "a", &[]).ready();
+    assert_eq!(state(&site, 'a'), "later");
 }
 
 #[test]
@@ -112,9 +160,17 @@ fn a_restore_takes_effect_with_a_majority_also_on_one_machine_after_the_other() 
     a.until("waits for a majority");
     assert_eq!(get(&site.address('a', 2), "/livez").0, 200);
     let empty = ['b', 'c'].map(|name| site.start(name, "abc", &[]));
-    for node in empty {
+    for node in &empty {
         node.until("has an empty data directory and is waiting");
     }
+    // A node that waits must not go on with what it has found at its start.
+    let [b, c] = empty;
+    drop(c);
+    for (name, node) in [('b', b), ('a', a)] {
+        restore(&site, name, &name.to_string());
+        assert!(rejection(node).contains("start again"));
+    }
+    let a = restored('a');
     let [a, b] = [a, restored('b')].map(Running::ready);
     assert_eq!(state(&site, 'a'), "good");
     site.kv('a').put("state", "ruined").unwrap();

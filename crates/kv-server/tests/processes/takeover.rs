@@ -9,9 +9,12 @@ use flate2::read::GzDecoder;
 use kv_gateway::etcd::messages::{Member, StatusRequest, StatusResponse};
 use kv_proto::admin::Alarm;
 use kv_proto::{LeaseQuery, LeaseReply, Range, Revision, RpcError};
+use raft_core::NodeId;
+use raft_storage::{FileDisk, Log};
 
 use crate::etcd::client::Client;
 use crate::etcd_mode::{Running, Site};
+use crate::node::{refused, server};
 use crate::released::unpack;
 
 const DATABASE: &str = "member/snap/db";
@@ -105,7 +108,7 @@ fn the_most_recent_database_is_taken_over_once() {
     assert_eq!(value(&site, 'b', "k", Some(6)).unwrap(), "3");
     drop(nodes);
     for (name, database) in databases.into_iter().filter(|(name, _)| *name != 'b') {
-        let retired = site.data(name).join("member-before-takeover-1/snap/db");
+        let retired = site.data(name).join("member/before-takeover-1/snap/db");
         assert!(fs::read(retired).unwrap() == database && has_placeholder(&site.data(name)));
     }
 }
@@ -160,6 +163,23 @@ fn a_survivor_takes_over_alone_with_force_new_cluster() {
 }
 
 #[test]
+fn a_member_that_never_got_the_converted_state_falls_back_to_its_own_database() {
+    let site = Site::new();
+    install(&site, 'b', "b");
+    // This is what it stores when it finds a member that has taken over.
+    let (dir, id) = (site.data('b'), 0xcdda_676f_4ecf_309e);
+    let members = format!("1={},{id}={}", site.address('a', 0), site.address('b', 0));
+    let options = raft_storage::Options::new(NodeId::new(id), 7, members);
+    drop(Log::open(FileDisk::create(&dir).unwrap(), &options).unwrap());
+    fs::write(dir.join("joined"), id.to_string()).unwrap();
+
+    let (_, said) = refused(server().args(["recover", "--yes", "--data-dir"]).arg(&dir));
+    assert!(said.contains("has never received its cluster's data"), "{said}");
+    let _b = site.start('b', "abc", &["--force-new-cluster"]).ready();
+    assert_eq!(value(&site, 'b', "last", None).unwrap(), "write");
+}
+
+#[test]
 fn a_single_etcd_is_not_taken_over_again_after_the_cluster_has_grown() {
     let site = Site::new();
     install(&site, 'a', "crashed-a");
@@ -184,6 +204,8 @@ fn a_takeover_that_could_lose_writes_is_rejected_and_changes_nothing() {
     install(&site, 'a', "crashed-a");
     fs::write(site.data('a').join("member/wal/0.tmp"), "").unwrap();
     expect("did not shut down cleanly on a");
+    let forced = rejection(site.start('a', "abc", &["--force-new-cluster"]));
+    assert!(forced.contains("did not shut down cleanly on a"), "{forced}");
 
     install(&site, 'a', "a");
     let lock = File::open(site.data('a').join(DATABASE)).unwrap();

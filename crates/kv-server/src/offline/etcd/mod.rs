@@ -3,6 +3,7 @@
 mod convert;
 
 use std::fs::{File, TryLockError};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use addresses::Address;
@@ -20,6 +21,7 @@ pub(crate) const WAL: &str = "member/wal";
 pub(crate) struct Database {
     reader: Reader<File>,
     dir: PathBuf,
+    inode: u64,
     /// The index of the last entry that it has.
     pub(crate) applied_index: u64,
 }
@@ -32,9 +34,15 @@ impl Database {
         if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Err("etcd is still running on it: stop etcd first".into());
         }
+        let inode = file.metadata().map_err(|why| explain(why.into()))?.ino();
         let mut reader = Reader::open(file).map_err(explain)?;
         let applied_index = reader.applied_index().map_err(explain)?;
-        Ok(Self { reader, dir: dir.to_owned(), applied_index })
+        Ok(Self { reader, dir: dir.to_owned(), inode, applied_index })
+    }
+
+    /// Returns false if the file was removed or replaced since it was opened.
+    pub(crate) fn is_in_place(&self) -> bool {
+        self.dir.join(DATABASE).metadata().is_ok_and(|it| it.ino() == self.inode)
     }
 
     pub(crate) fn wal(&self) -> Result<WalSummary, String> {

@@ -188,7 +188,8 @@ fn choose<'m>(members: &'m [Member], offers: &[Offer]) -> Result<&'m Member, Str
     match crashed {
         Some(crashed) if 2 * voters().filter(is_ahead).count() > voters().count() => Err(format!(
             "etcd did not shut down cleanly on {}, and its log has writes that no database has \
-             yet: start etcd again on all members, wait until it serves, and stop it with SIGTERM",
+             yet: start etcd again on all members, or with --force-new-cluster if the others are \
+             lost, wait until it serves, and stop it with SIGTERM",
             name(crashed)
         )),
         _ => Ok(chosen),

@@ -13,22 +13,27 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
-use std::path::Path;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use log::{error, warn};
 use raft_storage::META_FILE;
 
 use super::marker::{self, MARKER, RECORD, Record};
+use crate::config::EtcdOptions;
 use crate::offline::etcd::{DATABASE, Database, WAL};
-use crate::offline::set_aside;
+use crate::offline::{recover, set_aside};
 
 /// The content of [`DATABASE`] in place of etcd's. k0s and RKE2 look for etcd's files to see
 /// whether a member has started before, and etcd stops at this one instead of starting empty.
-const PLACEHOLDER: &[u8] = b"This directory belongs to Quorate. etcd cannot use it.\n";
+const PLACEHOLDER: &str = "This directory belongs to Quorate. etcd cannot use it.\n";
 
-/// The name of `member/` after a takeover, followed by a number.
-const RETIRED: &str = "member-before-takeover";
+/// The directory for etcd's files after a takeover, followed by a number. It is inside `member/`,
+/// which may be a link or a mount point.
+const RETIRED: &str = "before-takeover";
+
+const SNAP: &str = "member/snap";
 
 /// A stop may come while etcd's files are being retired.
 static WRITING: Mutex<()> = Mutex::new(());
@@ -39,8 +44,11 @@ pub(crate) fn has_etcd_data(dir: &Path) -> bool {
         |error: io::Error| !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
     let mut start = Vec::new();
     let read = File::open(dir.join(DATABASE)).and_then(|it| it.take(512).read_to_end(&mut start));
-    // A crash may have cut the placeholder short.
-    let has_database = read.map_or_else(is_there, |_| !PLACEHOLDER.starts_with(&start));
+    if start == PLACEHOLDER.as_bytes() {
+        return false;
+    }
+    // A crash of an earlier release may have cut the placeholder short.
+    let has_database = read.map_or_else(is_there, |_| !PLACEHOLDER.as_bytes().starts_with(&start));
     let has_wal = fs::read_dir(dir.join(WAL)).map_or_else(is_there, |mut it| it.next().is_some());
     dir.join("member").is_dir() && (has_database || has_wal)
 }
@@ -59,8 +67,8 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
         return Ok(false);
     }
     let to_keep = format!(
-        "Nothing was changed. To keep this node's data, move {shown}/member away and remove \
-         {shown}/{RECORD}"
+        "Nothing was changed. To keep this node's current data, move {shown}/member away and \
+         remove {shown}/{RECORD}"
     );
     let unreadable = |why: String| {
         format!(
@@ -84,37 +92,41 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
         return Ok(false);
     };
     let marker = marker::read(dir).map_err(|why| unreadable(why.to_string()))?;
-    let is_gone = record.marker.is_some() && marker.is_none();
+    let is_gone = record.marker().is_some() && marker.is_none();
     if has_data {
         let database = Database::open(dir).map_err(unreadable)?;
         let is_same = record.applied_index != 0 && database.applied_index == record.applied_index;
-        if is_gone || !is_same {
+        if is_gone || !is_same || record.has_other_time(dir) {
             let is_restored = database.wal().map_err(unreadable)?.is_restored;
-            // Version 0.1.2 has left etcd's files in place for good, so both may have new writes.
-            if record.marker.is_none() && !is_restored {
+            if record.marker().is_some() || is_restored && !is_same {
+                return Ok(true);
+            }
+            // Version 0.1.2 has left etcd's files in place for good, so both sides may have new
+            // writes. And all restores have the same index, so only the time tells them apart.
+            if !is_same || is_restored {
                 return Err(format!(
-                    "etcd has run on {shown} since this node began to use it. {to_keep}. To take \
-                     over etcd's data instead, move everything else away, on every member"
+                    "etcd has run on {shown}, or a snapshot was restored into it, since this node \
+                     began to use it. {to_keep}. To take over etcd's data instead, move everything \
+                     else away, on every member"
                 ));
             }
-            return Ok(true);
         }
     }
-    if marker.is_some_and(|marker| !record.matches(marker)) {
+    // A crash may have come between the marker and its record.
+    if marker.zip(record.marker()).is_some_and(|(marker, last)| marker.wrapping_sub(last) > 1) {
         return Err(format!(
             "{shown}/member was replaced with a copy, which restores nothing, because Quorate's \
-             data is beside it: restore a snapshot, or a copy of the whole data directory. \
-             {to_keep}"
+             data is beside it: restore a snapshot, or a copy of the whole data directory. The \
+             data from before a restore is in a subdirectory before-restore-N. {to_keep}"
         ));
     }
     Ok(is_gone)
 }
 
-/// Makes the node follow `member/`, or fails if it would ignore data there. `is_etcd` says that it
-/// has etcd's flags.
-pub(in crate::startup) fn prepare(dir: &Path, is_etcd: bool) -> Result<(), String> {
-    let (shown, has_log, has_data) =
-        (dir.display(), dir.join(META_FILE).exists(), has_etcd_data(dir));
+/// Makes the node follow `member/`, or fails if it would ignore data there.
+pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<(), String> {
+    let (shown, is_etcd) = (dir.display(), options.etcd_layout);
+    let (has_log, has_data) = (dir.join(META_FILE).exists(), has_etcd_data(dir));
     if !has_log && dir.join("snap/db").exists() {
         return Err(format!(
             "{shown} is inside an etcd data directory: use the one that has {DATABASE}"
@@ -142,6 +154,9 @@ pub(in crate::startup) fn prepare(dir: &Path, is_etcd: bool) -> Result<(), Strin
         // A node with native flags has no use for `member/`, and must not miss it later.
         fs::remove_file(dir.join(RECORD))
             .map_err(|why| format!("cannot remove {RECORD}: {why}"))?;
+    } else if has_data && options.force_new_cluster && recover::has_no_data(dir) {
+        // The member that has converted its database was lost before it could pass that on.
+        set_aside::run(dir, RECORD).map_err(|why| why.to_string())?;
     } else if has_data && has_log && !dir.join(RECORD).exists() {
         // Earlier releases did start here, and may have stored data since.
         warn!("this node does not serve etcd's data in {}", database.display());
@@ -153,72 +168,85 @@ pub(in crate::startup) fn prepare(dir: &Path, is_etcd: bool) -> Result<(), Strin
 /// without the marker, so a failure is only logged.
 pub(crate) fn mark(dir: &Path) {
     let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
-    let marked = if has_etcd_data(dir) {
-        Record::read(dir)
-            .and_then(|it| it.map_or(Ok(()), |it| marker::renew(dir, it.applied_index)))
-    } else {
-        leave_placeholder(dir)
-    };
-    if let Err(why) = marked {
+    if let Err(why) = try_to_mark(dir) {
         warn!("cannot mark {}/member, so its removal may go unnoticed: {why}", dir.display());
     }
 }
 
-/// Outdates the copies of `member/` that were made while the node ran. An operator may have removed
-/// or replaced it already, which the next start must see.
-pub(crate) fn mark_stop(dir: &Path) {
-    if dir.join(MARKER).exists() && is_replaced(dir) == Ok(false) {
-        mark(dir);
+fn try_to_mark(dir: &Path) -> io::Result<()> {
+    if has_etcd_data(dir) {
+        return marker::renew(dir, Database::open(dir).map_err(io::Error::other)?.applied_index);
     }
+    fs::create_dir_all(dir.join(WAL))?;
+    if !fs::read(dir.join(DATABASE)).is_ok_and(|it| it == PLACEHOLDER.as_bytes()) {
+        fs::create_dir_all(dir.join(SNAP))?;
+        // The record must not outlast the marker in a power failure.
+        durable_fs::sync_name(dir.join(SNAP))?;
+        durable_fs::sync_directory(dir)?;
+        durable_fs::rename(draft_placeholder(dir)?, dir.join(DATABASE))?;
+    }
+    marker::renew(dir, 0)
 }
 
-/// Records that the node takes over the database with this index. [`mark`] follows.
-pub(super) fn adopt(dir: &Path, applied_index: u64) -> io::Result<()> {
-    Record { applied_index, marker: None }.write(dir)
+/// etcd would take an empty file for a new database, so the placeholder is renamed into place.
+fn draft_placeholder(dir: &Path) -> io::Result<PathBuf> {
+    let draft = dir.join(DATABASE).with_extension("new");
+    marker::write(&draft, PLACEHOLDER).map(|()| draft)
+}
+
+/// Returns false if an operator has removed or replaced `member/` while the node runs. The next
+/// start must see that.
+fn is_untouched(dir: &Path) -> bool {
+    dir.join(RECORD).exists() && dir.join(DATABASE).exists() && is_replaced(dir) == Ok(false)
+}
+
+/// Outdates the copies of `member/` that were made while the node ran.
+pub(crate) fn mark_stop(dir: &Path) {
+    if is_untouched(dir) {
+        mark(dir);
+    }
 }
 
 /// Moves etcd's files aside, because a majority has the state now. Neither etcd nor a backup may
 /// take them for the current data.
 pub(crate) fn retire(dir: &Path) {
     let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
-    if !has_etcd_data(dir) {
+    if !has_etcd_data(dir) || !is_untouched(dir) {
         return;
     }
-    let (member, retired) = (dir.join("member"), set_aside::numbered(dir, RETIRED));
-    let retire = || {
-        // After a crash, the node must not take the missing marker for an operator's decision.
-        if let Some(record) = Record::read(dir)? {
-            Record { marker: None, ..record }.write(dir)?;
-        }
-        // The directory may be read-only, and then has none.
-        let _ = fs::remove_file(dir.join(MARKER));
-        durable_fs::rename(&member, &retired)?;
-        leave_placeholder(dir)
-    };
-    match retire() {
-        Ok(()) => warn!(
+    match try_to_retire(dir) {
+        Ok(retired) => warn!(
             "etcd's files are outdated from now on, and were moved to {}: remove them when you \
              have a newer snapshot",
             retired.display()
         ),
         Err(why) => error!(
-            "cannot replace {} with a placeholder: {why}. Never start etcd on its outdated files",
-            member.display()
+            "cannot replace {} with a placeholder: {why}. It is outdated: never start etcd on it",
+            dir.join(DATABASE).display()
         ),
     }
 }
 
-fn leave_placeholder(dir: &Path) -> io::Result<()> {
-    let database = dir.join(DATABASE);
-    fs::create_dir_all(dir.join(WAL))?;
-    fs::create_dir_all(dir.join("member/snap"))?;
-    // etcd would take an empty file for a new database.
-    if !fs::metadata(&database).is_ok_and(|it| it.len() > 0) {
-        fs::write(&database, PLACEHOLDER)?;
-        File::open(&database)?.sync_all()?;
-        // The record must not outlast the marker in a power failure.
-        durable_fs::sync_directory(dir.join("member"))?;
-        durable_fs::sync_directory(dir)?;
+fn try_to_retire(dir: &Path) -> io::Result<PathBuf> {
+    let (draft, database) = (draft_placeholder(dir)?, dir.join(DATABASE));
+    let retired = set_aside::numbered(&dir.join("member"), RETIRED);
+    let [snap, wal] = ["snap", "wal"].map(|name| retired.join(name));
+    for created in [&retired, &snap, &wal] {
+        fs::DirBuilder::new().mode(0o700).create(created)?;
+        durable_fs::sync_name(created)?;
     }
-    marker::renew(dir, 0)
+    // With a link, there is a database at every moment.
+    fs::hard_link(&database, snap.join("db"))
+        .or_else(|_| fs::rename(&database, snap.join("db")))?;
+    durable_fs::sync_directory(&snap)?;
+    durable_fs::rename(draft, &database)?;
+    for (from, to) in [(SNAP, snap), (WAL, wal)] {
+        for item in fs::read_dir(dir.join(from)).into_iter().flatten().flatten() {
+            if item.path() != database && item.path() != dir.join(MARKER) {
+                // The log may be on another disk. Beside the placeholder, it does no harm.
+                let _ = fs::rename(item.path(), to.join(item.file_name()));
+            }
+        }
+    }
+    marker::renew(dir, 0).map(|()| retired)
 }

@@ -5,9 +5,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use raft_core::NodeId;
+
+use crate::offline::etcd::DATABASE;
 
 /// It is beside the database, because some procedures replace only that directory.
 pub(super) const MARKER: &str = "member/snap/quorate";
@@ -16,32 +20,55 @@ pub(super) const MARKER: &str = "member/snap/quorate";
 pub(super) const RECORD: &str = "etcd-index";
 
 /// What the node has left in `member/`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Record {
     /// That of the database which it has taken over; 0 for the placeholder.
     pub(super) applied_index: u64,
-    /// Version 0.1.2 has written no marker.
-    pub(super) marker: Option<u64>,
+    pub(super) proof: Proof,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Proof {
+    Marker(u64),
+    /// Version 0.1.2 has written no marker, but the time of the database and the record's inode.
+    Released {
+        modified_nanos: u128,
+        inode: u64,
+    },
 }
 
 impl Record {
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
         Ok(first_line(&dir.join(RECORD))?.and_then(|line| {
-            let (index, rest) = line.split_once(' ')?;
-            let marker = rest.strip_prefix("marker ").and_then(number);
-            Some(Self { applied_index: index.parse().ok()?, marker })
+            let [index, second, third] = line.split(' ').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let proof = match second {
+                "marker" => Proof::Marker(number(third)?),
+                time => Proof::Released {
+                    modified_nanos: time.parse().ok()?,
+                    inode: third.parse().ok()?,
+                },
+            };
+            Some(Self { applied_index: index.parse().ok()?, proof })
         }))
     }
 
-    pub(super) fn write(self, dir: &Path) -> io::Result<()> {
-        let marker = self.marker.map_or_else(|| "-".repeat(16), |it| format!("{it:016x}"));
-        overwrite(&dir.join(RECORD), &format!("{:020} marker {marker}\n", self.applied_index))
+    pub(super) fn marker(self) -> Option<u64> {
+        match self.proof {
+            Proof::Marker(marker) => Some(marker),
+            Proof::Released { .. } => None,
+        }
     }
 
-    /// Returns true if `marker` is the one that the node wrote last. A crash may have come between
-    /// the marker and its record.
-    pub(super) fn matches(self, marker: u64) -> bool {
-        self.marker.is_none_or(|recorded| marker.wrapping_sub(recorded) <= 1)
+    /// Returns true if the file of the database is another one than version 0.1.2 has seen. In a
+    /// copy of the directory, the times say nothing.
+    pub(super) fn has_other_time(self, dir: &Path) -> bool {
+        let Proof::Released { modified_nanos, inode } = self.proof else { return false };
+        let modified = fs::metadata(dir.join(DATABASE)).and_then(|it| it.modified()).ok();
+        let modified = modified.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+        fs::metadata(dir.join(RECORD)).is_ok_and(|it| it.ino() == inode)
+            && modified.is_none_or(|it| it.as_nanos() != modified_nanos)
     }
 }
 
@@ -52,14 +79,13 @@ pub(super) fn read(dir: &Path) -> io::Result<Option<u64>> {
 
 /// Writes the next marker for the database with this index, and then its record.
 pub(super) fn renew(dir: &Path, applied_index: u64) -> io::Result<()> {
-    let last = Record::read(dir)?.and_then(|record| record.marker);
+    let last = Record::read(dir)?.and_then(Record::marker);
     // The markers of two nodes must differ.
     let marker = last.map_or_else(|| raft_node::seed(NodeId::new(0)), |it| it.wrapping_add(1));
     let note = "Quorate's data is beside the directory member. If this file is missing, a node \
                 moves that data aside.";
-    let written = overwrite(&dir.join(MARKER), &format!("{marker:016x}\n{note}\n"));
-    Record { applied_index, marker: written.is_ok().then_some(marker) }.write(dir)?;
-    written
+    write(&dir.join(MARKER), &format!("{marker:016x}\n{note}\n"))?;
+    write(&dir.join(RECORD), &format!("{applied_index:020} marker {marker:016x}\n"))
 }
 
 fn number(text: &str) -> Option<u64> {
@@ -75,8 +101,9 @@ fn first_line(file: &Path) -> io::Result<Option<String>> {
 }
 
 /// Writes in place, which works on a full disk. One sector is written atomically.
-fn overwrite(file: &Path, text: &str) -> io::Result<()> {
-    let mut opened = File::options().write(true).create(true).truncate(false).open(file)?;
+pub(super) fn write(file: &Path, text: &str) -> io::Result<()> {
+    let mut opened =
+        File::options().write(true).create(true).truncate(false).mode(0o600).open(file)?;
     opened.write_all(text.as_bytes())?;
     opened.set_len(text.len() as u64)?;
     opened.sync_all()?;

@@ -83,9 +83,9 @@ fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool,
     );
     let own_address = own_address(&own, settings)?;
     let mut meeting = Meeting::open(settings, members, (offer, &own_address))?;
-    let running = meeting.attend(settings, waiting)?;
+    let running = meeting.attend(settings, &database, waiting)?;
     let failed = |why| format!("cannot write to the directory: {why}");
-    layout::adopt(dir, applied_index).map_err(failed)?;
+    marker::renew(dir, applied_index).map_err(failed)?;
     let (members, is_new) = if let Some(roster) = running {
         let at = &roster.address;
         info!("the member at {at} has taken over: this node gets its data from the cluster");
@@ -170,15 +170,20 @@ impl Meeting {
     fn attend(
         &mut self,
         settings: &Settings,
+        database: &Database,
         waiting: &mut Waiting<'_>,
     ) -> Result<Option<Roster>, String> {
         if settings.etcd.force_new_cluster {
-            return Ok(None);
+            let members = [self.members[0].0.clone()];
+            return choice::decide(&members, &self.own, &[], &[]).map(|_| None);
         }
         // Members keep calling one that is gone, but not all the time.
         let redial = raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
         let listened_at = Instant::now() + 3 * redial;
         loop {
+            if !database.is_in_place() {
+                return Err("member/ was removed or replaced meanwhile: start again".into());
+            }
             let has_listened = Instant::now() >= listened_at;
             let step = self.ask_and_decide(settings).inspect_err(|_| {
                 // The others need this offer to come to the same conclusion.
