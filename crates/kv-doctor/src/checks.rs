@@ -99,7 +99,7 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
     examine_members(cluster, &mut findings);
     for details in details {
         if let Some(metrics) = &details.metrics {
-            examine_foreign_nodes(details.id, metrics, &mut findings);
+            examine_foreign_nodes(details.id, cluster.nodes.len() == 1, metrics, &mut findings);
             examine_metrics(details, metrics, &mut findings);
             examine_limits(details, metrics, &mut findings);
             examine_certificates(details.id, metrics, &mut findings);
@@ -210,7 +210,7 @@ fn examine_links(
 }
 
 /// Looks for a second cluster, which may be at none of the endpoints.
-fn examine_foreign_nodes(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
+fn examine_foreign_nodes(id: u64, is_alone: bool, metrics: &Metrics, findings: &mut Vec<Finding>) {
     let met = metrics.samples().iter().filter_map(|(name, _)| {
         let labels = name.strip_prefix("kv_foreign_node{peer=\"")?.strip_suffix("\"}")?;
         labels.split_once("\",address=\"")
@@ -218,16 +218,25 @@ fn examine_foreign_nodes(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>
     let (untrusted, met): (Vec<_>, Vec<_>) = met.partition(|(peer, _)| *peer == "0");
     if !untrusted.is_empty() {
         let addresses: Vec<_> = untrusted.into_iter().map(|(_, address)| address).collect();
-        findings.push(Finding::new(
-            Some(id),
-            format!(
-                "nodes with other certificates have called it in the last minute, from {}: they \
-                 may be its original cluster",
-                addresses.join(", ")
-            ),
-            "if this node has lost its data, stop it, move its data directory aside, and start it \
-             with --join and a --join-token; otherwise its log says why they are rejected",
-        ));
+        // A secure cluster is founded by one node, so that is what a twin looks like.
+        let (guess, remedy) = if is_alone {
+            (
+                "they may be its original cluster",
+                "if this node has lost its data, stop it, move its data directory aside, and start \
+                 it with --join and a --join-token; otherwise stop those nodes",
+            )
+        } else {
+            (
+                "they were removed, or belong to another cluster",
+                "stop them, and keep their data directories; this node's log says why they are \
+                 rejected",
+            )
+        };
+        let from = addresses.join(", ");
+        let problem = format!(
+            "nodes with other certificates have called it in the last minute, from {from}: {guess}"
+        );
+        findings.push(Finding::new(Some(id), problem, remedy));
     }
     let met = met.iter().map(|(peer, address)| format!("node {peer} at {address}"));
     let met = met.collect::<Vec<_>>().join(", ");

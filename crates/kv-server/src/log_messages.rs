@@ -42,7 +42,8 @@ pub(crate) fn problem(problem: &Problem, own: NodeId, members: &Members, dir: &P
 pub(crate) fn removed(own: NodeId, peer: NodeId) -> String {
     format!(
         "{own} is no longer a member of its cluster, according to {peer}, and is shutting down. To \
-         reuse this machine, start it with --join and an empty data directory"
+         reuse this machine, start it with --join and an empty data directory, or with etcd's \
+         flags after 'etcdctl member add'"
     )
 }
 

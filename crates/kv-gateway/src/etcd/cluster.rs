@@ -37,6 +37,13 @@ pub const NO_SUCCESSOR: &str = "cannot remove the leader, because no other voter
                                 run with --never-lead, are lagging, or have a full or slow disk; \
                                 add a voter that can lead, or see 'kv-cli status'";
 
+/// etcd chooses TLS for each peer, and a node for all of them.
+const NO_PEER_TLS: Status = Status::new(
+    Code::InvalidArgument,
+    "etcdserver: given member URLs are invalid, because the members use no TLS between them: \
+     restart all of them with https peer URLs instead",
+);
+
 impl<N: Node> Etcd<N> {
     pub(super) async fn member_list(
         &self,
@@ -173,7 +180,7 @@ impl<N: Node> Etcd<N> {
         change.check(&members, |id| is_connected(&report, id))
     }
 
-    /// Records the address of a founder, which the cluster would forget with its removal.
+    /// Records the address of a founder that has not done so itself. The cluster would forget it.
     async fn keep_address(&self, id: u64) -> Result<()> {
         if !self.shared.settings.member_rules.keeps_removed_urls {
             return Ok(());
@@ -305,7 +312,10 @@ fn urls(address: &str, uses_tls: bool, announced: Vec<String>) -> Vec<String> {
 /// Returns the address in the first URL of a member. Nodes connect only to that one.
 fn address(urls: &[String], uses_tls: bool) -> Result<String> {
     let [url, ..] = urls else { return Err(BAD_URLS) };
-    let secure = url.strip_prefix("https://").filter(|_| uses_tls);
+    let secure = url.strip_prefix("https://");
+    if secure.is_some() && !uses_tls {
+        return Err(NO_PEER_TLS);
+    }
     let address = secure.or(url.strip_prefix("http://")).unwrap_or(url).trim_end_matches('/');
     let (host, port) = address.rsplit_once(':').ok_or(BAD_URLS)?;
     let is_fine = !host.is_empty() && !address.contains('/') && port.parse::<u16>().is_ok();
@@ -324,7 +334,8 @@ mod tests {
         assert_eq!(super::address(&["https://a:1".into()], true), Ok("a:1".to_owned()));
         assert_eq!(address(&["http://10.0.0.4:8080"]), Ok("10.0.0.4:8080".to_owned()));
         assert_eq!(address(&["http://[::1]:8080/"]), Ok("[::1]:8080".to_owned()));
-        for wrong in [&[][..], &["https://a:1"], &["http://a"]] {
+        assert_eq!(address(&["https://a:1"]), Err(NO_PEER_TLS));
+        for wrong in [&[][..], &["http://a"]] {
             assert_eq!(address(wrong), Err(BAD_URLS), "{wrong:?}");
         }
     }

@@ -49,7 +49,8 @@ impl OwnAddress {
                 record.raft_address == raft_address
                     && (record.client_address.is_empty() || record.client_address == client_address)
             }
-            None => self.is_original && !is_anywhere(&self.raft),
+            // With etcd's flags, the record must outlast a removal, so that the URL stays out.
+            None => self.is_original && !is_anywhere(&self.raft) && self.given.is_none(),
         };
         (!is_known).then_some(MemberCommand::Move { id: self.id, raft_address, client_address })
     }

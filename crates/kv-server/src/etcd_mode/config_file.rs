@@ -12,6 +12,9 @@ const CLIENT_SECURITY: &str = "client-transport-security";
 const PEER_SECURITY: &str = "peer-transport-security";
 const SKIP_CHECK: &str = "skip-client-san-verification";
 
+/// Fields that etcd's file accepts under their names in Go, and that restrict who may connect.
+const RESTRICTING_FIELDS: [&str; 3] = ["clienttlsinfo", "peertlsinfo", "hostwhitelist"];
+
 /// The key that copies the entries of other mappings.
 const MERGE: &str = "<<";
 
@@ -34,10 +37,20 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
     if let Some(at) = content.lines().position(|line| line.contains(OLD_LINE_BREAKS)) {
         return Err(format!("line {} has a Unicode line separator: remove it", at + 1));
     }
+    // etcd decodes it, also in a name.
+    if content.contains("!!binary") || content.contains("2002:binary") {
+        return Err("the tag !!binary is not supported: write the text itself".into());
+    }
     let documents = YamlLoader::load_from_str(content.trim_start_matches('\u{feff}'));
     let documents = documents.map_err(|why| why.to_string())?;
     let mut lines = Vec::new();
     for (key, value) in entries(documents.first().unwrap_or(&Yaml::Null))? {
+        if RESTRICTING_FIELDS.contains(&&*key) {
+            return Err(format!(
+                "{key:?} is not supported, and may be meant as a restriction: write it with the \
+                 names of flags, such as client-crl-file"
+            ));
+        }
         if ![CLIENT_SECURITY, PEER_SECURITY].contains(&&*key) {
             // etcd reads this only in a section, and it would turn a check off.
             let flag = catalogue::find(&key).filter(|flag| !flag.name.ends_with(SKIP_CHECK));
@@ -127,6 +140,8 @@ fn merged(mapping: &Yaml) -> Result<Hash, String> {
 /// Returns a value as it would be written after a flag.
 fn scalar(value: &Yaml) -> Option<String> {
     match value {
+        // Helm writes large integers with an exponent.
+        Yaml::Real(text) if text.contains(['e', 'E']) => value.as_f64().map(|it| it.to_string()),
         Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
         Yaml::Integer(number) => Some(number.to_string()),
         Yaml::Boolean(is_on) => Some(is_on.to_string()),

@@ -624,10 +624,17 @@ mod tests {
             ("client-tran\u{17f}port-security: *a", "not ASCII"),
             ("peer-transport-security: {allowed-cn: ['']}", "empty or"),
             ("peer-transport-security: {allowed-cn: ['Acme, Inc']}", "a comma"),
+            ("ClientTLSInfo: {CRLFile: revoked}", "meant as a restriction"),
+            ("!!binary Y2xpZW50LXRyYW5zcG9ydC1zZWN1cml0eQ==: *a", "!!binary"),
         ] {
             let said = with_file(&format!("{anchors}{content}")).expect_err(content);
             assert!(said.contains(cause), "{content}: {said}");
         }
+    }
+
+    #[test]
+    fn a_number_in_the_file_may_have_an_exponent() {
+        assert!(with_file("quota-backend-bytes: 8.589934592e+09").unwrap().contains("8589934592"));
     }
 
     #[test]

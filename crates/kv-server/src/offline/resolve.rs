@@ -4,11 +4,12 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use raft_node::{Resolution, Superseded};
-use raft_storage::{FileDisk, LOCK_FILE};
+use raft_storage::{FileDisk, LOCK_FILE, META_FILE};
 
 use super::set_aside::numbered;
 use super::{OfflineError, files};
 use crate::config::ResolveOptions;
+use crate::secure;
 
 /// The directory for the files of a second cluster, followed by a number.
 const SET_ASIDE: &str = "before-rejoin";
@@ -28,6 +29,14 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
     } else {
         (Resolution::Separate, "will ignore clusters that its flags do not list")
     };
+    // Its own authority is not that of its cluster.
+    if options.rejoin && !dir.join(META_FILE).exists() && secure::has_only_own_authority(dir) {
+        return Err(OfflineError::Refused(format!(
+            "the node in {} has no certificate of its cluster: start it with --join and a \
+             --join-token from 'kv-cli join-token'",
+            dir.display()
+        )));
+    }
     // The node still belongs to its leader's cluster, whose next snapshot replaces its data.
     if resolution == Resolution::Separate && was_contradicted(dir) {
         writeln!(out, "a copy of its data is in {}", copy_aside(dir)?.display())?;

@@ -63,12 +63,8 @@ fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError>
     };
     let own = settings.own_address();
     let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
-    let was_here =
-        |it: &MemberRecord| it.wanted == Wanted::Removed && it.raft_address == own.to_string();
-    // An installer may start it once more between the removal and switching the machine off.
-    if settings.has_etcd_layout() && at_address.is_none() && view.records.values().any(was_here) {
-        let why = format!("the member at {own} was removed");
-        return Err(format!("{why}: to add it again, run 'etcdctl member add' first").into());
+    if settings.has_etcd_layout() && at_address.is_none() {
+        check_unknown(settings, &view)?;
     }
     let id = at_address.map(|member| member.id).or_else(|| new_id(settings, &view));
     let flags = settings.intent();
@@ -111,6 +107,27 @@ fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError>
         markers.set_joined(Some(id))?;
     }
     Ok(Joined::Member(intent))
+}
+
+/// Rejects a node that is at no member's address, but is not new either. An installer may start a
+/// removed member once more, and leaves the flags of the first start after a `member update`.
+fn check_unknown(settings: &Settings, view: &View) -> Result<(), String> {
+    let (own, bound) = (settings.own_address().to_string(), settings.raft_bind.to_string());
+    if let Some(member) = view.members.iter().find(|member| member.raft_address == bound) {
+        return Err(format!(
+            "it listens at {bound}, as member {:x} does, but advertises {own}: correct \
+             --initial-advertise-peer-urls",
+            member.id
+        ));
+    }
+    let mut removed = view.records.values().filter(|record| record.wanted == Wanted::Removed);
+    match removed.find(|record| [&own, &bound].contains(&&record.raft_address)) {
+        Some(MemberRecord { raft_address, .. }) => Err(format!(
+            "the member at {raft_address} was removed: to add it again, run 'etcdctl member add' \
+             first"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Explains why a contact did not respond. The usual advice is wrong if it is a client port.

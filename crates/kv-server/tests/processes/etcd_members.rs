@@ -6,6 +6,7 @@ use kv_gateway::etcd::messages::{
     MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
+use kv_proto::MemberCommand;
 
 use crate::etcd::client::Client;
 use crate::etcd_mode::{Running, Site};
@@ -47,6 +48,23 @@ fn a_removed_member_returns_only_after_member_add() {
 }
 
 #[test]
+fn a_founder_that_was_removed_through_the_native_protocol_stays_out_too() {
+    let site = Site::new();
+    let [_a, b] = ['a', 'b'].map(|name| site.start(name, "ab", &[])).map(Running::ready);
+    let (kv, address) = (site.kv('a'), site.address('b', 0));
+    wait_for("its record", || {
+        let records = kv.with(kv_client::Client::membership).ok()?.reply.records;
+        records.0.get(&2).filter(|it| it.raft_address == address).map(drop)
+    });
+    wait_for("the removal", || {
+        kv.with(|it| it.change_members(MemberCommand::Remove { id: 2 })).ok()
+    });
+    drop(b);
+    fs::remove_dir_all(site.data('b')).unwrap();
+    assert!(rejection(site.start('b', "ab", &EXISTING)).contains("was removed"));
+}
+
+#[test]
 fn a_change_that_endangers_the_quorum_needs_the_strict_check_to_be_off() {
     let site = Site::new();
     // The third founder is down.
@@ -66,7 +84,7 @@ fn a_change_that_endangers_the_quorum_needs_the_strict_check_to_be_off() {
 fn only_a_changed_flag_replaces_the_peer_urls_of_a_member_update() {
     let site = Site::new();
     let [a, b, c] = ['a', 'b', 'c'].map(|name| site.start(name, "abc", &[])).map(Running::ready);
-    let url = |port| format!("http://localhost:{port}");
+    let url = |port| format!("http://127.0.0.1:{port}");
     let [updated, changed] =
         free_ports(2).into_iter().map(url).collect::<Vec<_>>().try_into().unwrap();
     let urls = || site.members('b').remove(2).peer_urls;
@@ -87,6 +105,10 @@ fn only_a_changed_flag_replaces_the_peer_urls_of_a_member_update() {
         site.kv('c').put("key", "").unwrap();
         assert_eq!(urls(), peer_urls);
     }
+    // Emptied, it is no new member either.
+    let emptied = format!("--data-dir={}", site.folder().join("emptied").display());
+    let flags = ["--listen-peer-urls", &peer_urls[0], &emptied, EXISTING[0]];
+    assert!(rejection(site.start('c', "abc", &flags)).contains("as member 3 does"));
     let moved = ["--listen-peer-urls", &changed, "--initial-advertise-peer-urls", &changed];
     let c = site.start('c', "abc", &moved).ready();
     let is_stored =

@@ -187,6 +187,8 @@ fn a_token_admits_one_node_and_a_member_that_lost_its_data_needs_one_too() {
     // It listens for longer with slower heartbeats.
     cluster.spawn_as(1, node(&cluster, 1, &["--secure", "--debug-mode"]));
     wait_for("the remedy", || cluster.said(1).contains("--join and a --join-token").then_some(()));
+    let (_, said) = refused(server().arg("resolve").arg(cluster.data(1)).arg("--rejoin"));
+    assert!(said.contains("--join-token"), "{said}");
     cluster.kill(1);
     root(&cluster, 2).put(b"key", b"value").unwrap();
     join(&mut cluster, 1, 2);
