@@ -85,8 +85,9 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     let store = open_store(settings, &disk, &recovered)?;
     if settings.etcd.etcd_layout {
         layout::mark(&settings.data_dir);
-        // Only a majority with the state can have committed an entry of a later term.
-        if store.position().term > Conversion::TERM {
+        // Only a majority with the state can have committed an entry of a later term. A single
+        // voter is such a majority, and may serve before anything else could retire the files.
+        if store.position().term > Conversion::TERM || members.iter().count() == 1 {
             layout::retire(&settings.data_dir);
         }
     }

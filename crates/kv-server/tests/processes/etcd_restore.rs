@@ -134,6 +134,8 @@ fn a_member_directory_that_restores_nothing_stops_the_start() {
     rejects(&[&format!("--data-dir={}", saved.display())], "that node's data, which was beside it");
     copy(&saved, &data);
     rejects(&[], "replaced with a copy");
+    fs::remove_file(data.join("member/snap/quorate")).unwrap();
+    rejects(&[], "replaced with a copy");
     restore(&site, 'a', "alone");
     fs::write(data.join("member/snap/db"), "damaged").unwrap();
     rejects(&[], "is damaged");

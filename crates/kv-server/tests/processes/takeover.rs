@@ -153,7 +153,10 @@ fn a_survivor_takes_over_alone_with_force_new_cluster() {
         fs::write(site.data('b').join(file), "half").unwrap();
     }
     for (flags, last) in [(&["--force-new-cluster"][..], "write"), (&[], "later")] {
-        let _b = site.start('b', "abc", flags).ready();
+        let b = site.start('b', "abc", flags).ready();
+        let said = b.until("is the leader");
+        let before_election = said.split("is the leader").next().unwrap();
+        assert_eq!(before_election.contains("files are outdated"), !flags.is_empty(), "{said}");
         assert_eq!(
             (site.members('b').len(), value(&site, 'b', "last", None)),
             (1, Some(last.into()))

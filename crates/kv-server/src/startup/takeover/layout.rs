@@ -13,7 +13,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -38,19 +38,25 @@ const SNAP: &str = "member/snap";
 /// A stop may come while etcd's files are being retired.
 static WRITING: Mutex<()> = Mutex::new(());
 
+/// Returns the first bytes of the database.
+fn start_of_database(dir: &Path) -> io::Result<Vec<u8>> {
+    let mut start = Vec::new();
+    File::open(dir.join(DATABASE))?.take(512).read_to_end(&mut start).map(|_| start)
+}
+
+fn has_placeholder(dir: &Path) -> bool {
+    start_of_database(dir).is_ok_and(|start| start == PLACEHOLDER.as_bytes())
+}
+
 /// Returns true if etcd has stored anything in `dir`, or if its permissions hide that.
 pub(crate) fn has_etcd_data(dir: &Path) -> bool {
     let is_there =
         |error: io::Error| !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
-    let mut start = Vec::new();
-    let read = File::open(dir.join(DATABASE)).and_then(|it| it.take(512).read_to_end(&mut start));
-    if start == PLACEHOLDER.as_bytes() {
-        return false;
-    }
     // A crash of an earlier release may have cut the placeholder short.
-    let has_database = read.map_or_else(is_there, |_| !PLACEHOLDER.as_bytes().starts_with(&start));
+    let has_database = start_of_database(dir)
+        .map_or_else(is_there, |start| !PLACEHOLDER.as_bytes().starts_with(&start));
     let has_wal = fs::read_dir(dir.join(WAL)).map_or_else(is_there, |mut it| it.next().is_some());
-    dir.join("member").is_dir() && (has_database || has_wal)
+    dir.join("member").is_dir() && (has_database || has_wal && !has_placeholder(dir))
 }
 
 /// Returns true if `member/` was removed or replaced, so that the node's own state has ended.
@@ -112,12 +118,18 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
             }
         }
     }
-    // A crash may have come between the marker and its record.
-    if marker.zip(record.marker()).is_some_and(|(marker, last)| marker.wrapping_sub(last) > 1) {
+    let is_copy = match marker.zip(record.marker()) {
+        // A crash may have come between the marker and its record.
+        Some((marker, last)) => marker.wrapping_sub(last) > 1,
+        // Version 0.1.2 has left its placeholder without a marker.
+        None => is_gone && has_placeholder(dir),
+    };
+    if is_copy {
         return Err(format!(
             "{shown}/member was replaced with a copy, which restores nothing, because Quorate's \
-             data is beside it: restore a snapshot, or a copy of the whole data directory. The \
-             data from before a restore is in a subdirectory before-restore-N. {to_keep}"
+             data is beside it: restore a snapshot, or a copy of the whole data directory. \
+             {to_keep}. To return to the data from before member/ was last removed or replaced, \
+             make the newest {shown}/before-restore-N the data directory, and remove its {RECORD}"
         ));
     }
     Ok(is_gone)
@@ -140,6 +152,13 @@ pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<()
              --data-dir, and run: kv-cli import --from-snapshot {}",
             database.display()
         ));
+    }
+    let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
+    if is_etcd && device(&dir.join("member")).is_some_and(|it| Some(it) != device(dir)) {
+        warn!(
+            "{shown}/member is on another file system, but this node keeps its data in {shown} \
+             itself: make sure that this is persistent too"
+        );
     }
     if is_replaced && (is_etcd || set_aside::is_unfinished(dir)) {
         let aside = set_aside::run(dir, RECORD).map_err(|why| why.to_string())?;
@@ -178,7 +197,7 @@ fn try_to_mark(dir: &Path) -> io::Result<()> {
         return marker::renew(dir, Database::open(dir).map_err(io::Error::other)?.applied_index);
     }
     fs::create_dir_all(dir.join(WAL))?;
-    if !fs::read(dir.join(DATABASE)).is_ok_and(|it| it == PLACEHOLDER.as_bytes()) {
+    if !has_placeholder(dir) {
         fs::create_dir_all(dir.join(SNAP))?;
         // The record must not outlast the marker in a power failure.
         durable_fs::sync_name(dir.join(SNAP))?;
