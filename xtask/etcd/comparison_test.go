@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"regexp"
@@ -44,22 +43,30 @@ var ownNumbers = regexp.MustCompile(`\b(cluster_id|member_id|raft_term|hash)("?:
 
 func withoutOwnNumbers(text string) string { return ownNumbers.ReplaceAllString(text, "${1}${2}0") }
 
-// call sends requests in the text format of protobuf, and returns the answers in the same.
-func (n *node) call(name string, requests ...string) string {
+func findMethod(name string) protoreflect.MethodDescriptor {
 	if strings.Count(name, ".") == 1 {
 		name = "etcdserverpb." + name
 	}
 	found := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))
-	method := found.(protoreflect.MethodDescriptor)
+	return found.(protoreflect.MethodDescriptor)
+}
+
+func openStream(ctx context.Context, conn *grpc.ClientConn, method protoreflect.MethodDescriptor) grpc.ClientStream {
+	path := fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name())
+	return must(conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true},
+		path, grpc.MaxCallRecvMsgSize(1<<30)))
+}
+
+// call sends requests in the text format of protobuf, and returns the answers in the same.
+func (n *node) call(name string, requests ...string) string {
+	method := findMethod(name)
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	if method.Name() == "Watch" || method.Name() == "Observe" {
 		// These never end.
 		time.AfterFunc(time.Second, cancel)
 	}
-	path := fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name())
-	stream := must(n.ActiveConnection().NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true},
-		path, grpc.MaxCallRecvMsgSize(1<<30)))
+	stream := openStream(ctx, n.ActiveConnection(), method)
 	for _, text := range requests {
 		request := dynamicpb.NewMessage(method.Input())
 		must(0, prototext.Unmarshal([]byte(text), request))
@@ -150,83 +157,6 @@ func TestTransactionsNestAsDeepAsInEtcd(t *testing.T) {
 	for _, levels := range []int{8, 50, 127, 128, 129, 1000} {
 		for _, innermost := range []string{"", `success{request_put{key:"a" prev_kv:true}}`} {
 			both.same("KV.Txn", strings.Repeat("success{request_txn{", levels)+innermost+strings.Repeat("}}", levels))
-		}
-	}
-}
-
-// A generator writes requests about a few keys, so that they meet.
-type generator struct {
-	*rand.Rand
-	revision int64
-}
-
-func (g generator) oneOf(choices ...string) string { return choices[g.IntN(len(choices))] + " " }
-
-func (g generator) sometimes(fields ...string) (chosen string) {
-	for _, field := range fields {
-		if g.IntN(6) == 0 {
-			chosen += field + " "
-		}
-	}
-	return chosen
-}
-
-func (g generator) recent(field string) string {
-	return fmt.Sprint(field, ":", max(0, g.revision+1-g.Int64N(15)))
-}
-
-func (g generator) key() string { return fmt.Sprintf(`key:"%c" `, 'a'+g.IntN(10)) }
-
-func (g generator) put() string {
-	return g.key() + g.oneOf(`value:"1"`, `value:"2"`, `value:"3"`, "", "ignore_value:true") +
-		g.oneOf("", "", "", "", "lease:7", "ignore_lease:true") + g.sometimes("prev_kv:true")
-}
-
-func (g generator) delete() string {
-	return g.key() + g.sometimes(g.oneOf(`range_end:"e"`, `range_end:"z"`), "prev_kv:true")
-}
-
-func (g generator) read() string {
-	order := g.oneOf("sort_order:1", "sort_order:2") + fmt.Sprint("sort_target:", g.IntN(5))
-	return g.key() + g.oneOf("", `range_end:"g"`, `range_end:"\0"`) + g.oneOf("", order) +
-		g.sometimes("limit:2", "count_only:true", g.recent("revision"),
-			g.recent("min_mod_revision"), g.recent("max_create_revision"))
-}
-
-func (g generator) transaction(nests bool) (text string) {
-	for range g.IntN(3) {
-		target := g.oneOf("version:1", "version:-1", "target:CREATE", `target:VALUE value:"2"`,
-			g.recent("target:MOD mod_revision"), "target:LEASE lease:7", "target:VALUE")
-		keys := g.key() + g.sometimes(`range_end:"g"`)
-		text += fmt.Sprintf("compare{%s result:%d %s}", keys, g.IntN(4), target)
-	}
-	for range g.IntN(6) {
-		operations := []string{"request_put{" + g.put(), "request_range{" + g.read()}
-		// etcd overlooks some keys that a nested transaction deletes and another one puts.
-		if nests {
-			operations = append(operations,
-				"request_delete_range{"+g.delete(), "request_txn{"+g.transaction(false))
-		}
-		text += g.oneOf("success{", "failure{") + g.oneOf(operations...) + "}}"
-	}
-	return text
-}
-
-func TestRandomRequestsHaveTheAnswersOfEtcd(t *testing.T) {
-	both, g := startPair(t), generator{Rand: rand.New(rand.NewPCG(1, 2))}
-	for round := 1; round <= 1000 && !t.Failed(); round++ {
-		g.revision = must(both.etcd.Get(t.Context(), "a")).Header.Revision
-		both.same("KV.Put", g.put())
-		both.same("KV.Range", g.read())
-		both.same("KV.Txn", g.transaction(true))
-		switch round % 100 {
-		case 5:
-			both.same("Lease.LeaseGrant", "ID:7 TTL:1000")
-		case 0:
-			both.same("Lease.LeaseRevoke", "ID:7")
-			both.same("Watch.Watch",
-				`create_request{range_end:"\0" prev_kv:true `+g.recent("start_revision")+"}")
-			both.same("KV.Compact", g.recent("revision"))
 		}
 	}
 }

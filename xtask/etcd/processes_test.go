@@ -126,26 +126,27 @@ func startNode(t *testing.T, flags ...string) *node {
 }
 
 // startCluster returns nodes with the ids 1, 2 and so on.
-func startCluster(t *testing.T, size int) (nodes []*node) {
+func startCluster(t *testing.T, size int, flags ...string) (nodes []*node) {
 	var members []string
 	for i := range size {
 		members = append(members, fmt.Sprintf("%d=%s", i+1, freeAddress()))
 	}
 	for i := range size {
-		id := fmt.Sprint(i + 1)
-		nodes = append(nodes, startNode(t, "--node-id", id, "--cluster", strings.Join(members, ",")))
+		own := []string{"--node-id", fmt.Sprint(i + 1), "--cluster", strings.Join(members, ",")}
+		nodes = append(nodes, startNode(t, append(own, flags...)...))
 	}
 	nodes[0].waitToServe(t)
 	return nodes
 }
 
-func startEtcd(t *testing.T, folder string) *node {
+func startEtcd(t *testing.T, folder string, flags ...string) *node {
 	address := freeAddress()
 	clients, peers := "http://"+address, "http://"+freeAddress()
-	server := start(t, tool("etcd-3.7"), "--data-dir", folder, "--unsafe-no-fsync",
+	common := []string{tool("etcd-3.7"), "--data-dir", folder, "--unsafe-no-fsync",
 		"--listen-client-urls", clients, "--advertise-client-urls", clients,
 		"--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers,
-		"--initial-cluster", "default="+peers)
+		"--initial-cluster", "default=" + peers}
+	server := start(t, append(common, flags...)...)
 	etcd := &node{connect(t, address), server, address}
 	etcd.waitToServe(t)
 	return etcd
