@@ -159,11 +159,6 @@ func (h *history) randomRequests(count int) {
 func (h *history) compact(request string) {
 	h.check()
 	h.do("KV.Compact", request+h.sometimes("physical:true"))
-	// A known difference: our follower responds before it has applied the compaction, so a watch
-	// that is created next may not see it. A linearizable read waits for it.
-	if h.role == "follower" {
-		h.do("KV.Range", `key:"a"`)
-	}
 }
 
 // compactImmediately does not let our watches catch up, because they would wait for sweeps.

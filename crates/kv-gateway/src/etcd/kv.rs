@@ -186,6 +186,8 @@ impl<N: Node> Etcd<N> {
         while request.physical && reply.overdue > 0 {
             (_, reply) = self.compact_once(KEEP_ALL).await?;
         }
+        // A watch or a serializable read at this node must find the compaction in effect.
+        self.calls.confirm_while_led().await;
         Ok(CompactionResponse { header: Some(self.header(&header)) })
     }
 

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use kv_gateway::etcd::messages::{
-    PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
-    WatchRequestRequestUnion as Asked, WatchResponse,
+    CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    WatchCreateRequest, WatchRequest, WatchRequestRequestUnion as Asked, WatchResponse,
 };
 use tempfile::TempDir;
 
@@ -75,6 +75,22 @@ fn a_follower_shows_a_write_to_its_other_connections() {
             watch(&mut watcher).1
         };
         assert_eq!(seen, written.header.unwrap().revision, "round {round}");
+    }
+}
+
+#[test]
+fn a_follower_has_applied_a_compaction_when_it_responds() {
+    let (cluster, _, follower) = cluster();
+    let mut client = connect(&cluster, follower);
+    for round in 0..10 {
+        let [_, written] =
+            [(); 2].map(|()| client.call::<PutResponse>(PUT, &put("key", "")).unwrap());
+        let revision = written.header.unwrap().revision;
+        let compact = CompactionRequest { revision, physical: false };
+        client.call::<CompactionResponse>("/etcdserverpb.KV/Compact", &compact).unwrap();
+        let stale = RangeRequest { serializable: true, revision: revision - 1, ..range("key", "") };
+        let read = client.call::<RangeResponse>(RANGE, &stale);
+        assert!(read.is_err_and(|it| it.message.contains("has been compacted")), "round {round}");
     }
 }
 
