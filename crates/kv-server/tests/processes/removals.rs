@@ -8,6 +8,9 @@ use crate::cli::{command, kv_cli};
 use crate::etcd::client::{Client as EtcdClient, Failure};
 use crate::node::{Cluster, TIMEOUT, run, wait_for};
 
+/// An election on a busy machine would leave the outcome of a removal unknown.
+const PATIENT: [&str; 2] = ["--election-timeout-min=2s", "--election-timeout-max=3s"];
+
 fn lead(cluster: &Cluster, id: u64) {
     cluster.wait_for_features();
     wait_for("the transfer", || cluster.client().transfer_leadership(Some(id)).ok());
@@ -35,7 +38,7 @@ fn members(cluster: &Cluster, at: usize) -> Vec<u64> {
 #[test]
 fn either_of_two_nodes_can_be_killed_as_soon_as_it_has_reported_its_own_removal() {
     for (leader, is_etcd) in [(1, false), (1, true), (2, false), (2, true)] {
-        let mut cluster = Cluster::start(2);
+        let mut cluster = Cluster::start_with(2, &PATIENT);
         lead(&cluster, leader);
         if is_etcd {
             remove_as_etcd(&cluster, 1, 1).unwrap();
@@ -51,7 +54,7 @@ fn either_of_two_nodes_can_be_killed_as_soon_as_it_has_reported_its_own_removal(
 
 #[test]
 fn the_last_voter_that_may_lead_is_not_removed() {
-    let mut cluster = Cluster::unstarted(2);
+    let mut cluster = Cluster::unstarted(2).with_flags(&PATIENT);
     cluster.restart(1);
     cluster.restart_with(2, &["--never-lead"]);
     lead(&cluster, 1);
@@ -67,7 +70,7 @@ fn the_last_voter_that_may_lead_is_not_removed() {
 /// The removed node never learns of the configuration without it.
 #[test]
 fn a_removed_node_that_still_runs_does_not_put_itself_back_into_the_lists() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &PATIENT);
     lead(&cluster, 2);
     remove(&cluster, 2, 1).unwrap();
     let nodes = cluster.client().cluster_status().unwrap().nodes;
