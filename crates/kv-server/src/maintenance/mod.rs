@@ -30,7 +30,7 @@ use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
     AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, Difference,
-    DigestsReply, Error, Member, MemberProfiles, Revision, Role, Rpc, RpcReply, StatusReply,
+    DigestsReply, Error, Member, MemberProfiles, Range, Revision, Role, Rpc, RpcReply, StatusReply,
 };
 use log::{debug, error, info, warn};
 use raft_core::NodeId;
@@ -248,9 +248,13 @@ impl Maintenance {
         // The state of this node may be far behind. Without a leader it is all there is: members
         // of an earlier release do not reach this node before its address is recorded.
         let leader = members.iter().find(|member| Some(member.id) == node.leader);
-        let Some(known) = self.membership(leader.unwrap_or(&node.member), self.timeout()) else {
-            return Ok(());
-        };
+        let mut source = leader.unwrap_or(&node.member);
+        // Unchanged flags must not replace a record that this node has missed.
+        if own.follows_record {
+            self.calls.call(&Rpc::Range(Range::key(*b"\0")), self.timeout())?;
+            source = &node.member;
+        }
+        let Some(known) = self.membership(source, self.timeout()) else { return Ok(()) };
         match own.correction(members, &known.records) {
             Some(moved) => self.propose(&ClusterCommand::Members(moved), members, MOVE_TIMEOUT)?,
             // A leader that has just started may not have applied its log yet.

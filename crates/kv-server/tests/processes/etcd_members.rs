@@ -98,7 +98,7 @@ fn only_a_changed_flag_replaces_the_peer_urls_of_a_member_update() {
             .ok()
     });
     assert_eq!(urls(), peer_urls);
-    // From here on, nothing commits without it.
+    // From here on, nothing commits without it. It starts without a leader, and without the record.
     drop(a);
     for _ in 0..2 {
         let _c = site.start('c', "abc", &["--listen-peer-urls", &peer_urls[0]]).ready();
