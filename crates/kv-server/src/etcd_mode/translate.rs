@@ -634,7 +634,10 @@ mod tests {
 
     #[test]
     fn a_number_in_the_file_may_have_an_exponent() {
-        assert!(with_file("quota-backend-bytes: 8.589934592e+09").unwrap().contains("8589934592"));
+        let content =
+            "client-transport-security: {auto-tls: true}\nquota-backend-bytes: 8.589934592e+09";
+        let words = with_file(content).unwrap();
+        assert!(words.contains("--quota=8GiB"), "{words}");
     }
 
     #[test]
