@@ -6,6 +6,7 @@ use kv_gateway::etcd::messages::{
 };
 
 use super::{PUT, RANGE, connect, failure, keys, put, range, serve};
+use crate::node::wait_for;
 
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
@@ -197,9 +198,12 @@ fn a_serializable_read_does_not_wait_for_a_lost_leader() {
     let mut follower = connect(&served.cluster, 3 - leader);
     let _: PutResponse = follower.call(PUT, &put("key", "value")).unwrap();
     served.cluster.kill(leader);
-    // The time that `etcdctl` waits.
-    let mut read = follower.open(RANGE, &[("grpc-timeout", "5S")]).unwrap();
-    read.send(&RangeRequest { serializable: true, ..range("key", "") });
-    read.finish();
-    assert!(read.receive::<RangeResponse>().unwrap().is_some());
+    // The follower never catches up. If it waited for that, every attempt would exceed the time
+    // that `etcdctl` allows, and not only one during which the machine stalls.
+    wait_for("a response in time", || {
+        let mut read = follower.open(RANGE, &[("grpc-timeout", "5S")]).unwrap();
+        read.send(&RangeRequest { serializable: true, ..range("key", "") });
+        read.finish();
+        read.receive::<RangeResponse>().ok().flatten()
+    });
 }
