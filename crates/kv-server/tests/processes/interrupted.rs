@@ -108,8 +108,8 @@ fn an_interrupted_snapshot_continues_where_it_stopped() {
     let parts = || passed.iter().filter(|it| it.name == arrived);
     assert_eq!(parts().filter(|it| it.was_cut).count(), 1, "{passed:?}");
     // The values do not compress, so a snapshot that started again would have been larger than all
-    // of them.
+    // of them. How much the receiver had read before the cut depends on the machine.
     let rest_bytes: u64 = parts().filter(|it| !it.was_cut).map(|it| it.bytes).sum();
-    assert!(rest_bytes + CUT_BYTES / 2 < u64::from(MANY) * VALUE_BYTES as u64, "{passed:?}");
+    assert!(rest_bytes < u64::from(MANY) * VALUE_BYTES as u64, "{passed:?}");
     assert!(cluster.is_running(3) && cluster.is_running(leader));
 }

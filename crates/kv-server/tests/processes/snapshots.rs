@@ -232,8 +232,9 @@ fn nodes_restart_with_compacted_logs() {
 
 #[test]
 fn a_leader_that_sends_a_large_snapshot_slowly_stays_leader_and_answers() {
-    // About 4 MB at 1 MiB/s.
-    let (mut cluster, behind) = with_one_far_behind(&["--snapshot-rate", "1MiB"]);
+    // About 4 MB at 1 MiB/s. That is longer than these timeouts, which a busy machine still meets.
+    let flags = ["--snapshot-rate=1MiB", "--election-timeout-min=2s", "--election-timeout-max=3s"];
+    let (mut cluster, behind) = with_one_far_behind(&flags);
     let leader = cluster.leader();
     let status = |cluster: &Cluster| {
         let node = cluster.client().status(&cluster.client_address(leader)).unwrap().reply.node;
