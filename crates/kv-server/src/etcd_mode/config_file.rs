@@ -41,8 +41,7 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
     if content.contains("!!binary") || content.contains("2002:binary") {
         return Err("the tag !!binary is not supported: write the text itself".into());
     }
-    let documents = YamlLoader::load_from_str(content.trim_start_matches('\u{feff}'));
-    let documents = documents.map_err(|why| why.to_string())?;
+    let documents = load(content.trim_start_matches('\u{feff}').to_owned())?;
     let mut lines = Vec::new();
     for (key, value) in entries(documents.first().unwrap_or(&Yaml::Null))? {
         if RESTRICTING_FIELDS.contains(&&*key) {
@@ -76,6 +75,26 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
         }
     }
     Ok(lines)
+}
+
+/// Also accepts a tab between a colon and its value, as etcd does. Only the parser can tell that
+/// from a tab inside a value, so each one is replaced when the parser stops at it.
+fn load(mut content: String) -> Result<Vec<Yaml>, String> {
+    loop {
+        let why = match YamlLoader::load_from_str(&content) {
+            Ok(documents) => return Ok(documents),
+            Err(why) => why,
+        };
+        // The marker's index counts bytes in some places and characters in others.
+        let (line, column) = (why.marker().line(), why.marker().col());
+        let start: usize = content.split_inclusive('\n').take(line - 1).map(str::len).sum();
+        match content[start..].char_indices().take(column).last() {
+            Some((at, '\t')) if why.info().starts_with("':' must be followed") => {
+                content.replace_range(start + at..=start + at, " ");
+            }
+            _ => return Err(why.to_string()),
+        }
+    }
 }
 
 fn line(flag: Option<Flag>, place: String, value: &Yaml) -> Result<Line, String> {
@@ -140,8 +159,6 @@ fn merged(mapping: &Yaml) -> Result<Hash, String> {
 /// Returns a value as it would be written after a flag.
 fn scalar(value: &Yaml) -> Option<String> {
     match value {
-        // Helm writes large integers with an exponent.
-        Yaml::Real(text) if text.contains(['e', 'E']) => value.as_f64().map(|it| it.to_string()),
         Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
         Yaml::Integer(number) => Some(number.to_string()),
         Yaml::Boolean(is_on) => Some(is_on.to_string()),

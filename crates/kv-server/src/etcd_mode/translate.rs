@@ -20,6 +20,9 @@ use crate::config::{Members, is_anywhere};
 /// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
 const MAX_REQUEST_BYTES: u64 = 3 << 19;
 
+/// The minimum of the settings for `--max-txn-ops` and `--max-concurrent-streams`. etcd has none.
+const MIN_LIMIT: u64 = 2;
+
 /// etcd's default for `--initial-cluster-token`.
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
@@ -121,6 +124,18 @@ fn joined<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }
 
+/// Parses a whole number in the notations of Go's flags and of YAML.
+fn whole_number(text: &str) -> Option<u64> {
+    let text = text.replace('_', "").to_lowercase();
+    match text.split_at_checked(2) {
+        Some(("0x", digits)) => u64::from_str_radix(digits, 16).ok(),
+        Some(("0o", digits)) => u64::from_str_radix(digits, 8).ok(),
+        Some(("0b", digits)) => u64::from_str_radix(digits, 2).ok(),
+        // Helm writes large integers with an exponent.
+        _ => text.parse().ok().or_else(|| text.parse::<f64>().ok()?.to_string().parse().ok()),
+    }
+}
+
 struct Translator<'a> {
     given: &'a Given,
     out: Translation,
@@ -168,8 +183,18 @@ impl<'a> Translator<'a> {
     fn number(&self, flag: &str) -> Result<Option<u64>, String> {
         let Some(text) = self.given.get(flag) else { return Ok(None) };
         let number =
-            text.parse().map_err(|_| format!("--{flag} is {text:?}: expected a number"))?;
+            whole_number(text).ok_or_else(|| format!("--{flag} is {text:?}: expected a number"))?;
         Ok(Some(number).filter(|number| *number > 0))
+    }
+
+    /// Sets a limit to the nearest value that the store supports.
+    fn limit(&mut self, flag: &str, setting: Setting, wanted: u64, max: u64) -> Result<(), String> {
+        if wanted < MIN_LIMIT {
+            self.note(flag, &format!("is raised to its minimum, {MIN_LIMIT}"));
+        } else if wanted > max {
+            self.note(flag, &format!("is lowered to its maximum, {max}"));
+        }
+        self.set(flag, setting, wanted.clamp(MIN_LIMIT, max))
     }
 
     fn set(&mut self, flag: &str, setting: Setting, value: u64) -> Result<(), String> {
@@ -413,7 +438,14 @@ impl<'a> Translator<'a> {
             }
             "revision" => {
                 self.flag("keep-time", "0h");
-                if let Some(revisions) = self.number(RETENTION)? {
+                let revisions = self.number(RETENTION).or_else(|why| {
+                    // To take it for a time would discard history that etcd keeps.
+                    let nanos = flags::duration(retention).map_err(|_| why)?.as_nanos();
+                    let what = "is a duration, but the mode is revision: as in etcd, it keeps";
+                    self.note(RETENTION, &format!("{what} {nanos} revisions, one per nanosecond"));
+                    Ok::<_, String>(u64::try_from(nanos).ok().filter(|count| *count > 0))
+                })?;
+                if let Some(revisions) = revisions {
                     self.flag("keep-revisions", revisions);
                     // Clients rely on this pause to finish their paged lists.
                     self.flag("compaction-interval", "5m");
@@ -442,14 +474,13 @@ impl<'a> Translator<'a> {
             self.note("max-request-bytes", "has no effect: the limit is 1.5 MiB");
         }
         if let Some(count) = self.number("max-txn-ops")? {
-            if count > MAX_STEPS as u64 {
-                self.note("max-txn-ops", &format!("is lowered to its maximum, {MAX_STEPS}"));
-            }
-            self.set("max-txn-ops", Setting::MaxTxnOps, count.min(MAX_STEPS as u64))?;
+            self.limit("max-txn-ops", Setting::MaxTxnOps, count, MAX_STEPS as u64)?;
         }
         // etcd's default is the largest number, which stands for no wish.
         match self.number("max-concurrent-streams")?.filter(|count| *count < u32::MAX.into()) {
-            Some(count) => self.set("max-concurrent-streams", Setting::MaxStreams, count),
+            Some(count) => {
+                self.limit("max-concurrent-streams", Setting::MaxStreams, count, u64::MAX)
+            }
             None => Ok(()),
         }
     }
@@ -633,11 +664,51 @@ mod tests {
     }
 
     #[test]
-    fn a_number_in_the_file_may_have_an_exponent() {
-        let content =
-            "client-transport-security: {auto-tls: true}\nquota-backend-bytes: 8.589934592e+09";
+    fn a_number_may_have_any_notation_of_go_or_yaml() {
+        let tls = "client-transport-security: {auto-tls: true}";
+        for number in ["1.024e+03", "1_024", "1_024.0", "0X4_00", "0o2_000", "0b100_0000_0000"] {
+            let of_file = with_file(&format!("{tls}\nquota-backend-bytes: {number}")).unwrap();
+            assert!(of_file.contains("--quota=1KiB"), "{number}: {of_file}");
+            assert!(words(&format!("--max-txn-ops={number}")).contains("max-txn-ops=1024 "));
+        }
+        for wrong in ["1.5", "-1", "_", "0x", "inf", "1e30"] {
+            assert_eq!(whole_number(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_tab_may_follow_a_colon_and_stays_inside_a_value() {
+        let content = "# Gr\u{fc}\u{df}e\r\nname:\t\tn\ndata-dir:\t'\u{e4}:\tb'\n\
+                       client-transport-security:\t\n  auto-tls:\ttrue\n";
         let words = with_file(content).unwrap();
-        assert!(words.contains("--quota=8GiB"), "{words}");
+        assert!(words.contains("--name=n --data-dir=\u{e4}:\tb "), "{words}");
+        assert!(words.contains("--auto-tls=true"), "{words}");
+        // etcd rejects a tab as indentation too.
+        with_file("client-transport-security:\n\tauto-tls: true").unwrap_err();
+    }
+
+    #[test]
+    fn a_limit_below_the_minimum_is_raised() {
+        let translation =
+            with_variables("--max-txn-ops=1 --max-concurrent-streams=1", &[]).unwrap();
+        assert_eq!(translation.notes.len(), 2, "{:?}", translation.notes);
+        let wanted = [(Setting::MaxTxnOps, Some(2)), (Setting::MaxStreams, Some(2))];
+        assert_eq!(settings(translation).announcement.settings, wanted.into_iter().collect());
+    }
+
+    #[test]
+    fn a_duration_in_revision_mode_keeps_what_etcd_keeps() {
+        for (retention, revisions) in [("1h", Some(3_600_000_000_000)), ("0s", None)] {
+            let flags =
+                format!("--auto-compaction-mode=revision --auto-compaction-retention={retention}");
+            let translation = with_variables(&flags, &[]).unwrap();
+            assert_eq!(translation.notes.len(), 1, "{:?}", translation.notes);
+            let node = settings(translation);
+            assert_eq!(
+                (node.flags.get(Setting::KeepTime), node.keep_revisions),
+                (Some(0), revisions)
+            );
+        }
     }
 
     #[test]
@@ -671,7 +742,8 @@ mod tests {
             ("--auto-tls=maybe", "true or false"),
             ("--discovery-srv example.org", "--discovery-srv cannot"),
             ("--enable-v2", "--enable-v2 cannot"),
-            ("--max-txn-ops 1", "--max-txn-ops cannot"),
+            ("--auth-token jwt,priv-key=k,ttl=5ms", "--auth-token-ttl cannot"),
+            ("--auto-compaction-mode revision --auto-compaction-retention 9ns", "a number"),
             ("--auth-token jwt,pub-key=k", "--auth-token cannot"),
             ("--listen-peer-urls unix://a:1", "only clients"),
             ("--listen-client-urls a:1", "expected http://"),
