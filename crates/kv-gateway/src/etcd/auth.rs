@@ -112,7 +112,14 @@ impl<N: Node> Etcd<N> {
             self.calls.confirm_while_led().await;
         }
         let name = if action == Action::Observe { "status" } else { "administration" };
-        self.calls.unless_denied((name, None), || self.admit(action)).await
+        tokio::select! {
+            biased;
+            result = self.calls.unless_denied((name, None), || self.admit(action)) => result,
+            // This node cannot catch up, so its own users and roles decide.
+            () = self.quorum_lost() => self.admit(action).inspect_err(|error| {
+                self.calls.node().audit(self.calls.caller, (name, None), Some(error));
+            }),
+        }
     }
 
     /// As [`authorize`](Self::authorize) for root, and records the operation in the audit log.

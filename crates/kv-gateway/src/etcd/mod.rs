@@ -69,6 +69,7 @@ use crate::calls::{Calls, raise};
 use crate::drain::Drain;
 use crate::http2::Memory;
 use crate::node::{Node, Questions};
+use crate::report::Report;
 use crate::response_memory::ResponseMemory;
 use crate::settings::Settings;
 
@@ -89,6 +90,12 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of failed checks in a row that end such a stream. An election must not.
 const LEADER_CHECKS: usize = 3;
+
+/// How long a node may take to connect to the other members, as it does after its start.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The time between two looks at those connections.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Serves etcd's API to one caller.
 pub(crate) struct Etcd<N: Node> {
@@ -377,6 +384,22 @@ impl<N: Node> Etcd<N> {
         tokio::select! {
             () = timed_out => DEADLINE_EXCEEDED,
             () = leader_lost, if limits.needs_leader => NO_LEADER,
+        }
+    }
+
+    /// Waits until this node has no leader, and reaches too few voters to expect one. An election
+    /// does not end the wait, however long it takes.
+    async fn quorum_lost(&self) {
+        let is_lost = |Report { raft, peers, .. }| {
+            let others = peers.iter().filter(|peer| !peer.is_learner);
+            let own = usize::from(!raft.is_learner);
+            let connected = own + others.clone().filter(|peer| peer.is_connected).count();
+            raft.leader.is_none() && 2 * connected <= own + others.count()
+        };
+        tokio::time::sleep(CONNECT_TIMEOUT).await;
+        let node = self.node.for_caller(Caller::Local);
+        while !node.report().await.is_ok_and(is_lost) {
+            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
         }
     }
 

@@ -71,15 +71,25 @@ impl<N: Node> Etcd<N> {
         })
     }
 
-    /// Asks the node for its state, and waits for an election if necessary. If none comes, the
-    /// node's own state may be all that is left of the cluster.
+    /// Asks the node for its state, and waits for an election if one is possible. Without one,
+    /// the node's own state may be all that is left of the cluster.
     async fn open_snapshot(&self) -> Result<OpenSnapshot> {
         let give_up_at = Instant::now() + self.shared.settings.answer_timeout;
-        let mut open = self.node.snapshot(Consistency::Linearizable).await;
-        while matches!(open, Err(NoAnswer::Refused)) && Instant::now() < give_up_at {
-            sleep(RETRY_PAUSE).await;
-            open = self.node.snapshot(Consistency::Linearizable).await;
-        }
+        let linearizable = async {
+            loop {
+                match self.node.snapshot(Consistency::Linearizable).await {
+                    Err(NoAnswer::Refused) if Instant::now() < give_up_at => {
+                        sleep(RETRY_PAUSE).await;
+                    }
+                    open => return open,
+                }
+            }
+        };
+        let mut open = tokio::select! {
+            biased;
+            open = linearizable => open,
+            () = self.quorum_lost() => Err(NoAnswer::Refused),
+        };
         if open.is_err() && !self.node.has_leader().await? {
             open = self.node.snapshot(Consistency::Stale).await;
             if open.is_ok() {

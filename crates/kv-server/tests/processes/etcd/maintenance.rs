@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Cursor;
+use std::time::Duration;
 
 use kv_gateway::etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthEnableRequest,
@@ -17,10 +18,20 @@ use kv_gateway::etcd::messages::{
 
 use super::{PUT, connect, failure, keys, put, range, serve};
 use crate::http::metrics;
-use crate::node::wait_for;
+use crate::node::{TIMEOUT, wait_for};
+use crate::users::{secured, token};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
+const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+
+/// With these, no vote arrives, and neither a request nor a connection times out while a test runs.
+const NO_ELECTION: [&str; 4] = [
+    "--network-delay=2m",
+    "--heartbeat-interval=10s",
+    "--election-timeout-min=10m",
+    "--election-timeout-max=20m",
+];
 
 #[test]
 fn members_have_names_and_addresses_that_clients_can_use() {
@@ -104,7 +115,7 @@ fn a_snapshot_is_a_database_of_etcd() {
     served.put("deleted", "4");
     served.cluster.client().delete(b"deleted").unwrap();
     served.put("c", "5");
-    let mut stream = served.client.open("/etcdserverpb.Maintenance/Snapshot", &[]).unwrap();
+    let mut stream = served.client.open(SNAPSHOT, &[]).unwrap();
     stream.send(&SnapshotRequest::default());
     stream.finish();
     let mut file = Vec::new();
@@ -163,13 +174,55 @@ fn a_survivor_without_a_quorum_gives_its_hash_its_leases_and_a_snapshot() {
     let list: LeaseLeasesResponse =
         survivor.call("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest::default()).unwrap();
     assert_eq!(list.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [8, 7]);
-    let mut stream = survivor.open("/etcdserverpb.Maintenance/Snapshot", &[]).unwrap();
+    let mut stream = survivor.open(SNAPSHOT, &[]).unwrap();
     stream.send(&SnapshotRequest::default());
     stream.finish();
     let pieces = std::iter::from_fn(|| stream.receive::<SnapshotResponse>().unwrap());
     let file: Vec<u8> = pieces.flat_map(|piece| piece.blob).collect();
     let mut reader = etcd_file::Reader::open(Cursor::new(file)).unwrap();
     assert_eq!((reader.compacted().unwrap(), reader.leases().unwrap().len()), (2, 2));
+}
+
+#[test]
+fn a_snapshot_waits_for_an_election_only_while_one_is_possible() {
+    let mut served = serve(3);
+    served.put("key", "value");
+    served.range(&range("key", ""));
+    let cluster = &mut served.cluster;
+    (1..=3).for_each(|id| cluster.stop(id));
+    (1..=2).for_each(|id| cluster.restart_with(id, &NO_ELECTION));
+    wait_for("a majority", || {
+        let connected = metrics(&cluster.client_address(1)).value(r#"kv_peer_connected{peer="2"}"#);
+        (connected > 0.0).then_some(())
+    });
+    let mut survivor = connect(cluster, 1);
+    let mut stream = survivor.open(SNAPSHOT, &[]).unwrap();
+    stream.send(&SnapshotRequest::default());
+    stream.finish();
+    assert!(stream.receive_within::<SnapshotResponse>(Duration::from_secs(3)).is_none());
+
+    cluster.kill(2);
+    let first = stream.receive_within::<SnapshotResponse>(TIMEOUT).expect("no further wait");
+    assert_eq!(first.unwrap().unwrap().header.unwrap().revision, 2);
+}
+
+#[test]
+fn a_survivor_without_a_quorum_rejects_callers_by_its_own_users() {
+    let (mut cluster, _) = secured(3);
+    let ann = token(&mut connect(&cluster, 1), "ann");
+    (1..=3).for_each(|id| cluster.stop(id));
+    cluster.restart_with(1, &NO_ELECTION);
+    let mut survivor = connect(&cluster, 1);
+    let mut call = |method, headers: &[_]| {
+        let mut stream = survivor.open(method, headers).unwrap();
+        stream.send(&());
+        stream.finish();
+        stream.receive_within::<()>(TIMEOUT).expect("a response").unwrap_err()
+    };
+    for method in [SNAPSHOT, "/etcdserverpb.Maintenance/HashKV"] {
+        assert_eq!(call(method, &[]), failure(3, "etcdserver: user name is empty"));
+        assert_eq!(call(method, &[("token", &*ann)]), failure(7, "etcdserver: permission denied"));
+    }
 }
 
 #[test]
