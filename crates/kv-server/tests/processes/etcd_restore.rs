@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::etcd_mode::{Running, Site};
+use crate::full_disk::SmallDisk;
 use crate::http::get;
 use crate::node::{terminate, wait_for};
 use crate::released::unpack;
@@ -20,6 +21,21 @@ fn restore(site: &Site, name: char, sample: &str) {
     fs::create_dir_all(&member).unwrap();
     fs::remove_dir_all(&member).unwrap();
     fs::rename(site.folder().join("restored").join(sample).join("member"), member).unwrap();
+}
+
+/// Does the same for `a` with the sample `alone`, but keeps the directory itself, and copies.
+fn restore_in_place(site: &Site) {
+    let member = site.data('a').join("member");
+    empty(&member);
+    restore(site, 'b', "alone");
+    copy(&site.data('b').join("member"), &member);
+}
+
+fn empty(dir: &Path) {
+    fs::create_dir_all(dir).unwrap();
+    for name in names(dir) {
+        fs::remove_dir_all(dir.join(name)).unwrap();
+    }
 }
 
 fn state(site: &Site, at: char) -> String {
@@ -84,6 +100,54 @@ fn a_member_directory_on_another_disk_stays_there() {
         assert!(state(&site, 'a') == "good" && has_placeholder(&site.data('b')));
         site.kv('a').put("state", "ruined").unwrap();
     }
+}
+
+#[test]
+fn a_member_directory_may_be_a_mount_point() {
+    let site = Site::new();
+    let member = site.data('a').join("member");
+    let Some(_disk) = SmallDisk::mount(&member) else { return };
+    for _ in 0..2 {
+        restore_in_place(&site);
+        let _a = site.start('a', "a", &[]).ready();
+        assert_eq!(state(&site, 'a'), "good");
+        assert!(has_placeholder(&site.data('a')));
+        site.kv('a').put("state", "ruined").unwrap();
+    }
+    empty(&member);
+    let _a = site.start('a', "a", &[]).ready();
+    assert_eq!(state(&site, 'a'), "");
+}
+
+/// etcd would take an empty file for a new database, and serve an empty store.
+#[test]
+fn a_full_disk_never_leaves_an_empty_placeholder() {
+    let site = Site::new();
+    let data = site.data('a');
+    let Some(disk) = SmallDisk::mount(&data) else { return };
+    let (database, record) = (data.join("member/snap/db"), data.join("etcd-index"));
+    restore_in_place(&site);
+    let a = site.start('a', "a", &[]).ready();
+    site.kv('a').put("state", "later").unwrap();
+    drop(a);
+    // Version 0.1.2 has left etcd's files in place, with this record.
+    restore_in_place(&site);
+    fs::write(&record, "1 1700000000000000000 0\n").unwrap();
+    let of_etcd = fs::read(&database).unwrap();
+    disk.fill();
+    site.start('a', "a", &[]).until("It is outdated: never start etcd on it");
+    assert!(fs::read(&database).is_ok_and(|it| it == of_etcd));
+
+    // Earlier releases have left no `member/` at all.
+    fs::remove_dir_all(data.join("member")).unwrap();
+    fs::remove_file(record).unwrap();
+    disk.fill();
+    site.start('a', "a", &[]).until("cannot mark");
+    assert!(!database.exists());
+
+    disk.free();
+    let _a = site.start('a', "a", &[]).ready();
+    assert!(state(&site, 'a') == "later" && has_placeholder(&data));
 }
 
 #[test]

@@ -32,11 +32,11 @@ const FLAGS: [&str; 4] = ["--log-reserve", "16MiB", "--log-segment-size", "16MiB
 const BRIEFLY: Duration = Duration::from_secs(2);
 
 /// A file system of its own, unmounted when it is dropped.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// Mounts a file system at `path`. If that is not allowed, skips the test.
-    fn mount(path: &Path) -> Option<Self> {
+    pub(crate) fn mount(path: &Path) -> Option<Self> {
         fs::create_dir_all(path).unwrap();
         let size = format!("size={DISK_MEGABYTES}m,mode=0700");
         let mount =
@@ -60,7 +60,7 @@ impl SmallDisk {
     }
 
     /// Fills the disk.
-    fn fill(&self) {
+    pub(crate) fn fill(&self) {
         let mut ballast =
             fs::File::options().create(true).append(true).open(self.ballast()).unwrap();
         for chunk in [64 << 10, 4 << 10, 1] {
@@ -74,7 +74,7 @@ impl SmallDisk {
         }
     }
 
-    fn free(&self) {
+    pub(crate) fn free(&self) {
         fs::remove_file(self.ballast()).unwrap();
     }
 

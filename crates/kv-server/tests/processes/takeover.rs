@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
+use std::process::Command;
 
 use flate2::read::GzDecoder;
 use kv_gateway::etcd::messages::{Member, StatusRequest, StatusResponse};
@@ -18,6 +19,8 @@ use crate::node::{refused, server};
 use crate::released::unpack;
 
 const DATABASE: &str = "member/snap/db";
+
+const WAL: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
 const GROWN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/etcd-3.5-grown.tar.gz");
 
@@ -40,7 +43,7 @@ pub(crate) fn install(site: &Site, name: char, sample: &str) -> Vec<u8> {
     fs::create_dir_all(dir.join("member/snap")).unwrap();
     fs::create_dir_all(dir.join("member/wal")).unwrap();
     fs::write(dir.join(DATABASE), &database).unwrap();
-    fs::write(dir.join("member/wal/0000000000000000-0000000000000000.wal"), read("wal")).unwrap();
+    fs::write(dir.join(WAL), read("wal")).unwrap();
     database
 }
 
@@ -194,6 +197,26 @@ fn a_single_etcd_is_not_taken_over_again_after_the_cluster_has_grown() {
     fs::remove_dir_all(site.data('a')).unwrap();
     install(&site, 'a', "crashed-a");
     site.start('a', "a", &[]).until("this node gets its data from the cluster");
+}
+
+#[test]
+fn the_documented_undo_returns_to_the_files_of_the_last_takeover() {
+    let site = Site::new();
+    let files = || [DATABASE, WAL].map(|file| fs::read(site.data('a').join(file)).unwrap());
+    // The second sample stands for what etcd has written after the first undo.
+    for (number, sample) in [(1, "crashed-a"), (2, "a")] {
+        install(&site, 'a', sample);
+        let of_etcd = files();
+        let a = site.start('a', "a", &["--force-new-cluster"]).ready();
+        assert_eq!(value(&site, 'a', "given up", None).unwrap(), "");
+        site.kv('a').put("given up", "write").unwrap();
+        drop(a);
+        assert!(has_placeholder(&site.data('a')));
+        let mut undo = Command::new("cp");
+        undo.args(["-a", &format!("member/before-takeover-{number}/."), "member/"]);
+        assert!(undo.current_dir(site.data('a')).status().unwrap().success());
+        assert!(files() == of_etcd, "undo {number}");
+    }
 }
 
 #[test]
