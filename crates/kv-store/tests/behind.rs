@@ -6,12 +6,12 @@ use std::time::Duration;
 use kv_proto::{Command, Put};
 use kv_store::{Options, Store};
 
-use crate::support::sim_disk::SimDisk;
+use crate::support::sim_disk::new_disk;
 use crate::support::{encode, entry};
 
 #[test]
 fn applying_waits_for_a_disk_that_is_too_far_behind() {
-    let (disk, applied) = (SimDisk::default(), AtomicU64::new(0));
+    let (disk, applied) = (new_disk(), AtomicU64::new(0));
     let options = Options { max_unwritten_bytes: 100_000, ..Options::default() };
     let mut store = Store::open_on(disk.clone(), &options).expect("an empty disk");
     std::thread::scope(|scope| {

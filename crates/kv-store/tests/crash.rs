@@ -4,7 +4,7 @@
 use kv_proto::Range;
 use kv_store::{Options, Store, StoreError};
 
-use crate::support::sim_disk::{Dice, Image, SimDisk, left_by};
+use crate::support::sim_disk::{Dice, Image, SimDisk, disk_with, left_by, new_disk};
 use crate::support::workload::{Stepped, apply_until, assert_same, forgetful, reference};
 
 /// Writes a few batches, and collects garbage. Returns the last index that was reported as durable.
@@ -19,7 +19,7 @@ fn live(disk: &SimDisk, last: u64) -> (u64, Result<(), StoreError>) {
 }
 
 fn reopen(image: Image) -> Result<Store, StoreError> {
-    Store::open_on(SimDisk::with_content(image), &forgetful())
+    Store::open_on(disk_with(image), &forgetful())
 }
 
 #[test]
@@ -27,15 +27,15 @@ fn power_may_fail_at_every_step() {
     const LAST: u64 = 900;
     let references: Vec<_> =
         (0..=LAST / 60).map(|batch| reference(&forgetful(), 60 * batch)).collect();
-    let whole = SimDisk::default();
+    let whole = new_disk();
     let (durable, outcome) = live(&whole, LAST);
     assert_eq!((durable, outcome.is_ok()), (LAST, true));
     let numbers: Vec<u64> =
         whole.content().keys().filter_map(|it| it.get(15..21)?.parse().ok()).collect();
     assert!(numbers.last() > Some(&(2 * numbers.len() as u64)), "little garbage: {numbers:?}");
     let mut dice = Dice(1);
-    for step in 0..whole.steps() {
-        let disk = SimDisk::default();
+    for step in 0..whole.changes() {
+        let disk = new_disk();
         disk.fail_power_at(step);
         let (durable, _) = live(&disk, LAST);
         for (nth, image) in left_by(&disk, &mut dice).into_iter().enumerate() {
@@ -60,11 +60,11 @@ fn power_may_fail_while_the_manifest_is_replaced() {
         }
         (node.store.durable().index, replaced)
     };
-    let (whole, mut dice) = (SimDisk::default(), Dice(6));
+    let (whole, mut dice) = (new_disk(), Dice(6));
     let references: Vec<_> = (0..=70).map(|last| reference(&options, last)).collect();
     assert!(matches!(live(&whole), (70, 3..)));
-    for step in 0..whole.steps() {
-        let disk = SimDisk::default();
+    for step in 0..whole.changes() {
+        let disk = new_disk();
         disk.fail_power_at(step);
         let (durable, _) = live(&disk);
         for image in left_by(&disk, &mut dice) {
@@ -80,10 +80,10 @@ fn power_may_fail_while_the_manifest_is_replaced() {
 #[test]
 fn power_may_fail_after_a_killed_process_was_restarted() {
     let references: Vec<_> = (0..=8).map(|batch| reference(&forgetful(), 60 * batch)).collect();
-    let whole = SimDisk::default();
+    let whole = new_disk();
     live(&whole, 480).1.expect("the disk works");
-    for step in 0..whole.steps() {
-        let disk = SimDisk::default();
+    for step in 0..whole.changes() {
+        let disk = new_disk();
         disk.fail_power_at(step);
         let (before, _) = live(&disk, 480);
         disk.fail_power_at(usize::MAX);
@@ -120,13 +120,13 @@ fn after_any_failed_write_or_sync_the_store_stops() {
     const LAST: u64 = 300;
     let references: Vec<_> =
         (0..=LAST / 60).map(|batch| reference(&forgetful(), 60 * batch)).collect();
-    let whole = SimDisk::default();
+    let whole = new_disk();
     live(&whole, LAST).1.expect("the disk works");
     let mut dice = Dice(5);
     let mut failed = 0;
-    for step in 0..whole.steps() {
-        let disk = SimDisk::default();
-        disk.fail_once_at(step);
+    for step in 0..whole.changes() {
+        let disk = new_disk();
+        disk.fail_once_at(step, true);
         let (durable, outcome) = live(&disk, LAST);
         failed += usize::from(outcome.is_err());
         let what = format!("after step {step} failed");
@@ -136,7 +136,7 @@ fn after_any_failed_write_or_sync_the_store_stops() {
         assert_whole(torn, durable, &references, &what);
     }
     // The last steps close the file. Everything is durable before.
-    assert!(failed + 3 > whole.steps(), "{failed} of {} failed", whole.steps());
+    assert!(failed + 3 > whole.changes(), "{failed} of {} failed", whole.changes());
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn after_any_failed_read_no_answer_is_wrong() {
     const LAST: u64 = 300;
     // A store opened from a file, because it reads for almost every call.
     let options = Options { cache_bytes: 0, ..forgetful() };
-    let begin = SimDisk::default();
+    let begin = new_disk();
     live(&begin, 120).1.expect("the disk works");
     let image = begin.after_power_loss(|| true);
     let run = |disk: &SimDisk| {
@@ -163,12 +163,12 @@ fn after_any_failed_read_no_answer_is_wrong() {
         let outcome = run();
         (durable, outcome, answers)
     };
-    let whole = SimDisk::with_content(image.clone());
+    let whole = disk_with(image.clone());
     let (_, outcome, expected) = run(&whole);
     outcome.expect("the disk works");
     let mut failed = 0;
     for read in 0..whole.reads() {
-        let disk = SimDisk::with_content(image.clone());
+        let disk = disk_with(image.clone());
         disk.fail_read_at(read);
         let (durable, outcome, answers) = run(&disk);
         failed += usize::from(outcome.is_err());
@@ -191,7 +191,7 @@ fn the_log_continues_after_repeated_losses_of_power() {
         let mut image = None;
         let mut last = 0;
         for _ in 0..4 {
-            let disk = image.take().map_or_else(SimDisk::default, SimDisk::with_content);
+            let disk = image.take().map_or_else(new_disk, disk_with);
             disk.fail_power_at(usize::try_from(dice.roll(80)).expect("a few"));
             last += 240;
             let (durable, _) = live(&disk, last);
@@ -207,7 +207,7 @@ fn the_log_continues_after_repeated_losses_of_power() {
 
 #[test]
 fn a_failing_disk_is_reported_and_stops_the_store() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let mut store = Store::open_on(disk.clone(), &forgetful()).expect("empty");
     apply_until(&mut store, 100).expect("the disk works");
     store.flush().expect("the disk works");
@@ -215,7 +215,7 @@ fn a_failing_disk_is_reported_and_stops_the_store() {
     let outcome = apply_until(&mut store, 200).and_then(|()| store.flush());
     let error = outcome.expect_err("the disk is gone");
     assert!(matches!(error, StoreError::System { .. }), "{error}");
-    assert!(error.to_string().contains("the power is gone"), "{error}");
+    assert!(error.to_string().contains("the disk failed"), "{error}");
     assert!(store.check().is_err() && apply_until(&mut store, 300).is_err());
     assert_eq!(store.durable().index, 100);
 }

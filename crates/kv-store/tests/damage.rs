@@ -6,7 +6,7 @@ use kv_proto::{Range, Revision, RpcError};
 use kv_store::{FeedError, MANIFEST_FILE, Options, Store, StoreError};
 use raft_storage::Disk;
 
-use crate::support::sim_disk::{Dice, Image, SimDisk};
+use crate::support::sim_disk::{Dice, Image, SimDisk, disk_with, flip, new_disk};
 use crate::support::workload::{Stepped, assert_same, forgetful, numbered, reference, unscrubbed};
 use crate::support::{at, entry};
 
@@ -14,13 +14,13 @@ const LAST: u64 = 700;
 
 /// Returns files with every kind of content.
 fn image() -> Image {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     Stepped::open(&disk, &forgetful()).unwrap().run_until(LAST).unwrap();
     disk.content()
 }
 
 fn open(image: Image) -> Result<Store, StoreError> {
-    Store::open_on(SimDisk::with_content(image), &forgetful())
+    Store::open_on(disk_with(image), &forgetful())
 }
 
 /// Checks that the damage is reported, or that every revision reads as in `expected`.
@@ -39,7 +39,7 @@ fn is_noticed(store: Result<Store, StoreError>, expected: &Store, what: &str) ->
     };
     let Err(error) = store.and_then(read_all) else { return false };
     assert!(matches!(error, StoreError::Damaged { .. }), "{what}: {error}");
-    assert!(error.to_string().contains("the state file disk/state."), "{what}: {error}");
+    assert!(error.to_string().contains("the state file data/state."), "{what}: {error}");
     true
 }
 
@@ -82,7 +82,7 @@ fn truncated_missing_and_swapped_files_are_refused() {
     let refused = |change: &dyn Fn(&mut Image), what: &str| {
         let mut damaged = image.clone();
         change(&mut damaged);
-        let disk = SimDisk::with_content(damaged.clone());
+        let disk = disk_with(damaged.clone());
         let error = Store::open_on(disk.clone(), &forgetful()).expect_err(what);
         assert!(matches!(error, StoreError::Damaged { .. }), "{what}: {error}");
         assert!(disk.content() == damaged, "{what}: the files were changed");
@@ -106,7 +106,7 @@ fn truncated_missing_and_swapped_files_are_refused() {
 
 /// Returns a disk with 100 large values, and the name of a segment that has its key list.
 fn large_values() -> (SimDisk, String) {
-    let (disk, options) = (SimDisk::default(), Options { segment_bytes: 50_000, ..unscrubbed() });
+    let (disk, options) = (new_disk(), Options { segment_bytes: 50_000, ..unscrubbed() });
     let mut node = Stepped::open(&disk, &options).unwrap();
     (0..100).for_each(|key| node.put(key, 6_000));
     drop(node);
@@ -130,7 +130,7 @@ fn a_value_damaged_while_the_store_is_open_stops_every_kind_of_read() {
     for fails in reads {
         let (disk, name) = large_values();
         let mut store = Store::open_on(disk.clone(), &unscrubbed()).unwrap();
-        disk.flip(&name, 3_000);
+        flip(&disk, &name, 3_000);
         assert_eq!(store.range(&Range::key(numbered(1))).unwrap().kvs[0].value.len(), 6_000);
         assert!(fails(&store));
         assert!(store.skip(entry(101)).is_err(), "nothing goes on from here");
@@ -158,7 +158,7 @@ fn the_scrub_finds_damage_that_nobody_reads_and_the_next_start_remembers_it() {
         };
         let options = Options { scrub_bytes_per_second: 4 << 30, ..Options::default() };
         let store = Store::open_on(disk.clone(), &options).unwrap();
-        disk.flip(name, offset);
+        flip(&disk, name, offset);
         let error = failure(&store).to_string();
         assert!(error.contains(&format!("{name} is damaged")), "{place}: {error}");
         drop(store);
@@ -166,7 +166,7 @@ fn the_scrub_finds_damage_that_nobody_reads_and_the_next_start_remembers_it() {
         assert!(error.contains(&format!("{name} is damaged")), "{place}: {error}");
 
         // If the disk returns the right bytes again, one start checks everything, and the next not.
-        disk.flip(name, offset);
+        flip(&disk, name, offset);
         let read_by_start = || {
             let before = disk.read_bytes();
             Store::open_on(disk.clone(), &unscrubbed()).unwrap();
@@ -196,7 +196,7 @@ fn a_manifest_that_is_replaced_by_its_copy_is_noticed() {
 
 #[test]
 fn the_scrub_finds_damaged_garbage_that_the_next_start_would_read() {
-    let (disk, options) = (SimDisk::default(), Options { segment_bytes: 1 << 20, ..forgetful() });
+    let (disk, options) = (new_disk(), Options { segment_bytes: 1 << 20, ..forgetful() });
     let mut node = Stepped::open(&disk, &options).unwrap();
     node.put(0, 100);
     node.step().unwrap();
@@ -204,7 +204,7 @@ fn the_scrub_finds_damaged_garbage_that_the_next_start_would_read() {
     drop(node);
     let options = Options { scrub_bytes_per_second: 4 << 30, ..options };
     let store = Store::open_on(disk.clone(), &options).unwrap();
-    disk.flip(&disk.list().unwrap()[0], 80);
+    flip(&disk, &disk.list().unwrap()[0], 80);
     assert!(matches!(failure(&store), StoreError::Damaged { .. }));
 }
 
@@ -212,7 +212,7 @@ fn the_scrub_finds_damaged_garbage_that_the_next_start_would_read() {
 fn a_leftover_draft_of_the_current_state_takes_nothing_with_it() {
     let mut image = image();
     image.insert(kv_store::DRAFT_FILE.into(), image[MANIFEST_FILE].clone());
-    let disk = SimDisk::with_content(image);
+    let disk = disk_with(image);
     kv_store::snapshot::remove_partial(disk.clone()).unwrap();
     assert_same(&open(disk.content()).unwrap(), &reference(&forgetful(), LAST));
 }

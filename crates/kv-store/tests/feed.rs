@@ -9,7 +9,7 @@ use kv_proto::{
 };
 use kv_store::{ChangeSearch, Feed, FeedError, FeedPosition, Options, Previous, Store};
 
-use crate::support::sim_disk::{Dice, SimDisk};
+use crate::support::sim_disk::{Dice, new_disk};
 use crate::support::workload::{command, forgetful};
 use crate::support::{Fed, at, encode, entry};
 
@@ -179,7 +179,7 @@ fn rule_20_every_change_is_reported_after_restarts_too() {
 
 #[test]
 fn a_search_misses_nothing_while_its_keys_are_put_and_deleted() {
-    let store = Store::open_on(SimDisk::default(), &Options::default());
+    let store = Store::open_on(new_disk(), &Options::default());
     let (mut store, mut naive) = (store.expect("it is empty"), Naive::default());
     let mut apply = |store: &mut Store| {
         let index = store.applied_index() + 1;
@@ -202,7 +202,7 @@ fn a_search_misses_nothing_while_its_keys_are_put_and_deleted() {
 
 #[test]
 fn a_change_that_is_read_alone_and_its_previous_pair_cost_their_size() {
-    let (disk, value) = (SimDisk::default(), "v".repeat(1_000));
+    let (disk, value) = (new_disk(), "v".repeat(1_000));
     let options = Options { cache_bytes: 0, scrub_bytes_per_second: 0, ..Options::default() };
     let store = Store::open_on(disk.clone(), &options);
     let mut replica = Fed { store: store.expect("it is empty") };
@@ -256,7 +256,7 @@ fn rule_20_a_large_revision_is_read_in_parts_and_in_the_order_of_its_operations(
 /// Revisions 2 and 3 put `a` and `b`, and revision 4 deletes both. Values are only in the file.
 fn two_puts_and_a_delete() -> (Fed, Feed) {
     let options = Options { cache_bytes: 0, ..Options::default() };
-    let store = Store::open_on(SimDisk::default(), &options);
+    let store = Store::open_on(new_disk(), &options);
     let mut replica = Fed { store: store.expect("it is empty") };
     replica.put("a", "1");
     replica.put("b", "2");

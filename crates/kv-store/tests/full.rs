@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_proto::{Command, Compact, Delete, FEATURE_LEVEL, Put, Range};
 use kv_store::{FeedError, Options, Store, StoreError};
 
-use crate::support::sim_disk::{Dice, SimDisk, left_by};
+use crate::support::sim_disk::{Dice, SimDisk, disk_with, left_by, new_disk};
 use crate::support::workload::{
     Stepped, apply_until, assert_same, forgetful, raise, reference, unscrubbed,
 };
@@ -49,7 +49,7 @@ fn fill(store: &mut Store, heard: &Receiver<bool>) -> u64 {
 
 #[test]
 fn reads_and_writes_continue_on_a_full_disk_and_everything_is_saved_later() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     // Keeps almost nothing in memory.
     let options = Options { cache_bytes: 0, max_unwritten_bytes: 64 << 20, ..Options::default() };
     let mut store = open(&disk, &options);
@@ -58,7 +58,7 @@ fn reads_and_writes_continue_on_a_full_disk_and_everything_is_saved_later() {
     }
     store.flush().expect("written");
     let heard = listen(&store);
-    disk.set_room(Some(0));
+    disk.set_quota(Some(0));
     let last = fill(&mut store, &heard);
     // Values in the file, and values that are not written yet.
     for index in 1..=last {
@@ -69,7 +69,7 @@ fn reads_and_writes_continue_on_a_full_disk_and_everything_is_saved_later() {
     store.apply(entry(last + 1), &put(last + 1)).expect("applied");
     assert!(store.durable().index < last);
     store.check().expect("nothing has failed");
-    disk.set_room(None);
+    disk.set_quota(None);
     assert!(!hear(&heard), "it goes on");
     assert_eq!(store.flush().expect("written").index, last + 1);
     drop(store);
@@ -81,11 +81,11 @@ fn reads_and_writes_continue_on_a_full_disk_and_everything_is_saved_later() {
 /// waited, too.
 #[test]
 fn entries_in_progress_when_the_disk_fills_up_are_applied_and_readable() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let options = Options { cache_bytes: 0, max_unwritten_bytes: 256 << 10, ..Options::default() };
     let mut store = open(&disk, &options);
     let heard = listen(&store);
-    disk.set_room(Some(0));
+    disk.set_quota(Some(0));
     let (last, (done, is_done)) = (400, channel());
     std::thread::spawn(move || {
         for index in 1..=last {
@@ -98,7 +98,7 @@ fn entries_in_progress_when_the_disk_fills_up_are_applied_and_readable() {
     assert!(hear(&heard), "there is no room");
     let reply = store.range(&Range::key(format!("key/{last:05}").as_bytes())).expect("answered");
     assert_eq!(reply.kvs[0].value.len(), 4000);
-    disk.set_room(None);
+    disk.set_quota(None);
     assert!(!hear(&heard), "it goes on");
     assert_eq!(store.flush().expect("written").index, last);
 }
@@ -107,17 +107,17 @@ fn entries_in_progress_when_the_disk_fills_up_are_applied_and_readable() {
 fn a_store_closed_on_a_full_disk_keeps_its_durable_state_and_replays_the_log() {
     // No garbage is collected, which would make room.
     let options = Options { segment_bytes: 1 << 30, ..forgetful() };
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let mut store = open(&disk, &options);
     apply_until(&mut store, 300).expect("applied");
     let durable = store.flush().expect("written").index;
     let heard = listen(&store);
-    disk.set_room(Some(0));
+    disk.set_quota(Some(0));
     let last = durable + 60;
     apply_until(&mut store, last).expect("applied");
     assert!(hear(&heard), "there is no room");
     drop(store);
-    disk.set_room(None);
+    disk.set_quota(None);
     let mut store = open(&disk, &options);
     assert!((durable..last).contains(&store.applied_index()));
     apply_until(&mut store, last).expect("applied");
@@ -131,7 +131,7 @@ fn live(disk: &SimDisk) -> (u64, Result<(), StoreError>) {
         let mut node = Stepped::open(disk, &forgetful())?;
         let rooms = [None, None, Some(0), Some(300), Some(30_000), None, Some(9_000), Some(45_000)];
         for room in rooms.into_iter().chain([None]) {
-            disk.set_room(room);
+            disk.set_quota(room);
             node.run_until(node.store.applied_index() + 60)?;
             durable = node.store.durable().index;
         }
@@ -144,16 +144,16 @@ fn live(disk: &SimDisk) -> (u64, Result<(), StoreError>) {
 #[test]
 fn the_power_may_fail_while_the_disk_is_full_and_afterwards() {
     let references: Vec<_> = (0..=9).map(|batch| reference(&forgetful(), 60 * batch)).collect();
-    let whole = SimDisk::default();
+    let whole = new_disk();
     let (durable, outcome) = live(&whole);
     assert_eq!((durable, outcome.is_ok()), (540, true));
     let mut dice = Dice(3);
-    for step in 0..whole.steps() {
-        let disk = SimDisk::default();
+    for step in 0..whole.changes() {
+        let disk = new_disk();
         disk.fail_power_at(step);
         let (durable, _) = live(&disk);
         for image in left_by(&disk, &mut dice) {
-            let store = open(&SimDisk::with_content(image), &forgetful());
+            let store = open(&disk_with(image), &forgetful());
             assert!(store.applied_index() >= durable, "at step {step}");
             assert_same(&store, &references[usize::try_from(store.applied_index() / 60).unwrap()]);
         }
@@ -165,9 +165,8 @@ fn the_power_may_fail_while_the_disk_is_full_and_afterwards() {
 #[test]
 fn a_deletion_and_a_compaction_free_a_disk_that_the_store_has_filled() {
     for (value_bytes, puts_per_batch) in [(4_000, 5), (0, 200)] {
-        let (disk, options) =
-            (SimDisk::default(), Options { segment_bytes: 20_000, ..unscrubbed() });
-        disk.set_capacity(500_000);
+        let (disk, options) = (new_disk(), Options { segment_bytes: 20_000, ..unscrubbed() });
+        disk.set_capacity(Some(500_000), true);
         let mut node = Stepped::open(&disk, &options).unwrap();
         node.apply(&raise(FEATURE_LEVEL));
         let (heard, mut keys) = (listen(&node.store), 0..);
@@ -186,7 +185,7 @@ fn a_deletion_and_a_compaction_free_a_disk_that_the_store_has_filled() {
         (0..20).for_each(|_| node.step().unwrap());
         assert_eq!((heard.try_recv(), node.store.durable()), (Ok(false), node.store.position()));
         assert!(disk.used_bytes() < 60_000, "{} bytes", disk.used_bytes());
-        let again = open(&SimDisk::with_content(disk.content()), &options);
+        let again = open(&disk_with(disk.content()), &options);
         assert_same(&again, &node.store);
         // A watch must learn that the deletions are gone.
         for store in [&again, &node.store] {
@@ -210,13 +209,13 @@ fn with_garbage(disk: &SimDisk) -> Stepped {
 
 #[test]
 fn no_garbage_is_collected_into_the_reserve_while_a_backup_holds_it() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let mut node = with_garbage(&disk);
     let backup = node.store.snapshot();
     node.put(0, 0);
     node.step().unwrap();
     let before = disk.used_bytes();
-    disk.set_capacity(before + 60_000);
+    disk.set_capacity(Some(before + 60_000), true);
     (0..10).for_each(|_| node.step().unwrap());
     assert_eq!(disk.used_bytes(), before);
     drop(backup);
@@ -227,10 +226,10 @@ fn no_garbage_is_collected_into_the_reserve_while_a_backup_holds_it() {
 /// Only a rejected write reveals a quota.
 #[test]
 fn collections_that_fail_do_not_make_each_batch_a_file() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let mut node = with_garbage(&disk);
     (1..100).step_by(3).chain([0; 20]).for_each(|key| node.put(key, 0));
-    disk.set_room(Some(9_000));
+    disk.set_quota(Some(9_000));
     let before = disk.content().len();
     for _ in 0..20 {
         node.put(0, 0);
@@ -243,24 +242,24 @@ fn collections_that_fail_do_not_make_each_batch_a_file() {
 /// answered no other request, and the node could not stop.
 #[test]
 fn waiting_for_a_snapshot_has_a_time_limit() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let options = Options { max_unwritten_bytes: 64 << 20, ..Options::default() };
     let mut store = open(&disk, &options);
     let heard = listen(&store);
-    disk.set_room(Some(0));
+    disk.set_quota(Some(0));
     let last = fill(&mut store, &heard);
     let snapshots = store.snapshots().expect("it has a file");
     let taken = snapshots.take_within(Duration::from_millis(20)).expect("nothing has failed");
     assert!(taken.is_none(), "there is no room for what it has to show");
-    disk.set_room(None);
+    disk.set_quota(None);
     let taken = snapshots.take_within(Duration::MAX).expect("nothing has failed");
     assert!(taken.expect("there is room now").position().index >= last);
 }
 
 #[test]
 fn creating_a_store_on_a_full_disk_fails_at_once() {
-    let disk = SimDisk::default();
-    disk.set_room(Some(0));
+    let disk = new_disk();
+    disk.set_quota(Some(0));
     let refused = Store::open_on(disk, &Options::default());
     let said = refused.expect_err("there is no room for it").to_string();
     assert!(said.contains("disk"), "{said}");

@@ -3,7 +3,7 @@
 
 use kv_store::snapshot::{Restore, Restored, SnapshotError, remove_partial};
 
-use crate::support::sim_disk::SimDisk;
+use crate::support::sim_disk::{SimDisk, new_disk};
 use crate::support::workload::{Stepped, assert_same, reference, unscrubbed};
 
 /// Last indexes of the existing store, and of the one in the snapshot.
@@ -24,13 +24,13 @@ fn take_in(disk: &SimDisk, pieces: &[Vec<u8>]) -> Result<Restored, SnapshotError
 
 #[test]
 fn a_snapshot_is_installed_or_changes_nothing_for_every_amount_of_space() {
-    let mut snapshot = open(&SimDisk::default(), NEW).store.snapshot().expect("it has files");
+    let mut snapshot = open(&new_disk(), NEW).store.snapshot().expect("it has files");
     let sent: Vec<_> = std::iter::from_fn(|| snapshot.next_piece().expect("it is whole")).collect();
-    let disk = SimDisk::default();
+    let disk = new_disk();
     drop(open(&disk, OLD));
     let (before, mut refused) = (disk.content(), 0);
     let restored = loop {
-        disk.set_room(Some(refused * 40_000));
+        disk.set_quota(Some(refused * 40_000));
         match take_in(&disk, &sent) {
             Err(SnapshotError::NoRoom { .. }) => refused += 1,
             taken => break taken.expect("nothing else goes wrong"),
@@ -40,7 +40,7 @@ fn a_snapshot_is_installed_or_changes_nothing_for_every_amount_of_space() {
     };
     assert!(refused > 5, "the steps are too large: {refused} were refused");
     // Both states open without free space, and the old one is removed.
-    disk.set_room(Some(0));
+    disk.set_quota(Some(0));
     assert_same(&open(&disk, OLD).store, &reference(&unscrubbed(), OLD));
     restored.put_in_place().expect("a name is all it takes");
     assert_same(&open(&disk, NEW).store, &reference(&unscrubbed(), NEW));

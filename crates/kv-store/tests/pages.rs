@@ -8,7 +8,7 @@ use kv_proto::{
 };
 use kv_store::{Begun, Options, ScanStep, Store};
 
-use crate::support::sim_disk::SimDisk;
+use crate::support::sim_disk::new_disk;
 use crate::support::{Fed, at, text};
 
 const KEYS: usize = 5_000;
@@ -56,7 +56,7 @@ const MAX_SLICE_KEYS: u64 = 7_000;
 /// Returns a store with its values on disk, and all of its pairs.
 fn filled(keys: usize, limits: Limits) -> (Fed, Vec<KeyValue>) {
     let options = Options { limits, cache_bytes: 0, ..Options::default() };
-    let store = Store::open_on(SimDisk::default(), &options).unwrap();
+    let store = Store::open_on(new_disk(), &options).unwrap();
     let mut fed = Fed { store };
     fed.raise_feature_level(FEATURE_LEVEL);
     for number in (0..keys).map(|number| number * 7_919 % keys) {

@@ -4,19 +4,19 @@
 use kv_store::released::{self, downgrade_on};
 use kv_store::{MANIFEST_FILE, Store, StoreError};
 
-use crate::support::sim_disk::{Dice, Image, SimDisk, left_by};
+use crate::support::sim_disk::{Dice, Image, SimDisk, disk_with, flip, left_by, new_disk};
 use crate::support::workload::{Stepped, assert_same, forgetful, raise, reference};
 
 const LAST: u64 = 600;
 
 fn current() -> Image {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     Stepped::open(&disk, &forgetful()).unwrap().run_until(LAST).unwrap();
     disk.content()
 }
 
 fn database() -> Image {
-    let disk = SimDisk::with_content(current());
+    let disk = disk_with(current());
     assert!(downgrade_on(disk.clone()).unwrap());
     assert!(!downgrade_on(disk.clone()).unwrap(), "there is nothing left to do");
     assert!(disk.content().keys().eq([released::FILE]));
@@ -30,22 +30,22 @@ fn open(disk: &SimDisk) -> Result<Store, StoreError> {
 #[test]
 fn power_may_fail_at_every_step_of_a_conversion_in_either_direction() {
     let (expected, mut dice) = (reference(&forgetful(), LAST), Dice(1));
-    let converted = SimDisk::with_content(database());
+    let converted = disk_with(database());
     open(&converted).unwrap();
     let forwards: fn(&SimDisk) -> bool = |disk| open(disk).is_ok();
     let directions =
         [(database(), forwards), (converted.content(), |disk| downgrade_on(disk.clone()).is_ok())];
     for (before, convert) in directions {
-        let whole = SimDisk::with_content(before.clone());
+        let whole = disk_with(before.clone());
         assert!(convert(&whole));
-        for step in 0..=whole.steps() {
-            let disk = SimDisk::with_content(before.clone());
+        for step in 0..=whole.changes() {
+            let disk = disk_with(before.clone());
             disk.fail_power_at(step);
             let is_done = convert(&disk);
             for image in left_by(&disk, &mut dice) {
                 let is_kept = image.get(released::FILE) == whole.content().get(released::FILE);
                 assert!(is_kept || !is_done, "step {step}: a finished conversion was undone");
-                assert_same(&open(&SimDisk::with_content(image)).unwrap(), &expected);
+                assert_same(&open(&disk_with(image)).unwrap(), &expected);
             }
         }
     }
@@ -53,7 +53,7 @@ fn power_may_fail_at_every_step_of_a_conversion_in_either_direction() {
 
 #[test]
 fn a_converted_store_continues_and_is_not_converted_again() {
-    let disk = SimDisk::with_content(database());
+    let disk = disk_with(database());
     Stepped::open(&disk, &forgetful()).unwrap().run_until(2 * LAST).unwrap();
     assert!(disk.content().contains_key(released::FILE), "the fence");
     assert_same(&open(&disk).unwrap(), &reference(&forgetful(), 2 * LAST));
@@ -63,12 +63,12 @@ fn a_converted_store_continues_and_is_not_converted_again() {
 fn without_space_nothing_changes_and_the_error_names_an_amount_that_is_enough() {
     let before = database();
     for tells_free_space in [true, false] {
-        let disk = SimDisk::with_content(before.clone());
+        let disk = disk_with(before.clone());
         let leave = |bytes| {
             if tells_free_space {
-                disk.set_capacity(disk.used_bytes() + bytes);
+                disk.set_capacity(Some(disk.used_bytes() + bytes), true);
             } else {
-                disk.set_room(Some(bytes));
+                disk.set_quota(Some(bytes));
             }
         };
         leave(10_000);
@@ -84,8 +84,8 @@ fn a_damaged_database_is_refused_and_stays_as_it_is() {
     let (before, expected, mut noticed) = (database(), reference(&forgetful(), LAST), 0);
     let pages = before[released::FILE].chunks(4096).enumerate();
     for (page, _) in pages.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0)).take(30) {
-        let disk = SimDisk::with_content(before.clone());
-        disk.flip(released::FILE, page * 4096 + page % 3 * 9);
+        let disk = disk_with(before.clone());
+        flip(&disk, released::FILE, page * 4096 + page % 3 * 9);
         let damaged = disk.content();
         match open(&disk) {
             Ok(store) => assert_same(&store, &expected),
@@ -101,7 +101,7 @@ fn a_damaged_database_is_refused_and_stays_as_it_is() {
 
 #[test]
 fn there_is_no_way_back_from_a_higher_feature_level() {
-    let disk = SimDisk::with_content(current());
+    let disk = disk_with(current());
     Stepped::open(&disk, &forgetful()).unwrap().apply(&raise(released::FEATURE_LEVEL + 1));
     assert!(matches!(downgrade_on(disk.clone()), Err(StoreError::CannotDowngrade(4))));
     assert!(disk.content().contains_key(MANIFEST_FILE));
@@ -109,10 +109,10 @@ fn there_is_no_way_back_from_a_higher_feature_level() {
 
 #[test]
 fn an_old_copy_of_the_database_does_not_replace_a_newer_state() {
-    let disk = SimDisk::with_content(database());
+    let disk = disk_with(database());
     Stepped::open(&disk, &forgetful()).unwrap().run_until(LAST + 1).unwrap();
     let mixed: Image = disk.content().into_iter().chain(database()).collect();
-    let disk = SimDisk::with_content(mixed.clone());
+    let disk = disk_with(mixed.clone());
     assert!(matches!(open(&disk), Err(StoreError::Outdated { .. })));
     assert!(matches!(downgrade_on(disk.clone()), Err(StoreError::Outdated { .. })));
     assert!(disk.content() == mixed);
@@ -120,8 +120,8 @@ fn an_old_copy_of_the_database_does_not_replace_a_newer_state() {
 
 #[test]
 fn a_damaged_fence_does_not_stop_the_store() {
-    let disk = SimDisk::with_content(database());
+    let disk = disk_with(database());
     open(&disk).unwrap();
-    disk.flip(released::FILE, 2);
+    flip(&disk, released::FILE, 2);
     assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
 }

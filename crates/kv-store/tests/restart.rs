@@ -7,7 +7,7 @@ use kv_store::{Options, Position, Store, StoreError};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use crate::support::sim_disk::SimDisk;
+use crate::support::sim_disk::{disk_with, new_disk};
 use crate::support::workload::{Stepped, apply_until, assert_same, forgetful, reference};
 use crate::support::{encode, entry};
 
@@ -46,15 +46,15 @@ fn a_restarted_store_continues_where_it_stopped() {
 
 #[test]
 fn garbage_stays_garbage_after_a_restart_at_any_batch() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let mut node = Stepped::open(&disk, &forgetful()).expect("it opens");
     for last in (1..40).chain((40..2_000).step_by(40)) {
         node.run_until(last).expect("the disk works");
-        let copy = SimDisk::with_content(disk.content());
+        let copy = disk_with(disk.content());
         let mut reopened = Stepped::open(&copy, &forgetful()).expect("it opens");
         assert_same(&reopened.store, &node.store);
         reopened.run_until(last + 70).expect("the disk works");
-        let again = Store::open_on(SimDisk::with_content(copy.content()), &forgetful());
+        let again = Store::open_on(disk_with(copy.content()), &forgetful());
         assert_same(&again.expect("it opens"), &reference(&forgetful(), last + 70));
     }
 }

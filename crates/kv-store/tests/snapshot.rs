@@ -6,7 +6,7 @@ use kv_store::snapshot::{Restore, SnapshotError, Verifier, verify};
 use kv_store::{Options, Retention, Store};
 use tempfile::TempDir;
 
-use crate::support::sim_disk::{Dice, SimDisk, left_by};
+use crate::support::sim_disk::{Dice, SimDisk, disk_with, left_by, new_disk};
 use crate::support::workload::{Stepped, apply_until, assert_same, forgetful, reference};
 
 fn place() -> (TempDir, PathBuf) {
@@ -138,7 +138,7 @@ fn a_store_continues_until_it_is_replaced() {
 fn after_a_failure_at_any_step_the_old_or_the_new_state_is_complete() {
     let (_dir, path) = place();
     let original = store(&path, &forgetful(), 1_000);
-    let (sent, old) = (pieces(&original), SimDisk::default());
+    let (sent, old) = (pieces(&original), new_disk());
     apply_until(&mut Store::open_on(old.clone(), &forgetful()).expect("empty"), 200).unwrap();
     let (before, mut dice) = (reference(&forgetful(), 200), Dice(8));
     let install = |disk: &SimDisk| -> Result<(), SnapshotError> {
@@ -147,15 +147,15 @@ fn after_a_failure_at_any_step_the_old_or_the_new_state_is_complete() {
         restore.finish()?.put_in_place()?;
         Ok(Stepped::open(disk, &forgetful()).map(drop)?)
     };
-    let whole = SimDisk::with_content(old.content());
+    let whole = disk_with(old.content());
     install(&whole).expect("the disk works");
-    for step in 0..=whole.steps() {
-        for fail in [SimDisk::fail_power_at, SimDisk::fail_once_at] {
-            let disk = SimDisk::with_content(old.content());
+    for step in 0..=whole.changes() {
+        for fail in [SimDisk::fail_power_at, |disk: &SimDisk, at| disk.fail_once_at(at, true)] {
+            let disk = disk_with(old.content());
             fail(&disk, step);
             let is_done = install(&disk).is_ok();
             for image in left_by(&disk, &mut dice) {
-                let left = SimDisk::with_content(image);
+                let left = disk_with(image);
                 kv_store::snapshot::remove_partial(left.clone()).expect("the disk works");
                 let left = Store::open_on(left, &forgetful()).expect("it opens");
                 let is_new = is_done || left.applied_index() > 200;

@@ -4,7 +4,7 @@ use kv_proto::{Command, Compact, Delete, FEATURE_LEVEL, Range, Revision};
 use kv_store::{Options, Retention, Store};
 
 use crate::support::encode;
-use crate::support::sim_disk::{Dice, SimDisk};
+use crate::support::sim_disk::{Dice, SimDisk, disk_with, new_disk};
 use crate::support::workload::{Stepped, assert_same, numbered, raise, unscrubbed};
 
 const KEYS: u64 = 2_000;
@@ -24,7 +24,7 @@ fn options() -> Options {
 
 /// Puts every key once, not in their order.
 fn filled() -> (SimDisk, Stepped) {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let mut node = Stepped::open(&disk, &options()).unwrap();
     (0..KEYS).for_each(|key| node.put(key * 1_009 % KEYS, PAIR_BYTES - 20));
     node.step().unwrap();
@@ -45,7 +45,7 @@ fn idle(node: &mut Stepped, disk: &SimDisk) {
         node.store.sweep(1_000).unwrap();
     }
     let mut before = 0;
-    while std::mem::replace(&mut before, disk.steps()) != disk.steps() {
+    while std::mem::replace(&mut before, disk.changes()) != disk.changes() {
         node.step().unwrap();
     }
 }
@@ -70,7 +70,7 @@ fn a_start_reads_the_keys_and_a_read_what_it_returns() {
     let (disk, mut node) = filled();
     overwrite(&mut node, &mut Dice(2), 2 * KEYS);
     // As after a loss of power.
-    let disk = SimDisk::with_content(disk.after_power_loss(|| false));
+    let disk = disk_with(disk.after_power_loss(|| false));
     let store = Stepped::open(&disk, &options()).unwrap().store;
     assert!(disk.read_bytes() < disk.used_bytes() / 20, "{} bytes", disk.read_bytes());
     let read_for = |range: Range| {
@@ -85,7 +85,7 @@ fn a_start_reads_the_keys_and_a_read_what_it_returns() {
 
 #[test]
 fn neighbours_are_read_together() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let mut node = Stepped::open(&disk, &options()).unwrap();
     (0..500).for_each(|key| node.put(key, 100));
     drop(node);
@@ -107,7 +107,7 @@ fn a_compaction_to_the_revision_of_a_deletion_frees_its_space_without_further_en
         assert_eq!(node.store.size_on_disk(), disk.used_bytes() as u64);
 
         // The deletions stay for watches, also across a restart.
-        let again = Store::open_on(SimDisk::with_content(disk.content()), &options()).unwrap();
+        let again = Store::open_on(disk_with(disk.content()), &options()).unwrap();
         assert_same(&again, &node.store);
         let feed = again.feed().unwrap();
         let start = feed.after(Revision::new(again.revision().get() - 1)).unwrap();

@@ -3,7 +3,7 @@
 use kv_store::snapshot::Restore;
 use kv_store::{Options, Steps, Store};
 
-use crate::support::sim_disk::SimDisk;
+use crate::support::sim_disk::{SimDisk, new_disk};
 use crate::support::workload::{apply_until, assert_same, forgetful, reference};
 
 fn options() -> Options {
@@ -19,31 +19,31 @@ fn open(disk: &SimDisk) -> (Store, Steps) {
 
 #[test]
 fn only_a_step_writes_and_on_a_full_disk_it_only_looks_for_space() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let (mut store, steps) = open(&disk);
     steps.step();
     apply_until(&mut store, 50).expect("applied");
-    let before = disk.steps();
+    let before = disk.changes();
     std::thread::yield_now();
-    assert_eq!((store.durable().index, disk.steps()), (0, before), "nothing has happened");
+    assert_eq!((store.durable().index, disk.changes()), (0, before), "nothing has happened");
     steps.step();
     assert_eq!(store.durable().index, 50);
-    disk.set_room(Some(0));
+    disk.set_quota(Some(0));
     apply_until(&mut store, 80).expect("applied");
     for _ in 0..3 {
         steps.step();
         assert_eq!(store.durable().index, 50, "there is no room");
     }
-    disk.set_room(None);
+    disk.set_quota(None);
     steps.step();
     assert_eq!(store.durable().index, 80);
     // A store in the middle of a batch can be dropped as well.
-    disk.set_room(Some(0));
+    disk.set_quota(Some(0));
     apply_until(&mut store, 90).expect("applied");
     steps.step();
     drop(store);
     steps.step();
-    disk.set_room(None);
+    disk.set_quota(None);
     let (mut store, _steps) = open(&disk);
     assert_eq!(store.applied_index(), 80);
     apply_until(&mut store, 90).expect("applied");
@@ -53,16 +53,16 @@ fn only_a_step_writes_and_on_a_full_disk_it_only_looks_for_space() {
 #[test]
 fn the_same_steps_write_the_same_bytes() {
     let live = || {
-        let disk = SimDisk::default();
+        let disk = new_disk();
         for life in 1..=3 {
             let (mut store, steps) = open(&disk);
             for batch in 1..=10 {
-                disk.set_room((batch % 4 == 3).then_some(0));
+                disk.set_quota((batch % 4 == 3).then_some(0));
                 apply_until(&mut store, life * 300 + batch * 25).expect("applied");
                 steps.step();
             }
         }
-        (disk.steps(), disk.after_power_loss(|| true))
+        (disk.changes(), disk.after_power_loss(|| true))
     };
     let (first, second) = (live(), live());
     assert_eq!(first.0, second.0, "as many writes and syncs");
@@ -71,12 +71,12 @@ fn the_same_steps_write_the_same_bytes() {
 
 #[test]
 fn a_snapshot_is_put_together_in_what_a_test_holds() {
-    let disk = SimDisk::default();
+    let disk = new_disk();
     let (mut store, steps) = open(&disk);
     apply_until(&mut store, 300).expect("applied");
     steps.step();
     let mut source = store.snapshot().expect("it has a file");
-    let draft = SimDisk::default();
+    let draft = new_disk();
     let mut restore = Restore::begin_on(draft.clone()).expect("there is room");
     while let Some(piece) = source.next_piece().expect("it can be read") {
         restore.take(&piece).expect("it is whole");

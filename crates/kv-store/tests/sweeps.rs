@@ -12,7 +12,7 @@ use kv_store::snapshot::Restore;
 use kv_store::{Applied, ChangeSearch, Options, Previous, Store};
 
 use crate::rights::encoded;
-use crate::support::sim_disk::{Dice, SimDisk};
+use crate::support::sim_disk::{Dice, SimDisk, disk_with, new_disk};
 use crate::support::workload::{lease_command, tick};
 use crate::support::{at, enclose, encode, entry};
 
@@ -34,10 +34,10 @@ fn uncached() -> Options {
 
 impl Twins {
     fn new(level: u32, options: &Options) -> Self {
-        let disk = SimDisk::default();
+        let disk = new_disk();
         let mut deferring = open(&disk, options);
         deferring.defer_deletions(0);
-        let immediate = open(&SimDisk::default(), &Options::default());
+        let immediate = open(&new_disk(), &Options::default());
         let mut twins = Self { deferring, disk, immediate, log: Vec::new() };
         twins.apply(encoded(&ClusterCommand::RaiseFeatureLevel(level)));
         if level == FEATURE_LEVEL {
@@ -118,7 +118,7 @@ impl Twins {
     }
 
     fn after_crash(&self) -> Store {
-        open(&SimDisk::with_content(self.disk.after_power_loss(|| false)), &uncached())
+        open(&disk_with(self.disk.after_power_loss(|| false)), &uncached())
     }
 }
 

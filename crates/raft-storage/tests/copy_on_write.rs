@@ -5,7 +5,7 @@ use raft_core::{Index, Write};
 use raft_storage::{Log, Options, Room, WriteError};
 
 use crate::common::{
-    SECTOR, SimDisk, all_entries, at, filler, matches, model_of, open, options, write,
+    SECTOR, SimDisk, all_entries, at, filler, matches, model_of, new_disk, open, options, write,
 };
 
 /// Returns a write of one entry that fills this number of sectors.
@@ -23,18 +23,18 @@ fn is_refused(appended: Result<(), WriteError>) -> bool {
 
 #[test]
 fn a_refused_write_waits_and_changes_nothing() {
-    let (disk, options) = (SimDisk::new(), options(16));
+    let (disk, options) = (new_disk(), options(16));
     let (mut log, _) = open(&disk, &options);
     let writes = [entry(1, 1, 1), entry(1, 2, 1), entry(1, 3, 4), entry(2, 3, 1)];
     log.append(&writes[..2]).expect("there is room");
     disk.copy_on_write();
     for room in [0, 2] {
-        disk.set_capacity(Some(disk.used() + room * SECTOR));
+        disk.set_quota(Some(room * SECTOR));
         assert!(is_refused(log.append(&writes[2..3])), "room for {room} sectors of 4");
         assert_eq!((log.room(), log.last().index), (Room::Scarce, Index::new(2)));
         assert_eq!(all_entries(&mut log).len(), 2, "reads go on");
     }
-    disk.set_capacity(None);
+    disk.set_quota(None);
     log.look_for_room();
     log.append(&writes[2..]).expect("there is room again");
     assert_eq!(log.room(), Room::Ample);
@@ -45,28 +45,28 @@ fn a_refused_write_waits_and_changes_nothing() {
 
 #[test]
 fn a_refused_write_does_not_remove_the_entries_that_it_should_replace() {
-    let (disk, options) = (SimDisk::new(), options(16));
+    let (disk, options) = (new_disk(), options(16));
     let (mut log, _) = open(&disk, &options);
     let writes: Vec<Write> = (1..=5).map(|index| entry(1, index, 1)).collect();
     log.append(&writes).expect("there is room");
     disk.copy_on_write();
-    disk.set_capacity(Some(disk.used()));
+    disk.set_quota(Some(0));
     assert!(is_refused(log.append(&[entry(2, 3, 1)])));
     assert_eq!(log.last(), at(1, 5));
     let entries = all_entries(&mut log);
-    disk.set_capacity(None);
+    disk.set_quota(None);
     assert_eq!(entries, all_entries(&mut open(&disk.copy(), &options).0));
 }
 
 #[test]
 fn the_reserve_gives_space_for_writes_and_is_restored_later() {
-    let (disk, usual) = (SimDisk::new(), options(8));
+    let (disk, usual) = (new_disk(), options(8));
     let options = Options { reserve_bytes: 8 * SECTOR as u64, ..usual };
     let (mut log, _) = open(&disk, &options);
-    let has_reserve = || disk.snapshot().contains_key("reserve");
+    let has_reserve = || disk.content().contains_key("reserve");
     disk.copy_on_write();
-    disk.reserve_room();
-    disk.set_capacity(Some(disk.used()));
+    disk.enable_preallocation();
+    disk.set_quota(Some(0));
     log.append(&[entry(1, 1, 2)]).expect("the reserve makes room");
     assert!(!has_reserve());
     assert_eq!(log.room(), Room::Scarce, "that room is for votes");
@@ -74,7 +74,7 @@ fn the_reserve_gives_space_for_writes_and_is_restored_later() {
     log.look_for_room();
     assert!(!has_reserve());
     assert_eq!(log.room(), Room::Scarce);
-    disk.set_capacity(Some(disk.used() + 17 * SECTOR));
+    disk.set_quota(Some(17 * SECTOR));
     log.look_for_room();
     assert!(has_reserve());
     assert_eq!(log.room(), Room::Ample);
@@ -83,13 +83,13 @@ fn the_reserve_gives_space_for_writes_and_is_restored_later() {
 /// Opening a log writes its last batch again.
 #[test]
 fn a_log_on_a_full_disk_is_opened_with_the_space_of_the_reserve() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let options = Options { reserve_bytes: 8 * SECTOR as u64, ..options(8) };
     let (mut log, _) = open(&disk, &options);
     log.append(&[entry(1, 1, 2)]).expect("there is room");
     drop(log);
     disk.copy_on_write();
-    disk.set_capacity(Some(disk.used()));
+    disk.set_quota(Some(0));
     assert_eq!(all_entries(&mut open(&disk, &options).0).len(), 1);
 }
 
@@ -120,24 +120,24 @@ fn after_a_refused_write_no_loss_of_power_looks_like_damage() {
                 return 0;
             }
             disk.copy_on_write();
-            disk.set_capacity(Some(disk.used() + 3 * SECTOR));
+            disk.set_quota(Some(3 * SECTOR));
             match log.append(&[entry(1, 3, 4)]) {
-                Err(WriteError::NoSpace { .. }) => disk.set_capacity(None),
+                Err(WriteError::NoSpace { .. }) => disk.set_quota(None),
                 _ => return before.len(),
             }
             let acknowledged =
                 after.iter().take_while(|write| log.append(std::slice::from_ref(*write)).is_ok());
             before.len() + acknowledged.count()
         };
-        let whole = SimDisk::new();
+        let whole = new_disk();
         assert_eq!(run(&whole), before.len() + after.len(), "{name}");
         let refused = [&before[..], &[entry(1, 3, 4)]].concat();
         let writes = [&before[..], &after].concat();
         for moment in 0..whole.changes() {
-            let disk = SimDisk::new();
-            disk.power_off_at(moment);
+            let disk = new_disk();
+            disk.fail_power_at(moment);
             let acknowledged = run(&disk);
-            disk.set_capacity(None);
+            disk.set_quota(None);
             let sectors = disk.unsynced().len().min(7);
             for names in 0..=disk.unsynced_names() {
                 for subset in 0..1_usize << sectors {

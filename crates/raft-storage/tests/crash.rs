@@ -4,8 +4,8 @@ use raft_core::{Index, Write};
 use raft_storage::{Log, Options};
 
 use crate::common::{
-    SECTOR, SimDisk, all_entries, command, config, filler, matches, model_of, noop, open, options,
-    write,
+    SECTOR, SimDisk, all_entries, command, config, filler, matches, model_of, new_disk, noop, open,
+    options, write,
 };
 
 const FIRST: &str = "00000001.log";
@@ -60,11 +60,11 @@ fn the_power_may_fail_at_every_change() {
     for sectors in [4, 6, 9, 64] {
         let options = options(sectors);
         let writes = flat(&story());
-        let whole = SimDisk::new();
+        let whole = new_disk();
         run(&whole, &options, &story());
         for moment in 0..=whole.changes() {
-            let disk = SimDisk::new();
-            disk.power_off_at(moment);
+            let disk = new_disk();
+            disk.fail_power_at(moment);
             let (acknowledged, begun) = run(&disk, &options, &story());
             let count = disk.unsynced().len().min(10);
             for names in 0..=disk.unsynced_names() {
@@ -89,16 +89,16 @@ fn the_power_may_fail_while_segments_are_only_reserved() {
     for sectors in [4, 6, 9] {
         let options = Options { background: true, reserve_bytes: 2048, ..options(sectors) };
         let fresh = || {
-            let disk = SimDisk::new();
-            disk.reserve_room();
+            let disk = new_disk();
+            disk.enable_preallocation();
             disk
         };
         let whole = fresh();
         run(&whole, &options, &batches);
-        reserved += whole.reserved_sectors();
+        reserved += whole.preallocated_sectors(".log");
         for moment in 0..=whole.changes() + 2 {
             let disk = fresh();
-            disk.power_off_at(moment);
+            disk.fail_power_at(moment);
             let (acknowledged, begun) = run(&disk, &options, &batches);
             let count = disk.unsynced().len().min(6);
             for names in 0..=disk.unsynced_names() {
@@ -126,10 +126,10 @@ fn every_subset_of_the_sectors_of_the_last_batch_may_be_there() {
         ],
     ];
     let writes = flat(&batches);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&batches[0]).expect("the first batch");
-    disk.fail_next_sync();
+    disk.fail_next("sync", ".log");
     log.append(&batches[1]).expect_err("the sync fails");
     let count = disk.unsynced().len();
     assert_eq!(count, 12, "every subset of twelve sectors");
@@ -148,10 +148,10 @@ fn remains_of_a_torn_batch_never_become_part_of_a_later_one() {
     // If B's sectors were still there, B would continue A, although B was never written again.
     let options = options(16);
     let (a, b) = (write(1, 0, vec![noop(1, 1)]), write(1, 0, vec![command(1, 2, b"ghost")]));
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![])]).expect("something before");
-    disk.fail_next_sync();
+    disk.fail_next("sync", ".log");
     log.append(&[a.clone(), b]).expect_err("the sync fails");
     drop(log);
     let disk = disk.crash(|nth| nth == 1, 0);
@@ -169,12 +169,12 @@ fn recovery_itself_may_be_cut_short_at_every_change() {
     let options = options(32);
     let batches = story();
     let writes = flat(&batches);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     for batch in &batches[..4] {
         log.append(batch).expect("written");
     }
-    disk.fail_next_sync();
+    disk.fail_next("sync", ".log");
     log.append(&batches[4]).expect_err("the sync fails");
     drop(log);
     let acknowledged = batches[..4].iter().map(Vec::len).sum();
@@ -186,7 +186,7 @@ fn recovery_itself_may_be_cut_short_at_every_change() {
         check(&undisturbed, &options, &writes, acknowledged);
         for moment in before..undisturbed.changes() {
             let again = after.copy();
-            again.power_off_at(moment);
+            again.fail_power_at(moment);
             assert!(Log::open(again.clone(), &options).is_err(), "the power is off");
             for kept in 0..1_usize << again.unsynced().len().min(6) {
                 let after = again.crash(|nth| kept >> nth & 1 == 1, again.unsynced_names());
@@ -201,9 +201,9 @@ fn recovered_writes_are_durable_even_if_they_were_never_synced_before() {
     // The process is killed between its write and its sync: the next one finds the bytes in the
     // system's memory, and takes them for durable. So opening has to make them durable.
     let options = options(16);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
-    disk.fail_next_sync();
+    disk.fail_next("sync", ".log");
     log.append(&[write(1, 0, vec![noop(1, 1)])]).expect_err("killed before the sync");
     drop(log);
     let (log, recovered) = open(&disk, &options);
@@ -215,14 +215,14 @@ fn recovered_writes_are_durable_even_if_they_were_never_synced_before() {
 #[test]
 fn every_cut_at_a_sector_is_a_prefix_of_what_was_acknowledged() {
     let options = options(64);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let writes = flat(&story());
     run(&disk, &options, &story());
     let bytes = disk.bytes(FIRST);
     let mut last = 0;
     for cut in (0..=bytes.len()).step_by(SECTOR) {
         let after = disk.crash(|_| true, 9);
-        after.tamper(FIRST, |bytes| bytes[cut..].fill(0));
+        after.corrupt(FIRST, |bytes| bytes[cut..].fill(0));
         let (mut log, recovered) = open(&after, &options);
         // If the hard-state copy was written since, the cut is detected.
         let is_noticed = recovered.damage.is_some();
@@ -237,21 +237,21 @@ fn every_cut_at_a_sector_is_a_prefix_of_what_was_acknowledged() {
 #[test]
 fn every_cut_of_the_file_keeps_a_prefix_and_is_reported() {
     let options = options(12);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let writes = flat(&story());
     run(&disk, &options, &story()[..3]);
     let bytes = disk.bytes(FIRST);
     for cut in 0..bytes.len() {
         let after = disk.crash(|_| true, 9);
-        after.tamper(FIRST, |bytes| bytes.truncate(cut));
-        let before = after.snapshot();
+        after.corrupt(FIRST, |bytes| bytes.truncate(cut));
+        let before = after.content();
         let (mut log, recovered) = open(&after, &options);
         let damage = recovered.damage.clone().expect("segments never get shorter");
         assert!(damage.to_string().contains("00000001.log"), "{damage}");
         let is_prefix =
             (0..=writes.len()).any(|n| matches(&mut log, &recovered, &model_of(&writes[..n])));
         assert!(is_prefix, "cut at {cut}");
-        assert_eq!(after.snapshot(), before, "a damaged log is left as it is");
+        assert_eq!(after.content(), before, "a damaged log is left as it is");
     }
 }
 
@@ -266,7 +266,7 @@ fn a_crash_in_the_middle_of_compaction_loses_nothing_and_leaves_nothing() {
         }
         log
     };
-    let whole = SimDisk::new();
+    let whole = new_disk();
     let mut log = fill(&whole);
     let before = whole.changes();
     log.compact(Index::new(8)).expect("compacted");
@@ -276,11 +276,11 @@ fn a_crash_in_the_middle_of_compaction_loses_nothing_and_leaves_nothing() {
     drop(log);
     // Recycled segments are removed at the next start.
     drop(open(&whole, &options));
-    let files = whole.snapshot().len();
+    let files = whole.content().len();
     for moment in before..end {
-        let disk = SimDisk::new();
+        let disk = new_disk();
         let mut log = fill(&disk);
-        disk.power_off_at(moment);
+        disk.fail_power_at(moment);
         log.compact(Index::new(8)).expect_err("the power is off");
         drop(log);
         for names in 0..=disk.unsynced_names() {
@@ -290,7 +290,7 @@ fn a_crash_in_the_middle_of_compaction_loses_nothing_and_leaves_nothing() {
             assert!(recovered.start.index == start || recovered.start.index == Index::ZERO);
             let entries = all_entries(&mut log);
             assert_eq!(entries.last().map(|entry| entry.at.index), Some(Index::new(12)));
-            let left = after.snapshot().len();
+            let left = after.content().len();
             assert!(recovered.start.index == Index::ZERO || left == files, "{left} files left");
         }
     }
@@ -301,10 +301,10 @@ fn a_crash_in_the_middle_of_compaction_loses_nothing_and_leaves_nothing() {
 /// lost: the node could have voted for another candidate in the same term.
 #[test]
 fn the_hard_state_copy_is_durable_after_opening() {
-    let (disk, options) = (SimDisk::new(), options(8));
+    let (disk, options) = (new_disk(), options(8));
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![noop(1, 1)])]).expect("written");
-    disk.fail_next_sync_of_witness();
+    disk.fail_next("sync", "witness");
     log.append(&[write(2, 0, vec![noop(2, 2)])]).expect_err("the process ends here");
     drop(log);
     let (log, recovered) = open(&disk, &options);

@@ -7,7 +7,8 @@ use raft_core::{Index, NodeId, Write};
 use raft_storage::{BadSector, Damage, Fault, Log, OpenError, Options, ReadError, WriteError};
 
 use crate::common::{
-    SECTOR, SimDisk, all_entries, command, filler, matches, model_of, noop, open, options, write,
+    SECTOR, SimDisk, all_entries, command, filler, matches, model_of, new_disk, noop, open,
+    options, write,
 };
 
 const FIRST: &str = "00000001.log";
@@ -27,7 +28,7 @@ fn batches() -> Vec<Vec<Write>> {
 }
 
 fn written(options: &Options, batches: &[Vec<Write>]) -> SimDisk {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, options);
     for batch in batches {
         log.append(batch).expect("written");
@@ -39,7 +40,7 @@ fn written(options: &Options, batches: &[Vec<Write>]) -> SimDisk {
 /// Opens a log that must be damaged, and checks the rules: the readable entries are right, no file
 /// was changed, and nothing can be written.
 fn damage_of(disk: &SimDisk, options: &Options, writes: &[Write]) -> Damage {
-    let before = disk.snapshot();
+    let before = disk.content();
     let (mut log, recovered) = open(disk, options);
     let damage = recovered.damage.clone().expect("the damage is noticed");
     let is_prefix =
@@ -49,7 +50,7 @@ fn damage_of(disk: &SimDisk, options: &Options, writes: &[Write]) -> Damage {
     assert!(matches!(refused, WriteError::Damaged(_)));
     log.compact(Index::new(1)).expect_err("a damaged log is not compacted");
     drop(log);
-    assert_eq!(disk.snapshot(), before, "a damaged log is left exactly as it is");
+    assert_eq!(disk.content(), before, "a damaged log is left exactly as it is");
     damage
 }
 
@@ -61,16 +62,16 @@ fn every_flipped_bit_of_a_log_is_damage_and_never_wrong_data() {
     let disk = good.copy();
     for bit in 0..good.bytes(FIRST).len() * 8 {
         let flip = |bytes: &mut Vec<u8>| bytes[bit / 8] ^= 1 << (bit % 8);
-        disk.tamper(FIRST, flip);
+        disk.corrupt(FIRST, flip);
         let damage = damage_of(&disk, &options, &writes);
         let sector = bit / 8 / SECTOR * SECTOR;
         assert_eq!(
             (damage.file.as_str(), damage.offset_bytes),
             ("data/00000001.log", sector as u64)
         );
-        disk.tamper(FIRST, flip);
+        disk.corrupt(FIRST, flip);
     }
-    assert_eq!(disk.snapshot(), good.snapshot());
+    assert_eq!(disk.content(), good.content());
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn every_zeroed_sector_is_damage_except_in_the_last_batch() {
     let used = used.expect("something was written") + 1;
     for sector in 0..used {
         let disk = good.copy();
-        disk.tamper(FIRST, |bytes| bytes[sector * SECTOR..][..SECTOR].fill(0));
+        disk.corrupt(FIRST, |bytes| bytes[sector * SECTOR..][..SECTOR].fill(0));
         let (mut log, recovered) = open(&disk.copy(), &options);
         if recovered.damage.is_some() {
             damage_of(&disk, &options, &writes);
@@ -106,7 +107,7 @@ fn every_zeroed_run_of_sectors_that_spares_a_later_batch_is_damage() {
     for start in 0..last_batch {
         for end in start + 1..=last_batch {
             let disk = good.copy();
-            disk.tamper(FIRST, |bytes| bytes[start * SECTOR..end * SECTOR].fill(0));
+            disk.corrupt(FIRST, |bytes| bytes[start * SECTOR..end * SECTOR].fill(0));
             damage_of(&disk, &options, &writes);
         }
     }
@@ -120,7 +121,7 @@ fn swapped_sectors_are_damage_and_say_where_they_belong() {
     for a in 0..9 {
         for b in a + 1..9 {
             let disk = good.copy();
-            disk.tamper(FIRST, |bytes| {
+            disk.corrupt(FIRST, |bytes| {
                 let (head, tail) = bytes.split_at_mut(b * SECTOR);
                 head[a * SECTOR..][..SECTOR].swap_with_slice(&mut tail[..SECTOR]);
             });
@@ -150,7 +151,7 @@ fn a_sector_of_an_earlier_log_at_the_same_place_is_damage() {
     for sector in 0..9 {
         let mixed = disk.copy();
         let range = sector * SECTOR..(sector + 1) * SECTOR;
-        mixed.tamper(FIRST, |bytes| bytes[range.clone()].copy_from_slice(&old[range.clone()]));
+        mixed.corrupt(FIRST, |bytes| bytes[range.clone()].copy_from_slice(&old[range.clone()]));
         let damage = damage_of(&mixed, &options, &batches().concat());
         assert_eq!(damage.fault, Fault::Sector(BadSector::Checksum));
     }
@@ -161,10 +162,10 @@ fn a_lost_write_that_leaves_a_stale_record_breaks_the_chain() {
     // A torn record is removed and another takes its place, but the disk loses both: it shows the
     // torn one again, whole. The record after it gives that away.
     let options = options(16);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![noop(1, 1)])]).expect("written");
-    disk.fail_next_sync();
+    disk.fail_next("sync", ".log");
     log.append(&[write(1, 1, vec![command(1, 2, b"stale")])]).expect_err("the sync fails");
     drop(log);
     let stale = disk.bytes(FIRST);
@@ -176,7 +177,7 @@ fn a_lost_write_that_leaves_a_stale_record_breaks_the_chain() {
         log.append(&writes[writes.len() - 1..]).expect("written");
     }
     drop(log);
-    disk.tamper(FIRST, |bytes| bytes[2 * SECTOR..3 * SECTOR].copy_from_slice(&stale[1024..1536]));
+    disk.corrupt(FIRST, |bytes| bytes[2 * SECTOR..3 * SECTOR].copy_from_slice(&stale[1024..1536]));
     // The stale record looks valid until the next record contradicts it.
     writes.insert(1, write(1, 1, vec![command(1, 2, b"stale")]));
     let damage = damage_of(&disk, &options, &writes[..2]);
@@ -189,9 +190,9 @@ fn a_stale_sector_within_a_record_does_not_belong_to_it() {
     // As before, but of two sectors only the second is the stale one: both are intact and in their
     // places, and do not belong together.
     let options = options(16);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
-    disk.fail_next_sync();
+    disk.fail_next("sync", ".log");
     log.append(&[write(1, 0, vec![filler(1, 1, 700)])]).expect_err("the sync fails");
     drop(log);
     let stale = disk.bytes(FIRST);
@@ -199,7 +200,7 @@ fn a_stale_sector_within_a_record_does_not_belong_to_it() {
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(2, 0, vec![filler(2, 1, 700)])]).expect("written");
     drop(log);
-    disk.tamper(FIRST, |bytes| bytes[2 * SECTOR..3 * SECTOR].copy_from_slice(&stale[1024..1536]));
+    disk.corrupt(FIRST, |bytes| bytes[2 * SECTOR..3 * SECTOR].copy_from_slice(&stale[1024..1536]));
     let damage = damage_of(&disk, &options, &[]);
     let rule = "its sectors do not belong together";
     assert_eq!((damage.offset_bytes, damage.fault), (512, Fault::Record { rule }));
@@ -211,7 +212,7 @@ fn four_segments() -> (SimDisk, Options, Vec<Write>) {
     let batches: Vec<Vec<Write>> =
         (1..=14).map(|n| vec![write(1, n - 1, vec![filler(1, n, 200)])]).collect();
     let disk = written(&options, &batches);
-    let segments = disk.snapshot().into_keys().filter(|name| name.starts_with("0000"));
+    let segments = disk.content().into_keys().filter(|name| name.starts_with("0000"));
     assert_eq!(segments.count(), 4);
     (disk, options, batches.concat())
 }
@@ -223,7 +224,7 @@ fn every_sector_of_a_log_of_many_segments_may_be_zeroed() {
         let name = format!("0000000{number}.log");
         for sector in 0..5 {
             let disk = good.copy();
-            disk.tamper(&name, |bytes| bytes[sector * SECTOR..][..SECTOR].fill(0));
+            disk.corrupt(&name, |bytes| bytes[sector * SECTOR..][..SECTOR].fill(0));
             let is_last_batch = number == 4 && sector == 2;
             let was_unwritten = number == 4 && sector > 2;
             if is_last_batch || was_unwritten {
@@ -242,7 +243,7 @@ fn a_whole_segment_gone_back_to_unwritten_is_damage() {
     let (good, options, writes) = four_segments();
     for name in [FIRST, SECOND] {
         let disk = good.copy();
-        disk.tamper(name, |bytes| bytes.fill(0));
+        disk.corrupt(name, |bytes| bytes.fill(0));
         damage_of(&disk, &options, &writes);
     }
 }
@@ -255,8 +256,8 @@ fn anything_written_behind_a_torn_batch_in_a_later_segment_is_damage() {
     let options = options(4);
     let batches = [1, 2].map(|n| vec![write(1, 0, vec![filler(1, n, 700)])]);
     let disk = written(&options, &batches);
-    disk.tamper(FIRST, |bytes| bytes[2 * SECTOR..3 * SECTOR].fill(0));
-    disk.tamper(SECOND, |bytes| bytes[..2 * SECTOR].fill(0));
+    disk.corrupt(FIRST, |bytes| bytes[2 * SECTOR..3 * SECTOR].fill(0));
+    disk.corrupt(SECOND, |bytes| bytes[..2 * SECTOR].fill(0));
     let damage = damage_of(&disk, &options, &batches.concat());
     assert_eq!((damage.file.as_str(), damage.fault), ("data/00000002.log", Fault::BehindTheEnd));
 }
@@ -281,15 +282,15 @@ fn segments_that_changed_places_or_sizes_are_damage() {
     let (good, options, writes) = four_segments();
     let disk = good.copy();
     let (first, second) = (disk.bytes(FIRST), disk.bytes(SECOND));
-    disk.tamper(FIRST, |bytes| *bytes = second);
-    disk.tamper(SECOND, |bytes| *bytes = first);
+    disk.corrupt(FIRST, |bytes| *bytes = second);
+    disk.corrupt(SECOND, |bytes| *bytes = first);
     let damage = damage_of(&disk, &options, &writes);
     let misplaced = BadSector::Misplaced { segment: 2, sector: 0 };
     assert_eq!(damage.fault, Fault::Sector(misplaced));
 
     for grown in [SECTOR, 1] {
         let disk = good.copy();
-        disk.tamper(SECOND, |bytes| bytes.resize(bytes.len() + grown, 0));
+        disk.corrupt(SECOND, |bytes| bytes.resize(bytes.len() + grown, 0));
         let size_bytes = (5 * SECTOR + grown) as u64;
         assert_eq!(damage_of(&disk, &options, &writes).fault, Fault::WrongSize { size_bytes });
     }
@@ -298,18 +299,18 @@ fn segments_that_changed_places_or_sizes_are_damage() {
 #[test]
 fn damage_that_happens_while_the_log_is_open_is_an_error_when_it_is_read() {
     let options = options(16);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     for batch in batches() {
         log.append(&batch).expect("written");
     }
     assert_eq!(all_entries(&mut log).len(), 6);
-    disk.tamper(FIRST, |bytes| bytes[4 * SECTOR + 9] ^= 1);
+    disk.corrupt(FIRST, |bytes| bytes[4 * SECTOR + 9] ^= 1);
     let read =
         |log: &mut Log<SimDisk>, index| log.read(Index::new(index), Index::new(index), usize::MAX);
     assert!(matches!(read(&mut log, 3), Err(ReadError::Damaged(_))));
     assert!(read(&mut log, 4).is_ok(), "the others are not touched");
-    disk.tamper(FIRST, |bytes| bytes[7 * SECTOR..].fill(0));
+    disk.corrupt(FIRST, |bytes| bytes[7 * SECTOR..].fill(0));
     assert!(matches!(read(&mut log, 6), Err(ReadError::Damaged(_))));
 }
 
@@ -319,7 +320,7 @@ fn a_damaged_or_missing_meta_file_is_refused() {
     let good = written(&options, &batches());
     for bit in 0..good.bytes("meta").len() * 8 {
         let disk = good.copy();
-        disk.tamper("meta", |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        disk.corrupt("meta", |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
         let refused = Log::open(disk, &options).expect_err("the flip is noticed");
         assert!(matches!(refused, OpenError::DamagedMeta { .. }), "bit {bit}: {refused}");
     }

@@ -6,8 +6,8 @@ use raft_core::{Index, Write};
 use raft_storage::{BadSector, Fault, Log, MemoryLog, OpenError, Options, ReadError, repair};
 
 use crate::common::{
-    Random, SECTOR, SimDisk, at, command, config, filler, matches, model_of, noop, open, options,
-    write,
+    Random, SECTOR, SimDisk, at, command, config, filler, matches, model_of, new_disk, noop, open,
+    options, write,
 };
 
 /// Returns a write that resets the log, which then starts after `index` of `term`.
@@ -99,12 +99,12 @@ fn check(disk: &SimDisk, options: &Options, (acknowledged, begun): (usize, usize
 fn one_refused_call_at_every_moment_is_final_and_loses_nothing() {
     for sectors in [4, 9, 64] {
         let options = Options { reserve_bytes: 4 * SECTOR as u64, ..options(sectors) };
-        let whole = SimDisk::new();
+        let whole = new_disk();
         assert_eq!(live(&whole, &options), (WRITES, WRITES));
         for moment in 0..whole.changes() {
             for is_done in [false, true] {
-                let disk = SimDisk::new();
-                disk.refuse_change(moment, is_done);
+                let disk = new_disk();
+                disk.fail_once_at(moment, is_done);
                 let done = live(&disk, &options);
                 let when = format!("{sectors} sectors, refused change {moment} ({is_done})");
                 // The process ends and starts again. The system still has the unsynced changes.
@@ -125,11 +125,11 @@ fn the_power_may_go_at_every_moment_of_a_life_with_resets_and_compactions() {
     let mut random = Random(7);
     for sectors in [4, 6, 9, 64] {
         let options = options(sectors);
-        let whole = SimDisk::new();
+        let whole = new_disk();
         live(&whole, &options);
         for moment in 0..=whole.changes() {
-            let disk = SimDisk::new();
-            disk.power_off_at(moment);
+            let disk = new_disk();
+            disk.fail_power_at(moment);
             let done = live(&disk, &options);
             let count = disk.unsynced().len();
             for names in 0..=disk.unsynced_names() {
@@ -150,7 +150,7 @@ fn the_power_may_go_at_every_moment_of_a_life_with_resets_and_compactions() {
 #[test]
 fn a_failed_read_is_an_error_and_not_damage() {
     let options = options(6);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     live(&disk, &options);
     let fresh = || disk.crash(|_| true, 9);
     let counted = fresh();
@@ -158,16 +158,16 @@ fn a_failed_read_is_an_error_and_not_damage() {
     drop(open(&counted, &options));
     for nth in before..counted.reads() {
         let disk = fresh();
-        disk.refuse_read(nth);
-        let left = disk.snapshot();
+        disk.fail_read_at(nth);
+        let left = disk.content();
         let refused = Log::open(disk.clone(), &options).expect_err("it cannot be read");
         assert!(matches!(refused, OpenError::Io(_)), "{refused}");
-        assert_eq!(disk.snapshot().keys().collect::<Vec<_>>(), left.keys().collect::<Vec<_>>());
+        assert_eq!(disk.content().keys().collect::<Vec<_>>(), left.keys().collect::<Vec<_>>());
         check(&disk, &options, (WRITES, WRITES), "the next attempt can read");
     }
     let disk = fresh();
     let (mut log, _) = open(&disk, &options);
-    disk.refuse_read(disk.reads());
+    disk.fail_read_at(disk.reads());
     let last = log.last().index;
     assert!(matches!(log.read(last, last, usize::MAX), Err(ReadError::Io(_))));
     assert_eq!(log.read(last, last, usize::MAX).expect("now it can").len(), 1);
@@ -176,19 +176,19 @@ fn a_failed_read_is_an_error_and_not_damage() {
 #[test]
 fn every_call_of_a_repair_may_be_refused() {
     let options = options(6);
-    let good = SimDisk::new();
+    let good = new_disk();
     let (mut log, _) = open(&good, &options);
     for index in 1..=12 {
         log.append(&[write(1, index - 1, vec![filler(1, index, 300)])]).expect("written");
     }
     drop(log);
-    good.tamper("00000002.log", |bytes| bytes[2 * SECTOR + 3] ^= 8);
+    good.corrupt("00000002.log", |bytes| bytes[2 * SECTOR + 3] ^= 8);
     let whole = good.copy();
     let kept = repair(&whole, &options).expect("repaired").expect("it was damaged").kept;
     for moment in good.changes()..whole.changes() {
         for is_done in [false, true] {
             let disk = good.copy();
-            disk.refuse_change(moment, is_done);
+            disk.fail_once_at(moment, is_done);
             repair(&disk, &options).expect_err("the disk refuses");
             let again = repair(&disk, &options).expect("repaired, or found sound");
             assert!(again.is_none_or(|again| again.kept == kept));
@@ -201,7 +201,7 @@ fn every_call_of_a_repair_may_be_refused() {
 
 /// Returns a log of several hundred sectors in several segments, with records of all sizes.
 fn large() -> (SimDisk, Options, Vec<Write>) {
-    let (disk, options) = (SimDisk::new(), options(48));
+    let (disk, options) = (new_disk(), options(48));
     let (mut log, _) = open(&disk, &options);
     let mut random = Random(11);
     let mut writes = Vec::new();
@@ -230,7 +230,7 @@ type Way<'a> = dyn Fn(&mut [u8], &[u8]) + 'a;
 fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
     let (good, options, writes) = large();
     let names: Vec<String> =
-        good.snapshot().into_keys().filter(|name| name.starts_with("0000")).collect();
+        good.content().into_keys().filter(|name| name.starts_with("0000")).collect();
     assert!(names.len() > 3, "{names:?}");
     let mut random = Random(13);
     let (mut damaged, mut undecidable) = (0, 0);
@@ -247,7 +247,7 @@ fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
             for way in ways {
                 let disk = good.copy();
                 let before = disk.bytes(name);
-                disk.tamper(name, |bytes| {
+                disk.corrupt(name, |bytes| {
                     let other = bytes[other * SECTOR..][..SECTOR].to_vec();
                     way(&mut bytes[sector * SECTOR..][..SECTOR], &other);
                 });
@@ -278,7 +278,7 @@ fn a_record_from_another_place_in_the_log_is_reported_as_misplaced() {
     let (good, options, _) = large();
     let disk = good.copy();
     let second = good.bytes("00000002.log");
-    disk.tamper("00000001.log", |bytes| {
+    disk.corrupt("00000001.log", |bytes| {
         bytes[4 * SECTOR..5 * SECTOR].copy_from_slice(&second[4 * SECTOR..5 * SECTOR]);
     });
     let (_, recovered) = open(&disk, &options);

@@ -9,7 +9,8 @@ use raft_storage::thread::{LogEvent, LogRequest, LogThread};
 use raft_storage::{Disk, FileDisk, Log, OpenError, Options, Room, WriteError};
 
 use crate::common::{
-    self, SECTOR, SimDisk, all_entries, filler, matches, model_of, noop, open, options, write,
+    self, SECTOR, SimDisk, all_entries, filler, matches, model_of, new_disk, noop, open, options,
+    write,
 };
 
 /// Segments of eight sectors, and a reserve of the same size.
@@ -23,7 +24,7 @@ fn small(index: u64) -> Write {
 }
 
 fn exists(disk: &SimDisk, name: &str) -> bool {
-    disk.snapshot().contains_key(name)
+    disk.content().contains_key(name)
 }
 
 /// Appends writes of one sector until the disk is full. Returns how many are durable in all.
@@ -40,10 +41,10 @@ fn fill(log: &mut Log<SimDisk>, first: u64) -> u64 {
 
 #[test]
 fn on_a_full_disk_the_reserve_becomes_the_next_segment() {
-    let (disk, options) = (SimDisk::new(), reserving());
+    let (disk, options) = (new_disk(), reserving());
     let (mut log, _) = open(&disk, &options);
     assert!(exists(&disk, "reserve"));
-    disk.set_capacity(Some(disk.used()));
+    disk.set_quota(Some(0));
     let mut rooms = Vec::new();
     let mut next = 1;
     let refused = loop {
@@ -68,9 +69,9 @@ fn on_a_full_disk_the_reserve_becomes_the_next_segment() {
 
 #[test]
 fn a_refused_batch_reports_its_durable_part_and_the_rest_can_be_appended_later() {
-    let (disk, options) = (SimDisk::new(), options(8));
+    let (disk, options) = (new_disk(), options(8));
     let (mut log, _) = open(&disk, &options);
-    disk.set_capacity(Some(disk.used()));
+    disk.set_quota(Some(0));
     let writes: Vec<Write> = (1..=12).map(small).collect();
     let refused = log.append(&writes).expect_err("there is no room for all of them");
     let WriteError::NoSpace { written, .. } = refused else { panic!("{refused}") };
@@ -88,7 +89,7 @@ fn a_refused_batch_reports_its_durable_part_and_the_rest_can_be_appended_later()
         assert_eq!(log.room(), Room::Scarce);
     }
     assert_eq!(all_entries(&mut log).len(), written, "reads go on");
-    disk.set_capacity(None);
+    disk.set_quota(None);
     log.append(&writes[written..]).expect("there is room again");
     assert_eq!(log.room(), Room::Ample);
     drop(log);
@@ -98,28 +99,28 @@ fn a_refused_batch_reports_its_durable_part_and_the_rest_can_be_appended_later()
 
 #[test]
 fn a_refused_file_leaves_nothing_behind() {
-    let (disk, options) = (SimDisk::new(), reserving());
+    let (disk, options) = (new_disk(), reserving());
     let (mut log, _) = open(&disk, &options);
     // Room for a part of a segment, but not for one.
-    disk.set_capacity(Some(disk.used() + 5 * SECTOR));
+    disk.set_quota(Some(5 * SECTOR));
     fill(&mut log, 1);
     log.look_for_room();
-    let names: Vec<_> = disk.snapshot().into_keys().collect();
+    let names: Vec<_> = disk.content().into_keys().collect();
     assert!(names.iter().all(|name| !name.contains("tmp")), "{names:?}");
 }
 
 #[test]
 fn when_space_returns_the_reserve_is_created_again_first() {
-    let (disk, options) = (SimDisk::new(), reserving());
+    let (disk, options) = (new_disk(), reserving());
     let (mut log, _) = open(&disk, &options);
-    disk.set_capacity(Some(disk.used()));
+    disk.set_quota(Some(0));
     let last = fill(&mut log, 1);
-    disk.set_capacity(Some(disk.used() + 8 * SECTOR));
+    disk.set_quota(Some(8 * SECTOR));
     log.look_for_room();
     assert!(exists(&disk, "reserve"), "votes come before anything else");
     // The reserve is there, but the segment that was wanted is not.
     assert_ne!(log.room(), Room::Ample);
-    disk.set_capacity(Some(disk.used() + 8 * SECTOR));
+    disk.set_quota(Some(8 * SECTOR));
     log.look_for_room();
     assert_eq!(log.room(), Room::Ample);
     log.append(&[small(last + 1)]).expect("there is room");
@@ -127,13 +128,13 @@ fn when_space_returns_the_reserve_is_created_again_first() {
 
 #[test]
 fn compaction_on_a_full_disk_uses_the_reserve_and_restores_it() {
-    let (disk, options) = (SimDisk::new(), reserving());
+    let (disk, options) = (new_disk(), reserving());
     let (mut log, _) = open(&disk, &options);
     for index in 1..=20 {
         log.append(&[small(index)]).expect("written");
     }
     // Not even a file of one sector fits: but for the reserve, nothing could be removed.
-    disk.set_capacity(Some(disk.used()));
+    disk.set_quota(Some(0));
     log.compact(Index::new(14)).expect("compacted");
     assert_eq!(log.start().index, Index::new(14));
     assert!(!exists(&disk, "00000001.log") && !exists(&disk, "00000002.log"));
@@ -143,17 +144,17 @@ fn compaction_on_a_full_disk_uses_the_reserve_and_restores_it() {
 
 #[test]
 fn compaction_without_any_space_removes_nothing_and_does_not_fail() {
-    let (disk, options) = (SimDisk::new(), options(8));
+    let (disk, options) = (new_disk(), options(8));
     let (mut log, _) = open(&disk, &options);
     for index in 1..=20 {
         log.append(&[small(index)]).expect("written");
     }
-    disk.set_capacity(Some(disk.used()));
-    let before = disk.snapshot();
+    disk.set_quota(Some(0));
+    let before = disk.content();
     log.compact(Index::new(14)).expect("nothing went wrong");
-    assert_eq!((log.start().index, disk.snapshot()), (Index::ZERO, before));
+    assert_eq!((log.start().index, disk.content()), (Index::ZERO, before));
     log.append(&[small(21)]).expect("the segment has room");
-    disk.set_capacity(None);
+    disk.set_quota(None);
     log.compact(Index::new(14)).expect("now it goes");
     assert_eq!(log.start().index, Index::new(14));
 }
@@ -166,10 +167,10 @@ fn the_power_may_go_at_every_change_on_a_full_disk() {
     // Returns how many writes were acknowledged before the power went.
     let run = |disk: &SimDisk| {
         let Ok((mut log, _)) = Log::open(disk.clone(), &options) else { return 0 };
-        disk.set_capacity(Some(disk.used()));
+        disk.set_quota(Some(0));
         for (nth, write) in writes.iter().enumerate() {
             if nth == 14 {
-                disk.set_capacity(None);
+                disk.set_quota(None);
                 log.look_for_room();
             }
             if log.append(std::slice::from_ref(write)).is_err() {
@@ -178,13 +179,13 @@ fn the_power_may_go_at_every_change_on_a_full_disk() {
         }
         writes.len()
     };
-    let whole = SimDisk::new();
+    let whole = new_disk();
     assert_eq!(run(&whole), writes.len(), "all of it fits");
     for moment in 0..whole.changes() {
-        let disk = SimDisk::new();
-        disk.power_off_at(moment);
+        let disk = new_disk();
+        disk.fail_power_at(moment);
         let acknowledged = run(&disk);
-        disk.set_capacity(None);
+        disk.set_quota(None);
         let sectors = disk.unsynced().len().min(4);
         for names in 0..=disk.unsynced_names() {
             for subset in 0..1_usize << sectors {
@@ -202,7 +203,7 @@ fn the_power_may_go_at_every_change_on_a_full_disk() {
 /// A node that starts on a full disk needs them to decide how much of its log to give up.
 #[test]
 fn the_sizes_of_the_records_are_known_after_a_restart() {
-    let (disk, options) = (SimDisk::new(), options(8));
+    let (disk, options) = (new_disk(), options(8));
     let (mut log, _) = open(&disk, &options);
     log.append(&(1..=5).map(small).collect::<Vec<_>>()).expect("written");
     // Three sectors, which no longer fit into the first segment.
@@ -215,10 +216,10 @@ fn the_sizes_of_the_records_are_known_after_a_restart() {
 
 #[test]
 fn a_changed_reserve_is_created_again() {
-    let (disk, options) = (SimDisk::new(), reserving());
+    let (disk, options) = (new_disk(), reserving());
     drop(open(&disk, &options));
     for change in [(|bytes| bytes[700] = 1) as fn(&mut Vec<u8>), |bytes| bytes.truncate(SECTOR)] {
-        disk.tamper("reserve", change);
+        disk.corrupt("reserve", change);
         drop(open(&disk, &options));
         assert_eq!(disk.bytes("reserve"), vec![0; 8 * SECTOR]);
     }
@@ -228,18 +229,18 @@ fn a_changed_reserve_is_created_again() {
 
 #[test]
 fn an_existing_log_opens_on_a_full_disk_and_a_new_one_does_not() {
-    let (disk, options) = (SimDisk::new(), reserving());
+    let (disk, options) = (new_disk(), reserving());
     let (mut log, _) = open(&disk, &options);
     log.append(&[small(1)]).expect("written");
     drop(log);
     Disk::remove(&disk, "reserve").expect("removed");
-    disk.set_capacity(Some(disk.used()));
+    disk.set_quota(Some(0));
     let (mut log, recovered) = open(&disk, &options);
     assert_eq!(recovered.last.index, Index::new(1));
     assert_eq!(log.room(), Room::Low, "the rest of the segment is left");
     log.append(&[small(2)]).expect("written");
-    let disk = SimDisk::new();
-    disk.set_capacity(Some(3 * SECTOR));
+    let disk = new_disk();
+    disk.set_capacity(Some(3 * SECTOR), false);
     let refused = Log::open(disk, &options).expect_err("no room for a log");
     assert!(matches!(refused, OpenError::Io(_)));
     assert!(refused.to_string().contains("free some disk space"), "{refused}");
@@ -259,7 +260,7 @@ fn on_real_files_space_is_reserved_before_it_is_written() {
 /// A thread on a disk that is full from now on.
 fn start(disk: &SimDisk, options: &Options) -> (LogThread<Log<SimDisk>>, Receiver<LogEvent>) {
     let (log, _) = open(disk, options);
-    disk.set_capacity(Some(disk.used()));
+    disk.set_quota(Some(0));
     let (events, seen) = unbounded();
     let done = move |event| _ = events.send(event);
     (LogThread::spawn(log, Some(64), done).expect("started"), seen)
@@ -270,14 +271,14 @@ fn start(disk: &SimDisk, options: &Options) -> (LogThread<Log<SimDisk>>, Receive
 fn start_and_fill(
     queue_requests: Option<usize>,
 ) -> (SimDisk, LogThread<Log<SimDisk>>, Receiver<LogEvent>) {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (log, _) = open(&disk, &options(8));
     let (events, seen) = unbounded();
     let done = move |event| _ = events.send(event);
     let thread = LogThread::spawn(log, queue_requests, done).expect("started");
     (1..=13).for_each(|index| ask(&thread, numbered(index)));
     persisted(&seen, 13);
-    disk.set_capacity(Some(disk.used() + 2 * SECTOR));
+    disk.set_quota(Some(2 * SECTOR));
     (14..=15).for_each(|index| ask(&thread, numbered(index)));
     room(&seen, Room::Scarce);
     (disk, thread, seen)
@@ -318,7 +319,7 @@ fn room(seen: &Receiver<LogEvent>, expected: Room) {
 
 #[test]
 fn a_write_without_space_waits_and_reads_go_on() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (thread, seen) = start(&disk, &options(8));
     for index in 1..=9 {
         ask(&thread, numbered(index));
@@ -334,7 +335,7 @@ fn a_write_without_space_waits_and_reads_go_on() {
         _ => None,
     });
     assert_eq!(read, 7);
-    disk.set_capacity(None);
+    disk.set_quota(None);
     persisted(&seen, 9);
     room(&seen, Room::Ample);
     ask(&thread, numbered(10));
@@ -365,7 +366,7 @@ fn compaction_frees_space_however_many_writes_wait() {
     }
     ask(&thread, LogRequest::Compact(Index::new(7)));
     persisted(&seen, 15);
-    disk.set_capacity(None);
+    disk.set_quota(None);
     persisted(&seen, last);
     let mut log = thread.finish().expect("it ended well");
     assert_eq!(all_entries(&mut log).last().map(|entry| entry.at.index), Some(Index::new(last)));
@@ -373,7 +374,7 @@ fn compaction_frees_space_however_many_writes_wait() {
 
 #[test]
 fn a_thread_that_ends_does_not_acknowledge_a_waiting_write() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (thread, seen) = start(&disk, &options(8));
     ask(
         &thread,

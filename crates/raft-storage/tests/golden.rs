@@ -9,7 +9,9 @@ use std::path::PathBuf;
 use raft_core::{HardState, Index, Term, Write};
 use raft_storage::Disk;
 
-use crate::common::{SimDisk, all_entries, command, config, model_of, noop, open, options, write};
+use crate::common::{
+    SimDisk, all_entries, command, config, model_of, new_disk, noop, open, options, write,
+};
 
 fn writes() -> Vec<Write> {
     vec![
@@ -33,7 +35,7 @@ fn write_of_two_sectors() -> Write {
 
 /// The files that the writes make: three batches, the last one in a second segment.
 fn log_of_writes() -> SimDisk {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options(4));
     let writes = writes();
     log.append(&writes[..2]).expect("written");
@@ -90,16 +92,16 @@ fn the_bytes_of_a_small_log_are_what_they_have_always_been() {
         let expected = std::fs::read_to_string(&path).expect("the golden file is there");
         assert_eq!(dump, expected, "{name}: the format has changed");
     }
-    assert_eq!(disk.snapshot().len(), FILES.len());
+    assert_eq!(disk.content().len(), FILES.len());
 }
 
 #[test]
 fn a_log_of_version_1_is_read_as_it_was_written() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     for name in FILES {
         let dump = std::fs::read_to_string(golden(&format!("{name}.hex"))).expect("it is there");
         disk.create(name).expect("made");
-        disk.tamper(name, |bytes| *bytes = bytes_of(&dump));
+        disk.corrupt(name, |bytes| *bytes = bytes_of(&dump));
     }
     let (mut log, recovered) = open(&disk, &options(4));
     assert_eq!(recovered, model_of(&writes()).recovered());

@@ -3,10 +3,10 @@
 use raft_storage::inspect::{InspectError, inspect};
 use raft_storage::{identity, verify};
 
-use crate::common::{SimDisk, command, filler, noop, open, options, write};
+use crate::common::{SimDisk, command, filler, new_disk, noop, open, options, write};
 
 fn disk() -> SimDisk {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options(6));
     log.append(&[write(1, 0, vec![noop(1, 1)]), write(1, 0, vec![command(1, 2, b"two")])])
         .expect("written");
@@ -41,7 +41,7 @@ log of node n1 in cluster 000000000000004d, created as '1=a:1,2=b:2,3=c:3'
 /// The output once contained "1 entries".
 #[test]
 fn counts_of_one_are_in_the_singular() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options(6));
     log.append(&[write(1, 0, vec![noop(1, 1)])]).expect("written");
     let summary = "1 record, 1 entry after 0/0 up to 1/1 (term/index), term 1, vote n1, 1 start, ";
@@ -51,8 +51,8 @@ fn counts_of_one_are_in_the_singular() {
 #[test]
 fn damage_is_shown_with_the_readable_rest() {
     let disk = disk();
-    let before = disk.snapshot();
-    disk.tamper("00000001.log", |bytes| bytes[1500] ^= 4);
+    let before = disk.content();
+    disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
     let printed = print(&disk);
     let lines: Vec<&str> = printed.lines().collect();
     assert_eq!(
@@ -68,14 +68,14 @@ fn damage_is_shown_with_the_readable_rest() {
         "{}",
         lines[9]
     );
-    disk.tamper("00000001.log", |bytes| bytes[1500] ^= 4);
-    assert_eq!(disk.snapshot(), before, "inspecting changes nothing");
+    disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
+    assert_eq!(disk.content(), before, "inspecting changes nothing");
 }
 
 #[test]
 fn an_interrupted_write_is_shown_as_such() {
     let disk = disk();
-    disk.tamper("00000001.log", |bytes| bytes[2560..].fill(0));
+    disk.corrupt("00000001.log", |bytes| bytes[2560..].fill(0));
     let printed = print(&disk);
     assert!(printed.contains("\n      2048  torn write, occupying 512 bytes"), "{printed}");
     assert!(printed.ends_with(": sound\n"), "{printed}");
@@ -83,7 +83,7 @@ fn an_interrupted_write_is_shown_as_such() {
 
 #[test]
 fn the_error_names_a_directory_without_a_log() {
-    let refused = inspect(&SimDisk::new(), &mut Vec::new()).expect_err("nothing there");
+    let refused = inspect(&new_disk(), &mut Vec::new()).expect_err("nothing there");
     assert!(matches!(refused, InspectError::NoLog { .. }));
     let expected = "there is no log: data/meta does not exist; specify a log directory";
     assert_eq!(refused.to_string(), expected);
@@ -92,15 +92,15 @@ fn the_error_names_a_directory_without_a_log() {
 #[test]
 fn verify_counts_the_same_records_and_changes_nothing() {
     let disk = disk();
-    let before = disk.snapshot();
+    let before = disk.content();
     let whose = identity(&disk).expect("it can be read").expect("there is a log");
     assert_eq!((whose.node_id.get(), whose.cluster_id), (1, 0x4d));
     assert_eq!(whose.description, "1=a:1,2=b:2,3=c:3");
     let sound = verify(&disk).expect("it can be read");
     assert_eq!((sound.identity, sound.segments, sound.records), (whose, 1, 4));
     assert_eq!((sound.recovered.last.index.get(), sound.recovered.damage), (4, None));
-    assert_eq!(disk.snapshot(), before);
-    disk.tamper("00000001.log", |bytes| bytes[1500] ^= 4);
+    assert_eq!(disk.content(), before);
+    disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
     let damaged = verify(&disk).expect("it can be read");
     assert_eq!(damaged.records, 1, "the part before the damage");
     let damage = damaged.recovered.damage.expect("it is found").to_string();
@@ -109,7 +109,7 @@ fn verify_counts_the_same_records_and_changes_nothing() {
 
 #[test]
 fn verify_fails_without_a_log() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     assert_eq!(identity(&disk).expect("it can be read"), None);
     assert!(matches!(verify(&disk), Err(InspectError::NoLog { .. })));
 }

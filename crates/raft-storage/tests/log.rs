@@ -9,7 +9,7 @@ use raft_storage::{
 };
 
 use crate::common::{
-    SimDisk, all_entries, at, command, config, filler, model_of, noop, open, options, write,
+    all_entries, at, command, config, filler, model_of, new_disk, noop, open, options, write,
 };
 
 fn indexes(entries: &[Entry]) -> Vec<u64> {
@@ -103,19 +103,19 @@ fn a_file_instead_of_the_directory_is_refused_with_the_reason() {
 fn invalid_options_are_refused_with_the_limits() {
     for segment_bytes in [0, 512, 1000, (1 << 30) + 512] {
         let options = Options { segment_bytes, ..file_options() };
-        let refused = Log::open(SimDisk::new(), &options).expect_err("no such segment");
+        let refused = Log::open(new_disk(), &options).expect_err("no such segment");
         let sentence = refused.to_string();
         assert!(sentence.contains(&format!("{segment_bytes} bytes")), "{sentence}");
         assert!(sentence.contains("from 1024 to 1073741824"), "{sentence}");
     }
     let description = "x".repeat(MAX_DESCRIPTION_BYTES + 1);
-    Log::open(SimDisk::new(), &Options { description, ..file_options() }).expect_err("too long");
+    Log::open(new_disk(), &Options { description, ..file_options() }).expect_err("too long");
 }
 
 #[test]
 fn everything_the_core_needs_to_start_is_recovered() {
     let options = options(6);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     let vote =
         HardState { term: Term::new(5), vote: Some(NodeId::new(3)), boots: 7, recovering: false };
@@ -139,7 +139,7 @@ fn everything_the_core_needs_to_start_is_recovered() {
 
 #[test]
 fn a_log_replaced_by_a_snapshot_starts_after_it() {
-    let (disk, options) = (SimDisk::new(), options(6));
+    let (disk, options) = (new_disk(), options(6));
     let (mut log, _) = open(&disk, &options);
     let old = write(2, 1, vec![noop(2, 1), config(2, 2, &[1, 2]), filler(2, 3, 900)]);
     let reset = |entries| Write { reset: Some(at(3, 100)), ..write(4, 100, entries) };
@@ -158,26 +158,29 @@ fn a_log_replaced_by_a_snapshot_starts_after_it() {
 #[test]
 fn a_batch_is_synced_once_and_before_the_next_one_is_written() {
     let options = options(64);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
-    disk.forget_history();
+    disk.take_history();
     log.append(&[write(1, 0, vec![noop(1, 1)]), write(1, 0, vec![noop(1, 2)])]).expect("written");
     log.append(&[write(1, 2, vec![])]).expect("written");
     let once = ["write 00000001.log", "sync 00000001.log"];
     let first = ["write witness", "sync witness"];
-    assert_eq!(disk.history(), [&first[..], &once, &once].concat(), "the hard state is new once");
-    disk.forget_history();
+    assert_eq!(
+        disk.take_history(),
+        [&first[..], &once, &once].concat(),
+        "the hard state is new once"
+    );
     log.append(&[]).expect("nothing to do");
-    assert!(disk.history().is_empty(), "no writes, no sync");
+    assert!(disk.take_history().is_empty(), "no writes, no sync");
 }
 
 #[test]
 fn the_name_of_a_new_file_is_durable_before_data_is_written() {
     let options = options(4);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![filler(1, 1, 1000)])]).expect("written");
-    disk.forget_history();
+    disk.take_history();
     log.append(&[write(1, 0, vec![noop(1, 2)])]).expect("written");
     let expected = [
         "create 00000002.tmp",
@@ -190,13 +193,13 @@ fn the_name_of_a_new_file_is_durable_before_data_is_written() {
         "write 00000002.log",
         "sync 00000002.log",
     ];
-    assert_eq!(disk.history(), expected);
+    assert_eq!(disk.take_history(), expected);
 }
 
 #[test]
 fn a_write_larger_than_a_segment_gets_a_larger_segment() {
     let options = options(4);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     let writes = [
         write(1, 0, vec![noop(1, 1)]),
@@ -215,7 +218,7 @@ fn a_write_larger_than_a_segment_gets_a_larger_segment() {
 #[test]
 fn the_first_write_may_be_larger_than_the_first_segment() {
     for size in 1400..2100 {
-        let disk = SimDisk::new();
+        let disk = new_disk();
         let (mut log, _) = open(&disk, &options(4));
         let writes = [write(1, 0, vec![filler(1, 1, size)]), write(1, 0, vec![noop(1, 2)])];
         log.append(&writes).expect("written");
@@ -229,7 +232,7 @@ fn the_first_write_may_be_larger_than_the_first_segment() {
 
 #[test]
 fn reads_are_bounded_and_give_at_least_one_entry() {
-    let (mut log, _) = open(&SimDisk::new(), &options(6));
+    let (mut log, _) = open(&new_disk(), &options(6));
     for batch in (1..=20).collect::<Vec<u64>>().chunks(4) {
         let entries = batch.iter().map(|index| filler(1, *index, 100)).collect();
         log.append(&[write(1, 0, entries)]).expect("written");
@@ -252,7 +255,7 @@ fn reads_are_bounded_and_give_at_least_one_entry() {
 
 #[test]
 fn replaced_entries_are_never_read() {
-    let (mut log, _) = open(&SimDisk::new(), &options(5));
+    let (mut log, _) = open(&new_disk(), &options(5));
     let writes = [
         write(1, 0, (1..=6).map(|index| filler(1, index, 100)).collect()),
         write(2, 0, vec![filler(2, 4, 10), filler(2, 5, 400)]),
@@ -270,17 +273,17 @@ fn replaced_entries_are_never_read() {
 #[test]
 fn compaction_removes_only_whole_unneeded_segments() {
     let options = options(4);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     for n in 1..=20 {
         log.append(&[write(1, n - 1, vec![filler(1, n, 300)])]).expect("written");
     }
-    let mut segments = disk.snapshot().len();
+    let mut segments = disk.content().len();
     for upto in [0, 1, 5, 5, 12, 19] {
         log.compact(Index::new(upto)).expect("compacted");
         let start = log.start().index.get();
         assert!(start <= upto && upto - start < 3, "{start} for {upto}: three to a segment");
-        let left = disk.snapshot().len();
+        let left = disk.content().len();
         assert!(left <= segments);
         segments = left;
         let entries = all_entries(&mut log);
@@ -297,7 +300,7 @@ fn compaction_removes_only_whole_unneeded_segments() {
 #[test]
 fn compaction_works_after_entries_were_replaced_across_segments() {
     let options = options(4);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     for n in 1..=8 {
         log.append(&[write(1, n.min(2), vec![filler(1, n, 300)])]).expect("written");
@@ -318,26 +321,20 @@ fn compaction_works_after_entries_were_replaced_across_segments() {
 #[test]
 fn a_failed_write_or_sync_is_final() {
     let one = || write(1, 0, vec![noop(1, 1)]);
-    let fail: [fn(&SimDisk); 4] = [
-        SimDisk::fail_next_write,
-        SimDisk::fail_next_sync,
-        SimDisk::fail_next_write_of_witness,
-        SimDisk::fail_next_sync_of_witness,
-    ];
-    let files = ["00000001.log", "00000001.log", "witness", "witness"];
-    for (fail, file) in fail.into_iter().zip(files) {
-        let disk = SimDisk::new();
+    let files = ["00000001.log", "witness"];
+    for (operation, file) in files.into_iter().flat_map(|it| [("write", it), ("sync", it)]) {
+        let disk = new_disk();
         let (mut log, _) = open(&disk, &options(8));
-        fail(&disk);
+        disk.fail_next(operation, file);
         let first = log.append(&[one()]).expect_err("the disk refuses").to_string();
         assert!(first.contains(&format!("data/{file}")), "{first}");
-        disk.forget_history();
+        disk.take_history();
         let second = log.append(&[one()]).expect_err("no further write").to_string();
         assert_eq!(first, second, "every later call answers with the first failure");
         let read = log.read(Index::new(1), Index::new(1), 1).expect_err("no further read");
         assert!(matches!(read, ReadError::Failed(_)));
         log.compact(Index::new(1)).expect_err("no compaction");
-        assert!(disk.history().is_empty(), "the disk is left alone");
+        assert!(disk.take_history().is_empty(), "the disk is left alone");
     }
 }
 
@@ -366,7 +363,7 @@ fn writes_that_do_not_follow_the_log_are_refused_and_stop_it() {
         ),
     ];
     for (rule, misfit) in misfits {
-        let disk = SimDisk::new();
+        let disk = new_disk();
         let (mut log, _) = open(&disk, &options(16));
         let good = [write(2, 2, (1..=4).map(|index| noop(2, index)).collect())];
         log.append(&good).expect("written");
@@ -381,7 +378,7 @@ fn writes_that_do_not_follow_the_log_are_refused_and_stop_it() {
 
 #[test]
 fn a_command_above_the_limit_is_refused_with_the_limit() {
-    let (mut log, _) = open(&SimDisk::new(), &options(4));
+    let (mut log, _) = open(&new_disk(), &options(4));
     let huge = command(1, 1, &vec![0; MAX_PAYLOAD_BYTES + 1]);
     let refused = log.append(&[write(1, 0, vec![huge])]).expect_err("too large");
     assert!(matches!(refused, WriteError::TooLarge { limit: MAX_PAYLOAD_BYTES, .. }), "{refused}");
@@ -390,7 +387,7 @@ fn a_command_above_the_limit_is_refused_with_the_limit() {
 #[test]
 fn a_log_in_memory_behaves_as_one_on_a_disk() {
     let options = options(6);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     let mut memory = MemoryLog::new();
     let writes = [
@@ -419,18 +416,21 @@ fn a_log_in_memory_behaves_as_one_on_a_disk() {
 #[test]
 fn a_preallocated_segment_is_used_after_a_restart() {
     let options = options(4);
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![filler(1, 1, 1000)])]).expect("written");
     // The power fails right after the next segment was created, before it contains data.
-    disk.power_off_at(disk.changes() + 5);
+    disk.fail_power_at(disk.changes() + 5);
     log.append(&[write(1, 0, vec![noop(1, 2)])]).expect_err("the power is off");
     drop(log);
     let disk = disk.crash(|_| false, 0);
     assert_eq!(disk.bytes("00000002.log"), vec![0; 4 * 512]);
     let (mut log, _) = open(&disk, &options);
-    disk.forget_history();
+    disk.take_history();
     log.append(&[write(1, 0, vec![noop(1, 2)])]).expect("written");
     let witness = ["write witness", "sync witness"];
-    assert_eq!(disk.history(), [witness, ["write 00000002.log", "sync 00000002.log"]].concat());
+    assert_eq!(
+        disk.take_history(),
+        [witness, ["write 00000002.log", "sync 00000002.log"]].concat()
+    );
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use raft_core::{Entries, Entry, HardState, Index, NodeId, PersistId, Term, Write};
 use raft_storage::{Log, MemoryLog, Options};
 
-use crate::common::{Random, SimDisk, at, config, filler, matches, noop, open, options};
+use crate::common::{Random, SimDisk, at, config, filler, matches, new_disk, noop, open, options};
 
 /// A step of a history.
 #[derive(Clone, Debug)]
@@ -15,7 +15,7 @@ enum Step {
     /// The process ends and starts again.
     Restart,
     /// The power fails after this number of further changes.
-    PowerOff(u64),
+    PowerOff(usize),
     /// All committed entries are compacted, as far as possible.
     Compact,
 }
@@ -24,7 +24,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (1..5_usize).prop_map(Step::Append),
         1 => Just(Step::Restart),
-        3 => (0..12_u64).prop_map(Step::PowerOff),
+        3 => (0..12_usize).prop_map(Step::PowerOff),
         1 => Just(Step::Compact),
     ]
 }
@@ -82,7 +82,7 @@ struct World {
 
 impl World {
     fn new(seed: u64, sectors: usize) -> Self {
-        let (disk, options) = (SimDisk::new(), options(sectors));
+        let (disk, options) = (new_disk(), options(sectors));
         let (log, _) = open(&disk, &options);
         Self { random: Random(seed), disk, options, log: Some(log), models: vec![MemoryLog::new()] }
     }
@@ -91,7 +91,7 @@ impl World {
         match step {
             Step::Append(count) => self.append(*count),
             Step::Restart => self.log = None,
-            Step::PowerOff(changes) => self.disk.power_off_at(self.disk.changes() + changes),
+            Step::PowerOff(changes) => self.disk.fail_power_at(self.disk.changes() + changes),
             Step::Compact => self.compact(),
         }
         if self.log.is_none() {
@@ -131,8 +131,8 @@ impl World {
         let share = random.below(5);
         self.disk = self.disk.crash(|_| random.below(4) < share, names);
         if self.random.below(4) == 0 {
-            let soon = self.disk.changes() + self.random.below(5) as u64;
-            self.disk.power_off_at(soon);
+            let soon = self.disk.changes() + self.random.below(5);
+            self.disk.fail_power_at(soon);
         }
         let Ok((mut log, recovered)) = Log::open(self.disk.clone(), &self.options) else {
             return self.restart();

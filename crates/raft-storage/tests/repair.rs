@@ -7,14 +7,14 @@ use raft_core::{Index, Write};
 use raft_storage::{Disk, Fault, Log, OpenError, Options, RepairError, repair};
 
 use crate::common::{
-    SECTOR, SimDisk, at, filler, is_kept, matches, model_of, noop, open, options, write,
+    SECTOR, SimDisk, at, filler, is_kept, matches, model_of, new_disk, noop, open, options, write,
 };
 
 const FIRST: &str = "00000001.log";
 
 /// Returns a log of three small segments, with votes in between. The last write is of term 3.
 fn written() -> (SimDisk, Options, Vec<Write>) {
-    let (disk, options) = (SimDisk::new(), options(6));
+    let (disk, options) = (new_disk(), options(6));
     let (mut log, _) = open(&disk, &options);
     let entry = |n: u64| write(1 + n / 5, n - 1, vec![filler(1 + n / 5, n, 300)]);
     let writes: Vec<Write> = (1..=11).map(entry).collect();
@@ -27,7 +27,7 @@ fn written() -> (SimDisk, Options, Vec<Write>) {
 fn used_sectors(disk: &SimDisk) -> Vec<(String, usize)> {
     let is_log = |name: &String| name.starts_with("0000");
     let files: BTreeMap<_, _> =
-        disk.snapshot().into_iter().filter(|(name, _)| is_log(name)).collect();
+        disk.content().into_iter().filter(|(name, _)| is_log(name)).collect();
     let used = files.into_iter().flat_map(|(name, bytes)| {
         let sectors: Vec<_> = bytes.chunks(SECTOR).map(|it| it.iter().any(|b| *b != 0)).collect();
         (0..sectors.len())
@@ -65,7 +65,7 @@ fn after_damage_to_any_sector_the_beginning_and_the_vote_remain() {
     let mut left = Vec::new();
     for (name, sector) in used_sectors(&good) {
         let disk = good.copy();
-        disk.tamper(&name, |bytes| bytes[sector * SECTOR + 40] ^= 4);
+        disk.corrupt(&name, |bytes| bytes[sector * SECTOR + 40] ^= 4);
         let repaired = repair(&disk, &options).expect("repaired").expect("it was damaged");
         assert!(repaired.damage.to_string().contains(&name), "{}", repaired.damage);
         let aside = format!("data/{name}.damaged-1");
@@ -83,26 +83,26 @@ fn after_damage_to_any_sector_the_beginning_and_the_vote_remain() {
 #[test]
 fn an_empty_repaired_log_is_not_mistaken_for_a_new_one() {
     let (disk, options, _) = written();
-    disk.tamper(FIRST, |bytes| bytes[40] ^= 4);
+    disk.corrupt(FIRST, |bytes| bytes[40] ^= 4);
     repair(&disk, &options).expect("repaired").expect("it was damaged");
     assert!(disk.bytes(FIRST).iter().all(|byte| *byte == 0), "nothing is left");
     disk.remove("meta").expect("removed");
-    let before = disk.snapshot();
+    let before = disk.content();
     let refused = Log::open(disk.clone(), &options).expect_err("there was a log");
     assert!(matches!(refused, OpenError::MissingMeta { .. }), "{refused}");
-    assert_eq!(disk.snapshot(), before, "nothing was changed");
+    assert_eq!(disk.content(), before, "nothing was changed");
 }
 
 #[test]
 fn a_repair_may_be_interrupted_at_every_change() {
     let (good, options, writes) = written();
-    good.tamper(FIRST, |bytes| bytes[2 * SECTOR + 7] ^= 1);
+    good.corrupt(FIRST, |bytes| bytes[2 * SECTOR + 7] ^= 1);
     let whole = good.copy();
     repair(&whole, &options).expect("repaired");
     let expected = check_repaired(&whole.copy(), &options, &writes);
     for moment in good.changes()..whole.changes() {
         let disk = good.copy();
-        disk.power_off_at(moment);
+        disk.fail_power_at(moment);
         repair(&disk, &options).expect_err("the power is off");
         let (sectors, names) = (disk.unsynced().len().min(4), disk.unsynced_names());
         for subset in 0..1_usize << sectors {
@@ -118,25 +118,25 @@ fn a_repair_may_be_interrupted_at_every_change() {
 #[test]
 fn a_log_is_not_repaired_if_the_vote_may_be_lost_too() {
     let (good, options, _) = written();
-    good.tamper(FIRST, |bytes| bytes[SECTOR + 7] ^= 1);
+    good.corrupt(FIRST, |bytes| bytes[SECTOR + 7] ^= 1);
     for half in [0, 4096] {
         let disk = good.copy();
-        disk.tamper("witness", |bytes| bytes[half + 33] ^= 1);
-        let before = disk.snapshot();
+        disk.corrupt("witness", |bytes| bytes[half + 33] ^= 1);
+        let before = disk.content();
         let refused = repair(&disk, &options).expect_err("the vote is lost");
         assert!(matches!(refused, RepairError::HardStateLost { .. }));
         assert!(refused.to_string().contains("replace this node with a new one"), "{refused}");
-        assert_eq!(disk.snapshot(), before, "nothing was changed");
+        assert_eq!(disk.content(), before, "nothing was changed");
     }
 }
 
 #[test]
 fn an_intact_log_needs_no_hard_state_copy_and_no_repair() {
     let (disk, options, writes) = written();
-    let before = disk.snapshot();
+    let before = disk.content();
     assert_eq!(repair(&disk, &options).expect("sound"), None);
-    assert_eq!(disk.snapshot(), before);
-    disk.tamper("witness", |bytes| bytes[33] ^= 1);
+    assert_eq!(disk.content(), before);
+    disk.corrupt("witness", |bytes| bytes[33] ^= 1);
     let (log, recovered) = open(&disk, &options);
     assert_eq!((recovered.damage, recovered.hard_state.recovering), (None, false));
     drop(log);
@@ -150,7 +150,7 @@ fn an_intact_log_needs_no_hard_state_copy_and_no_repair() {
 fn a_missing_end_is_detected_with_the_hard_state_copy() {
     let (good, options, writes) = written();
     let names: Vec<_> =
-        good.snapshot().into_keys().filter(|name| name.starts_with("0000")).collect();
+        good.content().into_keys().filter(|name| name.starts_with("0000")).collect();
     assert!(names.len() > 2);
     let check = |damage: &dyn Fn(&SimDisk, &str), is_expected: fn(&Fault) -> bool| {
         for kept in 1..names.len() {
@@ -168,7 +168,7 @@ fn a_missing_end_is_detected_with_the_hard_state_copy() {
     check(&remove, |fault| *fault == Fault::MissingFile);
     // (If only the last segment is all zeros, the power may have failed right after its creation.)
     let disk = good.copy();
-    names[1..].iter().for_each(|name| disk.tamper(name, |bytes| bytes.fill(0)));
+    names[1..].iter().for_each(|name| disk.corrupt(name, |bytes| bytes.fill(0)));
     let (_, recovered) = open(&disk, &options);
     let fault = recovered.damage.expect("it is noticed").fault;
     assert!(matches!(fault, Fault::CutShort { .. }), "{fault:?}");
@@ -181,9 +181,9 @@ fn a_log_without_intact_records_is_empty_after_the_repair() {
     log.compact(Index::new(8)).expect("compacted");
     log.free_room().expect("what waits to be used again is gone");
     drop(log);
-    let first = disk.snapshot().into_keys().find(|name| name.starts_with("0000")).expect("a log");
+    let first = disk.content().into_keys().find(|name| name.starts_with("0000")).expect("a log");
     assert_ne!(first, FIRST);
-    disk.tamper(&first, |bytes| bytes[9] ^= 1);
+    disk.corrupt(&first, |bytes| bytes[9] ^= 1);
     let repaired = repair(&disk, &options).expect("repaired").expect("it was damaged");
     assert_eq!(repaired.kept, at(0, 0));
     assert_eq!(check_repaired(&disk, &options, &writes), 0);

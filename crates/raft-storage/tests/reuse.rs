@@ -4,7 +4,7 @@
 use raft_core::{Entry, Index, Write};
 use raft_storage::{Log, Options};
 
-use crate::common::{SECTOR, SimDisk, all_entries, filler, noop, open, options, write};
+use crate::common::{SECTOR, SimDisk, all_entries, filler, new_disk, noop, open, options, write};
 
 /// Number of entries that remain after a compaction.
 const KEPT: u64 = 4;
@@ -34,7 +34,7 @@ fn run(log: &mut Log<SimDisk>, until: u64) -> u64 {
 }
 
 fn started(options: &Options) -> (SimDisk, Log<SimDisk>) {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (log, _) = open(&disk, options);
     (disk, log)
 }
@@ -57,7 +57,7 @@ fn is_of(number: u32, sector: &[u8]) -> bool {
 
 fn segments(disk: &SimDisk) -> Vec<(String, u32)> {
     let number = |name: &str| name.strip_suffix(".log")?.parse().ok();
-    let names = disk.snapshot().into_keys();
+    let names = disk.content().into_keys();
     names.filter_map(|name| number(&name).map(|number| (name, number))).collect()
 }
 
@@ -66,9 +66,9 @@ fn a_removed_segment_gets_the_next_number_without_a_write() {
     let options = options(6);
     let (disk, mut log) = started(&options);
     run(&mut log, 40);
-    disk.forget_history();
+    disk.take_history();
     run(&mut log, 80);
-    let history = disk.history();
+    let history = disk.take_history();
     let made = history.iter().filter(|it| it.starts_with("create 0")).count();
     let reused = history.iter().filter(|it| it.contains("rename 0")).count();
     assert_eq!(made, 0, "no file is made any more");
@@ -90,7 +90,7 @@ fn the_power_may_fail_at_every_change_while_segments_are_recycled() {
         for moment in from..whole.changes() {
             let (disk, mut log) = started(&options);
             run(&mut log, 20);
-            disk.power_off_at(moment);
+            disk.fail_power_at(moment);
             let acknowledged = run(&mut log, 32);
             drop(log);
             let count = disk.unsynced().len().min(8);
@@ -116,7 +116,7 @@ fn an_old_sector_is_damage_unless_it_is_in_the_last_batch() {
     let options = options(6);
     let (disk, mut log) = started(&options);
     run(&mut log, 30);
-    let old = disk.snapshot();
+    let old = disk.content();
     let until = run(&mut log, 60);
     // With this number, the last batch is one record, and the log has several segments.
     for index in until + 1..=until + 4 {
@@ -140,7 +140,7 @@ fn an_old_sector_is_damage_unless_it_is_in_the_last_batch() {
             let was = stale.iter().find(|it| it[500..504] == place && !is_of(number, it));
             let Some(was) = was.filter(|it| it.iter().any(|byte| *byte != 0)) else { continue };
             let after = disk.copy();
-            after.tamper(&name, |bytes| bytes[sector * SECTOR..][..SECTOR].copy_from_slice(was));
+            after.corrupt(&name, |bytes| bytes[sector * SECTOR..][..SECTOR].copy_from_slice(was));
             let (mut log, recovered) = open(&after, &options);
             let found = all_entries(&mut log);
             let first = found.first().map_or(start + 1, |entry| entry.at.index.get());
@@ -169,7 +169,7 @@ fn flipped_bits_in_the_rest_of_an_earlier_segment_are_damage() {
         for (name, sector) in left_over(&disk) {
             for bit in (0..SECTOR * 8).step_by(7) {
                 let after = disk.copy();
-                after.tamper(&name, |it| it[sector * SECTOR + bit / 8] ^= 1 << (bit % 8));
+                after.corrupt(&name, |it| it[sector * SECTOR + bit / 8] ^= 1 << (bit % 8));
                 let (_, recovered) = open(&after, &options);
                 assert!(recovered.damage.is_some(), "{name}, sector {sector}, bit {bit}");
                 flipped += 1;
@@ -253,7 +253,7 @@ fn a_sector_of_another_segment_in_the_log_is_damage() {
                 continue;
             }
             let after = disk.copy();
-            after.tamper(later, |it| it[sector * SECTOR..][..SECTOR].copy_from_slice(&stray));
+            after.corrupt(later, |it| it[sector * SECTOR..][..SECTOR].copy_from_slice(&stray));
             let (_, recovered) = open(&after, &options);
             assert!(recovered.damage.is_some(), "{later}, sector {sector}");
             strayed += 1;

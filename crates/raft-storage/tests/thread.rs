@@ -5,7 +5,7 @@ use raft_core::{Index, LogRead, PersistId, ReadLog, ReadPurpose, Write};
 use raft_storage::thread::{LogEvent, LogFailure, LogRequest, LogThread};
 use raft_storage::{Log, MemoryLog};
 
-use crate::common::{SimDisk, all_entries, filler, noop, open, options, write};
+use crate::common::{SimDisk, all_entries, filler, new_disk, noop, open, options, write};
 
 fn numbered(id: u64, write: Write) -> LogRequest {
     LogRequest::Write(Write { id: PersistId::new(id), ..write })
@@ -46,7 +46,7 @@ fn start_with(
 
 #[test]
 fn writes_are_synced_together_and_reads_see_what_was_written_before_them() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let mut requests = vec![numbered(1, write(1, 0, vec![noop(1, 1)]))];
     requests.extend((2..=9).map(|n| numbered(n, write(1, n - 1, vec![filler(1, n, 50)]))));
     requests.push(read(1, 9));
@@ -77,13 +77,13 @@ fn writes_are_synced_together_and_reads_see_what_was_written_before_them() {
 
 #[test]
 fn a_full_queue_is_synced_once() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     // The thread waits in its first answer until all of these are queued.
     let requests = (1..=50).map(|n| numbered(n, write(1, n - 1, vec![noop(1, n)]))).collect();
     let (thread, seen) = start_with(&disk, requests);
     thread.finish().expect("it ended well");
     let answers = seen.iter().count();
-    let syncs = disk.history().iter().filter(|it| *it == "sync 00000001.log").count();
+    let syncs = disk.take_history().iter().filter(|it| *it == "sync 00000001.log").count();
     assert!(answers < 50, "{answers} answers to 50 writes");
     // One sync when the log was opened.
     assert_eq!(syncs, answers + 1, "one sync an answer");
@@ -124,9 +124,9 @@ fn told(event: &LogEvent) -> String {
 
 #[test]
 fn a_failed_sync_is_reported_once_and_ends_the_thread() {
-    let disk = SimDisk::new();
+    let disk = new_disk();
     let (log, _) = open(&disk, &options(64));
-    disk.fail_next_sync();
+    disk.fail_next("sync", ".log");
     let (events, seen) = unbounded();
     let thread = LogThread::spawn(log, Some(4), move |event| {
         let _ = events.send(event);

@@ -22,7 +22,7 @@ use self::naive::Naive;
 use self::steps::{Change, Step};
 use crate::feed;
 use crate::model::{self, LEASES, assert_as_expected, assert_every_revision_reads_as_it_was};
-use crate::support::sim_disk::{Dice, SimDisk};
+use crate::support::sim_disk::{Dice, SimDisk, disk_with, new_disk};
 use crate::support::workload::{assert_same, lease_command, tick};
 use crate::support::{Fed, enclose, encode, entry};
 
@@ -87,7 +87,7 @@ fn open(disk: &SimDisk) -> (Store, Steps) {
 
 impl Run {
     fn new() -> Self {
-        let (naive, undisturbed, disk) = (Naive::default(), Fed::new(), SimDisk::default());
+        let (naive, undisturbed, disk) = (Naive::default(), Fed::new(), new_disk());
         let (store, writer) = open(&disk);
         let (log, identified) = Default::default();
         let mut run = Self { naive, undisturbed, store, disk, writer, log, identified };
@@ -230,14 +230,14 @@ impl Run {
     }
 
     fn crash(&mut self, writes: usize, mut dice: Dice) {
-        self.disk.fail_power_at(self.disk.steps() + writes);
+        self.disk.fail_power_at(self.disk.changes() + writes);
         self.writer.step();
-        self.restart_on(SimDisk::with_content(self.disk.after_power_loss(|| dice.roll(4) > 0)));
+        self.restart_on(disk_with(self.disk.after_power_loss(|| dice.roll(4) > 0)));
     }
 
     fn install_snapshot(&mut self) {
         let mut snapshot = self.store.snapshot().expect("it has a file");
-        let disk = SimDisk::default();
+        let disk = new_disk();
         let mut restore = Restore::begin_on(disk.clone()).expect("it has room");
         while let Some(piece) = snapshot.next_piece().expect("the disk works") {
             restore.take(&piece).expect("it is whole");

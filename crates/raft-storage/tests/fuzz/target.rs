@@ -6,7 +6,7 @@ use raft_core::{Entry, HardState, Index, Payload, Position, Term, Write};
 use raft_storage::{Log, Options, Recovered, repair};
 
 use crate::common::{
-    SECTOR, SimDisk, all_entries, at, command, config, filler, noop, open, options, write,
+    SECTOR, SimDisk, all_entries, at, command, config, filler, new_disk, noop, open, options, write,
 };
 
 const SEGMENT: &str = "00000001.log";
@@ -38,7 +38,7 @@ fn edits(bytes: &[u8]) -> impl Iterator<Item = (usize, usize, u8)> {
 
 /// Returns a small log with records of all kinds.
 pub(crate) fn written() -> (SimDisk, Options) {
-    let (disk, options) = (SimDisk::new(), options(32));
+    let (disk, options) = (new_disk(), options(32));
     let (mut log, _) = open(&disk, &options);
     let batches = [
         vec![write(1, 0, vec![noop(1, 1), command(1, 2, b"two"), command(1, 3, b"three")])],
@@ -105,18 +105,18 @@ pub(crate) fn finish_all(log_id: &[u8], segment: &mut [u8]) {
 pub(crate) fn check(bytes: &[u8]) -> Result<(), String> {
     let (disk, options) = written();
     let log_id = disk.bytes("meta")[16..24].to_vec();
-    disk.tamper(SEGMENT, |segment| {
+    disk.corrupt(SEGMENT, |segment| {
         for (sector, place, value) in edits(bytes) {
             segment[sector * SECTOR + place] = value;
         }
         finish_all(&log_id, segment);
     });
-    let before = disk.snapshot();
+    let before = disk.content();
     let Ok((mut log, recovered)) = Log::open(disk.clone(), &options) else { return Ok(()) };
     holds_together(&mut log, &recovered)?;
     drop(log);
     if recovered.damage.is_some() {
-        if disk.snapshot() != before {
+        if disk.content() != before {
             return Err("a damaged log was changed".to_owned());
         }
         // The vote can be lost.

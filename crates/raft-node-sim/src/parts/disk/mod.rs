@@ -3,6 +3,8 @@
 //! It keeps the previous contents of every unsynced sector. A sync discards them; a power loss
 //! reverts randomly chosen sectors to them.
 
+mod script;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
@@ -11,6 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use raft_storage::{Access, Disk, DiskFile};
 
+#[doc(hidden)]
+pub use self::script::WhenFull;
+use self::script::{Journal, Script};
 use super::rng::Rng;
 
 /// The unit that a power loss keeps or loses atomically.
@@ -26,14 +31,18 @@ type Names = BTreeMap<String, usize>;
 
 /// A simulated disk. Clones refer to the same disk.
 #[derive(Clone)]
-pub struct SimDisk(Arc<Mutex<State>>);
+pub struct SimDisk {
+    state: Arc<Mutex<State>>,
+    /// Syncs of files wait while this is locked.
+    sync_gate: Arc<Mutex<()>>,
+}
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     files: Vec<File>,
     names: Names,
-    /// What the changes of names since the last sync of the directory have replaced.
-    past_names: Vec<Vec<(String, Option<usize>)>>,
+    /// The changes of names since the last sync of the directory. Each inner list is atomic.
+    past_names: Vec<Vec<NameChange>>,
     is_locked: bool,
     /// Tells the logs that are made on this disk from each other.
     next_number: u64,
@@ -46,9 +55,25 @@ struct State {
     omits_directories: bool,
     /// How many blocks there are, if they are counted.
     blocks: Option<usize>,
+    script: Option<Script>,
 }
 
-#[derive(Default)]
+#[derive(Clone)]
+struct NameChange {
+    name: String,
+    old: Option<usize>,
+    new: Option<usize>,
+}
+
+/// Gives a name to a file, or to none. Returns the file that had it.
+fn set_name(names: &mut Names, name: &str, file: Option<usize>) -> Option<usize> {
+    match file {
+        Some(file) => names.insert(name.into(), file),
+        None => names.remove(name),
+    }
+}
+
+#[derive(Clone, Default)]
 struct File {
     bytes: Vec<u8>,
     synced_len: usize,
@@ -59,6 +84,8 @@ struct File {
     blocks: BTreeSet<usize>,
     /// Has a clone for each handle.
     handles: Arc<()>,
+    /// Only on a scripted disk, while something is unsynced.
+    journal: Option<Journal>,
 }
 
 impl File {
@@ -90,6 +117,7 @@ impl File {
 
     fn sync(&mut self) {
         self.past.clear();
+        self.journal = None;
         self.synced_len = self.bytes.len();
     }
 
@@ -119,7 +147,10 @@ impl File {
 
 impl State {
     /// Counts a change. `Ok(false)` is the last one of a process: it happens, but is not reported.
-    fn change(&mut self) -> io::Result<bool> {
+    fn change(&mut self, describe: impl FnOnce(&Names) -> String) -> io::Result<bool> {
+        if let Some(script) = &mut self.script {
+            return script.change(describe(&self.names));
+        }
         match &mut self.changes_left {
             None => Ok(true),
             Some(0) => Err(gone()),
@@ -130,28 +161,30 @@ impl State {
         }
     }
 
+    fn change_file(&mut self, verb: &str, file: usize) -> io::Result<bool> {
+        self.change(|names| {
+            let name = names.iter().find(|(_, named)| **named == file);
+            format!("{verb} {}", name.map_or("?", |(name, _)| name))
+        })
+    }
+
     /// Gives each of these names to a file, or to none.
-    fn change_names(&mut self, changes: &[(&str, Option<usize>)]) -> io::Result<()> {
-        let is_told = self.change()?;
-        let replaced = changes.iter().map(|(name, file)| {
-            let past = match file {
-                Some(file) => self.names.insert((*name).into(), *file),
-                None => self.names.remove(*name),
-            };
-            ((*name).into(), past)
+    fn change_names(&mut self, verb: &str, changes: &[(&str, Option<usize>)]) -> io::Result<()> {
+        let describe = |_: &Names| changes.iter().fold(verb.to_owned(), |all, it| all + " " + it.0);
+        let is_told = self.change(describe)?;
+        let changes = changes.iter().map(|&(name, new)| NameChange {
+            name: name.into(),
+            old: set_name(&mut self.names, name, new),
+            new,
         });
-        self.past_names.push(replaced.collect());
+        self.past_names.push(changes.collect());
         told(is_told)
     }
 
     /// Takes back the last changes of names that were not synced.
     fn restore_names(&mut self, kept: usize) {
-        let lost = self.past_names.drain(kept..).rev().flatten();
-        for (name, past) in lost {
-            match past {
-                Some(file) => self.names.insert(name, file),
-                None => self.names.remove(&name),
-            };
+        for lost in self.past_names.drain(kept..).rev().flatten() {
+            set_name(&mut self.names, &lost.name, lost.old);
         }
         self.past_names.clear();
     }
@@ -206,8 +239,11 @@ fn told(is_told: bool) -> io::Result<()> {
 impl SimDisk {
     /// Creates an empty disk. `number` distinguishes its logs from those of other disks.
     pub fn new(number: u64) -> Self {
-        let state = State { next_number: number, ..State::default() };
-        Self(Arc::new(Mutex::new(state)))
+        Self::of(State { next_number: number, ..State::default() })
+    }
+
+    fn of(state: State) -> Self {
+        Self { state: Arc::new(Mutex::new(state)), sync_gate: Arc::default() }
     }
 
     /// Creates a disk that tracks its block usage.
@@ -225,7 +261,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Injects a bug: syncs of files or directories report success but do nothing.
@@ -308,7 +344,7 @@ impl SimDisk {
         let state = &mut *self.state();
         state.names.remove(name);
         for change in &mut state.past_names {
-            change.retain(|(changed, _)| changed != name);
+            change.retain(|change| change.name != name);
         }
     }
 }
@@ -349,27 +385,28 @@ impl Disk for SimDisk {
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
         let mut state = self.state();
+        state.check_space_for_new_file()?;
         let file = state.files.len();
         state.files.push(File::default());
-        state.change_names(&[(name, Some(file))])?;
+        state.change_names("create", &[(name, Some(file))])?;
         Ok(SimFile { disk: self.clone(), file, _handle: Arc::clone(&state.files[file].handles) })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
         let file = state.find(from)?;
-        state.change_names(&[(from, None), (to, Some(file))])
+        state.change_names("rename", &[(from, None), (to, Some(file))])
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
         state.find(name)?;
-        state.change_names(&[(name, None)])
+        state.change_names("remove", &[(name, None)])
     }
 
     fn sync_directory(&self) -> io::Result<()> {
         let mut state = self.state();
-        let is_told = state.change()?;
+        let is_told = state.change(|_| "sync directory".into())?;
         if !state.omits_directories {
             state.past_names.clear();
         }
@@ -390,6 +427,10 @@ impl Disk for SimDisk {
         state.next_number += 1;
         state.next_number
     }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.state().reported_free_bytes()
+    }
 }
 
 /// A file of a [`SimDisk`].
@@ -409,8 +450,8 @@ impl SimFile {
     /// If the process has crashed.
     pub fn set_len(&self, len_bytes: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        let is_told = state.change()?;
-        state.files[self.file].set_len(offset(len_bytes)?);
+        let is_told = state.change_file("resize", self.file)?;
+        state.set_len(self.file, offset(len_bytes)?);
         told(is_told)
     }
 }
@@ -426,7 +467,10 @@ impl DiskFile for SimFile {
 
     fn read_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
         let start = offset(offset_bytes)?;
-        let state = self.disk.state();
+        let mut state = self.disk.state();
+        if let Some(script) = &mut state.script {
+            script.read(bytes.len())?;
+        }
         let held = state.files[self.file].bytes.get(start..start.saturating_add(bytes.len()));
         bytes.copy_from_slice(held.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -435,8 +479,11 @@ impl DiskFile for SimFile {
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()> {
         let start = offset(offset_bytes)?;
         let mut state = self.disk.state();
+        if state.script.is_some() {
+            return state.write_scripted(self.file, bytes, start);
+        }
         state.give(self.file, start..start + bytes.len(), true)?;
-        let is_told = state.change()?;
+        let is_told = state.change_file("write", self.file)?;
         state.files[self.file].write(bytes, start);
         if bytes.iter().any(|byte| *byte != 0) {
             let sectors = start / SECTOR_BYTES..(start + bytes.len()).div_ceil(SECTOR_BYTES);
@@ -450,12 +497,15 @@ impl DiskFile for SimFile {
     }
 
     fn allocate(&self, size_bytes: u64) -> io::Result<()> {
-        self.disk.state().give(self.file, 0..offset(size_bytes)?, false)
+        let mut state = self.disk.state();
+        state.give(self.file, 0..offset(size_bytes)?, false)?;
+        state.preallocate(self.file, offset(size_bytes)?)
     }
 
     fn sync(&self) -> io::Result<()> {
+        drop(self.disk.hold_syncs());
         let mut state = self.disk.state();
-        if state.change()? {
+        if state.change_file("sync", self.file)? {
             if !state.omits_files {
                 state.files[self.file].sync();
             }
