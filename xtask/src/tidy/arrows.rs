@@ -6,7 +6,7 @@ use super::Finding;
 
 /// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
 /// not restricted.
-const ARROWS: [(&str, &[&str]); 27] = [
+const ARROWS: [(&str, &[&str]); 28] = [
     ("wire", &[]),
     ("wire-tls", &["wire"]),
     ("handoff", &[]),
@@ -15,6 +15,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
     ("pacing", &[]),
     ("flags", &[]),
     ("etcd-file", &["kv-proto"]),
+    ("etcd-messages", &[]),
     ("raft-core", &[]),
     ("raft-storage", &["raft-core", "wire", "handoff", "durable-fs"]),
     ("raft-lifecycle", &["raft-core"]),
@@ -42,7 +43,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
     ("kv-doctor", &["kv-client", "flags"]),
     ("kv-console", &["kv-proto", "kv-store", "kv-client", "kv-doctor", "raft-core", "raft-node"]),
-    ("kv-gateway", &["kv-proto", "wire", "etcd-file"]),
+    ("kv-gateway", &["kv-proto", "wire", "etcd-file", "etcd-messages"]),
     (
         "kv-server",
         &[
@@ -76,6 +77,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "kv-store",
             "wire",
             "etcd-file",
+            "etcd-messages",
             "addresses",
             "durable-fs",
             "flags",

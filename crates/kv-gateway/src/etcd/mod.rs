@@ -31,7 +31,6 @@ mod lease;
 mod lists;
 mod long_answers;
 mod maintenance;
-pub mod messages;
 mod meters;
 mod nested;
 mod queue;
@@ -51,6 +50,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+pub use etcd_messages as messages;
 use hyper::Response;
 use hyper::body::Bytes;
 use kv_proto::{Caller, Header};

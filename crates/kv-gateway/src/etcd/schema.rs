@@ -1,6 +1,6 @@
 //! [`Schema`]: every method, message and field of the API, as `api.tsv` lists them.
 //!
-//! The JSON interface and reflection work with this table. `messages.rs` is generated from it.
+//! The JSON interface and reflection work with this table. `etcd-messages` is generated from it.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -181,7 +181,7 @@ mod tests {
     /// Set `UPDATE_MESSAGES` to write the file.
     #[test]
     fn the_messages_are_those_of_the_table() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/etcd/messages.rs");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../etcd-messages/src/lib.rs");
         let expected = messages();
         if env::var_os("UPDATE_MESSAGES").is_some() {
             fs::write(&path, &expected).expect("the file is written");
@@ -192,8 +192,10 @@ mod tests {
 
     fn messages() -> String {
         let mut out = String::from(
-            "//! The messages of the API. Generated from `api.tsv` by the tests of `schema`.\n\n\
-             #![allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]\n\n\
+            "//! The protobuf messages of etcd's API. An internal crate.\n\
+             //!\n\
+             //! Generated from `api.tsv` by the tests of `schema` in `kv-gateway`.\n\n\
+             #![allow(clippy::all, clippy::pedantic)]\n\n\
              use prost::bytes::Bytes;\n",
         );
         for (name, values) in &SCHEMA.enums {

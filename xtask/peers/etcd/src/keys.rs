@@ -3,12 +3,12 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use etcd_messages::{PutRequest, RangeRequest, RangeResponse};
 use serde_json::Value;
 
 use crate::closed_loop::{Worker, measure, prepare};
 use crate::frames::Client;
-use crate::messages::{Empty, PUT, PutRequest, RANGE, RangeRequest, RangeResponse};
-use crate::{Flags, Result, Workload, json, letters, scattered};
+use crate::{Flags, PUT, RANGE, Result, Workload, json, letters, scattered};
 
 const MISSING: &str = "a key that was written is missing";
 
@@ -25,7 +25,7 @@ pub async fn run(flags: &Flags, leader: &str) -> Result<Value> {
     let template = letters(flags.value_size);
     if flags.workload != Workload::Put {
         let client = Client::connect(leader).await?;
-        let write = async move |key| client.call::<Empty>(PUT, &put(key, template)).await;
+        let write = async move |key| client.call::<()>(PUT, &put(key, template)).await;
         prepare(flags.keys, write).await?;
     }
     if flags.json {
@@ -61,10 +61,10 @@ impl Worker for Caller<Client> {
     async fn step(&mut self) -> Result<()> {
         let key = self.draw();
         if self.workload == Workload::Put {
-            return self.client.call::<Empty>(PUT, &put(key, self.template)).await.map(drop);
+            return self.client.call::<()>(PUT, &put(key, self.template)).await.map(drop);
         }
         let serializable = self.workload == Workload::GetStale;
-        let get = RangeRequest { key: name(key), serializable, ..RangeRequest::default() };
+        let get = RangeRequest { key: name(key).into(), serializable, ..RangeRequest::default() };
         match self.client.call::<RangeResponse>(RANGE, &get).await?.kvs.first() {
             Some(pair) if pair.value.len() == self.template.len() => Ok(()),
             _ => Err(MISSING.into()),
@@ -98,7 +98,7 @@ fn name(key: usize) -> Vec<u8> {
 fn put(key: usize, template: &[u8]) -> PutRequest {
     let mut value = template.to_vec();
     write_digits(key, &mut value[..template.len().min(16)]);
-    PutRequest { key: name(key), value: value.into() }
+    PutRequest { key: name(key).into(), value: value.into(), ..PutRequest::default() }
 }
 
 /// `format!` would take a tenth of this client's time.

@@ -8,6 +8,12 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use etcd_messages::RequestOpRequest::{RequestPut, RequestRange};
+use etcd_messages::WatchRequestRequestUnion::CreateRequest;
+use etcd_messages::{
+    Compare, CompareTarget, CompareTargetUnion, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use prost::bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -15,11 +21,7 @@ use tokio::task::JoinSet;
 
 use crate::closed_loop::{Worker, measure, prepare};
 use crate::frames::{Client, Responses};
-use crate::messages::{
-    Compare, MOD_REVISION, PutRequest, RANGE, RangeRequest, RangeResponse, RequestOp, TXN,
-    TxnRequest, TxnResponse, WATCH, WatchCreateRequest, WatchRequest, WatchResponse,
-};
-use crate::{Flags, Result, Workload, letters, scattered};
+use crate::{Flags, RANGE, Result, TXN, WATCH, Workload, letters, scattered};
 
 const PREFIX: &str = "/registry/pods/";
 const PREFIX_END: &str = "/registry/pods0";
@@ -48,19 +50,27 @@ impl Objects {
             "{PREFIX}team-{namespace:03}-production-workloads/checkout-service-backend-7c9d5b6f48-\
              {number:010}"
         );
-        let (key, draw) = (key.into_bytes(), scattered(number << 32 | usize::try_from(revision)?));
+        let (key, draw) = (Bytes::from(key), scattered(number << 32 | usize::try_from(revision)?));
         let length = MIN_VALUE_BYTES + draw % (MAX_VALUE_BYTES - MIN_VALUE_BYTES);
         let value = &self.letters[(draw >> 32) % (LETTERS - MAX_VALUE_BYTES)..][..length];
-        let put = Some(PutRequest { key: key.clone(), value: Bytes::from_static(value) });
+        let value = Bytes::from_static(value);
+        let put = PutRequest { key: key.clone(), value, ..Default::default() };
         // After a conflict, an update wants the current object.
         let get = (revision > 0).then(|| RangeRequest { key: key.clone(), ..Default::default() });
+        let compare = Compare {
+            target: CompareTarget::Mod.into(),
+            key,
+            target_union: Some(CompareTargetUnion::ModRevision(revision)),
+            ..Default::default()
+        };
+        let operation = |request| RequestOp { request: Some(request) };
         let request = TxnRequest {
-            compare: vec![Compare { target: MOD_REVISION, key, mod_revision: Some(revision) }],
-            success: vec![RequestOp { range: None, put }],
-            failure: get.map(|get| RequestOp { range: Some(get), put: None }).into_iter().collect(),
+            compare: vec![compare],
+            success: vec![operation(RequestPut(put))],
+            failure: get.map(RequestRange).map(operation).into_iter().collect(),
         };
         match self.client.call(TXN, &request).await? {
-            TxnResponse { header: Some(header), succeeded: true } => Ok(header.revision),
+            TxnResponse { header: Some(header), succeeded: true, .. } => Ok(header.revision),
             _ => Err(format!("object {number} does not have revision {revision}").into()),
         }
     }
@@ -130,8 +140,10 @@ impl Worker for Writer {
 
 async fn watch(member: &str, start_revision: i64) -> Result<Responses> {
     let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
-    let create = Some(WatchCreateRequest { key, range_end, start_revision, prev_kv: true });
-    let mut responses = Client::connect(member).await?.open(WATCH, &WatchRequest { create });
+    let create =
+        WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
+    let request = WatchRequest { request_union: Some(CreateRequest(create)) };
+    let mut responses = Client::connect(member).await?.open(WATCH, &request);
     responses.next::<WatchResponse>().await?;
     Ok(responses)
 }
@@ -220,7 +232,7 @@ impl Worker for Lister {
             let page: RangeResponse = self.client.call(RANGE, &request).await?;
             listed += page.kvs.len();
             let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-            request.key = [&last.key[..], &[0]].concat();
+            request.key = [&last.key[..], &[0]].concat().into();
             if request.revision == 0 {
                 request.revision = page.header.map_or(0, |header| header.revision);
             }

@@ -9,19 +9,23 @@ mod frames;
 mod json;
 mod keys;
 mod kubernetes;
-mod messages;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
+use etcd_messages::StatusResponse;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
 use crate::frames::Client;
-use crate::messages::{Empty, StatusResponse};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+const RANGE: &str = "/etcdserverpb.KV/Range";
+const TXN: &str = "/etcdserverpb.KV/Txn";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// How long the members may take to start and to elect a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,9 +116,9 @@ async fn leader_first(endpoints: &[String]) -> Result<Vec<String>> {
 
 async fn leads(address: &str) -> Result<bool> {
     let client = Client::connect(address).await?;
-    let status = client.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &Empty {});
+    let status = client.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &());
     match tokio::time::timeout(START_TIMEOUT, status).await?? {
-        StatusResponse { header: Some(header), leader: leader @ 1.. } => {
+        StatusResponse { header: Some(header), leader: leader @ 1.., .. } => {
             Ok(header.member_id == leader)
         }
         _ => Err(format!("{address} knows no leader").into()),

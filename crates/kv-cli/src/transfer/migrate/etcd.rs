@@ -4,14 +4,15 @@ use std::io::{self, Seek, Write};
 
 use addresses::Address;
 use etcd_file::{Auth, Reader};
+use etcd_messages::{
+    AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse, AuthenticateRequest,
+    AuthenticateResponse, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, RangeRequest, RangeResponse, SnapshotResponse,
+};
 use kv_client::tls::{ClientTls, KeyFiles, Options};
 use prost::Message;
 
 use super::grpc::{Channel, Status};
-use super::messages::{
-    AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, KeyValue, LeasesResponse, Names,
-    RangeRequest, RangeResponse, SnapshotResponse, TimeToLiveResponse,
-};
 use super::source::{Lease, Pair, Selection, Source, TakePair};
 use crate::args::import::EtcdArgs;
 use crate::auth::password;
@@ -19,9 +20,9 @@ use crate::escape;
 use crate::failure::Failure;
 
 /// A response should have about this many bytes.
-const PAGE_BYTES: u64 = 4 << 20;
+const PAGE_BYTES: i64 = 4 << 20;
 
-const MOST_PAIRS: u64 = 10_000;
+const MOST_PAIRS: i64 = 10_000;
 
 /// A running etcd.
 pub(super) struct Etcd {
@@ -164,7 +165,7 @@ impl Source for Etcd {
         let request = all(0, Selection { at: 0, since: 0, keys_only: true });
         let response: RangeResponse =
             self.ask("KV/Range", &RangeRequest { count_only: true, ..request })?;
-        Ok(response.header.revision)
+        Ok(response.header.unwrap_or_default().revision.cast_unsigned())
     }
 
     fn pairs(
@@ -179,23 +180,25 @@ impl Source for Etcd {
                 Err(Status { code: Status::OUT_OF_RANGE, .. }) => return Ok(None),
                 Err(status) => return Err(self.failed(&status)),
             };
-            let last = response.kvs.last().map(|pair| [&pair.key, &b"\0"[..]].concat());
-            let bytes = response.encoded_len() as u64;
+            let last = response.kvs.last().map(|pair| [&pair.key[..], &b"\0"[..]].concat());
+            let bytes = (response.encoded_len() as u64).cast_signed();
             for pair in response.kvs {
                 take(pair.into())?;
             }
             let Some(next) = last.filter(|_| response.more) else { return Ok(Some(())) };
-            request.key = next;
+            request.key = next.into();
             request.limit = (request.limit * PAGE_BYTES / bytes).clamp(1, MOST_PAIRS);
         }
     }
 
     fn leases(&mut self) -> Result<Vec<Lease>, Failure> {
         let mut leases = Vec::new();
-        for lease in self.ask::<LeasesResponse>("Lease/LeaseLeases", &())?.leases {
-            let response: TimeToLiveResponse = self.ask("Lease/LeaseTimeToLive", &lease)?;
-            if let Ok(ttl_seconds @ 1..) = u64::try_from(response.granted_seconds) {
-                leases.push(Lease { id: lease.id, ttl_seconds });
+        for lease in self.ask::<LeaseLeasesResponse>("Lease/LeaseLeases", &())?.leases {
+            let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
+            let response: LeaseTimeToLiveResponse = self.ask("Lease/LeaseTimeToLive", &request)?;
+            // A lease that has just expired has a TTL of 0.
+            if let Ok(ttl_seconds @ 1..) = u64::try_from(response.granted_ttl) {
+                leases.push(Lease { id: lease.id.cast_unsigned(), ttl_seconds });
             }
         }
         Ok(leases)
@@ -205,13 +208,13 @@ impl Source for Etcd {
         // etcd 3.4 lacks this method.
         let status = self.call::<AuthStatusResponse>("Auth/AuthStatus", &()).ok();
         if let (Some(known), Some(status)) = (&self.known_auth, status)
-            && (known.revision, known.is_enabled) == (status.revision, status.is_enabled)
+            && (known.revision, known.is_enabled) == (status.auth_revision, status.enabled)
         {
             return Ok(known.clone());
         }
-        let (users, roles): (Names, Names) =
-            (self.ask("Auth/UserList", &())?, self.ask("Auth/RoleList", &())?);
-        if users.names.is_empty() && roles.names.is_empty() {
+        let AuthUserListResponse { users, .. } = self.ask("Auth/UserList", &())?;
+        let AuthRoleListResponse { roles, .. } = self.ask("Auth/RoleList", &())?;
+        if users.is_empty() && roles.is_empty() {
             return Ok(Auth::default());
         }
         let auth = self.read_auth_from_snapshot()?;
@@ -219,22 +222,28 @@ impl Source for Etcd {
     }
 }
 
-fn all(limit: u64, selected: Selection) -> RangeRequest {
+fn all(limit: i64, selected: Selection) -> RangeRequest {
     RangeRequest {
-        key: vec![0],
-        range_end: vec![0],
+        key: vec![0].into(),
+        range_end: vec![0].into(),
         limit,
-        revision: selected.at,
-        min_mod_revision: selected.since,
+        revision: selected.at.cast_signed(),
+        min_mod_revision: selected.since.cast_signed(),
         keys_only: selected.keys_only,
-        count_only: false,
+        ..RangeRequest::default()
     }
 }
 
 impl From<KeyValue> for Pair {
     fn from(pair: KeyValue) -> Self {
-        let KeyValue { key, value, create_revision, mod_revision, version, lease } = pair;
-        Self { key, value, created: create_revision, modified: mod_revision, version, lease }
+        Self {
+            key: pair.key.into(),
+            value: pair.value.into(),
+            created: pair.create_revision.cast_unsigned(),
+            modified: pair.mod_revision.cast_unsigned(),
+            version: pair.version.cast_unsigned(),
+            lease: pair.lease.cast_unsigned(),
+        }
     }
 }
 

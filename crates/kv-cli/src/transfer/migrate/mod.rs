@@ -15,7 +15,6 @@
 mod check;
 mod etcd;
 mod grpc;
-mod messages;
 mod source;
 mod users;
 

@@ -1,6 +1,8 @@
-//! The messages of the API. Generated from `api.tsv` by the tests of `schema`.
+//! The protobuf messages of etcd's API. An internal crate.
+//!
+//! Generated from `api.tsv` by the tests of `schema` in `kv-gateway`.
 
-#![allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
+#![allow(clippy::all, clippy::pedantic)]
 
 use prost::bytes::Bytes;
 
