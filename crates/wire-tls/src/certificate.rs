@@ -204,9 +204,7 @@ impl Name<'_> {
         // Nothing is replaced in invalid text, because two names must never become one user.
         let text = match values.last()? {
             (BMP_STRING, bytes) => {
-                let (units, []) = bytes.as_chunks() else { return None };
-                let units = units.iter().map(|unit| u16::from_be_bytes(*unit));
-                char::decode_utf16(units).collect::<Result<_, _>>().ok()?
+                wire::decode_utf16(bytes, u16::from_be_bytes).collect::<Option<_>>()?
             }
             (_, bytes) => String::from_utf8(bytes.to_vec()).ok()?,
         };

@@ -54,8 +54,9 @@ impl Contents {
     pub(crate) fn text(&self) -> Result<String, Error> {
         let text = match self.bytes()? {
             [0xff, 0xfe, rest @ ..] => {
-                let units = rest.as_chunks().0.iter().map(|unit| u16::from_le_bytes(*unit));
-                String::from_utf16_lossy(&units.collect::<Vec<_>>())
+                let chars =
+                    wire::decode_utf16(rest.as_chunks::<2>().0.as_flattened(), u16::from_le_bytes);
+                chars.map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
             }
             bytes => String::from_utf8_lossy(bytes).into_owned(),
         };

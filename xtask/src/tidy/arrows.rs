@@ -13,7 +13,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
     ("addresses", &[]),
     ("durable-fs", &[]),
     ("pacing", &[]),
-    ("flags", &[]),
+    ("flags", &["wire"]),
     ("etcd-file", &["kv-proto"]),
     ("etcd-messages", &[]),
     ("raft-core", &[]),

@@ -18,11 +18,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
             return Ok(text.to_owned());
         }
     };
-    let (pairs, rest) = bytes[2..].as_chunks::<2>();
-    let text = char::decode_utf16(pairs.iter().copied().map(units)).collect::<Result<_, _>>();
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| "the file contains invalid UTF-16: save it as UTF-8".to_owned())
+    let text: Option<String> = wire::decode_utf16(&bytes[2..], units).collect();
+    text.ok_or_else(|| "the file contains invalid UTF-16: save it as UTF-8".to_owned())
 }
 
 #[cfg(test)]

@@ -75,13 +75,14 @@ impl<R: BufRead> Lines<R> {
     /// Returns whether `bytes` ends with a newline. In UTF-16, the byte of a newline can also be
     /// half of another character.
     fn has_whole_line(&mut self, encoding: Encoding) -> io::Result<bool> {
-        if encoding == Encoding::Utf8 {
-            return Ok(self.bytes.ends_with(b"\n"));
-        }
+        let newline = match encoding {
+            Encoding::Utf8 => return Ok(self.bytes.ends_with(b"\n")),
+            Encoding::Utf16LittleEndian => b"\n\0",
+            Encoding::Utf16BigEndian => b"\0\n",
+        };
         if !self.bytes.len().is_multiple_of(2) {
             self.input.by_ref().take(1).read_to_end(&mut self.bytes)?;
         }
-        let newline = encoding.unit(*b"\n\0");
         Ok(self.bytes.chunks_exact(2).next_back().is_some_and(|last| last == newline))
     }
 }
@@ -96,27 +97,19 @@ impl Encoding {
             _ => Self::Utf8,
         }
     }
-
-    /// Converts a UTF-16 code unit between this byte order and little endian.
-    fn unit(self, bytes: [u8; 2]) -> [u8; 2] {
-        match self {
-            Self::Utf16BigEndian => [bytes[1], bytes[0]],
-            Self::Utf8 | Self::Utf16LittleEndian => bytes,
-        }
-    }
 }
 
 /// Converts a line of UTF-16 to UTF-8. Returns any other line unchanged, because a value may
 /// contain any bytes.
 fn decode(encoding: Encoding, bytes: &[u8]) -> Result<Vec<u8>, String> {
-    if encoding == Encoding::Utf8 {
-        return Ok(bytes.to_vec());
-    }
-    let (units, rest) = bytes.as_chunks::<2>();
-    let units = units.iter().map(|unit| u16::from_le_bytes(encoding.unit(*unit)));
-    let text = char::decode_utf16(units).collect::<Result<String, _>>().ok();
+    let unit = match encoding {
+        Encoding::Utf8 => return Ok(bytes.to_vec()),
+        Encoding::Utf16LittleEndian => u16::from_le_bytes,
+        Encoding::Utf16BigEndian => u16::from_be_bytes,
+    };
+    let text: Option<String> = wire::decode_utf16(bytes, unit).collect();
     // UTF-32 begins like UTF-16, and has zeros next to each letter.
-    let text = text.filter(|text| rest.is_empty() && !text.contains('\0'));
+    let text = text.filter(|text| !text.contains('\0'));
     // `echo B=2 >> FILE` appends ASCII, which reads as a last line of other characters.
     let is_appended = bytes
         .last_chunk()
