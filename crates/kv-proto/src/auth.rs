@@ -9,10 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::audit::{AuditPage, AuditQuery};
 use crate::caller::Principal;
 use crate::keyring::{KeyringCall, KeyringCommand, KeyringReply};
+pub use crate::levels::AUTH_LEVEL;
 use crate::span::{TO_THE_END, prefix_end};
-
-/// The feature level from which a cluster has users.
-pub const AUTH_LEVEL: u32 = 5;
 
 /// The name of the user that must exist while authentication is enabled, and of the role that may
 /// do everything.

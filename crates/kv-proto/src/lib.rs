@@ -10,7 +10,7 @@
 //! | [`write_id`], [`retry`] | exactly-once writes, and the retry policy of every client |
 //! | [`admin`], [`members`], [`settings`] | cluster administration |
 //! | [`auth`], [`keyring`] | users, roles and permissions; certificate authorities |
-//! | [`log_command`] | what the Raft log holds |
+//! | [`log_command`] | what the Raft log holds; `levels` has the table of feature levels |
 //! | [`ids`], [`limits`], [`exit`] | revisions and lease IDs, size limits, exit codes |
 //!
 //! One rule shapes every format here: **the codec of `wire` encodes the metadata, and the raw keys
@@ -36,6 +36,8 @@ pub mod ids;
 pub mod import;
 pub mod keyring;
 pub mod lease;
+#[doc(hidden)]
+pub mod levels;
 pub mod limits;
 pub mod log_command;
 pub mod members;

@@ -25,34 +25,18 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use crate::alarms::AlarmCommand;
-use crate::auth::{AUTH_LEVEL, AuthCommand};
+use crate::auth::AuthCommand;
 use crate::caller::{Origin, Principal, Source};
 use crate::command::Command;
 use crate::error::Error;
 use crate::ids::Revision;
+use crate::levels::{AUTH_LEVEL, ENVELOPE_LEVEL, LEASE_LEVEL, SETTINGS_LEVEL, WRITE_ID_LEVEL};
+pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL, TYPED_OUTCOMES_LEVEL};
 use crate::members::MemberCommand;
 use crate::profile::MemberProfile;
 use crate::settings::SettingsChange;
 use crate::write::Write;
-use crate::write_id::{WRITE_ID_LEVEL, WriteId};
-
-/// The newest feature level that this release supports.
-///
-/// | level | since then the log, snapshots and the state file may hold |
-/// | --- | --- |
-/// | 0 | puts, deletes and compactions |
-/// | 1 | envelopes, tables beside the members, timelines of restored clusters, changes of members |
-/// | 2 | transactions |
-/// | 3 | ticks of the clock, leases, imports, write IDs, settings, reads of old state in writes |
-/// | 4 | a timeline in every cluster |
-/// | 5 | users, alarms, typed outcomes, a revision for each expired lease, deep transactions |
-pub const FEATURE_LEVEL: u32 = 5;
-
-/// The feature level from which every cluster has a timeline.
-pub const TIMELINE_LEVEL: u32 = 4;
-
-/// The feature level from which the outcome of a rejected write holds a code, not a sentence.
-pub const TYPED_OUTCOMES_LEVEL: u32 = 5;
+use crate::write_id::WriteId;
 
 /// The first byte of an envelope.
 const ENVELOPE: u8 = 2;
@@ -339,8 +323,11 @@ impl ClusterCommand {
     /// Returns the lowest feature level that can apply the command.
     pub fn feature_level(&self) -> u32 {
         match self {
-            Self::RaiseFeatureLevel(_) | Self::BeginTimeline { .. } | Self::Members(_) => 1,
-            Self::Tick { .. } | Self::Settings(_) => 3,
+            Self::RaiseFeatureLevel(_) | Self::BeginTimeline { .. } | Self::Members(_) => {
+                ENVELOPE_LEVEL
+            }
+            Self::Tick { .. } => LEASE_LEVEL,
+            Self::Settings(_) => SETTINGS_LEVEL,
             Self::NameTimeline { .. } => TIMELINE_LEVEL,
             Self::Auth(_) | Self::Describe(..) | Self::Alarm(_) => AUTH_LEVEL,
         }

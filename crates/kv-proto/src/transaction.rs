@@ -12,6 +12,7 @@ use wire::codec;
 use crate::command::{Command, Delete, LeaseChange, Put};
 use crate::error::{Error, LimitKind, RpcError};
 use crate::ids::{LeaseId, Revision};
+use crate::levels::{DEEP_LEVEL, HISTORY_LEVEL, TRANSACTION_LEVEL};
 use crate::limits::Limits;
 use crate::range::{Range, RangeOptions};
 use crate::reply::{DeleteReply, PutReply, RangeReply};
@@ -24,9 +25,6 @@ pub const MAX_DEPTH: usize = 129;
 
 /// The maximum depth that nodes below [`DEEP_LEVEL`] can decode.
 const SHALLOW_DEPTH: usize = 8;
-
-/// The feature level from which the log may hold deeper transactions.
-const DEEP_LEVEL: u32 = 5;
 
 /// Maximum number of comparisons and operations in all branches together.
 pub const MAX_STEPS: usize = 4096;
@@ -521,7 +519,7 @@ impl<'a> Transaction<'a> {
         // Before level 3, replicas may retain different revisions. So they would not agree on a
         // write beside a read of an old revision.
         let depends_on_history = uses.writes && uses.earlier_revisions;
-        if uses.last_changes || depends_on_history { 3 } else { 2 }
+        if uses.last_changes || depends_on_history { HISTORY_LEVEL } else { TRANSACTION_LEVEL }
     }
 
     fn uses(&self) -> Uses {

@@ -4,6 +4,7 @@ use crate::command::Command;
 use crate::error::Error;
 use crate::import::{self, Import};
 use crate::lease::{self, LeaseCommand};
+use crate::levels::{IMPORT_LEVEL, LEASE_LEVEL};
 use crate::limits::Limits;
 use crate::transaction::{self, Transaction};
 
@@ -100,7 +101,8 @@ impl<'a> Write<'a> {
         match self {
             Self::Command(_) => 0,
             Self::Transaction(transaction) => transaction.feature_level(),
-            Self::Lease(_) | Self::Import(_) => 3,
+            Self::Lease(_) => LEASE_LEVEL,
+            Self::Import(_) => IMPORT_LEVEL,
         }
     }
 }

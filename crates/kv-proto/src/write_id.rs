@@ -14,9 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, RpcError};
-
-/// The feature level from which a cluster supports write IDs.
-pub const WRITE_ID_LEVEL: u32 = 3;
+pub use crate::levels::WRITE_ID_LEVEL;
 
 /// How long a known logical time is used for new IDs.
 const TIME_LIFETIME: Duration = Duration::from_millis(MAX_VALID_MILLIS / 2);

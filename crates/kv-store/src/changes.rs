@@ -1,6 +1,7 @@
 //! The place through which every change of a key passes, except for those of a
 //! [large deletion](crate::sweep).
 
+use kv_proto::levels::COUNTED_DELETIONS_LEVEL;
 use kv_proto::{LeaseId, Revision};
 
 use crate::changed_keys::ChangedKey;
@@ -9,10 +10,6 @@ use crate::mvcc::version::{KeyId, Version};
 use crate::store::Store;
 use crate::value_log::Record;
 use crate::value_log::values::Values;
-
-/// From this feature level on, only the first [`DIGESTED_CHANGES`] of a revision enter the digest
-/// if they are deletions. For the others, the number of changes does.
-const COUNTED_DELETIONS_LEVEL: u32 = 5;
 
 /// Part of the format: see [`COUNTED_DELETIONS_LEVEL`].
 pub(crate) const DIGESTED_CHANGES: u32 = 1000;

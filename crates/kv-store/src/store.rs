@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::vec;
 
+use kv_proto::levels::{HISTORY_LEVEL, RELEASE_LEVEL};
 use kv_proto::span::Span;
 use kv_proto::{
     Alarms, ClusterSettings, Command, FEATURE_LEVEL, Import, Limits, LogCommand, MemberCommand,
@@ -26,7 +27,7 @@ use crate::mvcc::keys::KeyHint;
 use crate::mvcc::leased_keys::LeasedKeys;
 use crate::mvcc::links::Links;
 use crate::mvcc::pins::Pins;
-use crate::mvcc::retention::{HISTORY_LEVEL, RELEASE_LEVEL, Retention};
+use crate::mvcc::retention::Retention;
 use crate::read::counts::Counts;
 use crate::released;
 use crate::snapshot::{Snapshot, Snapshots};

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
+use kv_proto::levels::EXPIRIES_LEVEL;
 use kv_proto::{
     AdminCall, AdminReply, Caller, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply,
     Principal, Rpc, RpcError, RpcReply, Write,
@@ -30,9 +31,6 @@ use kv_proto::RpcResult;
 
 /// The shortest time to live, as in etcd. Its clients look after their leases only twice a second.
 const MIN_TTL_SECONDS: i64 = 2;
-
-/// The first feature level at which every member can list the expiry times of leases.
-const EXPIRIES_LEVEL: u32 = 5;
 
 const TOO_MANY_KEYS: Status = Status::new(
     Code::ResourceExhausted,

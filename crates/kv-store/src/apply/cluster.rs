@@ -1,9 +1,9 @@
 //! Commands about the cluster itself.
 
+use kv_proto::levels::HISTORY_LEVEL;
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, MemberProfile, MemberProfiles, RpcError};
 
 use crate::error::{Failure, StoreError};
-use crate::mvcc::retention::HISTORY_LEVEL;
 use crate::store::Store;
 use crate::tables::PROFILES;
 use crate::tables::cluster::{ClusterState, Timeline};

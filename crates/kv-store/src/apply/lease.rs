@@ -5,6 +5,7 @@
 //! that the leader has counted.
 
 use kv_proto::LimitKind;
+use kv_proto::levels::OWN_REVISION_LEVEL;
 use kv_proto::{
     Bytes, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Principal, RpcError, Setting,
 };
@@ -23,9 +24,6 @@ const MAX_ENDED: usize = 10_000;
 
 /// The same from [`OWN_REVISION_LEVEL`] on, so that a tick takes only a few milliseconds.
 const MAX_ENDED_BRIEFLY: usize = 2_000;
-
-/// The feature level from which every expired lease gets a revision of its own.
-const OWN_REVISION_LEVEL: u32 = 5;
 
 /// How many leases are searched at once: few enough that all stay cached until they are changed.
 const RENEWED_TOGETHER: usize = 128;

@@ -1,13 +1,5 @@
 //! How much history is kept.
 
-/// Since this feature level of the cluster, only commands of the log compact history. So all
-/// replicas can read the same revisions, and commands may depend on them.
-pub(crate) const HISTORY_LEVEL: u32 = 3;
-
-/// Since this feature level, the versions that the compacted revision has superseded are removed
-/// too. Earlier releases reject a snapshot with a deletion whose key it does not have.
-pub(crate) const RELEASE_LEVEL: u32 = 5;
-
 /// How many old revisions stay readable. The current value of a key always stays.
 ///
 /// It never changes the result of a command, only which old revisions can be read. Still, give

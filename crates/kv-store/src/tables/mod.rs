@@ -42,7 +42,7 @@ pub(crate) mod timed;
 
 /// The least feature level of a restored or recovered cluster: the first whose nodes know the entry
 /// that names a timeline.
-pub const RESTORED_FEATURE_LEVEL: u32 = 1;
+pub const RESTORED_FEATURE_LEVEL: u32 = kv_proto::levels::ENVELOPE_LEVEL;
 
 /// Identifies a table. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

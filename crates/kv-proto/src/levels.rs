@@ -1,0 +1,57 @@
+//! The feature levels, and what each one enables. Only the constants that other modules export are
+//! a stable API.
+//!
+//! The level of a cluster determines what its log, snapshots and state files may contain, and how
+//! commands are applied. Level 0 has puts, deletes and compactions. A released level never changes.
+
+/// The newest feature level that this release supports.
+///
+/// `docs/format.md` lists what each level introduces.
+pub const FEATURE_LEVEL: u32 = 5;
+
+// Level 1
+
+/// Envelopes, tables other than the members, timelines of restored clusters, membership changes.
+pub const ENVELOPE_LEVEL: u32 = 1;
+
+// Level 2
+
+/// Transactions.
+pub const TRANSACTION_LEVEL: u32 = 2;
+
+// Level 3
+
+/// The feature level from which a cluster supports write IDs.
+pub const WRITE_ID_LEVEL: u32 = 3;
+/// Leases, and ticks of the store's clock.
+pub const LEASE_LEVEL: u32 = 3;
+/// Imports.
+pub const IMPORT_LEVEL: u32 = 3;
+/// Cluster settings.
+pub const SETTINGS_LEVEL: u32 = 3;
+/// Only log commands compact history. All replicas can therefore read the same revisions, and
+/// commands may depend on them.
+pub const HISTORY_LEVEL: u32 = 3;
+
+// Level 4
+
+/// The feature level from which every cluster has a timeline.
+pub const TIMELINE_LEVEL: u32 = 4;
+
+// Level 5
+
+/// The feature level from which a cluster has users. Alarms and member profiles need it too.
+pub const AUTH_LEVEL: u32 = 5;
+/// The feature level from which the outcome of a rejected write holds a code, not a sentence.
+pub const TYPED_OUTCOMES_LEVEL: u32 = 5;
+/// Transactions that are nested more than 8 deep.
+pub const DEEP_LEVEL: u32 = 5;
+/// Every expired lease gets a revision of its own, and a tick expires fewer leases.
+pub const OWN_REVISION_LEVEL: u32 = 5;
+/// Every member can list the expiry times of leases.
+pub const EXPIRIES_LEVEL: u32 = 5;
+/// Deletions beyond the first 1000 changes of a revision enter the digest only by their number.
+pub const COUNTED_DELETIONS_LEVEL: u32 = 5;
+/// A compaction also removes the versions that the compacted revision has superseded. Earlier
+/// releases reject a snapshot with a deletion whose key it does not have.
+pub const RELEASE_LEVEL: u32 = 5;
