@@ -8,7 +8,7 @@
 //! 1. [`KnownPeers::admit`] records the directory durably before it returns, and so before this
 //!    node answers the peer or reads its messages.
 //! 2. Each peer has one admitted directory. Only a peer that rejoins can replace it.
-//! 3. While an [`Admission`] is held, no other directory of the peer can be admitted. Shutting the
+//! 3. While a [`PeerGuard`] is held, no other directory of the peer can be admitted. Shutting the
 //!    peer's older connections during that time therefore ends all connections of its earlier
 //!    directories.
 //! 4. The file is replaced atomically, and contains the id of the directory that it belongs to. A
@@ -75,7 +75,7 @@ struct PeerDirectories {
 
 /// Proof that a peer is admitted. While it is held, no other peer is: see the third invariant.
 #[derive(Debug)]
-pub(crate) struct Admission<'a>(
+pub(crate) struct PeerGuard<'a>(
     #[expect(dead_code, reason = "held, not read")] MutexGuard<'a, State>,
 );
 
@@ -134,7 +134,7 @@ impl KnownPeers {
         peer: NodeId,
         link: Option<&Link>,
         credentials: Credentials<'_>,
-    ) -> Result<Admission<'_>, Refusal> {
+    ) -> Result<PeerGuard<'_>, Refusal> {
         let Credentials { claim, profile, .. } = credentials;
         let mut state = lock(&self.0);
         // Checked under the lock: see `leave`.
@@ -172,7 +172,7 @@ impl KnownPeers {
             }
         }
         state.profiles.insert(peer, profile);
-        Ok(Admission(state))
+        Ok(PeerGuard(state))
     }
 
     /// Forgets the introduction of a removed peer. After this has returned, all connections that

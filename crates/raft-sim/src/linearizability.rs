@@ -121,22 +121,22 @@ fn relevant(operations: Vec<(usize, Operation)>) -> Vec<(usize, Operation)> {
 /// A question or an answer, in a list ordered by time from which operations are taken out and put
 /// back (Lowe's "dancing" list).
 #[derive(Clone, Copy, Debug)]
-struct Node {
+struct Link {
     operation: usize,
     is_answer: bool,
     prev: usize,
     next: usize,
 }
 
-/// The place before the first and behind the last node.
+/// The place before the first and behind the last link.
 const ENDS: usize = 0;
 
 struct Search {
     key: u8,
     /// With their places in the history, for people.
     operations: Vec<(usize, Operation)>,
-    /// Node 0 is both ends of the list.
-    list: Vec<Node>,
+    /// Link 0 is both ends of the list.
+    list: Vec<Link>,
     /// For each operation, where its question and its answer are in the list.
     places: Vec<(usize, Option<usize>)>,
     /// In the order in which they were asked for.
@@ -164,28 +164,28 @@ impl Search {
             moments.extend(operation.answer.map(|answer| (answer.at, true, number)));
         }
         moments.sort_unstable();
-        let ends = Node { operation: usize::MAX, is_answer: false, prev: moments.len(), next: 1 };
+        let ends = Link { operation: usize::MAX, is_answer: false, prev: moments.len(), next: 1 };
         let mut list = vec![ends];
         let mut places = vec![(ENDS, None); operations.len()];
         for (before, (_, is_answer, operation)) in moments.into_iter().enumerate() {
-            list.push(Node { operation, is_answer, prev: before, next: before + 2 });
+            list.push(Link { operation, is_answer, prev: before, next: before + 2 });
             if is_answer {
                 places[operation].1 = Some(before + 1);
             } else {
                 places[operation].0 = before + 1;
             }
         }
-        if let Some(final_node) = list.last_mut() {
-            final_node.next = ENDS;
+        if let Some(last) = list.last_mut() {
+            last.next = ENDS;
         }
-        let is_open_delete = |node: &Node| match operations.get(node.operation) {
+        let is_open_delete = |link: &Link| match operations.get(link.operation) {
             Some((_, Operation { call, answer, .. })) => {
                 answer.is_none() && *call == Call::Write(None)
             }
             None => false,
         };
-        let open_deletes = list.iter().filter(|node| is_open_delete(node));
-        let open_deletes = open_deletes.map(|node| node.operation).collect();
+        let open_deletes = list.iter().filter(|link| is_open_delete(link));
+        let open_deletes = open_deletes.map(|link| link.operation).collect();
         let mut unseen = HashMap::new();
         for answer in operations.iter().filter_map(|(_, operation)| operation.answer) {
             *unseen.entry(answer.value).or_default() += 1;
@@ -217,7 +217,7 @@ impl Search {
             if self.steps > MAX_STEPS {
                 return Err(Refusal::GaveUp { key: self.key, steps: self.steps });
             }
-            let Node { operation, is_answer, next, .. } = self.list[at];
+            let Link { operation, is_answer, next, .. } = self.list[at];
             if !is_answer && at != ENDS {
                 at = if self.take(operation) {
                     open_answers -= usize::from(self.places[operation].1.is_some());
@@ -314,14 +314,14 @@ impl Search {
     }
 
     fn unlink(&mut self, at: usize) {
-        let Node { prev, next, .. } = self.list[at];
+        let Link { prev, next, .. } = self.list[at];
         self.list[prev].next = next;
         self.list[next].prev = prev;
     }
 
     /// Puts back what was taken out last.
     fn link(&mut self, at: usize) {
-        let Node { prev, next, .. } = self.list[at];
+        let Link { prev, next, .. } = self.list[at];
         self.list[prev].next = at;
         self.list[next].prev = at;
     }

@@ -18,15 +18,15 @@ const MAX_DEPTH: usize = 64;
 
 /// A key, or all keys with a prefix.
 #[derive(Default)]
-struct Node {
+struct Subtree {
     keys: u64,
     /// The size of the keys, and of their values if those were read.
     bytes: u64,
     /// By the next part of their names.
-    children: BTreeMap<Vec<u8>, Node>,
+    children: BTreeMap<Vec<u8>, Subtree>,
 }
 
-impl Node {
+impl Subtree {
     fn add(&mut self, rest: &[u8], bytes: u64, depth: usize) {
         (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
         if depth > 0 && !rest.is_empty() {
@@ -38,27 +38,27 @@ impl Node {
     }
 
     fn draw(&self, indent: &str, out: &mut impl Write) -> io::Result<()> {
-        for (at, (name, node)) in self.children.iter().enumerate() {
+        for (at, (name, subtree)) in self.children.iter().enumerate() {
             let is_last = at + 1 == self.children.len();
             let (branch, below) =
                 if is_last { ("└── ", "    ") } else { ("├── ", "│   ") };
-            let count = match node.keys {
+            let count = match subtree.keys {
                 _ if !name.ends_with(b"/") => String::new(),
                 1 => " (1 key)".to_owned(),
                 keys => format!(" ({keys} keys)"),
             };
             writeln!(out, "{indent}{branch}{}{count}", escape::cell(name))?;
-            node.draw(&format!("{indent}{below}"), out)?;
+            subtree.draw(&format!("{indent}{below}"), out)?;
         }
         Ok(())
     }
 
-    /// Appends all nodes below this one, with their full names.
+    /// Appends all subtrees below this one, with their full names.
     fn flatten<'a>(&'a self, prefix: &[u8], all: &mut Vec<(String, &'a Self)>) {
-        for (name, node) in &self.children {
+        for (name, subtree) in &self.children {
             let name = [prefix, name].concat();
-            all.push((escape::cell(&name), node));
-            node.flatten(&name, all);
+            all.push((escape::cell(&name), subtree));
+            subtree.flatten(&name, all);
         }
     }
 }
@@ -69,8 +69,8 @@ fn read(
     depth: usize,
     keys_only: bool,
     client: &mut Client,
-) -> Result<Node, Failure> {
-    let (prefix, mut root) = (args.prefix.as_bytes(), Node::default());
+) -> Result<Subtree, Failure> {
+    let (prefix, mut root) = (args.prefix.as_bytes(), Subtree::default());
     let (mut range, depth) = (Range::prefix(prefix), args.depth.unwrap_or(depth).min(MAX_DEPTH));
     range.options.keys_only = keys_only;
     for page in client.pages(range) {
@@ -116,10 +116,10 @@ pub(crate) fn usage(
     let (root, mut all) = (read(args, 1, false, client)?, Vec::new());
     root.flatten(args.prefix.as_bytes(), &mut all);
     // The largest come last, where the output ends on the screen.
-    all.sort_by_key(|(_, node)| node.bytes);
+    all.sort_by_key(|(_, subtree)| subtree.bytes);
     if format == Format::Json {
         let entries = all.iter().map(|(name, it)| {
-            let Node { keys, bytes, .. } = it;
+            let Subtree { keys, bytes, .. } = it;
             json!({ "name": name, "keys": keys, "bytes": bytes })
         });
         let entries: Vec<_> = entries.collect();

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::entry::Entry;
 use super::records::{Origin, Records};
-use super::tree::{self, Child, MAX_DEPTH, Node};
+use super::tree::{self, Child, Element, MAX_DEPTH};
 use crate::args::import::{FileFormat, ImportArgs};
 
 /// The fields of an object, in their order.
@@ -146,7 +146,7 @@ pub(super) fn read(
                     values.len()
                 ));
             }
-            None => return tree::flatten(file.node(value, 0)?, "json", args),
+            None => return tree::flatten(file.element(value, 0)?, "json", args),
         };
         let Listing { records: listed, origin, count } = listing;
         if listed.is_empty() && args.format.is_none() {
@@ -207,7 +207,7 @@ impl File<'_> {
         format!("line {number} is not valid JSON at column {column}: {why}")
     }
 
-    fn node(&self, value: &RawValue, depth: usize) -> Result<Node, String> {
+    fn element(&self, value: &RawValue, depth: usize) -> Result<Element, String> {
         let (text, line) = (value.get(), self.line_of(value));
         if depth > MAX_DEPTH {
             return Err(tree::too_deep(line));
@@ -218,23 +218,23 @@ impl File<'_> {
         match text.bytes().next() {
             Some(b'{') => {
                 for (name, value) in serde_json::from_str::<Fields<'_>>(text).map_err(invalid)?.0 {
-                    let (line, node) = (self.line_of(value), self.node(value, depth + 1)?);
-                    children.push(Child { name: name.into_bytes(), line, node });
+                    let (line, element) = (self.line_of(value), self.element(value, depth + 1)?);
+                    children.push(Child { name: name.into_bytes(), line, element });
                 }
-                Node::map(children)
+                Element::map(children)
             }
             Some(b'[') => {
                 for value in serde_json::from_str::<Vec<&RawValue>>(text).map_err(invalid)? {
-                    let node = self.node(value, depth + 1)?;
-                    children.push(Child::item(children.len(), self.line_of(value), node));
+                    let element = self.element(value, depth + 1)?;
+                    children.push(Child::item(children.len(), self.line_of(value), element));
                 }
-                Ok(Node::List(children))
+                Ok(Element::List(children))
             }
             Some(b'"') => {
-                Ok(Node::Scalar(serde_json::from_str::<String>(text).map_err(invalid)?.into()))
+                Ok(Element::Scalar(serde_json::from_str::<String>(text).map_err(invalid)?.into()))
             }
-            Some(b'n') => Ok(Node::Null),
-            _ => Ok(Node::Scalar(text.into())),
+            Some(b'n') => Ok(Element::Null),
+            _ => Ok(Element::Scalar(text.into())),
         }
     }
 }

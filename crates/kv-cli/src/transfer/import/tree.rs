@@ -11,7 +11,7 @@ pub(super) const MAX_DEPTH: usize = 64;
 
 /// A part of a document.
 #[derive(Clone, Debug)]
-pub(super) enum Node {
+pub(super) enum Element {
     Null,
     /// A string, or a number or a boolean as it is spelled.
     Scalar(Vec<u8>),
@@ -25,16 +25,16 @@ pub(super) enum Node {
 pub(super) struct Child {
     pub(super) name: Vec<u8>,
     pub(super) line: u64,
-    pub(super) node: Node,
+    pub(super) element: Element,
 }
 
 impl Child {
-    pub(super) fn item(index: usize, line: u64, node: Node) -> Self {
-        Self { name: index.to_string().into_bytes(), line, node }
+    pub(super) fn item(index: usize, line: u64, element: Element) -> Self {
+        Self { name: index.to_string().into_bytes(), line, element }
     }
 }
 
-impl Node {
+impl Element {
     /// Fails if a name occurs twice, since programs disagree on which one counts.
     pub(super) fn map(fields: Vec<Child>) -> Result<Self, String> {
         let mut lines = HashMap::new();
@@ -53,19 +53,23 @@ pub(super) fn too_deep(line: u64) -> String {
 }
 
 /// Returns the entries of a document. `format` is the value of `--format` that stands for it.
-pub(super) fn flatten(root: Node, format: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> {
+pub(super) fn flatten(
+    root: Element,
+    format: &str,
+    args: &ImportArgs,
+) -> Result<Vec<Entry>, String> {
     let children = match root {
-        Node::Null => Vec::new(),
-        Node::Map(fields) => fields,
-        Node::List(items) if args.format.is_some() => items,
+        Element::Null => Vec::new(),
+        Element::Map(fields) => fields,
+        Element::List(items) if args.format.is_some() => items,
         // More likely, these are records of a kind that is not known here.
-        Node::List(_) => {
+        Element::List(_) => {
             return Err(format!(
                 "the document is a list, so its items have no names: to import them as the keys \
                  0, 1 and so on, add --format {format}"
             ));
         }
-        Node::Scalar(_) => {
+        Element::Scalar(_) => {
             return Err("the document is a single value without a key: store it with 'kv-cli put \
                         KEY -', or add --format env if it has lines like NAME=VALUE"
                 .into());
@@ -82,20 +86,20 @@ fn add(
     args: &ImportArgs,
     entries: &mut Vec<Entry>,
 ) -> Result<(), String> {
-    for Child { name, line, node } in children {
+    for Child { name, line, element } in children {
         let key = [path, &name].concat();
-        let value = match (node, args.null) {
-            (Node::Scalar(value), _) => value,
+        let value = match (element, args.null) {
+            (Element::Scalar(value), _) => value,
             // Without a key of their own, these would vanish.
-            (Node::List(items), _) if items.is_empty() => b"[]".to_vec(),
-            (Node::Map(fields), _) if fields.is_empty() => b"{}".to_vec(),
-            (Node::List(children) | Node::Map(children), _) => {
+            (Element::List(items), _) if items.is_empty() => b"[]".to_vec(),
+            (Element::Map(fields), _) if fields.is_empty() => b"{}".to_vec(),
+            (Element::List(children) | Element::Map(children), _) => {
                 add(children, &[&key, args.separator.as_bytes()].concat(), args, entries)?;
                 continue;
             }
-            (Node::Null, Some(NullAction::Empty)) => Vec::new(),
-            (Node::Null, Some(NullAction::Skip)) => continue,
-            (Node::Null, None) => {
+            (Element::Null, Some(NullAction::Empty)) => Vec::new(),
+            (Element::Null, Some(NullAction::Skip)) => continue,
+            (Element::Null, None) => {
                 return Err(format!(
                     "line {line}: {} is null or has no value: add --null empty to store an empty \
                      value, or --null skip to leave the key out",

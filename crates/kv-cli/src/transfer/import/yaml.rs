@@ -13,11 +13,11 @@ use yaml_rust2::scanner::TScalarStyle;
 
 use super::entry::Entry;
 use super::text::check_unquoted;
-use super::tree::{self, Child, MAX_DEPTH, Node};
+use super::tree::{self, Child, Element, MAX_DEPTH};
 use crate::args::import::ImportArgs;
 use crate::escape;
 
-/// The maximum memory for copies of anchored nodes. Aliases of aliases grow exponentially.
+/// The maximum memory for copies of anchored elements. Aliases of aliases grow exponentially.
 const MAX_COPIED_BYTES: usize = 64 << 20;
 
 fn ends_with_block_header(text: &str) -> bool {
@@ -36,11 +36,11 @@ pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> 
         match reader.next()? {
             (Event::StreamEnd, _) => break,
             (Event::StreamStart | Event::DocumentStart | Event::DocumentEnd, _) => {}
-            (event, line) => documents.push(reader.node(event, line, 0)?),
+            (event, line) => documents.push(reader.element(event, line, 0)?),
         }
     }
     // A `---` at the end of a file starts a document without content.
-    documents.retain(|document| !matches!(document, Node::Null));
+    documents.retain(|document| !matches!(document, Element::Null));
     let count = documents.len();
     let root = match args.document {
         None if count > 1 => {
@@ -48,7 +48,7 @@ pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> 
                 "the file has {count} YAML documents: choose one with --document N, from 1"
             ));
         }
-        None => documents.pop().unwrap_or(Node::Null),
+        None => documents.pop().unwrap_or(Element::Null),
         Some(number) => (1..)
             .zip(documents)
             .find_map(|(at, document)| (at == number).then_some(document))
@@ -60,7 +60,7 @@ pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> 
 struct Reader<'a> {
     text: &'a str,
     parser: Parser<Chars<'a>>,
-    anchors: HashMap<usize, Node>,
+    anchors: HashMap<usize, Element>,
     copied_bytes: usize,
 }
 
@@ -80,12 +80,12 @@ impl Reader<'_> {
         Ok((event, marker.line() as u64))
     }
 
-    /// Reads the node that starts with `event`.
-    fn node(&mut self, event: Event, line: u64, depth: usize) -> Result<Node, String> {
+    /// Reads the element that starts with `event`.
+    fn element(&mut self, event: Event, line: u64, depth: usize) -> Result<Element, String> {
         if depth > MAX_DEPTH {
             return Err(tree::too_deep(line));
         }
-        let (node, anchor) = match event {
+        let (element, anchor) = match event {
             Event::Scalar(text, style, anchor, tag) => (scalar(text, style, tag, line)?, anchor),
             Event::SequenceStart(anchor, tag) => {
                 standard_tag(tag, line)?;
@@ -96,31 +96,32 @@ impl Reader<'_> {
                 (self.map(depth)?, anchor)
             }
             Event::Alias(anchor) => {
-                let node = self.anchors.get(&anchor);
-                let node = node.ok_or_else(|| format!("line {line}: an alias contains itself"))?;
-                return copy(node, line, depth, &mut self.copied_bytes);
+                let element = self.anchors.get(&anchor);
+                let element =
+                    element.ok_or_else(|| format!("line {line}: an alias contains itself"))?;
+                return copy(element, line, depth, &mut self.copied_bytes);
             }
             _ => return Err(format!("line {line} is not valid YAML: expected a value")),
         };
         // The parser numbers anchors from 1.
         if anchor > 0 {
-            self.anchors.insert(anchor, copy(&node, line, depth, &mut self.copied_bytes)?);
+            self.anchors.insert(anchor, copy(&element, line, depth, &mut self.copied_bytes)?);
         }
-        Ok(node)
+        Ok(element)
     }
 
-    fn list(&mut self, depth: usize) -> Result<Node, String> {
+    fn list(&mut self, depth: usize) -> Result<Element, String> {
         let mut items = Vec::new();
         loop {
             let (event, line) = self.next()?;
             if event == Event::SequenceEnd {
-                return Ok(Node::List(items));
+                return Ok(Element::List(items));
             }
-            items.push(Child::item(items.len(), line, self.node(event, line, depth + 1)?));
+            items.push(Child::item(items.len(), line, self.element(event, line, depth + 1)?));
         }
     }
 
-    fn map(&mut self, depth: usize) -> Result<Node, String> {
+    fn map(&mut self, depth: usize) -> Result<Element, String> {
         let (mut fields, mut merged) = (Vec::new(), Vec::new());
         loop {
             let (event, line) = self.next()?;
@@ -130,10 +131,10 @@ impl Reader<'_> {
                 _ => None,
             };
             let is_merge = plain.as_deref() == Some("<<");
-            let name = match (self.node(event, line, depth + 1)?, plain) {
-                (Node::Scalar(name), _) => name,
+            let name = match (self.element(event, line, depth + 1)?, plain) {
+                (Element::Scalar(name), _) => name,
                 // As a name, `null` is a word like any other.
-                (Node::Null, Some(name)) if !name.is_empty() => name.into_bytes(),
+                (Element::Null, Some(name)) if !name.is_empty() => name.into_bytes(),
                 _ => {
                     return Err(format!(
                         "line {line} has a name that is not text: put it in quotes, or render the \
@@ -142,11 +143,11 @@ impl Reader<'_> {
                 }
             };
             let (event, value_line) = self.next()?;
-            let node = self.node(event, value_line, depth + 1)?;
+            let element = self.element(event, value_line, depth + 1)?;
             if is_merge {
-                merge(node, line, &mut merged)?;
+                merge(element, line, &mut merged)?;
             } else {
-                fields.push(Child { name, line, node });
+                fields.push(Child { name, line, element });
             }
         }
         // A map's own fields override merged ones, and earlier merged ones override later ones.
@@ -154,36 +155,41 @@ impl Reader<'_> {
             let mut names: HashSet<_> = fields.iter().map(|field| field.name.clone()).collect();
             fields.extend(merged.into_iter().filter(|field| names.insert(field.name.clone())));
         }
-        Node::map(fields)
+        Element::map(fields)
     }
 }
 
-/// Adds the fields that `<<: node` stands for.
-fn merge(node: Node, line: u64, merged: &mut Vec<Child>) -> Result<(), String> {
-    match node {
-        Node::Map(fields) => merged.extend(fields),
-        Node::List(items) => {
-            items.into_iter().try_for_each(|item| merge(item.node, line, merged))?;
+/// Adds the fields that `<<: element` stands for.
+fn merge(element: Element, line: u64, merged: &mut Vec<Child>) -> Result<(), String> {
+    match element {
+        Element::Map(fields) => merged.extend(fields),
+        Element::List(items) => {
+            items.into_iter().try_for_each(|item| merge(item.element, line, merged))?;
         }
         _ => return Err(format!("line {line}: << can only merge mappings")),
     }
     Ok(())
 }
 
-/// Clones a node within the limits on depth and memory.
-fn copy(node: &Node, line: u64, depth: usize, copied_bytes: &mut usize) -> Result<Node, String> {
-    let mut pending = vec![(node, depth)];
-    while let Some((node, depth)) = pending.pop() {
+/// Clones an element within the limits on depth and memory.
+fn copy(
+    element: &Element,
+    line: u64,
+    depth: usize,
+    copied_bytes: &mut usize,
+) -> Result<Element, String> {
+    let mut pending = vec![(element, depth)];
+    while let Some((element, depth)) = pending.pop() {
         if depth > MAX_DEPTH {
             return Err(tree::too_deep(line));
         }
-        match node {
-            Node::Null => {}
-            Node::Scalar(text) => *copied_bytes += text.len(),
-            Node::List(children) | Node::Map(children) => {
+        match element {
+            Element::Null => {}
+            Element::Scalar(text) => *copied_bytes += text.len(),
+            Element::List(children) | Element::Map(children) => {
                 for child in children {
                     *copied_bytes += size_of::<Child>() + child.name.len();
-                    pending.push((&child.node, depth + 1));
+                    pending.push((&child.element, depth + 1));
                 }
             }
         }
@@ -192,22 +198,29 @@ fn copy(node: &Node, line: u64, depth: usize, copied_bytes: &mut usize) -> Resul
         let limit = MAX_COPIED_BYTES >> 20;
         return Err(format!("line {line}: anchors and aliases expand to more than {limit} MiB"));
     }
-    Ok(node.clone())
+    Ok(element.clone())
 }
 
-fn scalar(text: String, style: TScalarStyle, tag: Option<Tag>, line: u64) -> Result<Node, String> {
+fn scalar(
+    text: String,
+    style: TScalarStyle,
+    tag: Option<Tag>,
+    line: u64,
+) -> Result<Element, String> {
     let is_plain = style == TScalarStyle::Plain;
     if is_plain {
         check_unquoted(&text).map_err(|why| format!("line {line} {why}"))?;
     }
     Ok(match standard_tag(tag, line)?.as_deref() {
-        None if is_plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL") => Node::Null,
-        Some("null") => Node::Null,
+        None if is_plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL") => Element::Null,
+        Some("null") => Element::Null,
         Some("binary") => {
             let bytes = STANDARD.decode(text.split_ascii_whitespace().collect::<String>());
-            Node::Scalar(bytes.map_err(|_| format!("line {line}: !!binary is not valid base64"))?)
+            Element::Scalar(
+                bytes.map_err(|_| format!("line {line}: !!binary is not valid base64"))?,
+            )
         }
-        _ => Node::Scalar(text.into_bytes()),
+        _ => Element::Scalar(text.into_bytes()),
     })
 }
 
