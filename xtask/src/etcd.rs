@@ -23,10 +23,6 @@ const TOOLS: [(&str, &str, &str); 8] = [
 ];
 
 /// Builds the programs, and runs `go test` with these arguments.
-///
-/// # Errors
-///
-/// If a build or a test fails.
 pub fn run(arguments: &[String]) -> Result<(), Failure> {
     let metadata = workspace::metadata()?;
     let sources = metadata.workspace_root.join("xtask/etcd");

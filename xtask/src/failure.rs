@@ -8,7 +8,6 @@ use std::fmt;
 pub struct Failure(String);
 
 impl Failure {
-    /// Creates a failure with this message.
     pub fn new(sentence: impl Into<String>) -> Self {
         Self(sentence.into())
     }
@@ -25,10 +24,6 @@ impl std::error::Error for Failure {}
 /// Adds to an error what the program was doing.
 pub trait Context<T> {
     /// Prepends `doing`, as in "cannot read notes.txt: permission denied".
-    ///
-    /// # Errors
-    ///
-    /// The error of `self`, with `doing` before it.
     fn context(self, doing: impl FnOnce() -> String) -> Result<T, Failure>;
 }
 

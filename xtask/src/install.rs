@@ -51,10 +51,6 @@ pub fn run() -> Result<(), Failure> {
 }
 
 /// Runs the `cargo package` command of `docs/hacking.md`, which also compiles each package.
-///
-/// # Errors
-///
-/// If the command is missing or fails.
 pub fn package_libraries() -> Result<(), Failure> {
     let root = workspace::metadata()?.workspace_root;
     let line = package_command(root.as_std_path())?;
@@ -71,7 +67,6 @@ fn package_command(root: &Path) -> Result<String, Failure> {
 }
 
 struct Ways {
-    /// The root of the workspace.
     root: PathBuf,
     /// The folder for everything that this step creates.
     folder: PathBuf,

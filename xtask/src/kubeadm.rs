@@ -37,11 +37,6 @@ pub struct Options {
     isolated: bool,
 }
 
-/// Runs the check.
-///
-/// # Errors
-///
-/// If a tool is missing, or a step fails.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let server = match &options.server {
         Some(server) => server.canonicalize().context(|| format!("no {}", server.display()))?,

@@ -1,4 +1,5 @@
 //! The project's own commands, and the machinery that runs real clusters for tests.
+//! An internal crate.
 //!
 //! ```text
 //! cargo xtask check     checks an edit quickly: format, lints, and the tests without processes

@@ -20,7 +20,6 @@ pub struct Member {
     pub id: u16,
     /// Address for other nodes.
     pub raft: SocketAddr,
-    /// Address for clients.
     pub client: SocketAddr,
 }
 

@@ -9,10 +9,6 @@ use crate::{mutations, workspace};
 const MUTATIONS: &str = "--mutations";
 
 /// Runs `raft-model` with these arguments. `--help` lists them.
-///
-/// # Errors
-///
-/// If it does not build, or if a state violates an invariant.
 pub fn run(arguments: &[String]) -> Result<(), Failure> {
     if arguments == [MUTATIONS] {
         let mut test = mutations::cargo(&["test", "--profile", "sim", "--package", "raft-model"])?;

@@ -57,10 +57,6 @@ pub fn run_all_campaigns() -> Result<(), Failure> {
 }
 
 /// Makes the mistakes that stand for the bugs of etcd, and shows what finds each.
-///
-/// # Errors
-///
-/// As [`run_all_campaigns`].
 pub fn find_etcd_bugs() -> Result<(), Failure> {
     let mut simulations = test("product_mutations")?;
     succeed(simulations.args(["--", ETCD_TEST, "--nocapture"]))?;
@@ -96,10 +92,6 @@ fn test(program: &str) -> Result<Command, Failure> {
 }
 
 /// Makes the copy, and returns a cargo command that runs there.
-///
-/// # Errors
-///
-/// If a patch no longer applies, or a file cannot be copied.
 pub fn cargo(args: &[&str]) -> Result<Command, Failure> {
     let metadata = workspace::metadata()?;
     let target = metadata.target_directory.as_std_path();
@@ -166,7 +158,6 @@ fn files(root: &Path) -> Result<BTreeMap<PathBuf, SystemTime>, Failure> {
     Ok(found)
 }
 
-/// Applies a patch to the sources in `folder`.
 fn apply(patch: &Patch, folder: &Path) -> Result<(), Failure> {
     let mut git = Command::new("git");
     // People edit patches by hand, so the counts in them need not be right. And of the lines round

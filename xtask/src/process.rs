@@ -24,14 +24,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Longest line that is passed on in one piece.
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
-/// How to run a node.
 #[derive(Clone, Debug)]
 pub struct NodeSpec {
-    /// The `kv-server` program.
     pub program: PathBuf,
     /// The node's id and addresses.
     pub member: Member,
-    /// All members of the cluster.
     pub members: Members,
     /// Whether the node gets them as `--cluster`. The members of a secure cluster join one by one.
     pub is_listed: bool,
@@ -111,10 +108,6 @@ pub struct Node {
 
 impl Node {
     /// Starts the process. Does not wait until it serves.
-    ///
-    /// # Errors
-    ///
-    /// If the data directory or the output file cannot be created, or the program cannot be run.
     pub fn start(spec: &NodeSpec, output: &Output) -> Result<Self, Failure> {
         let data_dir = &spec.data_dir;
         fs::create_dir_all(data_dir).context(|| format!("cannot make {}", data_dir.display()))?;
@@ -143,17 +136,12 @@ impl Node {
         self.member
     }
 
-    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// Returns the exit status if the process has ended. All of its output has been passed on by
     /// then.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system does not report the status.
     pub fn exit_status(&mut self) -> Result<Option<ExitStatus>, Failure> {
         let status = self.child.try_wait();
         let status = status.context(|| format!("cannot watch node {}", self.member.id))?;
@@ -164,10 +152,6 @@ impl Node {
     }
 
     /// Asks the node to stop (SIGTERM). Has no effect after its end.
-    ///
-    /// # Errors
-    ///
-    /// If the signal cannot be sent.
     pub fn ask_to_stop(&mut self) -> Result<(), Failure> {
         if self.exit_status()?.is_some() {
             return Ok(());
@@ -178,10 +162,6 @@ impl Node {
 
     /// Waits for the end of the process, at most until `deadline`. Returns the exit status, or
     /// `None` after a timeout.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system does not report the status.
     pub fn wait_until(&mut self, deadline: Instant) -> Result<Option<ExitStatus>, Failure> {
         loop {
             let status = self.exit_status()?;
@@ -194,20 +174,12 @@ impl Node {
 
     /// Kills the process at once (SIGKILL), as a loss of power would end it, and waits until it is
     /// gone. Has no effect after its end.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system refuses.
     pub fn kill(&mut self) -> Result<(), Failure> {
         Self::kill_all([self])
     }
 
     /// Kills several nodes at the same moment: sends all signals before it waits for the first
     /// process.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system refuses.
     pub fn kill_all<'a>(nodes: impl IntoIterator<Item = &'a mut Self>) -> Result<(), Failure> {
         let cannot_kill = |node: &Self| format!("cannot kill node {}", node.member.id);
         let mut nodes: Vec<&mut Self> = nodes.into_iter().collect();

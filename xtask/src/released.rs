@@ -12,11 +12,9 @@ use crate::workspace::{self, Programs, succeed};
 /// written for its libraries must still compile.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
-    /// The released commit.
     pub commit: &'static str,
     /// The highest feature level that its nodes support.
     pub feature_level: u32,
-    /// Its public libraries.
     libraries: &'static [&'static str],
     /// Its programs. Together they use most of what the libraries offer.
     programs: &'static [&'static str],
@@ -99,10 +97,6 @@ pub const RELEASES: [Release; 3] = [FIRST, SECOND, LATEST];
 
 /// Builds the programs of the commit `release`, unless an earlier run has done that. They stay in a
 /// folder of the target directory, with their sources.
-///
-/// # Errors
-///
-/// If the repository lacks the commit, or a program does not compile.
 pub fn programs(release: &str) -> Result<Programs, Failure> {
     let target = target_directory()?;
     let folder = target.join("released").join(release);
@@ -128,19 +122,11 @@ pub fn programs(release: &str) -> Result<Programs, Failure> {
 }
 
 /// Returns the `kv-server` of [`programs`].
-///
-/// # Errors
-///
-/// As [`programs`].
 pub fn server(release: &str) -> Result<PathBuf, Failure> {
     Ok(programs(release)?.server)
 }
 
 /// Builds the `kv-server` of the commit `release` with all optimisations, for measurements.
-///
-/// # Errors
-///
-/// As [`server`].
 pub fn optimised_server(release: &str) -> Result<PathBuf, Failure> {
     let sources = target_directory()?.join("released").join(release).join("optimised");
     let program = sources.join("target/release/kv-server");
@@ -213,7 +199,6 @@ pub fn is_in_history(release: &str) -> bool {
     ask.stderr(Stdio::null()).status().is_ok_and(|status| status.success())
 }
 
-/// Returns the target directory of the workspace.
 fn target_directory() -> Result<PathBuf, Failure> {
     let metadata = crate::workspace::metadata()?;
     Ok(metadata.target_directory.into_std_path_buf())

@@ -17,10 +17,6 @@ const BRIEFLY: [&[&str]; 2] =
 const FRESH_MINUTES: &str = "5";
 
 /// Runs `raft-sim` with these arguments. `--help` lists them.
-///
-/// # Errors
-///
-/// If it does not build, or if a seed violates an invariant.
 pub fn run(arguments: &[String]) -> Result<(), Failure> {
     if arguments == ["--etcd-bugs"] {
         return mutations::find_etcd_bugs();
@@ -42,20 +38,12 @@ pub fn run(arguments: &[String]) -> Result<(), Failure> {
 
 /// Runs a few seeds with the program that the tests have already built. It is slower than that of
 /// [`run`], but building another one would take longer than the seeds.
-///
-/// # Errors
-///
-/// As [`run`].
 pub fn run_briefly() -> Result<(), Failure> {
     let simulator = workspace::build_simulator()?;
     BRIEFLY.iter().try_for_each(|arguments| succeed(Command::new(&simulator).args(*arguments)))
 }
 
 /// Runs both simulations from a random seed on, and prints the commands that repeat the runs.
-///
-/// # Errors
-///
-/// As [`run`].
 pub fn run_fresh_seeds() -> Result<(), Failure> {
     // Far beyond the seeds of the tests, and still short enough to type.
     let from = 1_000_000_000 + RandomState::new().hash_one(()) % 1_000_000_000_000;

@@ -14,7 +14,6 @@ use crate::failure::{Context, Failure};
 /// xtask ci` sets it for its steps when it has just built them.
 pub(crate) const BUILT_PROGRAMS: &str = "XTASK_BUILT_PROGRAMS";
 
-/// Build profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
     /// Fastest to build, for trying out a cluster.
@@ -36,10 +35,6 @@ pub struct Programs {
 }
 
 /// Returns the members of the workspace and their dependencies. Downloads nothing.
-///
-/// # Errors
-///
-/// If cargo cannot read a manifest.
 pub fn metadata() -> Result<Metadata, Failure> {
     MetadataCommand::new()
         .manifest_path(Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml"))
@@ -89,10 +84,6 @@ pub(crate) fn share_dependencies(
 }
 
 /// Runs a command to its end, with its output on the terminal.
-///
-/// # Errors
-///
-/// If the command cannot be run or fails. The message contains the command line.
 pub fn succeed(command: &mut Command) -> Result<(), Failure> {
     let shown = format!("{command:?}");
     let status = command.status().context(|| format!("cannot run {shown}"))?;
@@ -103,20 +94,12 @@ pub fn succeed(command: &mut Command) -> Result<(), Failure> {
 }
 
 /// Builds `kv-server` and `kv-cli`. Messages of cargo go to standard error.
-///
-/// # Errors
-///
-/// If they do not compile, or cargo does not report their paths.
 pub fn build_programs(profile: Profile) -> Result<Programs, Failure> {
     let built = build(profile)?;
     Ok(Programs { server: built.program("kv-server")?, cli: built.program("kv-cli")? })
 }
 
 /// Builds `raft-sim` in the test profile, which has all assertions and builds quickly.
-///
-/// # Errors
-///
-/// As [`build_programs`].
 pub fn build_simulator() -> Result<PathBuf, Failure> {
     build(Profile::Test)?.program("raft-sim")
 }

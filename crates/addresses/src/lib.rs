@@ -3,6 +3,8 @@
 //!
 //! This crate opens no connections, and parsing does not check that a host exists.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod address;
 mod look_up;
 mod members;

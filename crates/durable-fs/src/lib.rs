@@ -12,6 +12,8 @@
 //!
 //! This crate does not make file contents durable. Sync a file before you rename it.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;

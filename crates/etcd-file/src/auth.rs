@@ -20,10 +20,8 @@ pub struct Auth {
     pub roles: Vec<Role>,
 }
 
-/// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
-    /// Its name.
     pub name: String,
     /// The bcrypt hash of its password. `None` if it can log in only with a certificate.
     pub hash: Option<String>,
@@ -31,10 +29,8 @@ pub struct User {
     pub roles: Vec<String>,
 }
 
-/// A role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    /// Its name.
     pub name: String,
     /// In the order of their keys. The same range may occur twice.
     pub permissions: Vec<Permission>,

@@ -11,9 +11,7 @@ use crate::auth::{Auth, Role, User};
 pub struct Unsupported {
     /// "user" or "role".
     pub kind: &'static str,
-    /// Its name.
     pub name: String,
-    /// The reason.
     pub why: AuthError,
 }
 

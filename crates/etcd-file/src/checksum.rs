@@ -4,14 +4,9 @@ use std::io::{self, Read};
 
 use sha2::{Digest, Sha256};
 
-/// The length of the checksum.
 pub const CHECKSUM_BYTES: usize = 32;
 
 /// Returns the checksum of everything that `from` still has.
-///
-/// # Errors
-///
-/// If it cannot be read.
 pub fn checksum(mut from: impl Read) -> io::Result<[u8; CHECKSUM_BYTES]> {
     let (mut hash, mut buffer) = (Sha256::new(), vec![0; 64 << 10]);
     loop {

@@ -14,6 +14,8 @@
 //!
 //! A file from elsewhere may be damaged on purpose. The reader checks every length and place before
 //! it uses them, and ends with an error.
+//!
+//! This crate is internal: its API may change in any release.
 
 mod auth;
 mod auth_commands;

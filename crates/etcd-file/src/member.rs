@@ -5,15 +5,12 @@ use serde_json::Value;
 /// A member of an etcd cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
     pub id: u64,
     /// Empty if it was added, and has never started.
     pub name: String,
     /// Where other members reach it.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
     pub is_learner: bool,
 }
 

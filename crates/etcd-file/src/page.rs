@@ -41,7 +41,6 @@ pub(crate) struct Meta {
     pub(crate) root: u64,
     /// The page that lists the free pages.
     pub(crate) free_pages: u64,
-    /// The number of pages.
     pub(crate) pages: u64,
     pub(crate) transaction: u64,
 }
@@ -85,7 +84,6 @@ pub fn is_database(start: &[u8]) -> bool {
     number_32(start, HEADER_BYTES) == Some(MAGIC)
 }
 
-/// Returns the header of a page.
 pub(crate) fn header(id: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
     let mut page = Vec::with_capacity(PAGE_BYTES);
     page.extend_from_slice(&id.to_le_bytes());
@@ -95,7 +93,6 @@ pub(crate) fn header(id: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
     page
 }
 
-/// An element of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Element<'a> {
     Leaf { kind: u32, key: &'a [u8], value: &'a [u8] },

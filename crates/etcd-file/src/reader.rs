@@ -79,10 +79,6 @@ enum Bucket {
 
 impl<R: Read + Seek> Reader<R> {
     /// Opens a file. If it has a checksum, reads all of it once to compare that.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, or is no database of etcd.
     pub fn open(mut from: R) -> Result<Self, ReadError> {
         let length_bytes = from.seek(SeekFrom::End(0))?;
         let checksum_bytes = CHECKSUM_BYTES as u64;
@@ -137,10 +133,6 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     /// Returns the oldest revision that can be read; 0 if nothing was compacted.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, or is damaged.
     pub fn compacted(&mut self) -> Result<u64, ReadError> {
         let mut compacted = 0;
         self.for_each::<ReadError>(b"meta", &mut |key, value| {
@@ -156,10 +148,6 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     /// Returns the index of the last log entry that the database has: etcd's consistent index.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, or is damaged.
     pub fn applied_index(&mut self) -> Result<u64, ReadError> {
         let mut index = 0;
         self.for_each::<ReadError>(b"meta", &mut |key, value| {
@@ -173,10 +161,6 @@ impl<R: Read + Seek> Reader<R> {
 
     /// Returns the members, if a cluster of etcd 3.6 or later has written the database. Otherwise
     /// its list may be outdated: see [`members_of_log`](crate::members_of_log).
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, or is damaged.
     pub fn members(&mut self) -> Result<Option<Vec<Member>>, ReadError> {
         let (mut members, mut version) = (Vec::new(), Vec::<u32>::new());
         self.for_each::<ReadError>(b"cluster", &mut |key, value| {
@@ -196,10 +180,6 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     /// Returns the alarms that are raised, each with the member that it names.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, or is damaged.
     pub fn alarms(&mut self) -> Result<Vec<(Alarm, u64)>, ReadError> {
         let mut alarms = Vec::new();
         // Each key is an `etcdserverpb.AlarmMember`.
@@ -216,10 +196,6 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     /// Calls `take` with every version of every key, in the order of their revisions.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, is damaged, or `take` returns an error.
     pub fn versions<E: From<ReadError>>(
         &mut self,
         mut take: impl FnMut(&Version<'_>) -> Result<(), E>,
@@ -231,10 +207,6 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     /// Returns all leases, in the order of their ids.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, or is damaged.
     pub fn leases(&mut self) -> Result<Vec<Lease>, ReadError> {
         let mut leases = Vec::new();
         self.for_each(b"lease", &mut |_, value| {
@@ -244,11 +216,6 @@ impl<R: Read + Seek> Reader<R> {
         Ok(leases)
     }
 
-    /// Returns the users and roles.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read, or is damaged.
     pub fn auth(&mut self) -> Result<Auth, ReadError> {
         let mut all = Auth::default();
         self.for_each::<ReadError>(b"auth", &mut |key, value| {

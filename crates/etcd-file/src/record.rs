@@ -19,20 +19,16 @@ pub struct Version<'a> {
 /// The value and the metadata of a version that is no deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put<'a> {
-    /// The revision that created the key.
     pub create_revision: u64,
     /// The number of puts since then, including that one.
     pub version: u64,
-    /// The value.
     pub value: &'a [u8],
     /// The lease of the key; 0 without one.
     pub lease: u64,
 }
 
-/// A lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Its id.
     pub id: u64,
     /// Its time to live, in seconds.
     pub ttl_seconds: u64,

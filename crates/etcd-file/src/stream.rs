@@ -28,7 +28,6 @@ pub trait Content {
     /// Returns the leases, in the order of their ids.
     fn leases(&self) -> Vec<Lease>;
 
-    /// Returns the users and roles.
     fn auth(&self) -> Auth {
         Auth::default()
     }
@@ -43,10 +42,6 @@ pub struct Layout {
 
 impl Layout {
     /// Goes through the content once.
-    ///
-    /// # Errors
-    ///
-    /// If the content cannot be read.
     pub fn of(content: &dyn Content) -> io::Result<Self> {
         Pass::run(content, vec![0; FIRST_PAGES_BYTES], io::sink())
     }

@@ -24,9 +24,7 @@ const HARMLESS_FIELDS: [u64; 12] = [1, 3, 10, 11, 100, 1012, 1013, 1102, 1106, 1
 /// A summary of the directory `member/wal`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalSummary {
-    /// The member that owns it.
     pub member_id: u64,
-    /// The cluster of that member.
     pub cluster_id: u64,
     /// The index of the last entry that may change data and that the database lacks; 0 for none.
     pub last_unapplied: u64,
@@ -36,7 +34,6 @@ pub struct WalSummary {
     pub is_restored: bool,
 }
 
-/// A record of the log.
 pub(crate) enum Record<'a> {
     Owner {
         member_id: u64,
@@ -61,10 +58,6 @@ pub(crate) struct Entry<'a> {
 
 impl WalSummary {
     /// Reads the log of a database that has applied all entries up to `applied_index`.
-    ///
-    /// # Errors
-    ///
-    /// If a file cannot be read, or there is no log.
     pub fn read(dir: &Path, applied_index: u64) -> Result<Self, ReadError> {
         let mut summary = Self::default();
         let (mut unapplied, mut last_term, mut has_snapshot) = (Vec::new(), 0, false);

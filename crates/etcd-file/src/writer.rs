@@ -40,10 +40,6 @@ pub struct Writer<W> {
 
 impl<W: Write + Seek> Writer<W> {
     /// Begins a file. `out` must be empty.
-    ///
-    /// # Errors
-    ///
-    /// If it cannot be written.
     pub fn new(out: W) -> io::Result<Self> {
         let mut pages = Pages { out, next: 0 };
         for _ in 0..FIRST_PAGES {
@@ -55,27 +51,18 @@ impl<W: Write + Seek> Writer<W> {
 
     /// Adds a version of a key. They must come in the order of their revisions. After a compaction,
     /// the version that each key had then comes first.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be written.
     pub fn add(&mut self, version: &Version<'_>) -> io::Result<()> {
         let (key, value) = version.encode();
         self.last_revision = version.revision;
         self.versions.push(0, &key, &value, &mut self.pages)
     }
 
-    /// Sets the users and roles.
     pub fn set_auth(&mut self, auth: Auth) {
         self.auth = auth;
     }
 
     /// Ends the file. Returns it, with its length in bytes. The leases must come in the order of
     /// their ids.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be written.
     pub fn finish(
         mut self,
         totals: &Totals,

@@ -22,11 +22,6 @@ pub enum Generated {
 }
 
 impl Generated {
-    /// Writes the file for `program`.
-    ///
-    /// # Errors
-    ///
-    /// Those of `out`.
     pub fn write(self, program: &mut Command, out: &mut impl Write) -> io::Result<()> {
         let shell = match self {
             Self::Man => return manual(program, out),

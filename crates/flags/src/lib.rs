@@ -15,6 +15,8 @@
 //!
 //! What this crate does not do: apart from `--config` and its companions it defines no flags, and
 //! it does not check whether several values fit together.
+//!
+//! This crate is internal: its API may change in any release.
 
 mod bare_number;
 pub mod configuration;

@@ -15,6 +15,8 @@
 //! 2. Wakeups may be spurious. The receiver has to check its queues again.
 //! 3. Sending to a thread that is awake costs one atomic swap more than the queue itself.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod parker;
 mod queue;
 

@@ -59,6 +59,8 @@
 //!
 //! With `tls`, `Config::tls` encrypts all connections. `async` only adds `AsyncKv::run`.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod answer;
 mod async_kv;
 pub mod asynchronous;

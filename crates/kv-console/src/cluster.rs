@@ -30,7 +30,6 @@ const SHOWN_METRICS: [&str; 6] = [
     "kv_client_connections{",
 ];
 
-/// The result of asking one member.
 type Asked<T> = std::result::Result<T, String>;
 
 #[derive(Deserialize)]

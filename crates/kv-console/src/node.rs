@@ -62,11 +62,6 @@ pub trait Peer {
     /// Returns the member's part of the handshake.
     fn welcome(&self) -> &Welcome;
 
-    /// Sends a request.
-    ///
-    /// # Errors
-    ///
-    /// Why there is no result.
     fn call(&mut self, call: Rpc<'_>) -> std::result::Result<(Header, RpcReply), String>;
 }
 

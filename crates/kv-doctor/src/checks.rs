@@ -38,11 +38,9 @@ const PORTS: [(&str, &str); 2] = [
 /// What a node tells besides its status.
 #[derive(Debug, Default)]
 pub struct Details {
-    /// The node.
     pub id: u64,
     /// The limits in its handshake.
     pub limits: Option<Limits>,
-    /// Its metrics.
     pub metrics: Option<Metrics>,
     /// How its clock differed from that of this machine when the metrics arrived.
     pub clock: Option<Offset>,
@@ -250,7 +248,6 @@ fn examine_foreign_nodes(id: u64, is_alone: bool, metrics: &Metrics, findings: &
     }
 }
 
-/// Looks at the number of members.
 fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
     let (problem, remedy) = match cluster.nodes.len() {
         1 => (

@@ -14,14 +14,11 @@ use crate::finding::Finding;
 pub(crate) const WAITING_REMEDY: &str =
     "the node starts by itself when that is resolved; a restart does not help";
 
-/// The responses of one endpoint.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     /// Where it was asked.
     pub address: String,
-    /// The cluster that it belongs to.
     pub cluster_id: u64,
-    /// Its status.
     pub status: NodeStatus,
     /// `None` for a node of an earlier release.
     pub health: Option<Health>,
@@ -42,12 +39,10 @@ impl Endpoint {
     }
 }
 
-/// The responses of all endpoints.
 #[derive(Debug, Default)]
 pub struct Survey {
     /// The id of the cluster that the status shows.
     pub cluster_id: u64,
-    /// Those that have responded.
     pub endpoints: Vec<Endpoint>,
     /// The addresses of those that have not started, each with what it waits for.
     pub waiting: Vec<(String, String)>,

@@ -22,6 +22,8 @@
 //!
 //! What this crate does not do: it opens no socket, knows no Raft, and stores nothing.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 pub mod admin;
 mod alarms;
 pub mod audit;

@@ -14,7 +14,6 @@ const KEPT: usize = 16;
 /// A change of a key, or the deletion of many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangedKey {
-    /// The revision of the change.
     pub revision: Revision,
     /// False for a deletion.
     pub is_put: bool,

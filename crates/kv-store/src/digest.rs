@@ -15,7 +15,6 @@ pub(crate) struct Digest(u64);
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl Digest {
-    /// The digest of nothing.
     pub(crate) const EMPTY: Self = Self(MULTIPLIER);
 
     /// A digest to continue from this value.
@@ -23,12 +22,10 @@ impl Digest {
         Self(value)
     }
 
-    /// Its value.
     pub(crate) const fn get(self) -> u64 {
         self.0
     }
 
-    /// Adds a number.
     pub(crate) fn number(&mut self, number: u64) {
         let spread = (self.0 ^ number).wrapping_mul(MULTIPLIER);
         // Moves the well-mixed upper half down, which a multiplication never does.

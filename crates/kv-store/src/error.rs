@@ -17,28 +17,16 @@ use crate::store::Applied;
 pub enum StoreError {
     /// The operating system refused to read or write.
     System {
-        /// The state file.
         file: PathBuf,
         /// The error of the operating system.
         source: Arc<io::Error>,
     },
     /// The file does not have the content that was written to it.
-    Damaged {
-        /// The state file.
-        file: PathBuf,
-        /// What is damaged.
-        what: String,
-    },
+    Damaged { file: PathBuf, what: String },
     /// A file was removed while the store had it open.
-    Removed {
-        /// The state file.
-        file: PathBuf,
-    },
+    Removed { file: PathBuf },
     /// Another process has the store open.
-    InUse {
-        /// Its directory.
-        dir: PathBuf,
-    },
+    InUse { dir: PathBuf },
     /// The disk is too small to [convert](crate::released::convert) the state of an earlier
     /// release.
     NoRoomToConvert {
@@ -57,7 +45,6 @@ pub enum StoreError {
     CannotDowngrade(u32),
     /// The state ends before the [log begins](crate::Options::log_start).
     TooOld {
-        /// The state file.
         file: PathBuf,
         /// The last index in the state.
         state_end: u64,
@@ -66,7 +53,6 @@ pub enum StoreError {
     },
     /// A newer version of this program wrote it.
     TooNew {
-        /// The state file.
         file: PathBuf,
         /// The version of the format that was found.
         found: u16,

@@ -59,7 +59,6 @@ enum Records {
     Read(Run),
 }
 
-/// One change of one key.
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
     /// Its number: see [`FeedPosition::next`].
@@ -263,7 +262,6 @@ impl Changes {
         self.end.next == self.from
     }
 
-    /// Returns the changes in order.
     pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
         self.numbered().filter_map(|(number, bytes)| {
             Record::decode(bytes).map(|record| Change { number, record })
@@ -287,12 +285,10 @@ impl Records {
 }
 
 impl<'a> Change<'a> {
-    /// Returns the key.
     pub fn key(&self) -> &'a [u8] {
         self.record.key
     }
 
-    /// Returns the revision that made the change.
     pub fn revision(&self) -> Revision {
         self.record.modified
     }
@@ -330,10 +326,6 @@ fn pair(record: &Record<'_>) -> Option<KeyValue> {
 
 impl PreviousPairs {
     /// Returns the pair before the change with this number.
-    ///
-    /// # Errors
-    ///
-    /// If the file has failed.
     pub fn get(&mut self, number: u64) -> Result<Previous, StoreError> {
         let superseded = |lineage: &Lineage, _: &Checkpoint| lineage.superseded_by(number);
         let Some(seq) = self.feed.with_lineage(superseded) else {

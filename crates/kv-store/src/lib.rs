@@ -57,6 +57,8 @@
 //!
 //! It does not know Raft, and opens no socket. No answer depends on a clock; only the pauses
 //! between two writes of the file do. It does not continue after an error of the disk.
+//!
+//! This crate is internal: its API may change in any release.
 
 mod apply;
 mod auth;

@@ -73,7 +73,6 @@ pub struct Store {
     pub(crate) lease_counts: LeaseCounts,
     pub(crate) changed_keys: ChangedKeys,
     pub(crate) values: Values,
-    /// The number of the next record.
     pub(crate) next_seq: u64,
     /// That number when the store was opened, and how many of the records since are deletions.
     first_seq: u64,
@@ -89,16 +88,13 @@ pub struct Store {
     journal: Journal,
     /// The decoded table of the cluster.
     pub(crate) cluster: ClusterState,
-    /// The decoded alarms.
     pub(crate) alarms: Alarms,
-    /// The decoded records of the members.
     pub(crate) member_records: Arc<MemberRecords>,
     /// How often the members, their records or the settings have changed since the store was
     /// opened.
     member_changes: u64,
 }
 
-/// The settings of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The limits of requests. They must be the same on every replica, because commands are checked
@@ -217,10 +213,6 @@ impl Store {
     ///
     /// Reads all keys, which takes about half a second for a million of them, but few values. The
     /// state of an earlier release is [converted](released::convert) first.
-    ///
-    /// # Errors
-    ///
-    /// If the files cannot be used, or are damaged.
     pub fn open(dir: &Path, options: &Options) -> Result<Self, StoreError> {
         let disk = value_log::directory(dir)?;
         let lock = value_log::lock(dir)?;
@@ -232,10 +224,6 @@ impl Store {
     }
 
     /// As [`open`](Self::open), for tests that simulate the disk. It is not locked.
-    ///
-    /// # Errors
-    ///
-    /// As [`open`](Self::open).
     pub fn open_on(disk: impl StateDisk, options: &Options) -> Result<Self, StoreError> {
         Self::load(&Files::new(disk), options, None)
     }
@@ -246,10 +234,6 @@ impl Store {
     /// No call may wait for the writer, because it would never return. So
     /// [`Options::max_unwritten_bytes`] must be out of reach, and [`flush`](Self::flush) and
     /// [`snapshots`](Self::snapshots) must not be used.
-    ///
-    /// # Errors
-    ///
-    /// As [`open`](Self::open).
     pub fn open_in_steps(
         disk: impl StateDisk,
         options: &Options,
@@ -382,10 +366,6 @@ impl Store {
     /// Copies one revision of another store, with no entry in any log: this builds the state with
     /// which a cluster begins. Unlike an import, it keeps the revisions from `compacted` on
     /// readable. The revisions must ascend, and each must be [valid](Import::validate).
-    ///
-    /// # Errors
-    ///
-    /// As [`apply`](Self::apply).
     pub fn seed(
         &mut self,
         at: Position,
@@ -402,10 +382,6 @@ impl Store {
     }
 
     /// Records the entry at `at` as applied, without a command.
-    ///
-    /// # Errors
-    ///
-    /// As [`apply`](Self::apply).
     pub fn skip(&mut self, at: Position) -> Result<(), StoreError> {
         self.begin(at)?;
         self.end_entry()
@@ -413,10 +389,6 @@ impl Store {
 
     /// Records the entry at `at` as applied, and the members of the cluster since that entry. The
     /// store keeps the bytes and does not interpret them.
-    ///
-    /// # Errors
-    ///
-    /// As [`apply`](Self::apply).
     pub fn set_members(&mut self, at: Position, members: &[u8]) -> Result<(), StoreError> {
         self.begin(at)?;
         self.set_table(MEMBERS, members.to_vec());
@@ -426,10 +398,6 @@ impl Store {
 
     /// Sets the members of a state that has none, because it is that of a node which knew them from
     /// its start. This is no entry: the state then says what it always meant. Waits for the disk.
-    ///
-    /// # Errors
-    ///
-    /// As [`apply`](Self::apply).
     pub fn adopt_members(&mut self, members: &[u8]) -> Result<(), StoreError> {
         self.set_table(MEMBERS, members.to_vec());
         self.end_entry()?;
@@ -510,10 +478,6 @@ impl Store {
     /// Makes the store the initial state of a new cluster. Removes the members of the old cluster,
     /// as if they had never been [set](Self::set_members), and [awaits](Timeline::Awaited) a
     /// timeline. Waits for the disk.
-    ///
-    /// # Errors
-    ///
-    /// As [`apply`](Self::apply).
     pub fn begin_cluster(&mut self) -> Result<(), StoreError> {
         self.tables.begin_cluster();
         self.cluster = self.tables.cluster().unwrap_or_default();
@@ -631,10 +595,6 @@ impl Store {
     }
 
     /// Checks whether the state file has failed. A read returns such an error only to its client.
-    ///
-    /// # Errors
-    ///
-    /// The error of the state file.
     pub fn check(&self) -> Result<(), StoreError> {
         self.values.check()
     }
@@ -692,7 +652,6 @@ impl Store {
         (self.position.index, self.digest.get())
     }
 
-    /// The size of the store.
     pub fn stats(&self) -> Stats {
         Stats {
             live_keys: self.index.count(Span::From(&[])) as u64,

@@ -48,10 +48,6 @@ impl Store {
 
     /// Works off up to `keys` keys of large deletions, or as many old versions that could not be
     /// removed meanwhile. No result depends on when this is called.
-    ///
-    /// # Errors
-    ///
-    /// As [`apply`](Self::apply).
     pub fn sweep(&mut self, keys: usize) -> Result<(), StoreError> {
         if self.index.is_sweeping() {
             self.sweep_keys(keys);

@@ -164,6 +164,7 @@
 //!   it.
 //! - No Byzantine fault tolerance.
 #![no_std]
+#![warn(missing_docs, clippy::missing_errors_doc)]
 
 extern crate alloc;
 

@@ -19,6 +19,8 @@
 //!
 //! This crate is internal. Only the items that `raft-net-tcp` and `raft-node` export are stable.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod address_book;
 mod admission;
 mod cluster;

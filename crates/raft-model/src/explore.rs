@@ -16,7 +16,6 @@ pub struct Limits {
     pub states: Option<usize>,
     /// After so much time.
     pub time: Option<Duration>,
-    /// How many threads explore.
     pub threads: usize,
     /// Whether short ways come first. That finds a shallow mistake early, but takes more memory.
     pub is_breadth_first: bool,
@@ -28,7 +27,6 @@ impl Default for Limits {
     }
 }
 
-/// What was found.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// How many states were met, each as often as an action led to it.
@@ -37,7 +35,6 @@ pub struct Report {
     pub unique_states: usize,
     /// How many actions the longest way had that was gone.
     pub depth: usize,
-    /// How long it took.
     pub elapsed: Duration,
     /// Whether every state within the bounds was looked at.
     pub is_complete: bool,

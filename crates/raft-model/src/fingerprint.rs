@@ -6,7 +6,6 @@
 
 use std::hash::{Hash, Hasher};
 
-/// The fingerprint of this value.
 pub(crate) fn fingerprint(value: &impl Hash) -> u64 {
     let mut mixer = Mixer(0x243f_6a88_85a3_08d3);
     value.hash(&mut mixer);

@@ -66,6 +66,8 @@
 //! Nothing here says that something good happens in the end: that is the simulator's. There are no
 //! reads, hand-overs on request or snapshots, and entries never leave the memory of
 //! a node that has not crashed.
+//!
+//! This crate is internal: its API may change in any release.
 
 mod disk;
 mod drive;

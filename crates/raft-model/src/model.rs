@@ -17,7 +17,6 @@ use crate::state::State;
 /// Tickets of proposals count from 0, those of changes from here.
 const FIRST_CHANGE_TICKET: u64 = 1000;
 
-/// A scenario to be explored.
 #[derive(Clone, Debug)]
 pub struct ClusterModel {
     pub(crate) scenario: Scenario,
@@ -36,7 +35,6 @@ pub struct ClusterModel {
 pub enum Action {
     /// The node has heard of no leader for long.
     Campaign(NodeId),
-    /// The message arrives.
     Deliver(Arc<Message>),
     /// The message arrives, and a copy of it is still under way.
     Repeat(Arc<Message>),

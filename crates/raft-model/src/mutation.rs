@@ -16,7 +16,6 @@ pub enum DriverMutation {
 }
 
 impl DriverMutation {
-    /// All of them.
     pub const ALL: [Self; 5] = [
         Self::AnswersBeforeTheSync,
         Self::ForgetsTheVote,
@@ -36,7 +35,6 @@ impl DriverMutation {
         }
     }
 
-    /// The one of this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mutation| mutation.name() == name)
     }

@@ -36,7 +36,6 @@ pub enum Rule {
 }
 
 impl Rule {
-    /// All of them.
     pub const ALL: [Self; 14] = [
         Self::OwnInvariants,
         Self::OneLeaderATerm,

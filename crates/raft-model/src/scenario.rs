@@ -26,7 +26,6 @@ pub struct Budget {
     pub step_downs: u8,
 }
 
-/// How a scenario begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// With empty disks.
@@ -50,7 +49,6 @@ pub struct Scenario {
     pub nodes: u64,
     /// Nodes `n1` to this one found the cluster; the others wait to join it.
     pub founders: u64,
-    /// How it begins.
     pub start: Start,
     /// A node that does nothing after the start, and receives nothing.
     pub dead: Option<NodeId>,
@@ -74,7 +72,6 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// The scenario of this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::all().into_iter().find(|scenario| scenario.name == name)
     }
@@ -226,7 +223,6 @@ impl Scenario {
         self.budget.damages > 0 || self.budget.rollbacks > 0
     }
 
-    /// The ids of all nodes.
     pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=self.nodes).map(NodeId::new)
     }

@@ -12,7 +12,6 @@ use crate::node::Node;
 use crate::rules::Rule;
 use crate::scenario::Budget;
 
-/// One state of a cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct State {
     /// `n1` first. A node is shared by all states in which it is the same.

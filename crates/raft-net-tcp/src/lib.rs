@@ -72,6 +72,8 @@
 //! misconfiguration, not against an attacker who can reach the port. For that, enable the `tls`
 //! feature and see [`Security`]. Snapshot contents are opaque to this crate.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod address_file;
 pub mod compression;
 mod config;

@@ -70,6 +70,8 @@
 //! Threads, sockets, full disks and corrupt files are not simulated, because they do not affect a
 //! state machine. Quorate simulates them for `raft-node` itself, with the same [`parts`].
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod clients;
 mod cluster;
 mod connections;

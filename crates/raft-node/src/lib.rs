@@ -11,6 +11,8 @@
 //! Other crates provide the Raft algorithm (`raft-core`), the log (`raft-storage`) and the network
 //! (`raft-net-tcp`). To use a different log or network, build on `raft-core` directly.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod apply;
 mod arrival;
 mod backend;

@@ -10,7 +10,6 @@ use crate::machine::Command;
 pub(crate) struct Asked {
     pub(crate) by: Asker,
     pub(crate) what: What,
-    /// Where it was asked.
     pub(crate) node: NodeId,
     /// In which start of that node.
     pub(crate) start: u64,
@@ -23,7 +22,6 @@ pub(crate) struct Asked {
     pub(crate) is_committed: bool,
 }
 
-/// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
     /// What this key holds.
@@ -82,7 +80,6 @@ pub(crate) struct Occasion {
 }
 
 impl Occasion {
-    /// This, asked on this occasion.
     pub(crate) fn ask(self, by: Asker, what: What) -> Asked {
         let Self { node, start, at, floor } = self;
         Asked { by, what, node, start, at, floor, fate: Fate::Open, is_committed: false }

@@ -27,18 +27,14 @@ pub struct Campaign {
     pub overrides: Overrides,
 }
 
-/// What came of the runs.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// How many there were.
     pub runs: u64,
     /// How many events happened in them.
     pub steps: u64,
-    /// What they reached.
     pub coverage: Coverage,
     /// The lowest seed that broke a rule. No more runs are begun once there is one.
     pub failure: Option<(u64, Violation)>,
-    /// How long it took.
     pub elapsed: Duration,
 }
 

@@ -28,7 +28,6 @@ pub(crate) struct Clients {
     /// For whoever reaches one node alone.
     stranded_rng: Rng,
     workload: Workload,
-    /// Whether there are leases to read by.
     reads_by_lease: bool,
     /// How many operations may still be asked for.
     left: usize,
@@ -89,7 +88,6 @@ impl Clients {
         self.left == 0
     }
 
-    /// How long a client thinks.
     pub(crate) fn think(&mut self) -> Duration {
         self.rng.around(self.workload.think)
     }
@@ -113,7 +111,6 @@ impl Clients {
         oldest.filter(|_| self.rng.chance(often))
     }
 
-    /// What this client asks on this occasion.
     pub(crate) fn ask(&mut self, client: usize, occasion: Occasion) -> Question {
         let is_read = self.rng.chance(self.workload.read_per_mille);
         let burst = 1 + self.rng.place(usize::try_from(self.workload.burst).unwrap_or(1));
@@ -353,7 +350,6 @@ impl Clients {
         all.filter(move |(_, asked)| asked.is_open() && is_at(asked)).map(|(number, _)| number)
     }
 
-    /// What the clients have seen.
     pub(crate) fn history(&self, coverage: &mut Coverage) -> Vec<Operation> {
         let mut history = Vec::with_capacity(self.asked.len());
         // Reads of stranded clients are judged by what was committed when they came. To explain

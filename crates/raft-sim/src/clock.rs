@@ -38,7 +38,6 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A clock with this origin.
     pub(crate) fn showing(shown: Time, speed: Speed) -> Self {
         Self { since: Time::ZERO, shown, speed, latest: shown }
     }

@@ -10,10 +10,8 @@ macro_rules! marks {
         pub enum Mark { $(#[doc = $name] $mark,)* }
 
         impl Mark {
-            /// Every mark.
             pub const ALL: &'static [Self] = &[$(Self::$mark,)*];
 
-            /// What it stands for.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$mark => $name,)* }
             }
@@ -136,7 +134,6 @@ impl Default for Coverage {
 }
 
 impl Coverage {
-    /// Counts one more.
     pub(crate) fn reach(&mut self, mark: Mark) {
         self.0[mark as usize] += 1;
     }

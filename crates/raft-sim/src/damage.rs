@@ -31,7 +31,6 @@ pub(crate) enum Damage {
     StraySector,
     /// Sectors are zeros again, of which later ones prove that they had been written.
     ZeroedSectors,
-    /// A segment is gone.
     LostSegment,
     /// A segment ends too early.
     ShortSegment,

@@ -42,7 +42,6 @@ const FATAL_PER_MILLE: u64 = 150;
 /// The same if the log was damaged.
 const REPAIR_CUT_SHORT_PER_MILLE: u64 = 400;
 
-/// A real log.
 #[derive(Debug)]
 pub(crate) struct DiskLog {
     disk: SimDisk,
@@ -120,7 +119,6 @@ impl DiskLog {
         self.is_damaged
     }
 
-    /// Makes a batch durable.
     pub(crate) fn append(&mut self, batch: &[Write], coverage: &mut Coverage) -> Checked {
         let Some(log) = &mut self.log else { return Ok(()) };
         let files = self.disk.file_count();

@@ -8,7 +8,6 @@ use std::str::FromStr;
 /// goes wrong at once hides what a single kind would show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// Messages are lost.
     Loss,
     /// Messages arrive twice.
     Duplication,
@@ -148,7 +147,6 @@ impl Fault {
 pub struct Faults(u32);
 
 impl Faults {
-    /// No fault at all.
     pub const NONE: Self = Self(0);
 
     /// Whether this kind is among them.

@@ -53,6 +53,8 @@
 //!
 //! What this crate does not do: it knows no thread, no socket and no file; it does no damage to a
 //! disk that no single machine can tell from a crash (`damage`); and it says nothing about speed.
+//!
+//! This crate is internal: its API may change in any release.
 
 mod asked;
 pub mod campaign;

@@ -22,14 +22,10 @@ use std::fmt;
 
 pub use crate::machine::Value;
 
-/// One operation of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Which register.
     pub key: u8,
-    /// What was asked.
     pub call: Call,
-    /// When it was asked.
     pub invoked: u64,
     /// What was answered; none if nobody knows what became of it. An operation that certainly did
     /// nothing does not belong into a history.
@@ -45,7 +41,6 @@ pub enum Call {
     Write(Value),
 }
 
-/// What was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// When. An operation that was asked at this very moment counts as concurrent.
@@ -59,18 +54,12 @@ pub struct Answer {
 pub enum Refusal {
     /// There is no valid order.
     NotLinearizable {
-        /// The register.
         key: u8,
         /// The longest valid beginning that was found, by places in the history.
         order: Vec<usize>,
     },
     /// So many steps were not enough to find out.
-    GaveUp {
-        /// The register.
-        key: u8,
-        /// How many.
-        steps: u64,
-    },
+    GaveUp { key: u8, steps: u64 },
 }
 
 impl fmt::Display for Refusal {

@@ -19,10 +19,8 @@ pub enum Mistake<D> {
 
 /// Mistakes of what drives the product in one of the two simulations.
 pub trait DriverMutations: Copy + fmt::Debug + 'static {
-    /// Every one.
     const ALL: &'static [Self];
 
-    /// Which simulation this is.
     const LEVEL: Level;
 
     /// Returns what is done wrong.

@@ -45,7 +45,6 @@ impl Model {
         &self.entries
     }
 
-    /// The entries after `index`.
     pub(crate) fn entries_after(&self, index: Index) -> &[Entry] {
         let place = self.place(index.next()).unwrap_or(0);
         self.entries.get(place..).unwrap_or_default()

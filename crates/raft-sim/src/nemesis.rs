@@ -25,7 +25,6 @@ const AGAIN_PER_MILLE: u64 = 500;
 /// times.
 const RESTARTED_PER_MILLE: u64 = 300;
 
-/// What goes wrong.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FaultAction {
     /// These links are cut for so long.

@@ -9,7 +9,6 @@ use crate::coverage::{Coverage, Mark};
 use crate::faults::{Fault, Faults};
 use crate::scenario::{NetworkTraits, Scenario};
 
-/// Returns the network of a scenario.
 pub(crate) fn of(scenario: &Scenario) -> Network {
     let lateness = 4 * scenario.timing.election_max;
     with(scenario.seed, scenario.network, scenario.faults, lateness)

@@ -16,7 +16,6 @@ use crate::storage::Storage;
 /// Every clock begins so late that it can go back for days.
 const CLOCK_ORIGIN: Time = Time::from_millis(365 * 24 * 3600 * 1000);
 
-/// One server.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) id: NodeId,
@@ -87,7 +86,6 @@ impl Node {
         in_log.unwrap_or((Index::ZERO, &self.machine.cluster))
     }
 
-    /// The configuration in force.
     pub(crate) fn cluster(&self) -> &Arc<ClusterConfig> {
         self.cluster_at(self.storage.newest.last().index).1
     }
@@ -106,7 +104,6 @@ impl Node {
         is_damaged || log.hard_state.recovering
     }
 
-    /// Whether its process runs.
     pub(crate) fn runs(&self) -> bool {
         self.raft.is_some() && !self.is_paused
     }

@@ -51,7 +51,6 @@ impl Operator {
         node::id(self.rng.place(self.seats))
     }
 
-    /// One of these, or anybody.
     fn one_of(&mut self, nodes: impl Iterator<Item = NodeId>) -> NodeId {
         let nodes: Vec<_> = nodes.collect();
         if nodes.is_empty() { self.anybody() } else { self.rng.pick(&nodes) }

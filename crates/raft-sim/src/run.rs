@@ -6,22 +6,18 @@ use crate::scenario::Scenario;
 use crate::violation::{Violation, catch_panics};
 use crate::world::World;
 
-/// What came of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The rule that was broken, if one was.
     pub result: Result<(), Violation>,
-    /// How many events happened.
     pub steps: u64,
     /// How many operations the clients asked for.
     pub operations: usize,
-    /// What was reached.
     pub coverage: Coverage,
     /// What happened, line by line, if that was wanted.
     pub trace: Vec<String>,
 }
 
-/// Runs a scenario.
 pub fn run(scenario: &Scenario, is_traced: bool) -> Report {
     Mistake::select(scenario.mistake);
     let mut world = World::new(scenario, is_traced);

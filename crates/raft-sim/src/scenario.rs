@@ -34,7 +34,6 @@ pub struct Scenario {
     pub faults: Faults,
     /// What the logs are kept on.
     pub medium: MediumKind,
-    /// The timing of the protocol.
     pub timing: Timing,
     /// Whether each node has a timing of its own, a little slower or faster.
     pub is_mixed: bool,
@@ -42,14 +41,12 @@ pub struct Scenario {
     pub limits: Limits,
     /// How the network behaves; the rates count only if their kind of fault is on.
     pub network: NetworkTraits,
-    /// How the disks behave.
     pub disk: DiskTraits,
     /// Whether logs are cut, and how snapshots travel.
     pub snapshots: SnapshotTraits,
     /// By how much clocks may differ within an election timeout, if reads may rely on that. Then
     /// they do, and are never worse.
     pub lease_drift: Option<Duration>,
-    /// What the clients do.
     pub workload: Workload,
     /// How often faults strike, and how long they last.
     pub fault_timing: FaultTiming,
@@ -71,7 +68,6 @@ pub enum MediumKind {
 pub struct Timing {
     /// Between two heartbeats.
     pub heartbeat: Duration,
-    /// The shortest election timeout.
     pub election_min: Duration,
     /// The longest one.
     pub election_max: Duration,
@@ -92,12 +88,9 @@ pub struct DiskTraits {
     pub segment_bytes: u64,
 }
 
-/// What the clients do.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// How many of them there are.
     pub clients: usize,
-    /// How many keys they use.
     pub keys: u8,
     /// How long one thinks between two questions, on average.
     pub think: Duration,
@@ -146,7 +139,6 @@ pub struct Overrides {
     pub spares: Option<usize>,
     /// Number of events before the faults end.
     pub steps: Option<u64>,
-    /// Maximum number of operations.
     pub operations: Option<usize>,
     /// Only these faults.
     pub faults: Option<Faults>,
@@ -154,7 +146,6 @@ pub struct Overrides {
     pub medium: Option<MediumKind>,
     /// The usual limits rather than cramped ones, and commands without padding.
     pub is_roomy: bool,
-    /// This mistake is made.
     pub mistake: Option<Mistake>,
 }
 
@@ -162,7 +153,6 @@ pub struct Overrides {
 pub const DEFAULT_STEPS: u64 = 10_000;
 
 impl Scenario {
-    /// What `seed` draws.
     pub fn draw(seed: u64, overrides: &Overrides) -> Self {
         let rng = |topic| Rng::new(seed, topic);
         let nodes = rng("nodes").pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5]);
@@ -237,7 +227,6 @@ impl Scenario {
         if self.lease_drift.is_some() { rng.pick(&Speed::SOUND) } else { Speed::TRUE }
     }
 
-    /// Whether this mistake is made.
     pub(crate) fn has(&self, mutation: DriverMutation) -> bool {
         self.mistake == Some(Mistake::Driver(mutation))
     }

@@ -33,14 +33,12 @@ const CUT_SHORT_PER_MILLE: u64 = 150;
 /// A snapshot may wait for its receiver's disk to be at work, and looks so often.
 const LOOKS: u8 = 8;
 
-/// Carries snapshots.
 #[derive(Debug)]
 pub(crate) struct SnapshotSender {
     rng: Rng,
     traits: SnapshotTraits,
 }
 
-/// A snapshot on its way.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotTransfer {
     request: SendSnapshot,

@@ -48,7 +48,6 @@ enum Request {
     Read(ReadLog),
 }
 
-/// What the thread is at.
 #[derive(Debug)]
 enum Job {
     Nothing,
@@ -57,7 +56,6 @@ enum Job {
     Compacting(Index),
 }
 
-/// What the thread has done.
 #[derive(Debug)]
 pub(crate) enum Done {
     Nothing,
@@ -67,7 +65,6 @@ pub(crate) enum Done {
     Failed,
 }
 
-/// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     /// With the power: what was not synced may be lost.

@@ -35,7 +35,6 @@ const MAX_QUEUE: usize = 20_000;
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
     pub(crate) now: Time,
-    /// How many events have happened.
     pub(crate) steps: u64,
     pub(crate) queue: Queue,
     pub(crate) nodes: Vec<Node>,

@@ -55,6 +55,8 @@
 //! This crate does not restore lost entries (peers do), store snapshots, distinguish a wiped disk
 //! from a new one, or know about state machines.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod damage;
 mod disk;
 mod error;

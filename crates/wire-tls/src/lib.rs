@@ -35,6 +35,8 @@
 //!
 //! It has no OCSP, fetches no revocation lists, ignores their expiry, and reads no encrypted keys.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 #[cfg(feature = "authority")]
 mod authority;
 mod certificate;

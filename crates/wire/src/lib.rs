@@ -12,6 +12,8 @@
 //!
 //! This crate defines no messages, opens no files or connections, and does not compress.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 pub mod codec;
 pub mod frame;
 pub mod transport;

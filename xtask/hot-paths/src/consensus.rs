@@ -35,7 +35,6 @@ struct Cluster {
 
 struct Node {
     core: Raft,
-    /// Actions that the node has requested.
     actions: Vec<Action>,
 }
 

@@ -33,7 +33,6 @@ pub(crate) fn take_get() -> Box<dyn FnMut()> {
     })
 }
 
-/// Encodes the answer to a put.
 pub(crate) fn answer_put() -> Box<dyn FnMut()> {
     answered(|| RpcReply::Put(PutReply::default()))
 }

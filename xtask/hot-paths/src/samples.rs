@@ -5,7 +5,6 @@ use raft_core::{Entries, Entry, Index, Payload, Position, Term};
 
 const VALUE_BYTES: usize = 256;
 
-/// Returns the key with this number.
 pub(crate) fn key(number: u64) -> [u8; 16] {
     let mut key = *b"key/....--------";
     key[4..12].copy_from_slice(&number.to_be_bytes());
@@ -31,7 +30,6 @@ pub(crate) fn put(number: u64) -> Vec<u8> {
     bytes
 }
 
-/// The term of all entries.
 pub(crate) const TERM: Term = Term::new(1);
 
 /// Returns this number of entries after the one at `after`.

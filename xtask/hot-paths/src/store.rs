@@ -12,7 +12,6 @@ use tempfile::TempDir;
 
 use crate::samples;
 
-/// Number of keys.
 const KEYS: u64 = 1000;
 
 /// Puts new keys.

@@ -38,10 +38,6 @@ pub struct Options {
 }
 
 /// Builds the comparison and runs it.
-///
-/// # Errors
-///
-/// If it does not build, if the file cannot be written, or if a program fails.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let programs = build()?;
     let json = options.json.as_deref().map(start_file).transpose()?;

@@ -47,10 +47,6 @@ const PROGRAMS: [Program; 2] = [
 ];
 
 /// Builds the programs, and runs them.
-///
-/// # Errors
-///
-/// If one does not build, or fails.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let target = workspace::metadata()?.target_directory.into_std_path_buf();
     let directory = options.directory.clone().unwrap_or_else(|| target.clone());

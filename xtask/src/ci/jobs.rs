@@ -22,7 +22,6 @@ const SUSPICIOUS: Duration = Duration::from_mins(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A command with a name.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) name: String,

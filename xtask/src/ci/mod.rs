@@ -106,10 +106,6 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 
 /// Checks the format, the lints, the rules of `tidy` and the tests that start no processes, for one
 /// package or for all.
-///
-/// # Errors
-///
-/// If there is no such package, or a check fails.
 pub fn check(package: Option<&str>) -> Result<(), Failure> {
     let xtask = env::current_exe().context(|| "cannot find xtask".into())?;
     let metadata = workspace::metadata()?;
@@ -149,10 +145,6 @@ pub fn check(package: Option<&str>) -> Result<(), Failure> {
 }
 
 /// Runs one step in this process. [`run`] starts a process that calls this for each step.
-///
-/// # Errors
-///
-/// If there is no such step, or it fails.
 pub fn run_step(name: &str) -> Result<(), Failure> {
     if name == BUILD_RELEASE {
         // Without the commit, the step `upgrade` reports itself as skipped.

@@ -57,10 +57,6 @@ enum Part {
 }
 
 /// Runs the wanted parts, or all of them.
-///
-/// # Errors
-///
-/// The first part that fails, or that lacks a tool.
 pub fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
     // The variable alone must not be enough to install packages on this machine.
     if let (Some(_), 1, [part], Some(dist)) =
@@ -90,10 +86,6 @@ pub fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
 }
 
 /// Runs the parts that take seconds, as far as this machine allows.
-///
-/// # Errors
-///
-/// The first part that fails.
 pub fn run_briefly() -> Result<(), Failure> {
     let exists = |tool| {
         !Command::new(tool).arg("--help").output().is_err_and(|it| it.kind() == ErrorKind::NotFound)

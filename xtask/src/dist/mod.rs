@@ -45,7 +45,6 @@ pub struct Options {
     output: Option<PathBuf>,
 }
 
-/// The paths of the packages.
 #[derive(Debug)]
 pub(crate) struct Packages {
     pub(crate) archive: PathBuf,
@@ -66,10 +65,6 @@ impl Packages {
 }
 
 /// Builds the packages, and prints their paths.
-///
-/// # Errors
-///
-/// If a build fails, or a tool is missing.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let target = workspace::metadata()?.target_directory.into_std_path_buf();
     // First, because a missing Go should not be found after minutes of compiling.

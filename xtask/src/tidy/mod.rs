@@ -33,7 +33,6 @@ use crate::workspace;
 /// Folders without source files.
 const SKIPPED_FOLDERS: [&str; 3] = ["target", "kv-data", "node_modules"];
 
-/// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Finding {
     /// Path relative to the root of the workspace.
@@ -58,10 +57,6 @@ impl fmt::Display for Finding {
 }
 
 /// Checks the workspace. Prints every finding with its place, or the number of checked files.
-///
-/// # Errors
-///
-/// If a rule is violated, or a file cannot be read.
 pub fn run() -> Result<(), Failure> {
     let metadata = workspace::metadata()?;
     let root = metadata.workspace_root.as_std_path();

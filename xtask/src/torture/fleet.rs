@@ -37,10 +37,6 @@ pub(super) struct Fleet {
 
 impl Fleet {
     /// Starts a new cluster of `count` nodes, with all of their files in `folder`.
-    ///
-    /// # Errors
-    ///
-    /// If a node cannot be started.
     pub(super) fn start(program: &Path, folder: &Path, count: u16) -> Result<Self, Failure> {
         let mut fleet = Self::unlisted(folder, count)?;
         fleet.programs = (1..=count).map(|id| (id, program.into())).collect();
@@ -51,10 +47,6 @@ impl Fleet {
 
     /// Chooses the addresses for `count` nodes that join one by one, as in a secure cluster. Each
     /// begins with [`restart_as`](Self::restart_as).
-    ///
-    /// # Errors
-    ///
-    /// If there are no free ports.
     pub(super) fn unlisted(folder: &Path, count: u16) -> Result<Self, Failure> {
         let members = Members::on_free_ports(count)?;
         let client = writers::client(&members.client_addresses(), TIMEOUT)?;
@@ -74,30 +66,19 @@ impl Fleet {
         &self.folder
     }
 
-    /// Returns the members.
     pub(super) fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Returns the client addresses of the nodes.
     pub(super) fn client_addresses(&self) -> Vec<String> {
         self.members.client_addresses()
     }
 
-    /// Returns a new client.
-    ///
-    /// # Errors
-    ///
-    /// As [`writers::client`].
     pub(super) fn client(&self) -> Result<Client, Failure> {
         writers::client(&self.client_addresses(), TIMEOUT)
     }
 
     /// Starts every node that has a program and is not running.
-    ///
-    /// # Errors
-    ///
-    /// If a node cannot be started.
     pub(super) fn start_all(&mut self) -> Result<(), Failure> {
         for member in self.members.clone().iter() {
             if self.programs.contains_key(&member.id) && !self.running.contains_key(&member.id) {
@@ -128,10 +109,6 @@ impl Fleet {
     }
 
     /// Stops this node cleanly, and starts it again with another program.
-    ///
-    /// # Errors
-    ///
-    /// If it does not stop in time, or cannot be started.
     pub(super) fn replace(&mut self, id: u16, program: &Path) -> Result<(), Failure> {
         self.stop(id)?;
         self.programs.insert(id, program.into());
@@ -154,10 +131,6 @@ impl Fleet {
     }
 
     /// Stops this node cleanly, and starts it again with these flags. Does not wait for it.
-    ///
-    /// # Errors
-    ///
-    /// If it does not stop in time, or cannot be started.
     pub(super) fn restart_with(&mut self, id: u16, flags: &[&str]) -> Result<(), Failure> {
         self.stop(id)?;
         self.flags.insert(id, flags.iter().map(|flag| (*flag).to_owned()).collect());
@@ -165,10 +138,6 @@ impl Fleet {
     }
 
     /// Like [`restart_with`](Self::restart_with), with another program. The node may be new.
-    ///
-    /// # Errors
-    ///
-    /// As [`restart_with`](Self::restart_with).
     pub(super) fn restart_as(
         &mut self,
         id: u16,
@@ -234,20 +203,11 @@ impl Fleet {
         self.folder.join(format!("n{id}.log"))
     }
 
-    /// Kills this node.
-    ///
-    /// # Errors
-    ///
-    /// If it cannot be killed.
     pub(super) fn kill(&mut self, id: u16) -> Result<(), Failure> {
         self.running.remove(&id).map_or(Ok(()), |mut node| node.kill())
     }
 
     /// Kills every node at the same moment.
-    ///
-    /// # Errors
-    ///
-    /// If one cannot be killed.
     pub(super) fn kill_all(&mut self) -> Result<(), Failure> {
         let mut killed = std::mem::take(&mut self.running);
         Node::kill_all(killed.values_mut())

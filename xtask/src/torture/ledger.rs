@@ -36,7 +36,6 @@ pub(super) struct Tally {
 }
 
 impl Ledger {
-    /// Creates the empty ledger of this writer.
     pub(super) fn new(writer: usize) -> Self {
         Self { writer, results: Vec::new() }
     }

@@ -40,7 +40,6 @@ use fleet::{Fleet, TIMEOUT};
 use ledger::{Ledger, Tally};
 use writers::Writers;
 
-/// Number of parallel writers.
 const WRITERS: usize = 4;
 
 /// Number of acknowledged writes before each event, so that a kill has something to lose and a
@@ -117,7 +116,6 @@ struct Torture {
     ledgers: Vec<Ledger>,
 }
 
-/// Measurements of a round.
 struct Round {
     killed: u16,
     /// From the loss of the leader to the next accepted write.

@@ -40,7 +40,6 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns the releases to upgrade from.
     pub fn releases(&self) -> impl Iterator<Item = &'static Release> {
         RELEASES.iter().filter(|it| self.from.as_ref().is_none_or(|from| from == it.commit))
     }

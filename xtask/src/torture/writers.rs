@@ -47,10 +47,6 @@ struct News {
 
 impl Writers {
     /// Starts a writer for each ledger, with the cluster at these client addresses.
-    ///
-    /// # Errors
-    ///
-    /// If an address is invalid.
     pub(super) fn start(addresses: &[String], ledgers: Vec<Ledger>) -> Result<Self, Failure> {
         let shared = Arc::new(Shared::default());
         let mut threads = Vec::new();
@@ -63,10 +59,6 @@ impl Writers {
     }
 
     /// Waits for `count` more acknowledged writes.
-    ///
-    /// # Errors
-    ///
-    /// If that takes longer than `timeout`.
     pub(super) fn wait_for_more(&self, count: u64, timeout: Duration) -> Result<(), Failure> {
         let goal = self.shared.news().acknowledged + count;
         let doing = || format!("{count} acknowledged writes");
@@ -78,10 +70,6 @@ impl Writers {
     ///
     /// A write that was already running at `since` does not count, because its acknowledgement may
     /// have been on its way.
-    ///
-    /// # Errors
-    ///
-    /// If that takes longer than `timeout`.
     pub(super) fn next_write(&self, since: Instant, timeout: Duration) -> Result<Instant, Failure> {
         {
             let mut news = self.shared.news();
@@ -93,10 +81,6 @@ impl Writers {
 
     /// Lets every writer finish its current write, and returns the ledgers. Every write in them has
     /// a result.
-    ///
-    /// # Errors
-    ///
-    /// If a writer panicked.
     pub(super) fn stop(self) -> Result<Vec<Ledger>, Failure> {
         self.shared.is_over.store(true, Ordering::Relaxed);
         let ledgers = self.threads.into_iter().map(|thread| {
@@ -147,11 +131,6 @@ impl News {
     }
 }
 
-/// Creates a client of the cluster at these addresses.
-///
-/// # Errors
-///
-/// If an address is invalid.
 pub(super) fn client(addresses: &[String], timeout: Duration) -> Result<Client, Failure> {
     let options = Options { timeout };
     Client::new(addresses, options).context(|| "cannot make a client".into())

@@ -63,9 +63,7 @@ const PREFIX: &str = "KV_";
 pub enum Origin {
     /// The command line.
     Flag,
-    /// A variable of the environment.
     Variable(String),
-    /// A line of a file.
     File {
         /// The path, as it was given.
         path: PathBuf,
@@ -114,10 +112,6 @@ struct Found {
 impl Configuration {
     /// Finds the options of `program`, which must have [`ConfigurationFlags`]. `arguments` begins
     /// with the name of the program. `file_variable` is the variable that stands for `--config`.
-    ///
-    /// # Errors
-    ///
-    /// [`ConfigurationError`].
     pub fn load(
         program: Command,
         file_variable: &str,
@@ -198,10 +192,6 @@ impl Configuration {
     }
 
     /// Writes a file that describes the program.
-    ///
-    /// # Errors
-    ///
-    /// Those of `out`.
     pub fn generate(&self, kind: Generated, out: &mut impl io::Write) -> io::Result<()> {
         kind.write(&mut self.program.clone(), out)
     }
@@ -410,7 +400,6 @@ fn in_variables(
     (found, warnings)
 }
 
-/// Returns the options in a file.
 fn in_file(program: &Command, path: &Path) -> Result<Vec<Found>, String> {
     let options = settable(program, None);
     let mut found: Vec<Found> = Vec::new();

@@ -693,16 +693,13 @@ pub(crate) struct Overrides {
     pub(crate) output: Option<Format>,
 }
 
-/// Result of parsing a line.
 #[derive(Debug)]
 pub(crate) enum Parsed {
     /// A command, and the flags that it overrides.
     Action(Action, Overrides),
-    /// The requested help text.
     Help(String),
 }
 
-/// Parses the words of a line.
 pub(crate) fn parse(words: Vec<Vec<u8>>) -> Result<Parsed, Failure> {
     let words = habits::translate(words.into_iter().map(OsString::from_vec));
     match Line::try_parse_from(words) {
@@ -720,7 +717,6 @@ pub(crate) fn definition() -> clap::Command {
     line
 }
 
-/// Returns the names of all commands.
 pub(crate) fn names() -> Vec<String> {
     let line = definition();
     let shown = line.get_subcommands().filter(|command| !command.is_hide_set());

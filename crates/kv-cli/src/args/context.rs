@@ -54,7 +54,6 @@ pub(crate) struct Context {
     pub(crate) password_file: Option<PathBuf>,
 }
 
-/// The content of the file.
 #[derive(Default, Serialize, Deserialize)]
 struct Saved {
     current: Option<String>,

@@ -21,7 +21,6 @@ use crate::output::{self, Format, written};
 
 const COLUMNS: [&str; 7] = ["time", "user", "address", "action", "revision", "key", "detail"];
 
-/// Runs `audit`.
 pub(crate) fn run(
     args: &AuditArgs,
     client: &mut Client,

@@ -76,7 +76,6 @@ pub(crate) fn logout(
     report(out, format, "logged out", &json!({ "user": null }))
 }
 
-/// Runs a subcommand of `auth`.
 pub(crate) fn run(
     action: &AuthAction,
     client: &mut Client,

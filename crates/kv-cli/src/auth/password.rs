@@ -43,7 +43,6 @@ pub(crate) fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, Strin
     Ok((user.into(), password))
 }
 
-/// Returns a new password for a user.
 pub(super) fn new(user: &str, args: &NewPassword, input: Input) -> Result<Secret, Failure> {
     const INSTEAD: &str = "--new-password-file";
     let password = match &args.new_password_file {

@@ -16,7 +16,6 @@ use crate::escape::for_shell;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
-/// Runs a subcommand.
 pub(crate) fn run(
     action: RoleAction,
     client: &mut Client,

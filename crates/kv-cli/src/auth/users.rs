@@ -12,7 +12,6 @@ use crate::failure::Failure;
 use crate::input::Input;
 use crate::output::{self, Format, written};
 
-/// Runs a subcommand.
 pub(crate) fn run(
     action: UserAction,
     client: &mut Client,

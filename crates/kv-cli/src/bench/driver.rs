@@ -53,7 +53,6 @@ pub(crate) struct Driver<'a> {
     reconnect: ReconnectChannels,
 }
 
-/// Place of a connection.
 #[derive(Default)]
 struct Slot {
     /// `None` until a new connection is found.

@@ -10,7 +10,6 @@ use rand_distr::Zipf;
 use crate::args::bench::{BenchArgs, Distribution};
 use crate::failure::Failure;
 
-/// Prefix of every key.
 const PREFIX: &str = "bench/";
 
 /// After the prefix, each run adds a random name to its keys. It has as many letters as fit, up to
@@ -53,7 +52,6 @@ impl Keys {
         Ok(Self { count: args.keys, key_size: args.key_size, prefix, template })
     }
 
-    /// Returns the number of keys.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
@@ -63,7 +61,6 @@ impl Keys {
         self.template.len()
     }
 
-    /// Returns the key with this number.
     pub(crate) fn key(&self, index: u64) -> Vec<u8> {
         let width = self.key_size - self.prefix.len();
         format!("{}{index:0width$}", self.prefix).into_bytes()
@@ -79,7 +76,6 @@ impl Keys {
         Range::prefix(self.prefix.as_bytes())
     }
 
-    /// Returns the prefix of this run.
     pub(crate) fn prefix(&self) -> &str {
         &self.prefix
     }

@@ -16,7 +16,6 @@ use crate::bench::keys::Keys;
 /// reports a timeout earlier.
 const ANSWER_GRACE: Duration = Duration::from_secs(2);
 
-/// Operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Put,
@@ -44,7 +43,6 @@ pub(crate) struct Link {
     value: Vec<u8>,
 }
 
-/// An unanswered request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Waiting {
     id: u64,
@@ -55,15 +53,12 @@ pub(crate) struct Waiting {
     write_id: Option<WriteId>,
 }
 
-/// Result of a request.
 pub(crate) enum Answer {
     /// A write succeeded at this revision.
     Written(Waiting, Revision),
     /// A read succeeded.
     Read(Waiting),
-    /// The request failed.
     Failed {
-        /// The reason.
         why: String,
         /// Whether it is a write that may have been applied anyway.
         is_unknown: bool,
@@ -107,7 +102,6 @@ impl Link {
         })
     }
 
-    /// Returns the address of the node.
     pub(crate) fn address(&self) -> &str {
         self.connection.address()
     }
@@ -187,7 +181,6 @@ impl Link {
         self.connection.try_flush().map(drop)
     }
 
-    /// Returns the next answer that has arrived.
     pub(crate) fn next_answer(&mut self) -> Result<Option<Answer>, ConnectionError> {
         while let Some(response) = self.connection.try_next_response()? {
             match response {

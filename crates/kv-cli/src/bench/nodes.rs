@@ -10,7 +10,6 @@ use crate::failure::Failure;
 /// The nodes that get requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// The leader.
     Leader,
     /// All reachable nodes, in turn.
     All,

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use crate::interrupt;
 
-/// Length of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunLength {
     Total(u64),

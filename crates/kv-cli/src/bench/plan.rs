@@ -19,7 +19,6 @@ use crate::output::Format;
 /// each.
 const FILLING: (u32, usize) = (4, 64);
 
-/// A run of one workload.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) workload: Workload,
@@ -35,7 +34,6 @@ pub(crate) struct Plan {
     pub(crate) keys: Keys,
     pub(crate) distribution: Distribution,
     pub(crate) timeout: Duration,
-    /// How connections are opened.
     pub(crate) config: Config,
     /// The nodes that get requests.
     pub(crate) asked: Asked,
@@ -48,7 +46,6 @@ pub(crate) struct Plan {
     up: Vec<String>,
 }
 
-/// Result of a run.
 pub(crate) struct Outcome {
     pub(crate) tally: Tally,
     /// Duration without the warm-up.
@@ -161,7 +158,6 @@ impl Plan {
         Ok(Outcome { tally, elapsed, measured_from, gave_up })
     }
 
-    /// Opens the idle connections.
     pub(crate) fn open_idle(&self) -> Result<Idle, Failure> {
         Ok(Idle(self.connect(self.idle, &self.up).collect::<Result<_, _>>()?))
     }

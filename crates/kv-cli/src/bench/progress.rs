@@ -32,7 +32,6 @@ impl Counter {
         self.failed.fetch_add(times, Ordering::Relaxed);
     }
 
-    /// Counts a lost connection.
     pub(crate) fn lost(&self) {
         self.lost.fetch_add(1, Ordering::Relaxed);
     }
@@ -88,7 +87,6 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Removes the line.
     pub(crate) fn clear(&self) {
         if self.is_shown {
             write("");

@@ -14,7 +14,6 @@ use crate::failure::Failure;
 use crate::output;
 use crate::output::Format;
 
-/// Figures of one run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     workload: String,
@@ -26,7 +25,6 @@ pub(crate) struct Report {
     key_size: usize,
     value_size: usize,
     done: u64,
-    /// Number of failed requests.
     errors: u64,
     errors_by_reason: BTreeMap<String, u64>,
     /// Number of failed writes whose outcome is unknown.

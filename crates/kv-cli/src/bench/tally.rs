@@ -78,7 +78,6 @@ impl Tally {
         *slowest = micros.max(*slowest);
     }
 
-    /// Records an acknowledged write.
     pub(crate) fn acknowledge(&mut self, key: u64, revision: Revision) {
         let place = usize::try_from(key).ok().and_then(|key| self.acknowledged.get_mut(key));
         if let Some(known) = place {
@@ -86,7 +85,6 @@ impl Tally {
         }
     }
 
-    /// Counts failed requests.
     pub(crate) fn count_errors(&mut self, why: String, times: u64) {
         let is_new = !self.errors.contains_key(&why);
         let why = if is_new && self.errors.len() >= MAX_REASONS { "other".into() } else { why };
@@ -98,7 +96,6 @@ impl Tally {
         self.latencies.len()
     }
 
-    /// Returns the number of failed requests.
     pub(crate) fn failed(&self) -> u64 {
         self.errors.values().sum()
     }

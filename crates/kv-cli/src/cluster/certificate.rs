@@ -13,7 +13,6 @@ use crate::args::tls::TlsArgs;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
-/// Runs a subcommand.
 pub(crate) fn run(
     action: &CertAction,
     files: &TlsArgs,

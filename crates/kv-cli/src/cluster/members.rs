@@ -16,7 +16,6 @@ use crate::output::{self, Format, written};
 /// `kv-server --join` looks for the client port of an earlier release this far above a Raft port.
 const USUAL_PORT_OFFSET: u16 = 1000;
 
-/// Runs a subcommand.
 pub(crate) fn run(
     action: &MemberAction,
     client: &mut Client,

@@ -35,7 +35,6 @@ impl Row {
     }
 }
 
-/// Runs a subcommand.
 pub(crate) fn run(
     action: &ConfigAction,
     client: &mut Client,

@@ -44,7 +44,6 @@ impl From<&Stage> for Row {
     }
 }
 
-/// Runs the write.
 pub(crate) fn run(
     action: &TraceAction,
     client: &mut Client,

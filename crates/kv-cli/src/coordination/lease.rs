@@ -22,7 +22,6 @@ const RENEWALS_PER_LIFE: u32 = 3;
 /// Interval at which `keep-alive` notices Ctrl-C at the prompt.
 const LONGEST_WAIT: Duration = Duration::from_millis(200);
 
-/// Runs a subcommand.
 pub(crate) fn run(
     action: &LeaseAction,
     client: &mut Client,

@@ -25,7 +25,6 @@ use crate::output::{self, Format, written};
 /// Interval at which a waiting command notices a signal.
 const LONGEST_WAIT: Duration = Duration::from_millis(200);
 
-/// Runs `lock`.
 pub(crate) fn lock(
     args: &LockArgs,
     kv: &Kv,
@@ -41,7 +40,6 @@ pub(crate) fn lock(
     hold(&election, value.as_bytes(), &args.hold, environment, format, out)
 }
 
-/// Runs `elect`.
 pub(crate) fn elect(
     args: &ElectArgs,
     kv: &Kv,

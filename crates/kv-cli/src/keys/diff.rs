@@ -63,7 +63,6 @@ pub(super) fn differences(kv: &Kv, prefix: &[u8], from: Revision, to: Revision) 
     Differences { before: at(from), after: at(to), compares_leases: false }
 }
 
-/// Runs `diff`.
 pub(crate) fn diff(
     args: &DiffArgs,
     (kv, client): (&Kv, &mut Client),

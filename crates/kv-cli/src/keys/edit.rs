@@ -16,7 +16,6 @@ use crate::interrupt;
 use crate::keys::write::found;
 use crate::output::{self, Format, written};
 
-/// Runs `edit`.
 pub(crate) fn run(
     key: &[u8],
     client: &mut Client,

@@ -17,7 +17,6 @@ use crate::keys::write::found;
 use crate::output::events;
 use crate::output::{self, Format, written};
 
-/// Runs `history`.
 pub(crate) fn history(
     key: &[u8],
     kv: &Kv,

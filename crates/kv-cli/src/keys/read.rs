@@ -13,7 +13,6 @@ use crate::interrupt;
 use crate::output::pairs::{PairPrinter, Shown};
 use crate::output::{self, Format, written};
 
-/// Runs `get`.
 pub(crate) fn get(
     args: &GetArgs,
     client: &mut Client,
@@ -44,7 +43,6 @@ pub(crate) fn shown(args: &GetArgs, format: Format) -> Result<Shown, Failure> {
     })
 }
 
-/// Runs `list`.
 pub(crate) fn list(
     args: &ListArgs,
     client: &mut Client,

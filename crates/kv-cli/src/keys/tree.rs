@@ -85,7 +85,6 @@ fn read(
     Ok(root)
 }
 
-/// Runs `tree`.
 pub(crate) fn tree(
     args: &TreeArgs,
     client: &mut Client,
@@ -106,7 +105,6 @@ pub(crate) fn tree(
     written(writeln!(out, "{name} ({} key{plural})", root.keys).and_then(|()| root.draw("", out)))
 }
 
-/// Runs `du`.
 pub(crate) fn usage(
     args: &TreeArgs,
     client: &mut Client,

@@ -33,7 +33,6 @@ use crate::keys::write::Changed;
 use crate::output::pairs::{JsonPair, PairPrinter};
 use crate::output::{self, Format, written};
 
-/// Runs `txn`.
 pub(crate) fn run(
     args: TxnArgs,
     client: &mut Client,
@@ -113,7 +112,6 @@ enum JsonStep {
     Range { count: u64, kvs: Vec<JsonPair> },
 }
 
-/// A parsed transaction.
 #[derive(Debug, Default)]
 struct Script {
     conditions: Vec<Condition>,

@@ -50,7 +50,6 @@ pub(crate) fn put(
     })
 }
 
-/// Runs `delete`.
 pub(crate) fn delete(
     args: &DeleteArgs,
     client: &mut Client,
@@ -139,13 +138,11 @@ impl PutChange {
         }
     }
 
-    /// Returns the put with this value.
     pub(crate) fn with_value<'a>(&'a self, value: &'a [u8]) -> Put<'a> {
         let lease = self.lease.map_or(LeaseChange::Detach, LeaseChange::Attach);
         Put { lease, prev: self.prev, ..Put::new(self.key.as_bytes(), value) }
     }
 
-    /// Prints the result as text.
     pub(crate) fn print(&self, out: &mut impl Write, reply: &PutReply) -> io::Result<()> {
         match &reply.prev {
             Some(prev) => Shown::Value.print(out, prev, io::stdout().is_terminal()),
@@ -156,7 +153,6 @@ impl PutChange {
 }
 
 impl DeleteChange {
-    /// Returns the keys to delete.
     pub(crate) fn range(&self) -> Result<Range, Failure> {
         let key = self.key.as_ref().map_or(&[][..], |key| key.as_bytes());
         match (self.all, key) {
@@ -171,12 +167,10 @@ impl DeleteChange {
         }
     }
 
-    /// Returns the delete of this range.
     pub(crate) fn of<'a>(&self, range: &'a Range) -> Delete<'a> {
         Delete { key: &range.key, range_end: &range.range_end, prev: self.prev }
     }
 
-    /// Prints the result as text.
     pub(crate) fn print(&self, out: &mut impl Write, reply: &DeleteReply) -> io::Result<()> {
         if self.prev {
             return reply.prev.iter().try_for_each(|pair| Shown::Pair.print(out, pair, false));

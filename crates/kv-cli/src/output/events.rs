@@ -10,7 +10,6 @@ use crate::escape;
 use crate::output::pairs::JsonPair;
 use crate::output::{self, Format};
 
-/// Returns the name of a kind of change.
 pub(crate) fn name(kind: EventKind) -> &'static str {
     match kind {
         EventKind::Put => "put",

@@ -95,7 +95,6 @@ pub(crate) enum Shown {
     Raw,
     /// The value and a newline.
     Value,
-    /// The key.
     Key,
     /// The key, a tab and the value.
     Pair,
@@ -148,7 +147,6 @@ impl JsonList {
         Ok(())
     }
 
-    /// Prints the end of the list.
     fn end(self, out: &mut impl Write) -> io::Result<()> {
         if self.before != "," {
             out.write_all(self.before.as_bytes())?;

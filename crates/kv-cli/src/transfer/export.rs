@@ -19,7 +19,6 @@ use crate::output::pairs::json_text;
 use crate::output::progress::Progress;
 use crate::output::{self, written};
 
-/// A line of an export.
 #[derive(Debug, Serialize)]
 pub(super) struct Record {
     key: String,
@@ -70,7 +69,6 @@ impl Record {
     }
 }
 
-/// Runs `export`.
 pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result<(), Failure> {
     let mut range = Range::prefix(args.prefix.as_bytes());
     range.options.revision = args.revision.map(Revision::new);

@@ -29,7 +29,6 @@ pub(crate) struct SaveArgs {
     pub(crate) backup: BackupOptions,
 }
 
-/// Result of a save.
 struct Saved {
     summary: Summary,
     size_bytes: u64,

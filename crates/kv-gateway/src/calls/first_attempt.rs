@@ -16,7 +16,6 @@ use crate::node::Node;
 /// Room for the rest of a usual write, so that encoding it moves no value twice.
 const STRUCTURE_BYTES: usize = 64;
 
-/// An attempt that has ended.
 pub(crate) struct FirstAttempt {
     pub(crate) began: Instant,
     pub(crate) write_id: Option<WriteId>,

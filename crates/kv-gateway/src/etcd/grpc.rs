@@ -101,7 +101,6 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     unit.checked_mul(number)
 }
 
-/// Encodes a message with its prefix.
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut out = Vec::with_capacity(PREFIX_BYTES + length);

@@ -87,7 +87,6 @@ const PATHS: &[(&str, &str)] = &[
     ("election/resign", "v3electionpb.Election/Resign"),
 ];
 
-/// Returns the method behind a path.
 pub(crate) fn method(path: &str) -> Option<&'static Method> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
     let (_, method) = PATHS.iter().find(|(known, _)| *known == path)?;

@@ -208,7 +208,6 @@ impl<N: Node> Etcd<N> {
     }
 }
 
-/// Converts a read.
 pub(super) fn query(request: &RangeRequest) -> Result<Query> {
     if request.key.is_empty() {
         return Err(EMPTY_KEY);
@@ -256,7 +255,6 @@ pub(super) fn range_response(reply: RangeReply) -> RangeResponse {
     }
 }
 
-/// Converts a put.
 pub(super) fn put(request: &PutRequest) -> Result<Put<'_>> {
     if request.key.is_empty() {
         return Err(EMPTY_KEY);
@@ -279,7 +277,6 @@ pub(super) fn put(request: &PutRequest) -> Result<Put<'_>> {
     })
 }
 
-/// Converts a delete.
 pub(super) fn delete(request: &DeleteRangeRequest) -> Result<Delete<'_>> {
     if request.key.is_empty() {
         return Err(EMPTY_KEY);

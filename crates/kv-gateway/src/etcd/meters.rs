@@ -36,7 +36,6 @@ pub(crate) const CODE_NAMES: [&str; 17] = [
 /// These wait for another client, so their duration says nothing about the node.
 const WAITING_METHODS: [&str; 2] = ["Lock", "Campaign"];
 
-/// The counters of all methods.
 #[derive(Debug)]
 pub(crate) struct Meters {
     /// In the order of the schema, which begins with the frequent ones.
@@ -46,7 +45,6 @@ pub(crate) struct Meters {
     pub(crate) sent_bytes: Counter,
 }
 
-/// The counters of one method.
 #[derive(Debug)]
 pub(crate) struct MethodMeters {
     path: String,

@@ -403,7 +403,6 @@ impl<N: Node> Etcd<N> {
         }
     }
 
-    /// Returns the header of an answer.
     fn header(&self, header: &Header) -> ResponseHeader {
         let term = raise(&self.shared.term, header.term);
         ResponseHeader {

@@ -151,9 +151,7 @@ pub(super) fn sort_and_cut(mut reply: RangeReply, options: &RangeOptions) -> Ran
 /// The pages of a range, all from one revision, which no compaction takes away.
 #[derive(Clone)]
 pub(super) struct Pages {
-    /// The query for the next page.
     query: Query,
-    /// There is another page.
     pub(super) continues: bool,
     pin: Option<Pin>,
     /// A page was read, which has fixed the revision.

@@ -7,7 +7,6 @@
 use super::messages::Member;
 use super::status::{Result, TOO_FEW_STARTED, UNHEALTHY};
 
-/// A change of the members.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
     Add { is_learner: bool },

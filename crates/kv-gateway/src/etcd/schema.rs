@@ -20,20 +20,17 @@ pub(crate) struct Schema {
     pub(crate) enums: BTreeMap<String, Vec<(&'static str, i32)>>,
 }
 
-/// A method of a service.
 #[derive(Debug)]
 pub(crate) struct Method {
     pub(crate) package: &'static str,
     pub(crate) service: &'static str,
     pub(crate) name: &'static str,
-    /// The path of its requests.
     pub(crate) path: String,
     /// The full names of the messages, and whether many of them are sent.
     pub(crate) request: (String, bool),
     pub(crate) response: (String, bool),
 }
 
-/// A field of a message.
 #[derive(Debug)]
 pub(crate) struct Field {
     pub(crate) name: &'static str,
@@ -132,7 +129,6 @@ impl Schema {
         Field { name, number, kind, is_repeated: repeated.is_some(), union }
     }
 
-    /// Returns the method that is called with this path.
     pub(crate) fn method(&self, path: &str) -> Option<&Method> {
         self.methods.iter().find(|method| method.path == path)
     }

@@ -33,7 +33,6 @@ pub(crate) struct Status {
     pub(crate) message: Cow<'static, str>,
 }
 
-/// The result of a request.
 pub(crate) type Result<T> = std::result::Result<T, Status>;
 
 impl Status {

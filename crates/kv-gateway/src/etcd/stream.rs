@@ -18,7 +18,6 @@ use crate::watches::Unfetched;
 /// The most messages that wait for a client to take them.
 const MAX_WAITING: usize = 4;
 
-/// The messages of a client.
 #[derive(Debug)]
 pub(super) struct Requests {
     source: Source,
@@ -52,7 +51,6 @@ impl Requests {
         message.map(grpc::decode).transpose()
     }
 
-    /// Returns the only message.
     pub(super) async fn only<M: Message + Default>(&mut self) -> Result<M> {
         let message = self.next().await?;
         message.ok_or(Status::new(Code::Internal, "the request has no message"))
@@ -152,7 +150,6 @@ impl Answers {
         self.frames.closed().await;
     }
 
-    /// Ends the answer.
     pub(super) async fn end(self, result: Result<()>) {
         let last = match (self.format, result) {
             (Format::Grpc, result) => Frame::trailers(grpc::trailers(result)),

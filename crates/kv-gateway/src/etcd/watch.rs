@@ -34,7 +34,6 @@ const NO_WATCH: i64 = -1;
 /// The size above which an answer is cut into fragments, if the client has asked for that.
 const MAX_ANSWER_BYTES: usize = 3 << 19;
 
-/// The watches of one client.
 struct Session<'a, N: Node> {
     etcd: &'a Etcd<N>,
     answers: &'a Answers,

@@ -26,7 +26,6 @@ pub(super) struct WatchStream<N: Node> {
 }
 
 impl<N: Node> WatchStream<N> {
-    /// Creates a stream without watches.
     pub(super) fn new(calls: &Calls<N>) -> Self {
         let (sender, answers) = unbounded_channel();
         let id = NEXT_STREAM.fetch_add(1, Ordering::Relaxed);
@@ -45,7 +44,6 @@ impl<N: Node> WatchStream<N> {
         self.node.watch(self.caller, self.id, WatchCall::Create { id, watch, answers })
     }
 
-    /// Asks for a progress notification.
     pub(super) fn request_progress(&self, id: u64) {
         _ = self.node.watch(self.caller, self.id, WatchCall::Progress(id));
     }

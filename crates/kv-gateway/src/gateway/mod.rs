@@ -58,10 +58,6 @@ pub struct Gateway {
 
 impl Gateway {
     /// Starts the threads, which serve `arrivals` with the answers of `node`.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system refuses a resource.
     pub fn start(arrivals: Arrivals, node: impl Node, settings: Settings) -> io::Result<Self> {
         let Arrivals { inboxes, relayed, connections } = arrivals;
         let (head_timeout, mut relayed) = (settings.head_timeout, Some(relayed));

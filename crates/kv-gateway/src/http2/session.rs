@@ -80,7 +80,6 @@ pub(crate) enum Exceeded {
     HeadBytes(u32),
 }
 
-/// The state of a connection.
 #[derive(Debug)]
 pub(super) struct Session {
     expected: Expected,
@@ -107,7 +106,6 @@ pub(super) struct Session {
     block: Vec<u8>,
     /// The bytes that the client still takes on all streams together.
     window_bytes: i64,
-    /// The window of a new stream.
     initial_window_bytes: i64,
     /// Streams that wait for their turn to send.
     sendable: VecDeque<StreamId>,
@@ -272,7 +270,6 @@ impl Session {
         self.is_going_away && self.streams.is_empty()
     }
 
-    /// Ends all requests.
     pub(super) fn close_streams(&mut self) {
         while let Some((&id, _)) = self.streams.first_key_value() {
             self.cancel(id);

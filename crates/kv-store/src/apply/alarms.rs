@@ -13,7 +13,6 @@ use crate::tables::ALARMS;
 const MARGIN_DIVISOR: u64 = 20;
 
 impl Store {
-    /// The raised alarms.
     pub fn alarms(&self) -> &Alarms {
         &self.alarms
     }

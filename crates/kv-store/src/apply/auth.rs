@@ -20,7 +20,6 @@ use crate::tables::{AUTH, KEYRING, TOKEN_KEY};
 const MAX_TABLE_BYTES: usize = 512 << 10;
 
 impl Store {
-    /// The users and roles.
     pub fn auth(&self) -> &Arc<Auth> {
         &self.auth
     }

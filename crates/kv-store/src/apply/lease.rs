@@ -31,9 +31,7 @@ const RENEWED_TOGETHER: usize = 128;
 /// The number of leases, and of their changes since the store was opened: for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseCounts {
-    /// The leases that exist.
     pub live: u64,
-    /// Leases that were granted.
     pub granted: u64,
     /// Renewals of leases that existed.
     pub renewed: u64,
@@ -44,7 +42,6 @@ pub struct LeaseCounts {
 }
 
 impl Store {
-    /// The numbers of the leases.
     pub fn lease_counts(&self) -> LeaseCounts {
         LeaseCounts { live: self.timed.leases.len() as u64, ..self.lease_counts }
     }

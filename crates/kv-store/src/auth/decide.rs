@@ -24,11 +24,8 @@ pub enum Need<'a> {
     Root,
     /// Read or watch the keys that a key and a range end select.
     Read(&'a [u8], &'a [u8]),
-    /// Execute a write.
     Write(&'a Write<'a>),
-    /// Execute a command of the log.
     Command(&'a LogCommand<'a>),
-    /// Read leases.
     Lease(&'a LeaseQuery),
     /// Log in, or read users and roles.
     Auth(&'a AuthCall),

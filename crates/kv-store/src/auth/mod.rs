@@ -127,20 +127,12 @@ impl Auth {
     }
 
     /// Returns the roles of a user, in order.
-    ///
-    /// # Errors
-    ///
-    /// If there is no such user.
     pub fn roles_of(&self, user: &str) -> Result<Vec<String>, AuthError> {
         let user = self.table.users.get(user).ok_or(AuthError::UserNotFound)?;
         Ok(user.roles.iter().cloned().collect())
     }
 
     /// Returns the permissions of a role, in key order.
-    ///
-    /// # Errors
-    ///
-    /// If there is no such role.
     pub fn permissions_of(&self, role: &str) -> Result<Vec<Permission>, AuthError> {
         let granted = self.table.roles.get(role).ok_or(AuthError::RoleNotFound)?;
         let everything = || vec![Permission::new(Right::ReadWrite, *b"", *b"\0")];
@@ -153,12 +145,10 @@ impl Auth {
 pub struct SharedAuth(Arc<RwLock<Arc<Auth>>>);
 
 impl SharedAuth {
-    /// Returns the latest one.
     pub fn get(&self) -> Arc<Auth> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Replaces it.
     pub fn set(&self, auth: Arc<Auth>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = auth;
     }

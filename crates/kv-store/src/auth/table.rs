@@ -6,7 +6,6 @@ use kv_proto::auth::{AuthCommand, AuthError, Permission, ROOT, Right, Secret};
 
 use crate::codec::{Cursor, put_bytes, put_number};
 
-/// Users and roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(crate) is_enabled: bool,

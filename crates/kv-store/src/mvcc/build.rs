@@ -153,7 +153,6 @@ struct Successor {
     seq: u64,
     revision: Revision,
     previous: Previous,
-    /// The id of the key.
     id: KeyId,
 }
 

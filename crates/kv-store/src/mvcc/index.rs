@@ -334,7 +334,6 @@ mod tests {
     struct Life {
         index: Index,
         links: Links,
-        /// The revision of each record.
         revisions: Vec<u64>,
     }
 

@@ -25,7 +25,6 @@ enum Repr {
 }
 
 impl Key {
-    /// The bytes.
     pub(crate) fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Repr::Short { len, bytes } => &bytes[..usize::from(*len)],

@@ -54,7 +54,6 @@ impl LeasedKeys {
         }
     }
 
-    /// Returns the leases that have keys.
     pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> {
         self.0.keys().copied()
     }
@@ -80,7 +79,6 @@ impl LeasedKeys {
         self.of(lease, b"").next().zip(self.of(lease, b"").next_back())
     }
 
-    /// Returns the number of keys of a lease.
     pub(crate) fn count(&self, lease: LeaseId) -> usize {
         self.0.get(&lease).map_or(0, |keys| match keys {
             Attached::One(_) => 1,

@@ -106,12 +106,10 @@ struct Chunk {
     superseded_bytes: u64,
 }
 
-/// The link of a record.
 #[derive(Clone, Copy, Debug)]
 struct Link {
     /// The number of the record.
     seq: u64,
-    /// The revision of the record.
     revision: Revision,
     /// As in [`Previous`].
     previous: u64,
@@ -182,7 +180,6 @@ pub(crate) struct Superseded {
     pub(crate) deletion: Option<Deletion>,
 }
 
-/// The deletion of a key.
 #[derive(Debug)]
 pub(crate) struct Deletion {
     /// The number of its record.
@@ -251,7 +248,6 @@ impl Links {
         link.revision < self.removable() || self.removes_oldest && link.revision == self.removable()
     }
 
-    /// The number of the next record.
     pub(crate) fn next(&self) -> u64 {
         let full = self.chunks.len().saturating_sub(1) * CHUNK_LINKS;
         let last = self.chunks.back().map_or(0, |chunk| chunk.links.len());
@@ -546,7 +542,6 @@ impl Links {
         (count, bytes)
     }
 
-    /// The number of superseded versions.
     pub(crate) fn superseded(&self) -> u64 {
         self.superseded
     }

@@ -22,7 +22,6 @@ impl LiveKey<'_> {
         self.key.len() + value_bytes
     }
 
-    /// Returns the value if it is in memory.
     pub(crate) fn value_in_memory(&self, values: &Reader<'_>) -> Option<Bytes> {
         match self.live.value_bytes {
             0 => Some(Bytes::default()),

@@ -33,7 +33,6 @@ use crate::value_log::Record;
 /// What a deletion deletes.
 #[derive(Debug)]
 pub(crate) enum Doomed<'a> {
-    /// The keys of a range.
     Range(Span<'a>),
     /// A lease, and its keys.
     Lease(LeaseId, BTreeSet<Key>),

@@ -54,7 +54,6 @@ pub(crate) struct Version {
 pub(crate) enum VersionState {
     /// The key was put.
     Live(LiveVersion),
-    /// The key was deleted.
     Deleted,
 }
 
@@ -67,7 +66,6 @@ pub(crate) struct LiveVersion {
     pub(crate) version: u64,
     /// The lease that the key is attached to.
     pub(crate) lease: Option<LeaseId>,
-    /// The length of the value.
     pub(crate) value_bytes: u32,
 }
 

@@ -20,22 +20,17 @@ pub struct Browser<'a> {
 /// A key without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySummary<'a> {
-    /// The key.
     pub key: &'a [u8],
-    /// The length of the value.
     pub value_bytes: u32,
-    /// The revision that created it.
     pub created: Revision,
     /// The revision that last changed it.
     pub modified: Revision,
-    /// Its lease.
     pub lease: Option<LeaseId>,
 }
 
 /// A lease without its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseSummary {
-    /// The lease.
     pub id: LeaseId,
     /// The granted TTL.
     pub ttl_millis: u64,

@@ -70,7 +70,6 @@ impl Bounds {
 }
 
 impl Counts {
-    /// Notes that `span` has this number of keys at `revision`.
     pub(super) fn note(&self, span: Span<'_>, revision: Revision, keys: u64) {
         if keys < MIN_KEYS {
             return;

@@ -57,19 +57,11 @@ impl Store {
     /// result lacks the values that are not in memory. It is final nevertheless: entries that are
     /// applied later do not change it. [`PendingRange::complete`] reads the missing values, on any
     /// thread.
-    ///
-    /// # Errors
-    ///
-    /// As [`range`](Self::range).
     pub fn find(&self, range: &Range) -> Result<PendingRange, RpcError> {
         self.find_filtered(range, &Filters::default())
     }
 
     /// As [`find`](Self::find), with the pairs that pass `filters` only. The others are counted.
-    ///
-    /// # Errors
-    ///
-    /// As [`range`](Self::range).
     pub fn find_filtered(
         &self,
         range: &Range,
@@ -80,10 +72,6 @@ impl Store {
 
     /// As [`find_filtered`](Self::find_filtered), for a later step of a read that holds a
     /// [`Pin`](crate::Pin): its revision may be compacted, as long as its versions are still there.
-    ///
-    /// # Errors
-    ///
-    /// As [`range`](Self::range).
     pub fn find_pinned(&self, range: &Range, filters: &Filters) -> Result<PendingRange, RpcError> {
         self.find_whole(range, filters, true)
     }
@@ -110,10 +98,6 @@ impl Store {
 
     /// As [`find_filtered`](Self::find_filtered) or [`find_pinned`](Self::find_pinned), but takes
     /// only a short time: it leaves the rest of a long read to a [`Scan`](crate::Scan).
-    ///
-    /// # Errors
-    ///
-    /// As [`range`](Self::range).
     #[inline]
     pub fn begin_read(
         &self,

@@ -51,7 +51,6 @@ impl<'v> Page<'v> {
         PendingRange { reply, size_bytes, missing, file, selection: None }
     }
 
-    /// The number of pairs.
     pub(crate) fn len(&self) -> usize {
         self.kvs.len()
     }

@@ -50,7 +50,6 @@ pub(crate) enum Part {
     Both,
 }
 
-/// The limits of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageLimits {
     /// At least one.
@@ -170,7 +169,6 @@ fn read(
 }
 
 impl PageLimits {
-    /// No limits.
     pub(crate) const NONE: Self =
         Self { max_pairs: usize::MAX, max_bytes: usize::MAX, keys_only: false };
 

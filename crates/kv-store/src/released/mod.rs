@@ -59,7 +59,6 @@ const BITMAP_RECORDS: u64 = 1024;
 /// Lists of the garbage that the bitmaps do not have yet.
 const GARBAGE_LISTS: Table = Table::new("died");
 
-/// The journal of the timed tables.
 const JOURNAL: Table = Table::new("journal");
 
 /// The state row, at key 0.
@@ -102,10 +101,6 @@ fn open_unless_outdated(files: &Files) -> Result<Database, StoreError> {
 
 /// Keeps earlier releases from starting in `dir`, which must have a store that is open. On a full
 /// disk, that is left to a later call.
-///
-/// # Errors
-///
-/// If the disk fails.
 pub fn fence(dir: &Path) -> Result<(), StoreError> {
     let files = Files::new(directory(dir)?);
     if files.has(FILE)? {
@@ -128,10 +123,6 @@ fn put_in_place(
 }
 
 /// Returns the position of the database in `dir`, and changes nothing.
-///
-/// # Errors
-///
-/// If there is none, or it cannot be read.
 pub fn position(dir: &Path) -> Result<Position, StoreError> {
     Ok(Database::open(&Files::new(directory(dir)?))?.state.checkpoint.position)
 }
@@ -223,10 +214,6 @@ pub fn downgrade(dir: &Path) -> Result<bool, StoreError> {
 }
 
 /// As [`downgrade`], for tests that simulate the disk.
-///
-/// # Errors
-///
-/// As [`downgrade`].
 pub fn downgrade_on(disk: impl StateDisk) -> Result<bool, StoreError> {
     let files = Files::new(disk.clone());
     let is_needed = !has_database(&files)?;

@@ -194,10 +194,6 @@ impl Verifier {
 }
 
 /// Checks a whole snapshot file, without building a store.
-///
-/// # Errors
-///
-/// If it cannot be read, is damaged, or is incomplete.
 pub fn verify(from: &mut impl Read) -> Result<Summary, SnapshotError> {
     let mut verifier = Verifier::default();
     while let Some(piece) = read_piece(from).map_err(SnapshotError::Source)? {

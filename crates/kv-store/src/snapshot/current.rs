@@ -26,10 +26,6 @@ pub struct Current {
 impl Current {
     /// Reads the snapshot once, to tell its pairs from their history. Returns `None` as soon as
     /// `is_wanted` returns false.
-    ///
-    /// # Errors
-    ///
-    /// If the state file cannot be read, or is damaged.
     pub fn find(
         snapshot: Snapshot,
         is_wanted: impl Fn() -> bool,
@@ -82,7 +78,6 @@ impl Current {
         &self.leases
     }
 
-    /// The users and roles.
     pub fn auth(&self) -> &Auth {
         &self.auth
     }

@@ -42,14 +42,12 @@ pub use source::{Snapshot, Snapshots};
 
 use crate::error::StoreError;
 
-/// Why a snapshot is refused.
 #[derive(Debug)]
 pub enum SnapshotError {
     /// A piece is damaged. Fetch it again: [`Restore::next_piece`].
     Damaged {
         /// The number of the piece that was due.
         due: u64,
-        /// What was found.
         what: &'static str,
     },
     /// A piece came out of order.

@@ -7,7 +7,6 @@ use crate::codec::{Cursor, put_number};
 use crate::digest::Digest;
 use crate::value_log::{BadState, State};
 
-/// The version of the format.
 pub(crate) const FORMAT: u16 = 1;
 
 /// The size at which a chunk ends, before compression. It may exceed this by one record of any
@@ -17,7 +16,6 @@ pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 /// The most bytes of records in a chunk. Far more than the largest request.
 const MAX_CHUNK_BYTES: usize = 15 << 20;
 
-/// The most bytes of a piece.
 pub const MAX_PIECE_BYTES: usize = 16 << 20;
 
 /// The first bytes of a header.
@@ -39,14 +37,12 @@ const CHUNK: u8 = 1;
 const END: u8 = 2;
 const JOURNAL: u8 = 3;
 
-/// A decoded piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
     /// The first piece: the state of the store besides its records.
     Header(State),
     /// Records, as [`put_record`] writes them.
     Chunk(Vec<u8>),
-    /// The last piece.
     End(Totals),
     /// Rows of the journal of the timed tables, as [`put_record`] writes records. They follow the
     /// chunks, in a cluster that has leases.
@@ -75,7 +71,6 @@ impl Content {
     pub(crate) const NONE: Self =
         Self { records: 0, digest: Digest::EMPTY, journal: Digest::EMPTY };
 
-    /// Adds a record.
     pub(crate) fn add_record(&mut self, seq: u64, record: &[u8]) {
         self.digest.number(seq);
         self.digest.bytes(record);
@@ -93,7 +88,6 @@ impl Content {
     }
 }
 
-/// Appends a record to a chunk.
 pub(crate) fn put_record(seq: u64, record: &[u8], chunk: &mut Vec<u8>) {
     put_number(seq, chunk);
     put_number(record.len() as u64, chunk);
@@ -112,7 +106,6 @@ pub(crate) fn rows(chunk: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
 }
 
 impl Piece {
-    /// Encodes the piece, with its number.
     pub(crate) fn encode(&self, number: u64) -> Vec<u8> {
         let mut out = vec![0; FRONT_BYTES];
         out.push(match self {

@@ -30,10 +30,6 @@ pub struct Restored {
 
 /// Removes the files of an unfinished [`Restore`], if there are any. Drop a [`Restore`] or
 /// [`Restored`] that uses them before.
-///
-/// # Errors
-///
-/// If the operating system refuses.
 pub fn remove_partial(disk: impl StateDisk) -> Result<(), StoreError> {
     Draft::remove(&Files::new(disk))
 }
@@ -41,19 +37,10 @@ pub fn remove_partial(disk: impl StateDisk) -> Result<(), StoreError> {
 impl Restore {
     /// Begins to build a new state in `dir`. A store may go on using the old one until
     /// [`Restored::put_in_place`].
-    ///
-    /// # Errors
-    ///
-    /// If a file cannot be created.
     pub fn begin(dir: &Path) -> Result<Self, SnapshotError> {
         Self::begin_on(directory(dir)?)
     }
 
-    /// As [`begin`](Self::begin), on any disk.
-    ///
-    /// # Errors
-    ///
-    /// As [`begin`](Self::begin).
     pub fn begin_on(disk: impl StateDisk) -> Result<Self, SnapshotError> {
         let files = Files::new(disk);
         let draft = Draft::begin(&files)?;

@@ -58,7 +58,6 @@ pub struct Snapshot {
     state: State,
     /// The start of each chunk that was made, and of the next one.
     starts: Vec<Start>,
-    /// The number of the next piece.
     next: u64,
 }
 
@@ -170,7 +169,6 @@ impl Snapshot {
         ends_at.is_some_and(|place| self.next > place as u64 + 1)
     }
 
-    /// The number of the next piece.
     pub fn next_number(&self) -> u64 {
         self.next
     }
@@ -181,10 +179,6 @@ impl Snapshot {
     }
 
     /// Makes the next piece. Returns `None` after the last.
-    ///
-    /// # Errors
-    ///
-    /// If the state file cannot be read, or is damaged.
     pub fn next_piece(&mut self) -> Result<Option<Vec<u8>>, StoreError> {
         let number = self.next;
         let Some(chunk) = number.checked_sub(1) else {

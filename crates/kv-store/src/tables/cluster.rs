@@ -10,7 +10,6 @@ pub struct ClusterState {
     /// The feature level. Every member can read all that the log may have up to this level. It
     /// never falls.
     pub feature_level: u32,
-    /// The timeline.
     pub timeline: Timeline,
     /// The revision at which the cluster reached feature level 3. Since then only the log compacts,
     /// so all replicas can read the same revisions. Before, each may have forgotten others.

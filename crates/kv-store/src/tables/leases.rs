@@ -32,7 +32,6 @@ impl Lease {
     }
 }
 
-/// All leases.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     slots: Vec<Slot>,

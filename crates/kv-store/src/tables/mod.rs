@@ -48,7 +48,6 @@ pub const RESTORED_FEATURE_LEVEL: u32 = kv_proto::levels::ENVELOPE_LEVEL;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TableId(u64);
 
-/// The members of the cluster.
 pub(crate) const MEMBERS: TableId = TableId(0);
 
 /// See [`cluster`].
@@ -60,10 +59,8 @@ pub(crate) const MEMBER_RECORDS: TableId = TableId(2);
 /// See [`ClusterSettings`](kv_proto::ClusterSettings).
 pub(crate) const SETTINGS: TableId = TableId(3);
 
-/// The users and roles.
 pub(crate) const AUTH: TableId = TableId(4);
 
-/// The key that signs tokens.
 pub(crate) const TOKEN_KEY: TableId = TableId(5);
 
 /// See [`Keyring`](kv_proto::keyring::Keyring).
@@ -92,7 +89,6 @@ impl Tables {
         Revision::new(Cursor(self.get(INCOMPLETE_REVISION)).number().unwrap_or(0))
     }
 
-    /// The size of their contents.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.0.values().map(|bytes| bytes.len() as u64).sum()
     }
@@ -109,7 +105,6 @@ impl Tables {
         self.0.get(&id).map_or(&[], Vec::as_slice)
     }
 
-    /// Replaces the bytes of a table.
     pub(crate) fn set(&mut self, id: TableId, bytes: Vec<u8>) {
         let tables = Arc::make_mut(&mut self.0);
         if bytes.is_empty() {

@@ -23,7 +23,6 @@ const OUTCOME_BYTES: usize = 48;
 /// The most memory for all outcomes.
 const MAX_BYTES: usize = 64 << 20;
 
-/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// It was not applied, and a client has been told so.
@@ -41,7 +40,6 @@ pub(crate) struct NoRoom;
 /// What is known of a write that arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known<'a> {
-    /// This is its outcome.
     Outcome(&'a Outcome),
     /// It may have been applied, and that is no longer known.
     Forgotten,
@@ -51,7 +49,6 @@ pub(crate) enum Known<'a> {
     New,
 }
 
-/// The outcomes of all clients.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Outcomes {
     clients: BTreeMap<u64, Client>,
@@ -92,7 +89,6 @@ impl Ages {
     }
 }
 
-/// A client with its outcomes.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Client {
     pub(crate) lowest_unanswered: u64,
@@ -283,10 +279,6 @@ impl Outcomes {
 
     /// Returns the `until` up to which outcomes must be forgotten, so that there is room for one
     /// more of this size. Only those that are over at this time can be. `None` if there is room.
-    ///
-    /// # Errors
-    ///
-    /// If there is none.
     pub(crate) fn find_room(&self, answer_bytes: usize, now: u64) -> Result<Option<u64>, NoRoom> {
         let needed = CLIENT_BYTES + OUTCOME_BYTES + answer_bytes;
         let Some(mut excess) = (self.ages.memory_bytes + needed).checked_sub(MAX_BYTES + 1) else {

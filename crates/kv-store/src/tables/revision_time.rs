@@ -8,7 +8,6 @@ use crate::codec::{Cursor, put_number};
 /// bounds how far the cluster can have come since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RevisionTime {
-    /// The revision.
     pub revision: Revision,
     /// The time, in microseconds since 1970.
     pub unix_micros: u64,

@@ -37,7 +37,6 @@ pub(crate) struct Checkpoint {
     pub(crate) compacted: Revision,
     /// The digest at `position`.
     pub(crate) digest: u64,
-    /// The number of the next record.
     pub(crate) next_seq: u64,
 }
 
@@ -97,7 +96,6 @@ impl State {
         out
     }
 
-    /// Decodes a row.
     pub(crate) fn decode(row: &[u8]) -> Result<Self, BadState> {
         let mut cursor = Cursor(row);
         let stored = cursor.array().ok_or(BadState::Damaged)?;

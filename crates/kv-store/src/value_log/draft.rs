@@ -94,7 +94,6 @@ impl Draft {
     }
 }
 
-/// Counts records.
 #[derive(Default)]
 struct Count(u64);
 

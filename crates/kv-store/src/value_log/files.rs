@@ -122,7 +122,6 @@ impl Drop for Lock {
     }
 }
 
-/// The directory of a state.
 #[derive(Clone, Debug)]
 pub(crate) struct Files(Arc<dyn AnyDisk>);
 

@@ -71,7 +71,6 @@ impl Changes {
         if added >= room { missing } else { missing * added as u64 / room as u64 }
     }
 
-    /// Returns the record `seq` if it is held.
     pub(super) fn held_record(&self, seq: u64) -> Option<Record<'_>> {
         let held = self.held.as_ref()?;
         if let Some(at) = seq.checked_sub(held.open) {

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 
 use kv_proto::Revision;
 
-/// The most records of a block.
 const BLOCK_RECORDS: usize = 1024;
 
 /// Marks the first record of a revision.

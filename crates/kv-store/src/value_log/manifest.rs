@@ -66,7 +66,6 @@ pub(super) enum Item<'a> {
     JournalStart(u64),
 }
 
-/// Encoded items.
 #[derive(Debug, Default)]
 pub(super) struct Commit(Vec<u8>);
 
@@ -220,7 +219,6 @@ impl Manifest {
         self.file.sync()
     }
 
-    /// Returns the id in a manifest.
     pub(super) fn read_id(file: &StateFile) -> Result<u32, StoreError> {
         let mut bytes = [0; 18];
         file.read(&mut bytes, 0)?;

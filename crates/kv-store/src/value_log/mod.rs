@@ -126,7 +126,6 @@ impl ValueLog {
         Ok(Self { sources, changes, writer: Some(thread?), steps, lock: None })
     }
 
-    /// Adds the next record.
     pub(crate) fn add(&mut self, record: &Record<'_>) {
         self.changes.records.push(record);
     }

@@ -49,7 +49,6 @@ const NO_ROOM_FACTOR: usize = 8;
 /// The entries behind a large deletion may take this many times the memory limit.
 const HELD_FACTOR: usize = 4;
 
-/// The changes of one entry.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) records: Chunk,
@@ -132,7 +131,6 @@ struct Inner {
     /// Whether the writer waits for disk space.
     has_no_room: bool,
     is_closing: bool,
-    /// Whether the writer has ended.
     is_closed: bool,
     failure: Option<StoreError>,
 }

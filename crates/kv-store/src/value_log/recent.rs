@@ -32,7 +32,6 @@ impl Chunk {
         Self { first, bytes, ends }
     }
 
-    /// Adds the next record.
     pub(crate) fn push(&mut self, record: &Record<'_>) {
         record.encode(&mut self.bytes);
         self.ends.push(self.bytes.len());
@@ -54,7 +53,6 @@ impl Chunk {
         self.ends.is_empty()
     }
 
-    /// The number of records.
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
     }
@@ -74,7 +72,6 @@ impl Chunk {
         (self.first..).zip((0..self.ends.len()).map(|at| self.record(at)))
     }
 
-    /// Returns the record at this index.
     pub(super) fn nth(&self, at: u64) -> Option<Record<'_>> {
         let at = usize::try_from(at).ok().filter(|at| *at < self.ends.len())?;
         Record::decode(self.record(at))
@@ -97,7 +94,6 @@ impl Chunk {
         }
     }
 
-    /// The memory of the records.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.len() + self.ends.len() * size_of::<usize>()
     }
@@ -135,7 +131,6 @@ impl Recent {
         Self { frozen, open, frozen_bytes: 0, new_chunks: 0, cache_bytes }
     }
 
-    /// Adds the next records.
     pub(crate) fn append(&mut self, records: &Chunk) {
         self.open.append(records);
         if self.open.bytes.len() >= CHUNK_BYTES {
@@ -179,7 +174,6 @@ impl Recent {
         self.record(seq)?.put.map(|put| Bytes::from(put.value))
     }
 
-    /// Returns the record `seq` if it is in memory.
     pub(crate) fn record(&self, seq: u64) -> Option<Record<'_>> {
         let chunk = match self.frozen.partition_point(|chunk| chunk.end() <= seq) {
             at if at < self.frozen.len() => &*self.frozen[at],

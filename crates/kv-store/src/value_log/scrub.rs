@@ -27,7 +27,6 @@ const PAUSE_BYTES: u64 = 256 << 20;
 /// The time between two checks that all files are still in the directory.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The progress of the scrub.
 #[derive(Debug)]
 pub(super) struct Scrub {
     bytes_per_second: u64,

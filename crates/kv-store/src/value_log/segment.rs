@@ -89,7 +89,6 @@ impl Run {
         self.records.last().map(|(seq, _)| seq + 1)
     }
 
-    /// The size of the records.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.records.iter().map(|(_, bytes)| bytes.len() as u64).sum()
     }
@@ -483,7 +482,6 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Makes all records durable.
     pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         self.write()?;
         if std::mem::replace(&mut self.is_synced, true) { Ok(()) } else { self.segment.file.sync() }

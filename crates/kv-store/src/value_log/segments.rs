@@ -94,7 +94,6 @@ impl Segments {
         Ok(())
     }
 
-    /// Makes all records durable.
     pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         self.tail.as_mut().map_or(Ok(()), SegmentWriter::sync)
     }

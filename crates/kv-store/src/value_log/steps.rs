@@ -20,10 +20,8 @@ struct Shared {
     changed: Condvar,
 }
 
-/// What the writer does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum WriterState {
-    /// It runs.
     #[default]
     Running,
     /// It waits for its next step.

@@ -41,7 +41,6 @@ impl View {
         Ok(())
     }
 
-    /// The size of all files.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.manifest.size_bytes + self.segments.iter().map(Segment::size_bytes).sum::<u64>()
     }

@@ -6,9 +6,7 @@ use self::Finder::{Clusters, Servers, Test};
 /// What finds a mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finder {
-    /// The simulation of clusters.
     Clusters,
-    /// The simulation of servers.
     Servers,
     /// An ordinary test: its program, and a part of its name.
     Test(&'static str, &'static str),

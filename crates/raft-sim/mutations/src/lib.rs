@@ -16,6 +16,8 @@
 //!
 //! Mistakes of simulated drivers and disks need no patch: they are ordinary code of `raft-sim` and
 //! `raft-model`.
+//!
+//! This crate is internal: its API may change in any release.
 
 pub mod etcd;
 
@@ -91,12 +93,10 @@ pub const FOUND_BY_TESTS: [(&str, &str, &str); 10] = [
     ("read-below-commit", "raft", "a_node_ahead_of_its_leader_serves_no_read"),
 ];
 
-/// One file of this folder.
 #[derive(Clone, Copy, Debug)]
 pub struct Patch {
     /// The name of the file, without its ending.
     pub name: &'static str,
-    /// Its content.
     pub text: &'static str,
     /// The tests that find all of its mistakes.
     pub found_by: Level,
@@ -118,12 +118,10 @@ pub enum Level {
     Test,
 }
 
-/// A mistake in the product.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutation {
     /// The name of the patch that makes it.
     pub patch: &'static str,
-    /// Its own name.
     pub name: &'static str,
     /// What is done wrong.
     pub what: &'static str,

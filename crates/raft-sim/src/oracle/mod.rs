@@ -74,7 +74,6 @@ impl Oracle {
         self.leaders.get(&term).copied()
     }
 
-    /// Whether this node has ever led.
     pub(crate) fn has_led(&self, node: NodeId) -> bool {
         self.leaders.values().any(|leader| *leader == node)
     }
@@ -232,7 +231,6 @@ impl Oracle {
         self.has_state(node, machine)
     }
 
-    /// A node has this state now.
     pub(crate) fn has_state(&mut self, node: &Node, machine: &Machine) -> Checked {
         let (id, at) = (node.id, machine.applied);
         let Some(place) = place(at.index) else { return Ok(()) };

@@ -12,7 +12,6 @@ use crate::failure::{Context, Failure};
 pub(super) const PREFIX: &[u8] = b"/registry/pods/";
 pub(super) const PREFIX_END: &[u8] = b"/registry/pods0";
 
-/// A connection to one node.
 pub(super) struct Client {
     connection: Connection,
     address: String,

@@ -119,10 +119,6 @@ pub enum Peer {
 }
 
 /// Runs every workload and prints the table.
-///
-/// # Errors
-///
-/// If a system cannot be started, or one of our requests failed.
 pub fn run(options: &Options) -> Result<(), Failure> {
     if options.list {
         for shape in &SHAPES {
@@ -203,19 +199,11 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
 }
 
 /// Measures a million leases.
-///
-/// # Errors
-///
-/// If the nodes cannot be started, or a request failed.
 pub fn run_leases() -> Result<(), Failure> {
     on_three_nodes(leases::measure)
 }
 
 /// Measures ten thousand watchers.
-///
-/// # Errors
-///
-/// If the nodes cannot be started, or an event is missing.
 pub fn run_watches() -> Result<(), Failure> {
     on_three_nodes(watches::measure)
 }

@@ -73,7 +73,6 @@ impl Nodes {
         renewed.map(drop).context(|| "the cluster supports no leases".into())
     }
 
-    /// Kills the node with this index.
     pub(super) fn kill(&mut self, at: usize) -> Result<(), Failure> {
         self.processes[at].kill()
     }

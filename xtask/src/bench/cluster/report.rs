@@ -21,7 +21,6 @@ pub(super) struct Report {
     has_header: bool,
 }
 
-/// One round of a workload.
 struct Run {
     /// Duration of a disk sync just before the round.
     sync_micros: u64,
@@ -36,11 +35,6 @@ impl Run {
 }
 
 impl Report {
-    /// Creates an empty report for these systems.
-    ///
-    /// # Errors
-    ///
-    /// If a program does not report its version.
     pub(super) fn new(rounds: u32, systems: &[Box<dyn System>]) -> Result<Self, Failure> {
         let versions: Result<Vec<Option<String>>, Failure> =
             systems.iter().map(|system| system.version()).collect();
@@ -144,10 +138,6 @@ impl Report {
     }
 
     /// Writes every figure to a file.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be written.
     pub(super) fn write(&self, path: &Path) -> Result<(), Failure> {
         let runs: Vec<Value> = self
             .runs

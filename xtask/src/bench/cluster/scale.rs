@@ -40,10 +40,6 @@ pub struct Options {
 }
 
 /// Measures one node at each size, and prints a table.
-///
-/// # Errors
-///
-/// If the node cannot be started, or a request fails.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let server = match &options.server {
         Some(server) => server.clone(),

@@ -1,6 +1,5 @@
 //! The workloads.
 
-/// A workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) name: &'static str,
@@ -11,7 +10,6 @@ pub(super) struct Shape {
     /// Number of unanswered requests on each connection.
     pub(super) in_flight: u32,
     pub(super) value_size: usize,
-    /// Number of different keys.
     pub(super) keys: u64,
     /// Number of requests, instead of a duration.
     pub(super) total: Option<u64>,
@@ -33,7 +31,6 @@ pub(super) enum Sequel {
     Half,
 }
 
-/// Kind of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
     Put,

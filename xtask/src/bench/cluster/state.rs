@@ -50,10 +50,6 @@ pub struct Options {
 }
 
 /// Prints one line for each measurement.
-///
-/// # Errors
-///
-/// If a node cannot be started, or a request fails.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let server = match &options.programs {
         Some(dir) => dir.join("kv-server"),

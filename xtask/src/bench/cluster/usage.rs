@@ -6,7 +6,6 @@ use rustix::param::clock_ticks_per_second;
 
 use crate::failure::{Context, Failure};
 
-/// Resource usage of a process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     /// Processor time since the start, in microseconds, with a resolution of ten thousand.

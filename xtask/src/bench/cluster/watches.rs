@@ -56,7 +56,6 @@ fn put(nodes: &Nodes, number: usize) -> Result<Revision, Failure> {
     nodes.client.put(key(number), [b'v'; 256]).context(|| "cannot put".into())
 }
 
-/// Opens a connection with one watch.
 fn watch(nodes: &Nodes, watch: Watch) -> Result<Connection, Failure> {
     let deadline = Deadline::after(TIMEOUT);
     let failed = || "cannot begin a watch".to_owned();

@@ -9,7 +9,6 @@ use crate::failure::{Context, Failure};
 /// The program, as the shell would find it.
 const VALGRIND: &str = "valgrind";
 
-/// An installed valgrind.
 #[derive(Debug)]
 pub(super) struct Callgrind {
     program: &'static str,

@@ -15,14 +15,12 @@ const HEAD: &str = "\
 pub(super) struct Figures(Vec<(String, u64)>);
 
 impl Figures {
-    /// Reads the file at `path`.
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let text =
             fs::read_to_string(path).context(|| format!("cannot read {}", path.display()))?;
         Self::parse(&text).context(|| format!("cannot read {}", path.display()))
     }
 
-    /// Replaces the file at `path`.
     pub(super) fn write(&self, path: &Path) -> Result<(), Failure> {
         fs::write(path, self.show()).context(|| format!("cannot write {}", path.display()))
     }
@@ -37,7 +35,6 @@ impl Figures {
         self.0.push((name.to_owned(), count));
     }
 
-    /// Returns all figures, in order.
     pub(super) fn all(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(name, count)| (name.as_str(), *count))
     }

@@ -44,10 +44,6 @@ pub struct Options {
 
 /// Counts every path and compares it with its stored figure. Succeeds with a message if valgrind is
 /// not installed.
-///
-/// # Errors
-///
-/// If the programs do not build or run, or if a path needs more instructions than stored.
 pub fn run(options: Options) -> Result<(), Failure> {
     let Some(callgrind) = Callgrind::find()? else {
         println!("skipped: counting instructions needs valgrind");
@@ -77,7 +73,6 @@ pub fn run(options: Options) -> Result<(), Failure> {
     judge(&stored, &counted)
 }
 
-/// Returns the path of the stored figures.
 fn figures_file() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("hot-paths/figures.txt")
 }
@@ -95,7 +90,6 @@ fn build() -> Result<PathBuf, Failure> {
 #[derive(Debug, PartialEq, Eq)]
 struct HotPath {
     name: String,
-    /// Number of counted steps.
     steps: u32,
     /// Description of one step.
     meaning: String,
@@ -110,7 +104,6 @@ impl HotPath {
     }
 }
 
-/// Returns all paths of `program`.
 fn list(program: &Path) -> Result<Vec<HotPath>, Failure> {
     let listed = std::process::Command::new(program).output();
     let listed = listed.context(|| format!("cannot run {}", program.display()))?;

@@ -55,7 +55,6 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Returns whether a line is a complete record.
 pub(super) fn is_record(line: &[u8]) -> bool {
     let line = String::from_utf8_lossy(line);
     serde_json::from_str::<Fields<'_>>(&line).is_ok_and(|fields| fields.is_record())

@@ -42,7 +42,6 @@ enum Imported {
     Keys(u64),
 }
 
-/// Runs `import`.
 pub(crate) fn run(
     args: &ImportArgs,
     client: &mut Client,

@@ -36,7 +36,6 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    /// Returns the origin that `--format` names.
     pub(super) fn named(format: FileFormat) -> Option<Self> {
         match format {
             FileFormat::Quorate => Some(Self::Quorate),

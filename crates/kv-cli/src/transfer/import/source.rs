@@ -18,7 +18,6 @@ use crate::{escape, interrupt, output};
 
 type AnyLines = Box<dyn Iterator<Item = Result<Vec<u8>, Failure>>>;
 
-/// The content of a file.
 pub(super) enum Source {
     /// One record per line. These files can be of any size, so they are streamed.
     Lines { lines: AnyLines, size_bytes: u64 },

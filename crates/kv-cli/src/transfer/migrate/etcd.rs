@@ -24,7 +24,6 @@ const PAGE_BYTES: i64 = 4 << 20;
 
 const MOST_PAIRS: i64 = 10_000;
 
-/// A running etcd.
 pub(super) struct Etcd {
     /// As `HOST:PORT`.
     address: String,

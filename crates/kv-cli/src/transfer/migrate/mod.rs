@@ -39,7 +39,6 @@ use crate::input::Input;
 use crate::output::progress::Progress;
 use crate::output::{self, Format, written};
 
-/// The most changes in one import.
 const MOST_CHANGES: usize = 1000;
 
 /// The most bytes of keys and values in one import, unless a single pair is larger.
@@ -141,10 +140,8 @@ fn abort(client: &mut Client, format: Format, out: &mut impl Write) -> Result<()
     })
 }
 
-/// An import in progress.
 struct Takeover<'a> {
     client: &'a mut Client,
-    /// The revision of the store.
     revision: u64,
     /// The keys of the store, each with its lease or 0.
     keys: BTreeMap<Vec<u8>, u64>,

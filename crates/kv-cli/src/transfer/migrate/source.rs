@@ -40,7 +40,6 @@ pub(super) struct Lease {
     pub(super) ttl_seconds: u64,
 }
 
-/// The pairs to read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Selection {
     /// The state of the store at this revision.
@@ -56,7 +55,6 @@ pub(super) type TakePair<'a> = dyn FnMut(Pair) -> Result<(), Failure> + 'a;
 
 /// Another store.
 pub(super) trait Source {
-    /// Returns its current revision.
     fn revision(&mut self) -> Result<u64, Failure>;
 
     /// Calls `take` with the selected pairs. `None` if that revision can no longer be read.
@@ -66,14 +64,11 @@ pub(super) trait Source {
         take: &mut TakePair<'_>,
     ) -> Result<Option<()>, Failure>;
 
-    /// Returns all leases.
     fn leases(&mut self) -> Result<Vec<Lease>, Failure>;
 
-    /// Returns the users and roles.
     fn auth(&mut self) -> Result<Auth, Failure>;
 }
 
-/// The content of a snapshot.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     revision: u64,

@@ -44,12 +44,10 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Returns the id of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Option<KeyId> {
         self.get_pair(key).map(|(_, id)| id)
     }
 
-    /// Returns the stored key and its id.
     pub(crate) fn get_pair(&self, key: &[u8]) -> Option<(&Key, KeyId)> {
         let search_key = SearchKey::new(key);
         let (node, leaf) = self.way(&search_key)?;
@@ -108,12 +106,10 @@ impl Keys {
         Some(self.remove_at(node_at, leaf_at, at).id)
     }
 
-    /// Returns the lowest key.
     pub(crate) fn first(&self) -> Option<&Key> {
         Some(&self.nodes.children.first()?.children[0].entries[0].key)
     }
 
-    /// Removes the lowest key.
     pub(crate) fn pop_first(&mut self) -> Option<(Key, KeyId)> {
         self.first()?;
         let Entry { key, id } = self.remove_at(0, 0, 0);
@@ -173,7 +169,6 @@ impl Keys {
         one.into_iter().chain(many.into_iter().flatten())
     }
 
-    /// Counts the keys of `span`.
     pub(crate) fn count_within(&self, span: Span<'_>) -> usize {
         match span {
             Span::One(key) => usize::from(self.get(key).is_some()),
@@ -238,7 +233,6 @@ impl KeysBuilder {
         }
     }
 
-    /// The map.
     pub(crate) fn finish(mut self) -> Keys {
         self.end_leaf();
         self.end_node();
@@ -295,7 +289,6 @@ impl<T> Level<T> {
         self.children.remove(at)
     }
 
-    /// Splits off the children from `at` on.
     fn split_off(&mut self, at: usize) -> Self {
         Self { bounds: self.bounds.split_off(at), children: self.children.split_off(at), keys: 0 }
     }
@@ -350,7 +343,6 @@ impl Leaf {
         Self { entries: Vec::with_capacity(LEAF_KEYS), tags: [0; LEAF_KEYS] }
     }
 
-    /// Returns the index of a key.
     fn find(&self, search_key: &SearchKey<'_>) -> Option<usize> {
         let mut hits = self.hits(search_key).take_while(|at| *at < self.entries.len());
         hits.find(|at| search_key.cmp_to(&self.entries[*at].key).is_eq())
@@ -400,7 +392,6 @@ impl Leaf {
         self.entries.remove(at)
     }
 
-    /// Splits off the entries from `at` on.
     fn split_off(&mut self, at: usize) -> Self {
         let mut tags = [0; LEAF_KEYS];
         tags[..LEAF_KEYS - at].copy_from_slice(&self.tags[at..]);

@@ -16,10 +16,6 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     /// Finds the installed etcd, or uses `server`.
-    ///
-    /// # Errors
-    ///
-    /// If the program does not exist, or etcd is not installed.
     pub(crate) fn find(server: Option<&Path>, load: EtcdLoad) -> Result<Self, Failure> {
         let server = match server {
             Some(server) => program::named(server)?,

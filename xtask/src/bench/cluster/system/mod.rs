@@ -31,14 +31,9 @@ use crate::failure::{Context, Failure};
 
 /// A key-value store to measure.
 pub(super) trait System {
-    /// Returns the name in the table.
     fn name(&self) -> &'static str;
 
     /// Returns the version of the program, if it is not ours.
-    ///
-    /// # Errors
-    ///
-    /// If the program does not report it.
     fn version(&self) -> Result<Option<String>, Failure> {
         Ok(None)
     }
@@ -47,14 +42,9 @@ pub(super) trait System {
     fn understands(&self, shape: &Shape) -> bool;
 
     /// Starts new nodes in `folder`, runs the workload, and stops them.
-    ///
-    /// # Errors
-    ///
-    /// If the nodes do not start, or a request failed.
     fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure>;
 }
 
-/// Figures of one run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Figures {
     pub(super) ops_per_s: f64,

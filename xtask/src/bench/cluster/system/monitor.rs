@@ -79,10 +79,6 @@ impl Standstill {
 /// Runs `work`, and monitors the processors and the disk of `folder` meanwhile.
 ///
 /// Prints a message if the user may not monitor the processors.
-///
-/// # Errors
-///
-/// If the work fails, or the disk.
 pub(super) fn during<T>(
     folder: &Path,
     work: impl FnOnce() -> Result<T, Failure>,

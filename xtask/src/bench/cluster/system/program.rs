@@ -10,10 +10,6 @@ use crate::failure::{Context, Failure};
 const EXECUTABLE: u32 = 0o111;
 
 /// Checks the program that the user named.
-///
-/// # Errors
-///
-/// If the path is no executable file.
 pub(super) fn named(path: &Path) -> Result<PathBuf, Failure> {
     let metadata = path.metadata();
     let metadata = metadata.context(|| format!("--peer-program {}", path.display()))?;
@@ -26,11 +22,6 @@ pub(super) fn named(path: &Path) -> Result<PathBuf, Failure> {
     path.canonicalize().context(|| format!("--peer-program {}", path.display()))
 }
 
-/// Finds an installed program.
-///
-/// # Errors
-///
-/// If it is not installed. The message names its package.
 pub(super) fn installed(program: &str, package: &str) -> Result<PathBuf, Failure> {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&folders).map(|folder| folder.join(program));
@@ -43,10 +34,6 @@ pub(super) fn installed(program: &str, package: &str) -> Result<PathBuf, Failure
 }
 
 /// Returns the first line of the program's output for `--version`.
-///
-/// # Errors
-///
-/// If the program cannot be run, or prints nothing.
 pub(super) fn version(program: &Path) -> Result<String, Failure> {
     let output = Command::new(program).arg("--version").output();
     let output = output.context(|| format!("cannot run {} --version", program.display()))?;

@@ -11,10 +11,6 @@ use crate::failure::{Context, Failure};
 
 /// Runs `work`, and meanwhile runs `save` again and again, at least once. Returns the start and the
 /// end of each save, in microseconds since 1970.
-///
-/// # Errors
-///
-/// If either fails.
 pub(super) fn during<T>(
     mut save: Command,
     work: impl FnOnce() -> Result<T, Failure>,
