@@ -89,6 +89,18 @@ fn a_node_follows_its_member_directory_and_keeps_what_it_had() {
 }
 
 #[test]
+fn a_copy_of_the_placeholder_on_a_new_disk_does_not_start_an_empty_store() {
+    let site = Site::new();
+    drop(site.start('a', "a", &[]).ready());
+    let database = site.data('a').join("member/snap/db");
+    let copy = fs::read(&database).unwrap();
+    fs::remove_dir_all(site.data('a')).unwrap();
+    fs::create_dir_all(database.parent().unwrap()).unwrap();
+    fs::write(&database, copy).unwrap();
+    assert!(rejection(site.start('a', "a", &[])).contains("comes from a Quorate node"));
+}
+
+#[test]
 fn a_member_directory_on_another_disk_stays_there() {
     let site = Site::new();
     fs::create_dir(site.data('a')).unwrap();

@@ -88,7 +88,9 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
     let record = Record::read(dir).map_err(|why| format!("cannot read {why}"))?;
     let has_data = has_etcd_data(dir);
     let Some(record) = record else {
-        if dir.join(MARKER).exists() && !has_data && !dir.join(META_FILE).exists() {
+        // A backup of the database alone has no marker, nor has `member/` of version 0.1.2.
+        let is_ours = dir.join(MARKER).exists() || has_placeholder(dir);
+        if is_ours && !has_data && !dir.join(META_FILE).exists() {
             return Err(format!(
                 "{shown}/member comes from a Quorate node, but that node's data, which was beside \
                  it, is missing: copy the whole data directory, or restore a snapshot. To start \
