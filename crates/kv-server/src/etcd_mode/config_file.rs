@@ -41,7 +41,7 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
     if content.contains("!!binary") || content.contains("2002:binary") {
         return Err("the tag !!binary is not supported: write the text itself".into());
     }
-    let documents = load(content.trim_start_matches('\u{feff}').to_owned())?;
+    let documents = load(content.trim_start_matches('\u{feff}'))?;
     let mut lines = Vec::new();
     for (key, value) in entries(documents.first().unwrap_or(&Yaml::Null))? {
         if RESTRICTING_FIELDS.contains(&&*key) {
@@ -79,7 +79,9 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
 
 /// Also accepts a tab between a colon and its value, as etcd does. Only the parser can tell that
 /// from a tab inside a value, so each one is replaced when the parser stops at it.
-fn load(mut content: String) -> Result<Vec<Yaml>, String> {
+fn load(content: &str) -> Result<Vec<Yaml>, String> {
+    // YAML reads all three line ends alike, and the parser counts them all.
+    let mut content = content.replace("\r\n", "\n").replace('\r', "\n");
     loop {
         let why = match YamlLoader::load_from_str(&content) {
             Ok(documents) => return Ok(documents),

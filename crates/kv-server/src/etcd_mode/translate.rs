@@ -7,6 +7,7 @@ use std::net::TcpListener;
 
 use addresses::Address;
 use flags::Size;
+use kv_node::members::Members;
 use kv_proto::Setting;
 use kv_proto::transaction::MAX_STEPS;
 use raft_storage::LogIdentity;
@@ -15,7 +16,7 @@ use super::Translation;
 use super::catalogue::{self, Fate};
 use super::given::Given;
 use crate::cluster::given_urls::GivenUrls;
-use crate::config::{Members, is_anywhere};
+use crate::config::is_anywhere;
 
 /// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
 const MAX_REQUEST_BYTES: u64 = 3 << 19;
@@ -678,7 +679,7 @@ mod tests {
 
     #[test]
     fn a_tab_may_follow_a_colon_and_stays_inside_a_value() {
-        let content = "# Gr\u{fc}\u{df}e\r\nname:\t\tn\ndata-dir:\t'\u{e4}:\tb'\n\
+        let content = "# Gr\u{fc}\u{df}e\r\n#\rname:\t\tn\ndata-dir:\t'\u{e4}:\tb'\n\
                        client-transport-security:\t\n  auto-tls:\ttrue\n";
         let words = with_file(content).unwrap();
         assert!(words.contains("--name=n --data-dir=\u{e4}:\tb "), "{words}");
