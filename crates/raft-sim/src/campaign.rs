@@ -87,10 +87,11 @@ pub(crate) fn for_each_seed(
     let next = AtomicU64::new(seeds.start);
     let work = || {
         while begin.elapsed() < time {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
+            // Not `fetch_add`: without a limit, the end is the last number, and it would wrap.
+            let take = |seed| (seed < seeds.end).then(|| seed + 1);
+            let Ok(seed) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) else {
                 break;
-            }
+            };
             if !is_right(seed) {
                 next.store(seeds.end, Ordering::Relaxed);
             }
@@ -108,5 +109,18 @@ impl Summary {
         if self.failure.as_ref().is_none_or(|(lowest, _)| seed < *lowest) {
             self.failure = Some((seed, violation));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_ends_a_campaign_without_a_limit() {
+        for_each_seed(100..u64::MAX, Duration::MAX, 2, |seed| {
+            assert!(seed >= 100, "it has begun again");
+            seed != 105
+        });
     }
 }
