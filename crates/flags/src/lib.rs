@@ -23,6 +23,7 @@ pub mod configuration;
 mod directory;
 mod duration;
 mod generate;
+mod setting;
 mod size;
 mod unhelpful;
 mod whole;
@@ -32,6 +33,7 @@ pub use configuration::{Configuration, ConfigurationError, ConfigurationFlags, O
 pub use directory::directory;
 pub use duration::{duration, duration_text};
 pub use generate::Generated;
+pub use setting::{UNLIMITED, setting_text};
 pub use size::Size;
 pub use unhelpful::unhelpful;
 pub use whole::whole;

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use flags::setting_text;
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, Setting};
 
 use crate::finding::Finding;
 use crate::metrics::{Metrics, Offset};
 use crate::survey::{Survey, WAITING_REMEDY};
-use crate::units::{setting_text, size_text};
+use crate::units::size_text;
 
 /// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);

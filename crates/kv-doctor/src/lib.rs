@@ -11,6 +11,7 @@ mod units;
 
 pub use checks::{Details, awaited_members, diagnose, unprotected_ports};
 pub use finding::Finding;
+pub use flags::setting_text;
 pub use metrics::{Metrics, Offset};
 pub use survey::{Endpoint, Survey};
-pub use units::{UNLIMITED, setting_text, size_text};
+pub use units::size_text;

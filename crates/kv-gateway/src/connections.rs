@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use kv_node::memory::ResponseMemory;
 use kv_proto::RpcResponse;
 use kv_proto::auth::CertifiedUser;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -13,7 +14,6 @@ use wire::transport::Transport;
 use crate::dispatch::{MAX_THREADS, Responses, thread_of};
 use crate::drain::AfterDrain;
 use crate::relay::{Relay, Relayed};
-use crate::response_memory::ResponseMemory;
 
 /// The version of HTTP that a client speaks, as the first bytes of its connection say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub(crate) struct Inbox {
 /// Work for a thread of the gateway.
 #[derive(Debug)]
 pub(crate) enum Event {
-    Arrived(Arrival),
+    Accepted(Accepted),
     MetricsPort(TcpListener),
     /// The last thread to finish its drain drops the last clone.
     Drain(Arc<AfterDrain>),
@@ -61,7 +61,7 @@ pub(crate) enum Event {
 
 /// A connection that was handed over.
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct Accepted {
     pub(crate) stream: Arc<dyn Transport>,
     /// With `--client-cert-auth` or `--secure`, the user in the client's verified certificate.
     pub(crate) certified: Option<Arc<CertifiedUser>>,
@@ -82,7 +82,7 @@ impl Drop for Counted {
 
 /// The connections that wait for a [`Gateway`](crate::Gateway).
 #[derive(Debug)]
-pub struct Arrivals {
+pub struct Inboxes {
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) relayed: UnboundedReceiver<Relayed>,
     pub(crate) connections: Connections,
@@ -90,7 +90,7 @@ pub struct Arrivals {
 
 /// Creates the way for connections to a gateway, which can be started later. It has this number of
 /// threads, but at least one and at most [`MAX_THREADS`].
-pub fn connections(threads: usize) -> (Connections, Arrivals) {
+pub fn connections(threads: usize) -> (Connections, Inboxes) {
     let queues = |_| {
         let ((sender, events), (responder, answers)) = (unbounded_channel(), unbounded_channel());
         let mailbox = Mailbox { events: sender, answers: responder, open: Arc::default() };
@@ -99,7 +99,7 @@ pub fn connections(threads: usize) -> (Connections, Arrivals) {
     let (mailboxes, inboxes): (Vec<_>, _) = (0..threads.clamp(1, MAX_THREADS)).map(queues).unzip();
     let ((relay, relayed), memory) = (Relay::new(), ResponseMemory::default());
     let connections = Connections { threads: mailboxes.into(), relay, memory };
-    (connections.clone(), Arrivals { inboxes, relayed, connections })
+    (connections.clone(), Inboxes { inboxes, relayed, connections })
 }
 
 impl Mailbox {
@@ -132,7 +132,7 @@ impl Connections {
         let Some(thread) = self.threads.iter().min_by_key(|thread| thread.open()) else { return };
         thread.open.fetch_add(1, Ordering::Relaxed);
         let counted = Counted(Arc::clone(&thread.open));
-        thread.send(Event::Arrived(Arrival { stream, certified, version, first_bytes, counted }));
+        thread.send(Event::Accepted(Accepted { stream, certified, version, first_bytes, counted }));
     }
 
     /// Serves only the metrics and the health checks on `listener`.

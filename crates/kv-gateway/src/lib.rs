@@ -23,6 +23,8 @@
 //! and must arrive within [`Settings::head_timeout`]. Bodies are read only for etcd's API, up to 2
 //! MiB per message. At most [`MAX_QUESTIONS`] queries about the node are pending at a time, and
 //! `http2` limits streams and their memory. `kv-server` performs the TLS handshakes.
+//!
+//! This crate is internal: its API may change in any release.
 
 mod body;
 mod calls;
@@ -44,34 +46,27 @@ mod origin;
 mod process;
 mod relay;
 mod report;
-mod response_memory;
 mod routes;
 mod settings;
-mod shared_event;
 mod socket;
 mod waiting;
 mod watches;
 
-pub use connections::{Arrivals, Connections, HttpVersion, connections};
+pub use connections::{Connections, HttpVersion, Inboxes, connections};
 pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
-pub use etcd::cluster::NO_SUCCESSOR;
 pub use gateway::{Gateway, NO_ADDRESS};
 pub use metrics::own_metrics;
-pub use node::{
-    Action, Answer, Audited, Credential, Founding, MAX_QUESTIONS, MemberConnection, Node,
-};
+pub use node::{Answer, Audited, Credential, MAX_QUESTIONS, MemberConnection, Node};
 pub use node::{IsWanted, LeaseKeys, OpenSnapshot, Pin};
 pub use relay::Relay;
 pub use report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
-    RequestReport, StoreReport, WatchReport,
+    RequestReport, StoreReport,
 };
-pub use response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 pub use settings::{MemberRules, Settings};
-pub use shared_event::SharedEvent;
 pub use waiting::Waiting;
-pub use watches::{SharedReply, Unfetched, WatchAnswer, WatchCall, WatchSender};
+pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender};
 
 /// The configuration of property tests. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` override it.
 #[cfg(test)]

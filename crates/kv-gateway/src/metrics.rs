@@ -10,6 +10,7 @@ use std::iter::once;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
+use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -23,7 +24,7 @@ use crate::etcd::{CODE_NAMES, Meters};
 use crate::process::Process;
 use crate::report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
-    StoreReport, WatchReport,
+    StoreReport,
 };
 
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;

@@ -5,6 +5,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_node::admission::Action;
+use kv_node::known_timeline::Founding;
+use kv_node::memory::ResponseMemory;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{
     Bytes, Caller, ClusterSettings, Consistency, LeaseId, Principal, RpcError, RpcRequest, Setting,
@@ -15,7 +18,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use crate::report::Report;
-use crate::response_memory::ResponseMemory;
 use crate::watches::WatchCall;
 
 /// The most questions that the node has to answer at a time. Further requests wait.
@@ -142,15 +144,6 @@ pub type OpenSnapshot = Box<dyn FnOnce(IsWanted) -> io::Result<Box<dyn etcd_file
 /// Returns false once the client has left.
 pub type IsWanted = Box<dyn Fn() -> bool>;
 
-/// What a client can do in the gateway without a request to the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Look at the status, the members or the alarms. Every user may.
-    Observe,
-    /// Maintain the node or the cluster. Only root may.
-    Administer,
-}
-
 /// The name of an operation in the audit log, and its key.
 pub type Audited<'a> = (&'static str, Option<&'a [u8]>);
 
@@ -176,15 +169,6 @@ pub struct MemberConnection {
     pub stream: Arc<dyn wire::transport::Transport>,
     /// The member's part of the handshake.
     pub welcome: Welcome,
-}
-
-/// How a cluster was founded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Founding {
-    /// With this timeline, before its first response.
-    WithTimeline(u64),
-    /// By an earlier release, or from a backup: clients may know it by its cluster id alone.
-    Earlier,
 }
 
 /// The way back for an answer. Only the first one counts.

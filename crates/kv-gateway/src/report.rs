@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
 use kv_proto::{Alarms, MemberProfiles, MemberRecords};
 
@@ -172,25 +173,6 @@ pub struct StoreReport {
     pub is_corrupt: bool,
     /// The node is still receiving or replaying its state.
     pub is_incomplete: bool,
-}
-
-/// The watches of the node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WatchReport {
-    /// The watches that exist.
-    pub watches: u64,
-    /// The connections and streams that carry them.
-    pub streams: u64,
-    /// The watches that wait until their client fetches earlier events.
-    pub stalled: u64,
-    /// The events that were sent.
-    pub events: u64,
-    /// How often an event was encoded.
-    pub encodings: u64,
-    /// The changes that were read and compared with the watches.
-    pub scanned_changes: u64,
-    /// The previous pairs that were loaded, from memory or from the state file.
-    pub previous_pairs: u64,
 }
 
 /// The leases, as the node has applied them.

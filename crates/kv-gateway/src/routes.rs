@@ -11,7 +11,7 @@ use kv_proto::{Caller, Setting};
 use serde_json::json;
 
 use crate::body::Body;
-use crate::connections::Arrival;
+use crate::connections::Accepted;
 use crate::console;
 use crate::etcd::{self, Etcd, GrpcCall};
 use crate::health::{Parameters, Probe, health, probe};
@@ -91,7 +91,7 @@ impl<N: Node> Routes<N> {
     }
 
     /// Returns the routes of a client's connection.
-    pub(crate) fn for_arrival(&self, caller: Caller, arrival: &Arrival) -> Self {
+    pub(crate) fn for_arrival(&self, caller: Caller, arrival: &Accepted) -> Self {
         let mut etcd = self.etcd.for_caller(caller);
         etcd.is_encrypted = arrival.stream.is_encrypted();
         let (origins, certified) = (Arc::clone(&self.origins), arrival.certified.clone());

@@ -6,10 +6,9 @@
 
 use std::fmt;
 
-use kv_proto::{Event, Header, Watch, WatchEnd, WatchReply};
+use kv_node::watches::SharedReply;
+use kv_proto::{Header, Watch};
 use tokio::sync::mpsc::UnboundedSender;
-
-use crate::shared_event::SharedEvent;
 
 /// What a client wants from the [`Node`](crate::Node) about one of its watches.
 #[derive(Debug)]
@@ -32,38 +31,6 @@ pub enum WatchCall {
     Cancel(u64),
     /// Ends all watches of the stream, without an answer.
     Close,
-}
-
-/// A [`WatchReply`] inside a node, where watches share their events.
-#[derive(Clone, Debug)]
-pub enum SharedReply {
-    /// See [`WatchReply::Created`].
-    Created,
-    /// See [`WatchReply::Events`].
-    Events {
-        /// The changes, in order.
-        events: Vec<SharedEvent>,
-        /// Whether the last revision may continue in the next response.
-        continues: bool,
-    },
-    /// See [`WatchReply::Progress`].
-    Progress,
-    /// See [`WatchReply::Ended`].
-    Ended(WatchEnd),
-}
-
-impl From<SharedReply> for WatchReply {
-    fn from(reply: SharedReply) -> Self {
-        match reply {
-            SharedReply::Created => Self::Created,
-            SharedReply::Events { events, continues } => Self::Events {
-                events: events.iter().map(|it| Event::clone(it)).collect(),
-                continues,
-            },
-            SharedReply::Progress => Self::Progress,
-            SharedReply::Ended(why) => Self::Ended(why),
-        }
-    }
 }
 
 /// One answer to a watch.

@@ -6,9 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_gateway::{
-    Action, Answer, Connections, Gateway, HttpVersion, Node, RaftReport, Report, Settings,
-    WatchCall,
+    Answer, Connections, Gateway, HttpVersion, Node, RaftReport, Report, Settings, WatchCall,
 };
+use kv_node::admission::Action;
 use kv_proto::{Caller, RpcError, RpcRequest};
 
 /// The timeout of operations that should take a moment.
@@ -84,8 +84,8 @@ pub(crate) fn serve_with(
         answer_timeout: TIMEOUT,
         head_timeout,
     };
-    let (connections, arrivals) = kv_gateway::connections(THREADS);
-    let gateway = Gateway::start(arrivals, Fake(Box::new(say)), settings).unwrap();
+    let (connections, inboxes) = kv_gateway::connections(THREADS);
+    let gateway = Gateway::start(inboxes, Fake(Box::new(say)), settings).unwrap();
     Served { gateway, connections, listener: TcpListener::bind("127.0.0.1:0").unwrap() }
 }
 

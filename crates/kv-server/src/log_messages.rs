@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kv_node::members::Members;
 use raft_core::NodeId;
 use raft_node::Problem;
 
-use crate::config::{Members, Timing};
+use crate::config::Timing;
 
 /// Returns a count with its noun: "1 entry", "2 entries".
 pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {

@@ -88,7 +88,7 @@ pub use mvcc::pins::{Pin, Pins};
 pub use mvcc::retention::Retention;
 pub use read::browse::{Browser, KeySummary, LeaseSummary};
 pub use read::pending::PendingRange;
-pub use read::scan::{Begun, Scan, ScanStep};
+pub use read::scan::{Begun, SLICE_KEYS, Scan, ScanStep};
 pub use store::{AHEAD, Applied, Options, Stats, Store};
 pub use tables::RESTORED_FEATURE_LEVEL;
 pub use tables::cluster::{ClusterState, ImportState, Timeline};

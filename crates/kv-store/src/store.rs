@@ -62,6 +62,8 @@ pub struct Store {
     pub(crate) counts: Counts,
     /// Deletions of more keys are [swept](Self::sweep) later.
     pub(crate) deferred_above: usize,
+    /// See [`slice_reads`](Self::slice_reads).
+    pub(crate) slice_keys: usize,
     /// Whether there may be old versions to remove, for which no entry may come.
     pub(crate) owes_removal: bool,
     pins: Pins,
@@ -182,6 +184,7 @@ impl Store {
             links: Links::new(Revision::FRESH, 0),
             counts: Counts::default(),
             deferred_above: usize::MAX,
+            slice_keys: crate::read::scan::SLICE_KEYS,
             owes_removal: false,
             pins: Pins::default(),
             retention,

@@ -35,6 +35,11 @@ impl Store {
         self.index.is_sweeping() || self.owes_removal
     }
 
+    /// Returns whether a large deletion is not swept completely yet.
+    pub fn is_deleting(&self) -> bool {
+        self.index.is_sweeping()
+    }
+
     /// Leaves the compacted versions that entries have not removed to [`sweep`](Self::sweep). Call
     /// this now and then, so that an idle store frees their space too.
     pub fn sweep_compacted(&mut self) {

@@ -1,6 +1,6 @@
 //! `cargo xtask sim --server`: seeds of whole servers.
 
-use raft_sim::server::campaign::{Campaign, Summary};
+use raft_sim::server::campaign::{Campaign, ENOUGH_SEEDS, Summary};
 use raft_sim::server::{Mistake, Plan, run};
 
 use super::show;
@@ -19,12 +19,16 @@ pub(super) fn replay(seed: u64, mistake: Option<Mistake>) -> bool {
     report.result.is_ok()
 }
 
-/// Runs many seeds; whether none of them breaks a rule.
+/// Runs many seeds; whether none of them breaks a rule, and enough of them reach every path.
 pub(super) fn explore(campaign: &Campaign) -> bool {
     let summary = campaign.run();
     show(&summary.tally.to_string());
     show(&figures(&summary, campaign.jobs));
-    let Some((seed, violation)) = summary.failure else { return true };
+    let Some((seed, violation)) = summary.failure else {
+        let unreached = summary.unreached();
+        unreached.iter().for_each(|path| show(&format!("never reached: {path}")));
+        return unreached.is_empty() || summary.runs < ENOUGH_SEEDS;
+    };
     show(&format!("\nseed {seed} breaks a rule: {violation}\n\nall of it:"));
     let mutation = campaign.mistake.map_or_else(String::new, |it| format!(" --mutation {it}"));
     show(&format!("cargo xtask sim --server --seed {seed}{mutation}"));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raft_sim::server::campaign::{Campaign, Summary};
+use raft_sim::server::campaign::{Campaign, ENOUGH_SEEDS, Summary};
 use raft_sim::server::{DriverMutation, Mistake, Plan, run};
 
 fn campaign(seeds: u64, mistake: Option<Mistake>) -> Summary {
@@ -18,78 +18,11 @@ fn found(mistake: Mistake, seeds: u64) -> &'static str {
     violation.rule
 }
 
-/// What has to be reached by a few seeds: a simulation that does not get there proves nothing.
-const WANTED: [&str; 50] = [
-    "answers not waited for",
-    "answers with events",
-    "answers with progress",
-    "applied writes repeated after ten minutes",
-    "applied writes repeated after their time",
-    "applied writes repeated in time",
-    "changes of members accepted",
-    "commands proposed without room",
-    "disks filled",
-    "disks slowed",
-    "elections won",
-    "guards failed",
-    "guards held",
-    "hand-overs for room",
-    "keys expired",
-    "leaders whose disk stalled",
-    "leases ended",
-    "leases renewed",
-    "linearizable reads",
-    "links cut",
-    "log read back",
-    "logs cut",
-    "logs with hardly any room",
-    "logs with little room",
-    "logs with room again",
-    "long silences",
-    "members removed",
-    "nodes with room again",
-    "nodes without room",
-    "old revisions read",
-    "power losses",
-    "processes killed",
-    "processes paused",
-    "servers stopped",
-    "slow disks noticed",
-    "snapshots installed",
-    "snapshots sent",
-    "snapshots without room",
-    "stale reads",
-    "state files without room",
-    "values read beside",
-    "watches compacted",
-    "watches resumed",
-    "what can be done with full disks was done",
-    "writes acknowledged",
-    "writes overwritten",
-    "writes refused for room",
-    "writes settled unapplied",
-    "writes too late",
-    "writes unknown: leadership lost",
-];
-
 #[test]
 fn no_seed_breaks_a_rule_and_everything_is_reached() {
-    let summary = campaign(80, None);
+    let summary = campaign(ENOUGH_SEEDS, None);
     assert_eq!(summary.failure, None);
-    let missing: Vec<_> = WANTED.iter().filter(|what| summary.tally.count(what) == 0).collect();
-    assert!(missing.is_empty(), "never reached: {missing:?}");
-}
-
-/// A paused leader of two voters is asked to remove itself, and later the other voter.
-#[test]
-fn the_last_two_voters_are_not_both_removed() {
-    assert_eq!(run(&Plan::draw(501_763), false).result, Ok(()));
-}
-
-/// A write is first applied after three minutes of silence, in which the store's clock stood still.
-#[test]
-fn the_outcome_of_a_late_write_expires() {
-    assert_eq!(run(&Plan::draw(5_001_415), false).result, Ok(()));
+    assert_eq!(summary.unreached(), [""; 0]);
 }
 
 #[test]

@@ -6,14 +6,14 @@ use super::Finding;
 
 /// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
 /// not restricted.
-const ARROWS: [(&str, &[&str]); 28] = [
+const ARROWS: [(&str, &[&str]); 29] = [
     ("wire", &[]),
     ("wire-tls", &["wire"]),
     ("handoff", &[]),
     ("addresses", &[]),
     ("durable-fs", &[]),
     ("pacing", &[]),
-    ("flags", &["wire"]),
+    ("flags", &["wire", "kv-proto"]),
     ("etcd-file", &["kv-proto"]),
     ("etcd-messages", &[]),
     ("raft-core", &[]),
@@ -40,10 +40,24 @@ const ARROWS: [(&str, &[&str]); 28] = [
     ("kv-proto", &["wire"]),
     // The store shares the abstraction of a disk with the log.
     ("kv-store", &["kv-proto", "raft-storage"]),
+    (
+        "kv-node",
+        &[
+            "wire",
+            "handoff",
+            "addresses",
+            "flags",
+            "raft-core",
+            "raft-storage",
+            "raft-node",
+            "kv-proto",
+            "kv-store",
+        ],
+    ),
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
     ("kv-doctor", &["kv-client", "flags"]),
     ("kv-console", &["kv-proto", "kv-store", "kv-client", "kv-doctor", "raft-core", "raft-node"]),
-    ("kv-gateway", &["kv-proto", "wire", "etcd-file", "etcd-messages"]),
+    ("kv-gateway", &["kv-proto", "kv-node", "wire", "etcd-file", "etcd-messages"]),
     (
         "kv-server",
         &[
@@ -66,6 +80,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "kv-doctor",
             "kv-console",
             "kv-gateway",
+            "kv-node",
         ],
     ),
     // `kv-store` verifies the snapshots that are saved.
@@ -94,7 +109,8 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "raft-node-sim",
             "kv-proto",
             "kv-store",
-            "kv-server",
+            "kv-node",
+            "handoff",
             "flags",
             "mutations",
         ],
@@ -114,6 +130,11 @@ const RUNTIME_HOMES: [&str; 2] = ["kv-gateway", "kv-cli"];
 
 /// The async runtimes, and the libraries that need one.
 const RUNTIMES: [&str; 7] = ["tokio", "async-std", "smol", "hyper", "hyper-util", "axum", "tonic"];
+
+/// The crate that a simulation runs in place of a server, and the libraries of sockets that it must
+/// not have. `pure` keeps those of `std` out.
+const NODE: &str = "kv-node";
+const SOCKETS: [&str; 3] = ["mio", "socket2", "rustix"];
 
 /// A dependency, reduced to what the rules need.
 #[derive(Clone, Copy, Debug)]
@@ -168,6 +189,9 @@ fn broken_rule(arrow: Arrow<'_>, members: &[&str]) -> Option<String> {
     }
     if arrow.is_for_tests {
         return None;
+    }
+    if from == NODE && SOCKETS.contains(&to) {
+        return Some(format!("`{from}` depends on `{to}`: its host must do the I/O"));
     }
     if RUNTIMES.contains(&to) && !RUNTIME_HOMES.contains(&from) {
         return Some(format!(
@@ -225,6 +249,7 @@ mod tests {
         assert_eq!(rule("kv-gateway", "tokio", ""), None);
         assert!(rule("raft-node", "tokio", "").is_some());
         assert_eq!(rule("raft-node", "tokio", "tests"), None);
+        assert!(rule("kv-node", "tokio", "").is_some() && rule("kv-node", "mio", "").is_some());
     }
 
     #[test]

@@ -8,10 +8,11 @@ use super::mask::{is_word, mask};
 use super::outline::Outline;
 
 /// The sources of the crates whose modules must lie on each other.
-const LAYERED: [&str; 5] = [
+const LAYERED: [&str; 6] = [
     "crates/kv-cli/src/",
     "crates/kv-client/src/",
     "crates/kv-gateway/src/",
+    "crates/kv-node/src/",
     "crates/kv-server/src/",
     "crates/raft-node/src/",
 ];

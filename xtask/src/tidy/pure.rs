@@ -10,7 +10,7 @@ const PURE: [&str; 4] = [
     "crates/raft-core/src/",
     "crates/raft-lifecycle/src/",
     "crates/raft-node/src/replica/",
-    "crates/kv-server/src/replica/",
+    "crates/kv-node/src/replica/",
 ];
 
 /// Names that reach outside, or whose behaviour differs from run to run.
@@ -27,16 +27,24 @@ const IMPURE: [&str; 10] = [
     "SystemTime",
 ];
 
+/// The rest of this folder may also have hash tables, and the error type of its host.
+const NODE: &str = "crates/kv-node/src/";
+const ALLOWED_IN_NODE: [&str; 3] = ["std::io", "HashMap", "HashSet"];
+
 /// Finds impure names in the file at `path`, outside of its tests.
 pub(crate) fn check(path: &str, source: &str) -> Vec<Finding> {
-    if !PURE.iter().any(|folder| path.starts_with(folder)) {
+    let allowed: &[&str] = if PURE.iter().any(|folder| path.starts_with(folder)) {
+        &[]
+    } else if path.starts_with(NODE) && !path.ends_with("/tests.rs") {
+        &ALLOWED_IN_NODE
+    } else {
         return Vec::new();
-    }
+    };
     let outline = Outline::of(source);
     let code = mask(source);
     let lines = (1..).zip(code.lines()).filter(|(line, _)| !outline.is_test(*line));
     let impure = lines.filter_map(|(line, text)| {
-        let name = IMPURE.iter().find(|name| has_word(text, name))?;
+        let name = IMPURE.iter().find(|name| has_word(text, name) && !allowed.contains(name))?;
         let what = format!("`{name}` in code that must be pure: pass its result in as an input");
         Some(Finding::new(path, line, what))
     });
@@ -50,11 +58,18 @@ mod tests {
     #[test]
     fn an_impure_name_is_found_only_in_pure_code() {
         let source = "// Instant\nuse std::time::Instant;\n#[cfg(test)]\nuse std::fs;\n";
-        let found = check("crates/kv-server/src/replica/a.rs", source);
+        let found = check("crates/kv-node/src/replica/a.rs", source);
         let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-        let expected = "crates/kv-server/src/replica/a.rs:2: `Instant` in code that must be pure: \
+        let expected = "crates/kv-node/src/replica/a.rs:2: `Instant` in code that must be pure: \
                         pass its result in as an input";
         assert_eq!(found, [expected]);
         assert_eq!(check("crates/kv-server/src/server.rs", source), []);
+    }
+
+    #[test]
+    fn a_node_may_have_hash_tables_but_no_socket_or_thread() {
+        let source = "use std::collections::HashMap;\nuse std::net::TcpStream;\nuse std::thread;\n";
+        assert_eq!(check("crates/kv-node/src/watches/hub.rs", source).len(), 2);
+        assert_eq!(check("crates/kv-node/src/replica/mod.rs", source).len(), 3);
     }
 }

@@ -3,10 +3,10 @@
 use std::io::Write;
 
 use flags::{Size, bare_duration_warning, bare_size_warning, duration, whole};
+use flags::{UNLIMITED, setting_text};
 use kv_client::Client;
 use kv_client::kv_proto::settings::Unit;
 use kv_client::kv_proto::{ClusterSettings, Setting, SettingsChange};
-use kv_doctor::{UNLIMITED, setting_text};
 use serde::Serialize;
 
 use crate::args::commands::ConfigAction;

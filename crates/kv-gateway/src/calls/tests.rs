@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
 
+use kv_node::admission::Action;
 use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
     Command, DiskState, FrameReader, LeaseCommand, LeaseReply, Limits, Member, NodeStatus, Outcome,
@@ -10,7 +11,7 @@ use kv_proto::{
 };
 
 use super::*;
-use crate::{Action, Answer, Connections, MemberConnection, Report, WatchCall};
+use crate::{Answer, Connections, MemberConnection, Report, WatchCall};
 
 /// A node that fails with these errors in turn, and from then on with the last one.
 struct Failing(Mutex<Vec<RpcError>>);

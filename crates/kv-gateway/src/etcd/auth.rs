@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use kv_node::admission::Action;
 use kv_proto::auth::{
     self, AuthCall, AuthCommand as Change, AuthError, AuthReply, CertifiedUser, Credentials, Right,
     Secret,
@@ -20,7 +21,7 @@ use super::messages::{self as m, Permission, PermissionType, ResponseHeader};
 use super::status::{Result, Status};
 use crate::calls::unexpected;
 use crate::http2::Fields;
-use crate::node::{Action, Credential, Node};
+use crate::node::{Credential, Node};
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
 

@@ -5,11 +5,11 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use kv_node::watches::{SharedEvent, SharedReply};
 use kv_proto::Revision;
 
 use crate::http2::Memory;
-use crate::shared_event::SharedEvent;
-use crate::watches::{SharedReply, WatchAnswer};
+use crate::watches::WatchAnswer;
 
 /// The waiting events of one stream.
 #[derive(Debug)]

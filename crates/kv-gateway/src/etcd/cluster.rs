@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use kv_node::replica::NO_SUCCESSOR;
 use kv_proto::{
     ClusterCommand, MemberCommand, MemberProfile, MemberRecord, NewMember, Rpc, RpcError,
     StatusReply, Wanted,
@@ -31,11 +32,6 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long the leader may take for a recorded change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Why a leader rejects its own removal. etcd has no such error, so its clients get this text too.
-pub const NO_SUCCESSOR: &str = "cannot remove the leader, because no other voter took over: they \
-                                run with --never-lead, are lagging, or have a full or slow disk; \
-                                add a voter that can lead, or see 'kv-cli status'";
 
 /// etcd chooses TLS for each peer, and a node for all of them.
 const NO_PEER_TLS: Status = Status::new(

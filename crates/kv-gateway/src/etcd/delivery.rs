@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Bytes;
+use kv_node::memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 use tokio::time::timeout;
 
 use super::Etcd;
@@ -19,7 +20,6 @@ use super::status::{Code, Result, Status};
 use super::stream::{Answers, Format};
 use crate::body::Body;
 use crate::node::Node;
-use crate::response_memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 
 /// The size of a slice. A stream whose client does not read keeps up to two.
 const SLICE_BYTES: usize = 32 << 10;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Bytes;
+use kv_node::memory::SMALL_RESPONSE_BYTES;
 use kv_proto::{Command, Filters, RangeReply, RpcReply, Write};
 use prost::Message;
 
@@ -26,7 +27,6 @@ use super::{CallLimits, Etcd, GET, PUT, TXN};
 use crate::calls::FirstAttempt;
 use crate::http2::StreamHandle;
 use crate::node::Node;
-use crate::response_memory::SMALL_RESPONSE_BYTES;
 
 /// A shorter deadline needs a timer. A longer one is left to the node and to the client.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);

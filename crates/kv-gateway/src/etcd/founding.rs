@@ -7,11 +7,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kv_node::known_timeline::Founding;
 use tokio::time::sleep;
 
 use super::Etcd;
 use super::status::Result;
-use crate::node::{Founding, Node};
+use crate::node::Node;
 
 /// The time between two looks at the founding.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

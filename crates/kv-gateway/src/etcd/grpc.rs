@@ -207,7 +207,7 @@ fn escaped(message: &str) -> String {
 pub(crate) struct Messages {
     body: StreamHandle,
     /// What has arrived of the next message, and perhaps more.
-    arrived: Arrived,
+    buffered: Buffered,
     /// The size of the latest message. Its caller is done with it when it asks for the next one.
     held_bytes: usize,
     encoding: Encoding,
@@ -230,7 +230,7 @@ impl Messages {
             Some(_) => Encoding::Unknown,
         };
         let has_content_length = fields.get("content-length").is_some();
-        Self { body, arrived: Arrived::default(), held_bytes: 0, encoding, has_content_length }
+        Self { body, buffered: Buffered::default(), held_bytes: 0, encoding, has_content_length }
     }
 
     pub(super) fn stream(&self) -> &StreamHandle {
@@ -257,15 +257,15 @@ impl Messages {
             }
         }
         loop {
-            if let Some((flag, message)) = self.arrived.take(MAX_MESSAGE_BYTES)? {
+            if let Some((flag, message)) = self.buffered.take(MAX_MESSAGE_BYTES)? {
                 self.held_bytes = PREFIX_BYTES + message.len();
                 return if flag == 0 { Ok(message) } else { self.expand(flag, &message) }.map(Some);
             }
             match self.body.data().await {
-                Some(Ok(data)) => self.arrived.push(data),
+                Some(Ok(data)) => self.buffered.push(data),
                 // The client has closed the connection, so this answer is never read.
                 Some(Err(_)) => return Err(CANCELLED),
-                None if self.arrived.is_empty() => return Ok(None),
+                None if self.buffered.is_empty() => return Ok(None),
                 None => return Err(Status::new(Code::Internal, "unexpected EOF")),
             }
         }
@@ -332,14 +332,14 @@ pub(super) fn too_large(length: usize, max_bytes: usize) -> Status {
 
 /// Bytes that have arrived. Most messages arrive whole, and are not copied then.
 #[derive(Debug, Default)]
-pub(crate) struct Arrived {
+pub(crate) struct Buffered {
     /// The latest piece, as long as nothing came before it.
     first: Bytes,
     /// All pieces, otherwise.
     joined: BytesMut,
 }
 
-impl Arrived {
+impl Buffered {
     fn is_empty(&self) -> bool {
         self.first.is_empty() && self.joined.is_empty()
     }
@@ -395,16 +395,16 @@ mod tests {
 
     /// Returns the messages in `sent` up to the first error, and whether all of it was valid.
     fn receive(sent: &[u8], piece_bytes: usize) -> (Vec<Bytes>, bool) {
-        let (mut arrived, mut found) = (Arrived::default(), Vec::new());
+        let (mut buffered, mut found) = (Buffered::default(), Vec::new());
         let mut take_all = |piece| {
-            arrived.push(Bytes::copy_from_slice(piece));
-            while let Some((flag, it)) = arrived.take(MAX_MESSAGE_BYTES)? {
+            buffered.push(Bytes::copy_from_slice(piece));
+            while let Some((flag, it)) = buffered.take(MAX_MESSAGE_BYTES)? {
                 found.push(if flag == 0 { it } else { decompress(flag, Encoding::Gzip, &it)? });
             }
             Ok::<_, Status>(())
         };
         let is_valid = sent.chunks(piece_bytes).try_for_each(&mut take_all).is_ok();
-        (found, is_valid && arrived.is_empty())
+        (found, is_valid && buffered.is_empty())
     }
 
     proptest! {
@@ -462,23 +462,23 @@ mod tests {
             sent.extend_from_slice(message);
         }
         for piece_bytes in 1..=sent.len() {
-            let (mut arrived, mut found) = (Arrived::default(), Vec::new());
+            let (mut buffered, mut found) = (Buffered::default(), Vec::new());
             for piece in sent.chunks(piece_bytes) {
-                arrived.push(Bytes::copy_from_slice(piece));
-                while let Some((_, message)) = arrived.take(MAX_MESSAGE_BYTES).unwrap() {
+                buffered.push(Bytes::copy_from_slice(piece));
+                while let Some((_, message)) = buffered.take(MAX_MESSAGE_BYTES).unwrap() {
                     found.push(message);
                 }
             }
             assert_eq!(found, [b"first".as_slice(), b"", b"the third"], "{piece_bytes}");
-            assert!(arrived.is_empty());
+            assert!(buffered.is_empty());
         }
     }
 
     #[test]
     fn a_long_message_is_refused_before_it_arrives() {
-        let mut arrived = Arrived::default();
-        arrived.push(Bytes::from_static(&[0, 0, 32, 0, 1]));
-        let refused = arrived.take(MAX_MESSAGE_BYTES).unwrap_err();
+        let mut buffered = Buffered::default();
+        buffered.push(Bytes::from_static(&[0, 0, 32, 0, 1]));
+        let refused = buffered.take(MAX_MESSAGE_BYTES).unwrap_err();
         assert_eq!(refused.code, Code::ResourceExhausted);
         assert_eq!(refused.message, "grpc: received message larger than max (2097153 vs. 2097152)");
     }

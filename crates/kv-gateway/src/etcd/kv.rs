@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use kv_node::memory::SMALL_RESPONSE_BYTES;
 use kv_proto::{
     Command, Compact, CompactReply, Consistency, Delete, Direction, Filters, Header, LeaseChange,
     Put, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
@@ -22,7 +23,6 @@ use super::status::{Code, EMPTY_KEY, INVALID_SORT, LEASE_GIVEN, Result, Status, 
 use super::stream::Answers;
 use crate::calls::unexpected;
 use crate::node::Node;
-use crate::response_memory::SMALL_RESPONSE_BYTES;
 
 const NO_SORTED_STREAM: Status =
     Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders");

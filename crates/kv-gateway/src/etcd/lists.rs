@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use hyper::body::Bytes;
+use kv_node::memory::{Charge, ResponseMemory};
 use kv_proto::{KeyValue, RangeReply};
 use prost::Message;
 use tokio::time::Instant;
@@ -28,7 +29,6 @@ use super::stream::Format;
 use super::{grpc, json};
 use crate::calls::Calls;
 use crate::node::Node;
-use crate::response_memory::{Charge, ResponseMemory};
 
 /// Pairs are encoded together until they have this size.
 const PIECE_BYTES: usize = 64 << 10;

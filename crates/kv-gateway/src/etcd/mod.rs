@@ -53,6 +53,7 @@ use std::time::Duration;
 pub use etcd_messages as messages;
 use hyper::Response;
 use hyper::body::Bytes;
+use kv_node::memory::ResponseMemory;
 use kv_proto::{Caller, Header};
 use prost::Message;
 use tokio::sync::Semaphore;
@@ -70,7 +71,6 @@ use crate::drain::Drain;
 use crate::http2::Memory;
 use crate::node::{Node, Questions};
 use crate::report::Report;
-use crate::response_memory::ResponseMemory;
 use crate::settings::Settings;
 
 pub(crate) use self::auth::{grpc_token, token};

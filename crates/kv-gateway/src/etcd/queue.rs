@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_node::watches::{SharedEvent, SharedReply};
 use kv_proto::{Caller, Event, EventKind, Revision, Watch, WatchEnd, prefix_end};
 use prost::bytes::Bytes;
 
@@ -25,8 +26,6 @@ use super::stream::{Answers, Requests};
 use super::watch_stream::WatchStream;
 use crate::drain::Hold;
 use crate::node::Node;
-use crate::shared_event::SharedEvent;
-use crate::watches::SharedReply;
 
 /// The time to live of a lease for a client that has none, in seconds.
 const LEASE_SECONDS: i64 = 60;

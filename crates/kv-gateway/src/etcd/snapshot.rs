@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use etcd_file::{CHECKSUM_BYTES, Layout, STORAGE_VERSION};
+use kv_node::admission::Action;
 use kv_proto::{Consistency, Header, Revision};
 use log::warn;
 use tokio::sync::mpsc::{Sender, channel};
@@ -17,7 +18,7 @@ use super::Etcd;
 use super::messages::SnapshotResponse;
 use super::status::{Code, NO_LEADER, Result, STOPPED, Status};
 use super::stream::Answers;
-use crate::node::{Action, NoAnswer, Node, OpenSnapshot};
+use crate::node::{NoAnswer, Node, OpenSnapshot};
 
 /// The maximum number of concurrent snapshots. Further ones wait.
 pub(super) const MAX_SNAPSHOTS: usize = 4;

@@ -1,6 +1,7 @@
 //! The two ends of a call with many messages, whether the client speaks gRPC or JSON.
 
 use hyper::body::{Bytes, Frame};
+use kv_node::watches::SharedEvent;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -12,7 +13,6 @@ use super::schema::Method;
 use super::status::{Code, Result, Status};
 use super::{json, watch_events};
 use crate::body::{Body, Streamed};
-use crate::shared_event::SharedEvent;
 use crate::watches::Unfetched;
 
 /// The most messages that wait for a client to take them.

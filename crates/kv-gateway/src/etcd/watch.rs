@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use kv_node::watches::{SharedEvent, SharedReply};
 use kv_proto::{Event, EventKind, Header, LimitKind, Revision, RpcError, Setting, Watch, WatchEnd};
 
 use super::Etcd;
@@ -25,8 +26,7 @@ use super::status::{COMPACTED, Code, Result, Status};
 use super::stream::{Answers, Requests};
 use super::watch_stream::WatchStream;
 use crate::node::Node;
-use crate::shared_event::SharedEvent;
-use crate::watches::{SharedReply, Unfetched, WatchAnswer};
+use crate::watches::{Unfetched, WatchAnswer};
 
 /// The id in answers that are about no watch, or about all of them.
 const NO_WATCH: i64 = -1;

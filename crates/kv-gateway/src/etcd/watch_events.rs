@@ -4,6 +4,7 @@
 //! its other fields, which differ between watches, followed by shared bytes.
 
 use hyper::body::Bytes;
+use kv_node::watches::SharedEvent;
 use kv_proto::{Event, EventKind};
 use prost::Message;
 
@@ -12,7 +13,6 @@ use super::messages::{self, EventType, WatchResponse};
 use super::schema::Method;
 use super::stream::Format;
 use super::{grpc, json};
-use crate::shared_event::SharedEvent;
 
 /// From this size on, an event is a part of its own. Copying a smaller one costs less than a frame.
 const PART_BYTES: usize = 4 << 10;

@@ -8,6 +8,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use allocation_counter::{measure, opt_out};
+use kv_node::admission::Action;
 use kv_proto::{
     Header, KeyValue, OperationReply, PutReply, RangeReply, Revision, Rpc, RpcError, RpcReply,
     RpcRequest, RpcResponse, TransactionReply,
@@ -18,7 +19,7 @@ use super::*;
 use crate::etcd::messages::{
     Compare, PutRequest, RangeRequest, RequestOp, RequestOpRequest, TxnRequest,
 };
-use crate::{Action, Answer, Report, WatchCall};
+use crate::{Answer, Report, WatchCall};
 
 const WARM_UP: u32 = 100;
 const MEASURED: u32 = 200;

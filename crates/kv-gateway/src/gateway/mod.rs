@@ -27,7 +27,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
 
-use crate::connections::{Arrival, Arrivals, Connections, Event, HttpVersion, Inbox};
+use crate::connections::{Accepted, Connections, Event, HttpVersion, Inbox, Inboxes};
 use crate::dispatch::Responses;
 use crate::drain::{DRAIN_TIMEOUT, GRACE_PERIOD};
 use crate::head_timer::HeadTimer;
@@ -58,8 +58,8 @@ pub struct Gateway {
 
 impl Gateway {
     /// Starts the threads, which serve `arrivals` with the answers of `node`.
-    pub fn start(arrivals: Arrivals, node: impl Node, settings: Settings) -> io::Result<Self> {
-        let Arrivals { inboxes, relayed, connections } = arrivals;
+    pub fn start(queues: Inboxes, node: impl Node, settings: Settings) -> io::Result<Self> {
+        let Inboxes { inboxes, relayed, connections } = queues;
         let (head_timeout, mut relayed) = (settings.head_timeout, Some(relayed));
         let (routes, memory) = (Routes::new(Arc::new(node), settings), Memory::default());
         let start = |(thread, Inbox { events, answers })| {
@@ -114,7 +114,7 @@ async fn serve<N: Node>(
     let drain = routes.etcd().drain();
     loop {
         match events.recv().await {
-            Some(Event::Arrived(arrival)) => {
+            Some(Event::Accepted(arrival)) => {
                 // A client on a Unix socket has no address.
                 let peer = arrival.stream.socket().peer_addr().unwrap_or(NO_ADDRESS);
                 let caller = Caller::Client(peer, Principal::Anonymous);
@@ -158,12 +158,12 @@ async fn serve<N: Node>(
 }
 
 async fn serve_connection<N: Node>(
-    arrival: Arrival,
+    arrival: Accepted,
     routes: Arc<Routes<N>>,
     memory: Memory,
     head_timeout: Duration,
 ) -> io::Result<()> {
-    let Arrival { stream, version, first_bytes, counted: _counted, .. } = arrival;
+    let Accepted { stream, version, first_bytes, counted: _counted, .. } = arrival;
     let drain = routes.etcd().drain().clone();
     let (socket, stop) = (Socket::new(stream)?, drain.begun());
     match version {

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kv_node::settings::SettingsInForce;
 use kv_proto::{ClusterSettings, LimitKind, RpcError, Setting};
-
-use crate::cluster::settings::SettingsInForce;
 
 /// The limits for one client, and for all clients together.
 #[derive(Clone, Debug)]

@@ -8,7 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_gateway::{HttpVersion, SharedEvent, SharedReply};
+use kv_gateway::HttpVersion;
+use kv_node::admission::{Admitted, Forwarded, Operation, admit};
+use kv_node::known_timeline::KnownTimeline;
+use kv_node::replica::{Call, Denied, Query, Request};
+use kv_node::reply::reply_bytes;
+use kv_node::watches::{Answer, WatchCall};
+use kv_node::watches::{SharedEvent, SharedReply};
 use kv_proto::auth::{AuthCall, AuthReply, CertifiedUser};
 use kv_proto::response::write_events;
 use kv_proto::{
@@ -29,10 +35,7 @@ use super::handshakes::Opened;
 use super::seats::Seat;
 use super::unread::Share;
 use super::watch_answers::{self, WatchAnswers};
-use crate::admission::{Admitted, Forwarded, Operation, admit, reply_bytes};
-use crate::cluster::known_timeline::KnownTimeline;
-use crate::replica::{Call, Denied, Query, Request};
-use crate::watches::{Answer, WatchCall};
+use crate::system::unix_millis;
 
 /// How long a new connection may take to send its hello.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +66,7 @@ pub(super) struct Connection {
     unsent: Vec<u8>,
     /// The number of bytes at the front of `unsent` that were sent.
     sent: usize,
-    /// Replies that do not fit into `unsent` yet. They are not encoded, so that they share large
+    /// Mailboxes that do not fit into `unsent` yet. They are not encoded, so that they share large
     /// values.
     waiting: VecDeque<Reply>,
     waiting_bytes: usize,
@@ -299,7 +302,7 @@ impl Connection {
                 self.certified.take_if(|_| is_login);
             }
             let operation = Operation::Rpc(self.id as u64, request);
-            let mut admitted = admit(self.caller, operation, &welcome.limits, auth);
+            let mut admitted = admit(self.caller, operation, &welcome.limits, auth, &unix_millis);
             if self.certified.is_some()
                 && self.caller.principal() == Principal::Anonymous
                 && auth.is_enabled()

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use kv_node::replica::Request;
+use kv_node::reply::reply_bytes;
 use kv_proto::{RpcError, RpcReply};
 use log::warn;
 use pacing::LogThrottle;
@@ -11,8 +13,6 @@ use raft_node::Histogram;
 
 use super::Reply;
 use super::slow_requests::SlowRequests;
-use crate::admission::reply_bytes;
-use crate::replica::Request;
 
 /// The shortest time between two warnings about slow requests.
 const SLOW_PAUSE: Duration = Duration::from_secs(10);

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{RpcError, ServerHello};
+use kv_store::SharedAuth;
 use log::{debug, error};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -32,7 +33,7 @@ use wire_tls::Handshake;
 
 use super::first_bytes::{Protocol, protocol};
 use super::seats::Seat;
-use super::{Accepted, ClientCounters, HELLO_TIMEOUT, Replies, WARNING_PAUSE};
+use super::{Accepted, ClientCounters, HELLO_TIMEOUT, Mailboxes, WARNING_PAUSE};
 use crate::config::ClientPortTls;
 
 /// The maximum number of handshakes in progress.
@@ -91,14 +92,15 @@ impl Handshakes {
         tls: ClientPortTls,
         max_connections: usize,
         counters: Arc<ClientCounters>,
-        (replies, owner): (Replies, usize),
+        (mailboxes, owner): (Mailboxes, usize),
+        auth: SharedAuth,
         warnings: Warnings,
     ) -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), WAKER)?;
         let ((arrivals, arrived), (done, opened)) = (unbounded(), unbounded());
         // Stalled handshakes must leave room for clients, also with few file descriptors.
-        let limit = MAX_HANDSHAKES.min(max_connections / 4) / replies.threads();
+        let limit = MAX_HANDSHAKES.min(max_connections / 4) / mailboxes.threads();
         let thread = HandshakeThread {
             tls,
             poll,
@@ -107,7 +109,8 @@ impl Handshakes {
             limit: limit.max(TAKEN_TOGETHER),
             last_id: WAKER.0,
             done,
-            replies,
+            mailboxes,
+            auth,
             owner,
             counters,
             warnings,
@@ -152,7 +155,8 @@ struct HandshakeThread {
     limit: usize,
     last_id: usize,
     done: Sender<Opened>,
-    replies: Replies,
+    mailboxes: Mailboxes,
+    auth: SharedAuth,
     /// The thread that serves the clients afterwards.
     owner: usize,
     counters: Arc<ClientCounters>,
@@ -261,7 +265,7 @@ impl HandshakeThread {
         // Until this node has applied the founding, its state would give everyone full access.
         if self.tls.is_automatic
             && !self.tls.accepts_plaintext
-            && self.replies.auth.get().keyring().authorities.is_empty()
+            && self.auth.get().keyring().authorities.is_empty()
         {
             return Err(io::Error::other("this node does not have the state of its cluster yet"));
         }
@@ -277,7 +281,7 @@ impl HandshakeThread {
         let opened = Opened { stream, peer, certified: user.map(Arc::new), seat: Some(seat) };
         // An error means that the node is shutting down.
         let _ = self.done.send(opened);
-        self.replies.wake(self.owner);
+        self.mailboxes.wake(self.owner);
         Ok(())
     }
 

@@ -21,7 +21,7 @@
 //! - Responses that clients do not read, on all connections ([`Setting::MaxAnswerMemory`]): large
 //!   reads wait (`crate::state`), and connections that have stopped reading are closed (`unread`).
 //! - The queue to the event loop: a thread blocks, and with it all of its clients.
-//! - Events of watches that a client does not fetch: `crate::watches` reads them again later.
+//! - Events of watches that a client does not fetch: `kv_node::watches` reads them again later.
 //! - Time until a connection sends its hello (`HELLO_TIMEOUT`): the connection is closed.
 //! - A client that disappears without closing its connection is detected after a minute
 //!   (`keepalive`).
@@ -34,9 +34,9 @@ mod first_bytes;
 mod handshakes;
 mod keepalive;
 mod listener;
+mod mailboxes;
 mod nodes;
 mod renewals;
-mod replies;
 mod seats;
 mod slow_requests;
 mod unread;
@@ -55,7 +55,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, unbounded};
 use handoff::{SendError, Sender};
 use kv_gateway::{AfterDrain, Connections, HttpVersion, NO_ADDRESS};
+use kv_node::admission::Forwarded;
+use kv_node::known_timeline::KnownTimeline;
+use kv_node::replica::{Event, RequestId};
+use kv_node::reply::{Replies, Reply, ReplySink};
+use kv_node::watches::{ClientId, Watches};
 use kv_proto::{Caller, LimitKind, Principal, RpcError, ServerHello, Setting, Welcome};
+use kv_store::SharedAuth;
 use log::{debug, error};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -69,19 +75,14 @@ pub(crate) use counters::ClientCounters;
 pub(crate) use first_bytes::{HTTP_2, Protocol, protocol};
 pub(crate) use handshakes::{REQUIRES_TLS, plaintext_rejection};
 pub use listener::Listener;
-pub use replies::Reply;
-pub(crate) use replies::{Replies, ReservedBytes};
 
-use crate::admission::Forwarded;
 use crate::config::ClientPortTls;
-use crate::replica::{Event, RequestId};
-use crate::watches::{ClientId, Watches};
 use bounds::Held;
 use connection::{Connection, Incoming, Reading};
 use handshakes::{Handshakes, Opened};
+use mailboxes::{Mailboxes, ReplyQueue};
 use nodes::{Entrance, NodeConnections};
 use renewals::Renewals;
-use replies::ReplyQueue;
 use seats::{Seat, Seats};
 use unread::Unread;
 
@@ -113,20 +114,23 @@ const FIRST_CONNECTION: usize = 2;
 #[derive(Debug)]
 pub struct Clients {
     threads: Vec<JoinHandle<io::Result<()>>>,
-    replies: Replies,
+    mailboxes: Mailboxes,
     closing: Arc<Closing>,
     address: SocketAddr,
     counters: Arc<ClientCounters>,
     entrance: Entrance,
 }
 
-/// Where connections and requests go that these threads do not serve themselves.
+/// The other parts of the node that these threads use.
 #[derive(Clone, Debug)]
-pub struct Elsewhere {
+pub struct Services {
     /// Takes the connections that speak HTTP.
     pub http: Connections,
     /// Takes the calls about watches.
     pub watches: Watches,
+    pub auth: SharedAuth,
+    /// Clients learn it ahead of the responses.
+    pub timeline: KnownTimeline,
     /// With this, new clients go to a thread for their handshakes.
     pub tls: Option<ClientPortTls>,
 }
@@ -157,7 +161,7 @@ struct Closing {
 #[derive(Clone, Debug)]
 pub(crate) struct Drainer {
     closing: Arc<Closing>,
-    replies: Replies,
+    mailboxes: Mailboxes,
 }
 
 impl Drainer {
@@ -168,7 +172,7 @@ impl Drainer {
         let mut slot = self.closing.after_drain.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.closing.drains.swap(true, Ordering::AcqRel) {
             *slot = Some(AfterDrain::new(after));
-            self.replies.wake(0);
+            self.mailboxes.wake(0);
         }
     }
 }
@@ -183,7 +187,7 @@ impl Clients {
     #[expect(clippy::needless_pass_by_value, reason = "each thread takes a clone")]
     pub fn start(
         mut listeners: Vec<Listener>,
-        elsewhere: Elsewhere,
+        services: Services,
         welcome: Welcome,
         reply_delay: Duration,
         bounds: Bounds,
@@ -192,18 +196,18 @@ impl Clients {
     ) -> io::Result<Self> {
         let address = listeners.iter().find_map(Listener::address).unwrap_or(NO_ADDRESS);
         // A native request takes less than half the time of one in gRPC.
-        let count = elsewhere.http.threads().div_ceil(2);
+        let count = services.http.threads().div_ceil(2);
         let polls = (0..count).map(|_| Poll::new()).collect::<io::Result<Vec<_>>>()?;
         listeners.iter().try_for_each(|it| it.register(polls[0].registry(), LISTENER))?;
         let wakers = polls.iter().map(|poll| Waker::new(poll.registry(), WAKER));
         let wakers = wakers.collect::<io::Result<_>>()?;
         let counters = Arc::new(ClientCounters::new(bounds.slow_after));
-        let (replies, queues) =
-            replies::queues(wakers, elsewhere.http.clone(), Arc::clone(&counters));
+        let (mailboxes, queues) =
+            mailboxes::queues(wakers, services.http.clone(), Arc::clone(&counters));
         let (closing, mut entrance) = (Arc::new(Closing::default()), Entrance::default());
         let (mut dealt, accepted): (Vec<_>, Vec<_>) = (0..count).map(|_| unbounded()).unzip();
         let held = Held::up_to(Setting::MaxRequestMemory, &bounds.settings);
-        let unread = Unread::new(replies.memory(), &bounds.settings);
+        let unread = Unread::new(services.http.response_memory(), &bounds.settings);
         let warnings = handshakes::Warnings::new();
         let mut threads = Vec::new();
         for (thread, ((poll, queue), accepted)) in
@@ -211,8 +215,15 @@ impl Clients {
         {
             let start = |tls| {
                 let (counters, warnings) = (Arc::clone(&counters), warnings.clone());
-                let owner = (replies.clone(), thread);
-                Handshakes::start(tls, bounds.max_connections, counters, owner, warnings)
+                let owner = (mailboxes.clone(), thread);
+                Handshakes::start(
+                    tls,
+                    bounds.max_connections,
+                    counters,
+                    owner,
+                    services.auth.clone(),
+                    warnings,
+                )
             };
             let server = Server {
                 poll,
@@ -221,9 +232,9 @@ impl Clients {
                 next_thread: 0,
                 seats: Seats::default(),
                 accepted,
-                handshakes: elsewhere.tls.clone().map(start).transpose()?,
-                elsewhere: elsewhere.clone(),
-                replies: replies.clone(),
+                handshakes: services.tls.clone().map(start).transpose()?,
+                services: services.clone(),
+                mailboxes: mailboxes.clone(),
                 welcome: welcome.clone(),
                 counters: Arc::clone(&counters),
                 connections: HashMap::new(),
@@ -254,7 +265,7 @@ impl Clients {
             };
             threads.push(std::thread::Builder::new().name(format!("clients-{thread}")).spawn(run)?);
         }
-        Ok(Self { threads, replies, closing, address, counters, entrance })
+        Ok(Self { threads, mailboxes, closing, address, counters, entrance })
     }
 
     /// Returns the first TCP address at which it listens.
@@ -268,7 +279,7 @@ impl Clients {
         &self,
         is_member: F,
     ) -> impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + use<F> {
-        self.entrance.clone().open(is_member, self.replies())
+        self.entrance.clone().open(is_member, self.mailboxes.clone())
     }
 
     /// Returns what the threads count.
@@ -276,20 +287,19 @@ impl Clients {
         &self.counters
     }
 
-    /// Returns a sender for answers.
     pub fn replies(&self) -> Replies {
-        self.replies.clone()
+        Arc::new(self.mailboxes.clone())
     }
 
     pub(crate) fn drainer(&self) -> Drainer {
-        Drainer { closing: Arc::clone(&self.closing), replies: self.replies() }
+        Drainer { closing: Arc::clone(&self.closing), mailboxes: self.mailboxes.clone() }
     }
 
     /// Refuses new requests, and soon drops the queue to the event loop. Replies to earlier
     /// requests are still sent.
     pub fn refuse_requests(&self) {
         self.closing.refuses.store(true, Ordering::Release);
-        self.replies.wake_all();
+        self.mailboxes.wake_all();
     }
 
     /// Sends the replies that are in the queue, closes every connection, and waits for the threads.
@@ -300,7 +310,7 @@ impl Clients {
     pub fn stop(self) -> io::Result<()> {
         self.closing.refuses.store(true, Ordering::Release);
         self.closing.is_final.store(true, Ordering::Release);
-        self.replies.wake_all();
+        self.mailboxes.wake_all();
         let panicked = || io::Error::other("a client thread panicked");
         let mut outcome = Ok(());
         for thread in self.threads {
@@ -321,9 +331,9 @@ struct Server {
     seats: Seats,
     accepted: Receiver<Accepted>,
     handshakes: Option<Handshakes>,
-    elsewhere: Elsewhere,
+    services: Services,
     /// For the answers to watches.
-    replies: Replies,
+    mailboxes: Mailboxes,
     welcome: Welcome,
     counters: Arc<ClientCounters>,
     connections: HashMap<usize, Connection>,
@@ -416,7 +426,7 @@ impl Server {
         let is_due = |by: &mut Instant| *by <= now || !self.seats.are_any_new();
         if self.drain_by.take_if(is_due).is_some() {
             let mut after = self.closing.after_drain.lock().unwrap_or_else(PoisonError::into_inner);
-            after.take().into_iter().for_each(|after| self.elsewhere.http.drain(after));
+            after.take().into_iter().for_each(|after| self.services.http.drain(after));
         }
     }
 
@@ -465,7 +475,7 @@ impl Server {
         };
         if let Err(SendError(Event::Requests(refused))) = sent {
             for request in &refused {
-                self.deliver(Reply::shutting_down(request), now);
+                self.deliver(Reply::failed(request.waiter, RpcError::ShuttingDown), now);
             }
         }
     }
@@ -476,9 +486,9 @@ impl Server {
         for Forwarded { caller, waiter, timeout, body } in self.incoming.forwarded.drain(..) {
             let arrived_nanos = self.counters.nanos_at(Instant::now());
             let (request_id, replies) =
-                (RequestId { arrived_nanos, ..waiter }, self.replies.clone());
+                (RequestId { arrived_nanos, ..waiter }, self.mailboxes.clone());
             let respond = move |result| replies.send(vec![Reply { request_id, result }]);
-            self.elsewhere.http.relay().send(caller, body, timeout, respond);
+            self.services.http.relay().send(caller, body, timeout, respond);
         }
     }
 
@@ -488,9 +498,9 @@ impl Server {
             if !self.connections.contains_key(&connection) {
                 continue;
             }
-            let (replies, connection) = (self.replies.clone(), connection as u64);
+            let (replies, connection) = (self.mailboxes.clone(), connection as u64);
             let outlet = Box::new(move |answer| replies.send_to_watch(connection, answer));
-            self.elsewhere.watches.call(ClientId::Connection(connection), id, call, outlet);
+            self.services.watches.call(ClientId::Connection(connection), id, call, outlet);
         }
     }
 
@@ -562,7 +572,7 @@ impl Server {
     /// Gives a new connection to the next thread, unless there are too many.
     fn deal(&mut self, socket: TcpStream, peer: SocketAddr, accepts_plaintext: bool) {
         // In this order, none is missed that is on its way to the gateway.
-        let count = self.seats.taken() + self.elsewhere.http.open();
+        let count = self.seats.taken() + self.services.http.open();
         if count >= self.bounds.max_connections {
             return self.refuse(&socket, peer, count);
         }
@@ -570,7 +580,7 @@ impl Server {
         self.next_thread = (thread + 1) % self.dealt.len();
         // An error means that the thread has ended with the server.
         let _ = self.dealt[thread].send(Accepted { socket, peer, accepts_plaintext, seat });
-        self.replies.wake(thread);
+        self.mailboxes.wake(thread);
     }
 
     fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, count: usize) {
@@ -612,7 +622,7 @@ impl Server {
 
     fn accept(&mut self, caller: Caller, opened: Opened) {
         let id = self.next_id;
-        self.next_id += self.replies.threads();
+        self.next_id += self.mailboxes.threads();
         let (socket, peer) = (opened.stream.socket(), opened.peer);
         let (source, interest) =
             (&mut SourceFd(&socket.as_raw_fd()), Interest::READABLE | Interest::WRITABLE);
@@ -628,7 +638,7 @@ impl Server {
         if let Err(error) = set_up {
             return debug!("client {peer} disconnected before it was accepted: {error}");
         }
-        let (counters, timeline) = (Arc::clone(&self.counters), self.replies.timeline.clone());
+        let (counters, timeline) = (Arc::clone(&self.counters), self.services.timeline.clone());
         let max_owed_bytes = self.bounds.max_owed_bytes;
         let connection = Connection::new(id, caller, opened, max_owed_bytes, counters, timeline);
         self.held.change(0, connection.held_bytes());
@@ -666,7 +676,7 @@ impl Server {
         self.held.change(connection.held_bytes(), 0);
         self.unread.update(&mut connection.unread, 0);
         if connection.has_watches() {
-            self.elsewhere.watches.close(ClientId::Connection(id as u64));
+            self.services.watches.close(ClientId::Connection(id as u64));
         }
         Some(connection)
     }
@@ -678,7 +688,7 @@ impl Server {
         let (user, _seat) = (connection.certified.clone(), connection.seat.take());
         match connection.hand_over(self.poll.registry()) {
             Ok((stream, first_bytes)) => {
-                self.elsewhere.http.accept_transport(stream, user, version, first_bytes);
+                self.services.http.accept_transport(stream, user, version, first_bytes);
             }
             Err(error) => debug!("closing an HTTP connection: {error}"),
         }
@@ -720,7 +730,7 @@ impl Server {
         // The client may have closed its connection.
         let Some(connection) = self.connections.get_mut(&id) else { return };
         self.counters.answered(&reply, now);
-        connection.reply(reply, &self.replies.auth);
+        connection.reply(reply, &self.services.auth);
         let now = connection.unfetched_bytes();
         if self.unread.update(&mut connection.unread, now) {
             return self.unsent.push(id);
@@ -759,7 +769,7 @@ impl Server {
     }
 
     fn read_all(&mut self) {
-        let auth = self.replies.auth.get();
+        let auth = self.services.auth.get();
         for id in std::mem::take(&mut self.readable) {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
             if self.nodes.is_removed(connection.caller) {

@@ -13,7 +13,7 @@ use log::debug;
 use raft_core::NodeId;
 use wire::transport::Transport;
 
-use super::Replies;
+use super::Mailboxes;
 
 /// The maximum number of connections of all joining nodes together.
 const MAX_CONNECTIONS: usize = 16;
@@ -80,16 +80,16 @@ impl Entrance {
     pub(super) fn open(
         self,
         is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static,
-        replies: Replies,
+        mailboxes: Mailboxes,
     ) -> impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + 'static {
         let Self { arrivals, is_member: slot } = self;
         // A node has one network, so a second function would be the same.
         let _ = slot.set(Box::new(is_member));
         move |member, stream| {
             let caller = member.map_or(Caller::Joining, |id| Caller::Member(id.get()));
-            let thread = replies.thread_of(member.map_or(0, NodeId::get));
+            let thread = mailboxes.thread_of(member.map_or(0, NodeId::get));
             match arrivals[thread].try_send((caller, stream)) {
-                Ok(()) => replies.wake(thread),
+                Ok(()) => mailboxes.wake(thread),
                 Err(_) => {
                     debug!("disconnecting {caller:?}: this node is busy or shutting down");
                 }

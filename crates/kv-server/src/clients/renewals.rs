@@ -7,11 +7,11 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use kv_node::replica::{Call, Request, RequestId};
 use kv_proto::lease::MAX_RENEWALS;
 use kv_proto::{LeaseCommand, LeaseId, LeaseReply, LogCommand, Principal, RpcReply, Write};
 
 use super::Reply;
-use crate::replica::{Call, Request, RequestId};
 
 /// The most requests that wait for a shared entry. Further ones go to the event loop one by one,
 /// where they count against its own limit.

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use kv_node::reply::reply_bytes;
 use kv_proto::{Principal, RpcReply, Source};
 use kv_store::Auth;
 use serde_json::{Value, json};
 
 use super::Reply;
-use crate::admission::reply_bytes;
 
 const MAX_REQUESTS: usize = 100;
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_gateway::{Charge, ResponseMemory};
+use kv_node::memory::{Charge, ResponseMemory};
+use kv_node::settings::SettingsInForce;
 use kv_proto::{LimitKind, RpcError, Setting};
 
 use super::bounds::FREE_HELD_BYTES;
-use crate::cluster::settings::SettingsInForce;
 
 /// The time in which a connection that counts must read [`FREE_HELD_BYTES`], if reads are waiting.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::watches::{Answer, Unfetched};
+use kv_node::watches::{Answer, Unfetched};
 
 /// Further answers are encoded only while the connection has fewer bytes to send. So a client that
 /// stalls keeps little memory, because clients share the keys and values that are not encoded.

@@ -7,13 +7,16 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::bounded;
+use handoff::Sender;
 use kv_client::{Answer, Connection, ConnectionError, Deadline};
 use kv_gateway::Relay;
+use kv_node::admission::inspect;
+use kv_node::known_timeline::KnownTimeline;
+use kv_node::replica::{Event, Inspection};
 use kv_proto::{Caller, Error, Member, Rpc, RpcReply, TIMELINE_SINCE_VERSION, Welcome};
 use raft_core::NodeId;
 use raft_net_tcp::{Requests, RequestsError};
 
-use crate::cluster::known_timeline::KnownTimeline;
 use crate::cluster::round_trips::RoundTrips;
 
 /// The ways from this node to the members.
@@ -113,6 +116,21 @@ impl NodeCalls {
 fn is_earlier_member(welcome: &Welcome, cluster_id: u64, node_id: u64) -> bool {
     (welcome.cluster_id, welcome.node_id) == (cluster_id, node_id)
         && welcome.version < TIMELINE_SINCE_VERSION
+}
+
+/// Inspects the node for one of its own threads, and waits for the result. Returns `None` if the
+/// node cannot respond now.
+pub(crate) fn inspect_now<T: Send + 'static>(
+    events: &Sender<Event>,
+    is_linearizable: bool,
+    inspector: fn(&Inspection<'_>) -> T,
+) -> Option<T> {
+    /// Long enough for the round of heartbeats of the slowest timing preset.
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    let (sender, result) = crossbeam_channel::bounded(1);
+    let send = move |node: Inspection<'_>| _ = sender.try_send(inspector(&node));
+    inspect(Caller::Local, events, is_linearizable, TIMEOUT, send);
+    result.recv().ok()
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! The configuration of a node: from the command line to checked values.
 //!
 //! Reading order: `command_line` has the subcommands, and `options` the flags of a node. `settings`
-//! turns the flags into [`Settings`], whose values do not contradict each other. `members` parses
-//! `--cluster`, `origins` `--allow-origin`, and `client_bind` its flag. `timing` has the presets,
-//! and `tls` the certificates.
+//! turns the flags into [`Settings`], whose values do not contradict each other. `origins` parses
+//! `--allow-origin`, and `client_bind` its flag. `timing` has the presets, `memory` the defaults
+//! that follow the machine, and `tls` the certificates.
 
 mod announcement;
 mod client_bind;
 mod command_line;
-mod members;
+mod memory;
 mod node_id;
 mod options;
 mod origins;
@@ -23,8 +23,7 @@ pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{
     DemoOptions, RecoverOptions, ResolveOptions, RestoreOptions, RevisionOptions,
 };
-pub use members::Members;
-pub(crate) use members::cluster_id_of;
+pub(crate) use memory::memory_defaults;
 pub(crate) use node_id::host_name;
 pub(crate) use options::EtcdOptions;
 pub use options::NodeOptions;
@@ -32,6 +31,6 @@ pub use origins::Origins;
 pub(crate) use place::is_anywhere;
 pub use settings::Settings;
 pub(crate) use settings::{MemberSettings, SettingsError, state_file};
-pub use timing::{Timing, TimingMode};
-pub use tls::ClientPortTls;
+pub(crate) use timing::{Timing, TimingMode};
+pub(crate) use tls::ClientPortTls;
 pub(crate) use tls::{Automatic, CREDENTIALS_DIR, NODE_HOST, TLS_DIR, automatic_files};

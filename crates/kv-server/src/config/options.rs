@@ -6,13 +6,13 @@ use std::time::Duration;
 use addresses::Address;
 use clap::{ArgAction, Args};
 use flags::{Size, whole};
+use kv_node::members::Members;
 use kv_proto::{ClusterSettings, Setting};
 use raft_node::Bootstrap;
 use raft_node::replica::LogRetention;
 
 use super::announcement::AnnouncementOptions;
 use super::client_bind::ClientBind;
-use super::members::Members;
 use super::node_id::NodeIdFlag;
 use super::origins::Origins;
 use super::timing::{Span, TimingMode};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use addresses::Address;
+use kv_node::members::{Members, cluster_id_of};
 use raft_core::NodeId;
 use raft_lifecycle::{Intent, Place};
 
-use super::members::{Members, cluster_id_of};
 use super::settings::Settings;
 
 /// Returns true for an address such as `0.0.0.0:8080`, which other machines cannot connect to.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use addresses::{Address, AddressError};
 use flags::Size;
+use kv_node::members::Members;
 use kv_proto::{ClusterSettings, NewMember};
 use kv_store::{MANIFEST_FILE, released};
 use raft_core::ClusterConfig;
@@ -17,7 +18,6 @@ use raft_node::replica::LogRetention;
 
 use super::announcement::Announcement;
 use super::client_bind::{ClientBind, Place};
-use super::members::Members;
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
 use super::tls::{CREDENTIALS_DIR, TlsSettings};

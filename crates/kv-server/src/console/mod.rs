@@ -14,14 +14,14 @@ use crossbeam_channel::bounded;
 use handoff::Sender;
 use kv_console::{DemoControl, Peer};
 use kv_gateway::Answer;
+use kv_node::admission::inspect;
+use kv_node::audit::{AuditLog, Client};
+use kv_node::replica::Event;
 use kv_proto::{Caller, Member, Principal, Rpc, RpcError, RpcResult};
 use kv_store::{SharedAuth, Store};
 use log::debug;
 
 pub(crate) use self::members::Members;
-use crate::admission::inspect;
-use crate::audit::{AuditLog, Client};
-use crate::replica::Event;
 
 /// The most calls that are executed concurrently. A browser sends up to six.
 const MAX_CALLS: usize = 32;

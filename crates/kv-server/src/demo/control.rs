@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::nodes::Nodes;
-use crate::auth::random_key;
+use crate::system::random_key;
 
 const MAX_LINE_BYTES: u64 = 256;
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -31,11 +31,11 @@ use signal_hook::iterator::Signals;
 use self::control::Control;
 use self::front::Front;
 use self::nodes::Nodes;
-use crate::auth::random_key;
 use crate::config::{CREDENTIALS_DIR, DemoOptions, Options, Settings, TimingMode};
 use crate::output::stdio;
 use crate::server::Server;
 use crate::startup::arrive;
+use crate::system::random_key;
 
 const NODES: usize = 3;
 

@@ -11,27 +11,31 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Action, Answer, Audited, Credential, Founding, LeaseKeys, MemberConnection, Node, OpenSnapshot,
-    Pin, Report, ResponseMemory, WatchAnswer, WatchCall,
+    Answer, Audited, Credential, LeaseKeys, MemberConnection, Node, OpenSnapshot, Pin, Report,
+    WatchAnswer, WatchCall,
 };
+use kv_node::admission::Action;
+use kv_node::admission::{Admitted, Operation, admit, inspect};
+use kv_node::audit::Client;
+use kv_node::known_timeline::Founding;
+use kv_node::memory::ResponseMemory;
+use kv_node::replica::{Event, Request, RequestId};
+use kv_node::reply::Reply;
+use kv_node::shared::Shared;
+use kv_node::watches::{self, ClientId, Outlet};
 use kv_proto::{
     Bytes, Caller, Consistency, LeaseId, Limits, Part, Principal, Rpc, RpcError, RpcRequest,
     Setting,
 };
-use kv_store::{Need, Pins, SharedAuth};
+use kv_store::{Need, Pins};
 use log::debug;
 
 pub(crate) use self::report::Reporter;
 pub(crate) use self::report_thread::ReportThread;
-use crate::admission::{Admitted, Operation, admit, inspect};
-use crate::audit::{AuditLog, Client};
-use crate::auth::Tokens;
-use crate::clients::Reply;
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
 use crate::console::Console;
-use crate::replica::{Event, Request, RequestId};
-use crate::watches::{self, ClientId, Outlet};
+use crate::system::unix_millis;
 
 /// The maximum size of a request besides its write: ID, timeout and write ID.
 const WRITE_OVERHEAD_BYTES: u64 = 64;
@@ -47,9 +51,7 @@ pub(crate) struct GatewayEntrance {
     pub(crate) limits: Limits,
     pub(crate) events: Sender<Event>,
     pub(crate) calls: NodeCalls,
-    pub(crate) auth: SharedAuth,
-    pub(crate) audit: AuditLog,
-    pub(crate) tokens: Tokens,
+    pub(crate) shared: Shared,
     pub(crate) parts: Arc<Reporter>,
     pub(crate) console: Arc<Console>,
     pub(crate) pins: Pins,
@@ -74,33 +76,37 @@ impl Node for GatewayEntrance {
             }
         }
         let operation = Operation::Rpc(RequestId::GATEWAY, request);
-        match admit(caller, operation, &self.limits, &self.auth.get())? {
+        match admit(caller, operation, &self.limits, &self.shared.auth.get(), &unix_millis)? {
             Admitted::Request(request) => Ok(request),
             _ => Err(RpcError::invalid("this request needs a dedicated connection")),
         }
     }
 
     fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError> {
-        admit(caller, Operation::Gateway(action), &self.limits, &self.auth.get()).map(drop)
+        admit(
+            caller,
+            Operation::Gateway(action),
+            &self.limits,
+            &self.shared.auth.get(),
+            &unix_millis,
+        )
+        .map(drop)
     }
 
     fn audit(&self, caller: Caller, operation: Audited<'_>, denial: Option<&RpcError>) {
-        let auth = self.auth.get();
+        let auth = self.shared.auth.get();
         let client = Client { name: auth.name_of(caller.principal()), source: caller.source() };
         match denial {
-            Some(error) => self.audit.denied(client, operation, error),
-            None => self.audit.administered(client, operation.0),
+            Some(error) => self.shared.audit.denied(client, operation, error),
+            None => self.shared.audit.administered(client, operation.0),
         }
     }
 
     fn identify(&self, credential: Credential<'_>) -> Option<Principal> {
-        let auth = self.auth.get();
         match credential {
-            Credential::Token(token) => {
-                let ttl_millis = self.limit(Setting::AuthTokenTtl);
-                self.tokens.identify(&auth, token, Tokens::now(), ttl_millis)
-            }
+            Credential::Token(token) => self.shared.identify(token),
             Credential::Certificate(user) => {
+                let auth = self.shared.auth.get();
                 auth.certified(user).or((!auth.is_enabled()).then_some(Principal::Anonymous))
             }
         }
@@ -110,7 +116,9 @@ impl Node for GatewayEntrance {
         self.parts.clients.arrived(&mut requests, Instant::now());
         let sent = self.events.send(Event::Requests(requests));
         if let Err(SendError(Event::Requests(rejected))) = sent {
-            let responses = rejected.iter().map(|it| Reply::shutting_down(it).into_response());
+            let responses = rejected
+                .iter()
+                .map(|it| Reply::failed(it.waiter, RpcError::ShuttingDown).into_response());
             self.parts.http.answer(responses, ());
         }
     }
@@ -134,8 +142,9 @@ impl Node for GatewayEntrance {
             }
         };
         let operation = Operation::Rpc(RequestId::GATEWAY, RpcRequest::new(id, 0, call));
-        let auth = self.auth.get();
-        let Admitted::Watch(call) = admit(caller, operation, &self.limits, &auth)? else {
+        let auth = self.shared.auth.get();
+        let Admitted::Watch(call) = admit(caller, operation, &self.limits, &auth, &unix_millis)?
+        else {
             // It is denied. The gateway lets the node catch up by itself, and tries again.
             return auth.authorize(caller.principal(), Need::Root).and(Err(RpcError::NotPermitted));
         };
@@ -222,7 +231,7 @@ impl Node for GatewayEntrance {
     }
 
     fn response_memory(&self) -> ResponseMemory {
-        self.parts.http.response_memory().clone()
+        self.shared.memory.clone()
     }
 
     fn founding(&self) -> Option<Founding> {
@@ -230,6 +239,6 @@ impl Node for GatewayEntrance {
     }
 
     fn limit(&self, setting: Setting) -> u64 {
-        self.parts.bounds.settings.get(setting)
+        self.shared.settings.get(setting)
     }
 }

@@ -9,6 +9,8 @@ use kv_gateway::{
     ClientReport, Connections, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report,
     RequestReport, StoreReport,
 };
+use kv_node::replica::Inspection;
+use kv_node::watches::Watches;
 use kv_proto::Setting;
 use kv_store::LeaseCounts;
 use raft_core::{NodeId, RoleKind};
@@ -18,9 +20,7 @@ use raft_node::{Histogram, Meters};
 
 use crate::clients::{Bounds, ClientCounters};
 use crate::cluster::round_trips::RoundTrips;
-use crate::replica::Inspection;
 use crate::startup::Ports;
-use crate::watches::Watches;
 
 /// The parts of a node that have metrics which any thread can read.
 #[derive(Debug)]

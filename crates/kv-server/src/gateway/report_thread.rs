@@ -9,16 +9,18 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::{Receiver, bounded};
 use handoff::Sender;
 use kv_console::Steps;
+use kv_node::admission::inspect;
+use kv_node::apply::ReportTask;
+use kv_node::replica::Event;
+use kv_node::reply::{Replies, Reply};
 use kv_proto::admin::ReportTopic;
-use kv_proto::{AdminReply, Caller, RpcError, RpcReply};
+use kv_proto::{AdminReply, Caller, RpcError};
+use kv_store::SharedAuth;
 
 use super::report::{self, Reporter};
-use crate::admission::inspect;
-use crate::clients::{Replies, Reply};
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::round_trips::RoundTrips;
-use crate::replica::Event;
-use crate::state::apply::ReportRequest;
+use crate::system::unix_millis;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,7 +31,7 @@ pub(crate) struct ReportThread {
     round_trips: RoundTrips,
     steps: Steps,
     events: Sender<Event>,
-    replies: Replies,
+    auth: SharedAuth,
 }
 
 impl ReportThread {
@@ -39,20 +41,19 @@ impl ReportThread {
         calls: &NodeCalls,
         steps: Steps,
         events: &Sender<Event>,
+        auth: SharedAuth,
         replies: Replies,
-        requests: Receiver<ReportRequest>,
+        requests: Receiver<ReportTask>,
     ) -> io::Result<()> {
         let (reporter, round_trips) = (Arc::clone(reporter), calls.round_trips.clone());
-        let sources = Self { reporter, round_trips, steps, events: events.clone(), replies };
+        let sources = Self { reporter, round_trips, steps, events: events.clone(), auth };
         let started_at = SystemTime::now();
         let serve = move || {
-            for ReportRequest { request_id, header, topic } in requests {
-                let result = sources.text(topic, started_at).map(|text| {
-                    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-                    let unix_millis = now.as_millis().try_into().unwrap_or(u64::MAX);
-                    (header, RpcReply::Admin(Box::new(AdminReply::Report { unix_millis, text })))
-                });
-                sources.replies.send(vec![Reply { request_id, result }]);
+            for ReportTask { request_id, header, topic } in requests {
+                let text = sources.text(topic, started_at);
+                let report =
+                    text.map(|text| AdminReply::Report { unix_millis: unix_millis(), text });
+                replies.send(vec![Reply::admin(request_id, header, report)]);
             }
         };
         thread::Builder::new().name("reports".into()).spawn(serve).map(drop)
@@ -68,9 +69,7 @@ impl ReportThread {
                 });
                 kv_gateway::own_metrics(whole.recv().map_err(|_| RpcError::Busy)?, started_at)
             }
-            ReportTopic::SlowRequests => {
-                self.reporter.clients.slow.to_json(&self.replies.auth.get())
-            }
+            ReportTopic::SlowRequests => self.reporter.clients.slow.to_json(&self.auth.get()),
             ReportTopic::RaftSteps { after_micros } => self.steps.after(after_micros),
         })
     }

@@ -1,51 +1,42 @@
-//! Periodic tasks of a node: compares its state with that of the others, and removes old revisions.
+//! Periodic tasks of a node: compares its state with that of the others, and keeps them informed.
 //!
 //! The tasks send ordinary requests to this node and the others ([`NodeCalls`]). So they need no
 //! support in consensus or the log, cost writes nothing, and do only what an operator could do by
 //! hand.
 //!
-//! * Every node requests the state digests of all nodes (`digest_history`) and compares them
-//!   (`compare`). When the result changes, the node logs it and notifies the event loop. The loop
+//! * Every node requests the state digests of all nodes and compares them.
+//!   When the result changes, the node logs it and notifies the event loop. The loop
 //!   reports the difference in the node's status, and stops serving clients if the state is
 //!   corrupt.
 //! * A node whose flags have changed proposes their values as settings of the cluster.
 //! * A node announces its name once after each start (`announce`).
 //! * A node passes on a new password for root from its data directory.
 //! * A node without a leader asks the others whether the members have changed.
-//! * The leader removes revisions older than `--keep-time` (`revision_ages`), with a command in the
-//!   log.
 
 mod announce;
-mod compare;
-mod digest_history;
-mod revision_ages;
 
 use std::io;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::cluster::changed_flags::ChangedFlags;
+use crate::secure::reset;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Answer, ConnectionError};
+use kv_node::maintenance::{Comparison, compare};
+use kv_node::peers::Peers;
 use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
-    AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, Difference,
-    DigestsReply, Error, Member, MemberProfiles, Range, Revision, Role, Rpc, RpcReply, StatusReply,
+    AdminCall, AdminReply, ClusterCommand, ClusterSettings, Difference, DigestsReply, Member,
+    MemberProfiles, Range, Rpc, RpcReply, StatusReply,
 };
 use log::{debug, error, info, warn};
 use raft_core::NodeId;
 
-pub(crate) use digest_history::DigestHistory;
-
-use compare::{Comparison, compare};
-use revision_ages::RevisionAges;
-
-use crate::auth::reset;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::own_address::OwnAddress;
-use crate::cluster::peers::Peers;
-use crate::cluster::settings::{ChangedFlags, SettingsInForce};
 use crate::config::Announcement;
 use crate::log_messages;
 use crate::output::halt::Halt;
@@ -61,10 +52,6 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node may take to answer, in addition to `--client-delay`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The most compactions in one round. One removes a limited number of versions, so a round removes
-/// some ten thousand.
-const COMPACTIONS_PER_ROUND: usize = 4;
 
 /// The settings of the maintenance thread.
 #[derive(Clone, Debug)]
@@ -86,15 +73,13 @@ pub(crate) struct Maintenance {
     pub(crate) halt: Halt,
 }
 
-/// What the cluster must learn of this node after its start, and the settings that it follows.
+/// What the cluster must learn of this node after its start.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeNews {
     /// The addresses of this node, until the cluster is known to have them.
     pub(crate) own_address: Option<OwnAddress>,
     /// The flags whose new values the cluster must take over.
     pub(crate) changed_flags: Option<ChangedFlags>,
-    /// The settings in force.
-    pub(crate) settings: SettingsInForce,
     /// The nodes to which this one connects.
     pub(crate) peers: Peers,
 }
@@ -144,7 +129,6 @@ impl Maintenance {
         flags: &Receiver<ClusterSettings>,
         on_change: &impl Fn(Option<Difference>),
     ) {
-        let mut ages = RevisionAges::new(self.news.settings.keep_time());
         let mut known: Option<Difference> = None;
         // Member lists are wrong until a move is recorded, and earlier releases cannot connect.
         let interval = |is_unsure| if is_unsure { MOVED_INTERVAL } else { INTERVAL };
@@ -168,14 +152,6 @@ impl Maintenance {
             }
             self.propose_flags();
             self.reset_root();
-            ages.keep(self.news.settings.keep_time());
-            let expired = ages.note(Instant::now(), status.header.revision);
-            if let (Some(oldest), Role::Leader) = (expired, status.reply.node.role) {
-                match self.compact_before(oldest) {
-                    Ok(()) => ages.confirm(oldest),
-                    Err(why) => debug!("cannot compact to revision {oldest} yet: {why}"),
-                }
-            }
             let now = self.compare(&status.reply.members).after(known.as_ref());
             if is_news(known.as_ref(), now.as_ref()) {
                 log_difference(self.node_id, now.as_ref());
@@ -306,25 +282,6 @@ impl Maintenance {
             RpcReply::Digests(digests) => Some((member.id, digests)),
             _ => None,
         }
-    }
-
-    /// Removes the revisions before `oldest` with commands in the log.
-    fn compact_before(&self, oldest: Revision) -> Result<(), ConnectionError> {
-        let mut compact = Compact::Revision(oldest);
-        for _ in 0..COMPACTIONS_PER_ROUND {
-            let mut bytes = Vec::new();
-            Command::Compact(compact).encode(&mut bytes).map_err(ConnectionError::Refused)?;
-            let answer = self.calls.call(&Rpc::Write(&bytes), self.timeout());
-            match answer.map(|answer| answer.reply) {
-                Ok(RpcReply::Compact(reply)) if reply.overdue > 0 => {
-                    compact = Compact::Keep(u64::MAX);
-                }
-                // All are removed, or `--keep-revisions` had removed more already.
-                Ok(_) | Err(ConnectionError::Refused(Error::Compacted { .. })) => break,
-                Err(why) => return Err(why),
-            }
-        }
-        Ok(())
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use kv_node::members::Members;
 use kv_proto::Revision;
 use kv_store::{Position as StorePosition, RESTORED_FEATURE_LEVEL};
 use log::warn;
@@ -13,7 +14,6 @@ use raft_core::{Entries, HardState, Index, NodeId, PersistId, Position, Term, Wr
 use raft_storage::{FileDisk, Log, Options};
 
 use super::OfflineError;
-use crate::config::Members;
 use crate::timeline::{self, Bump};
 
 /// The state with which a new cluster starts.
@@ -39,7 +39,7 @@ impl ClusterOrigin {
             "{members} after {}/{} {state_digest:x} {token} at level {RESTORED_FEATURE_LEVEL}",
             at.term, at.index
         );
-        crate::config::cluster_id_of(&origin)
+        kv_node::members::cluster_id_of(&origin)
     }
 
     /// Creates an empty log for `node` in `dir`, which begins after the position of the state.

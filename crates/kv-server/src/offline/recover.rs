@@ -16,6 +16,7 @@
 use std::io::{BufRead, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use kv_node::members::Members;
 use kv_store::{Position as StorePosition, Retention, Store, Timeline, released};
 use raft_core::{Index, Payload};
 use raft_lifecycle::Marks;
@@ -27,7 +28,7 @@ use raft_storage::{
 use super::bootstrap::{ClusterOrigin, record_bump};
 use super::set_aside::is_of_node;
 use super::{OfflineError, files};
-use crate::config::{Members, RecoverOptions, state_file};
+use crate::config::{RecoverOptions, state_file};
 use crate::log_messages;
 use crate::secure::copy_keyring;
 use crate::timeline::{self, Bump};

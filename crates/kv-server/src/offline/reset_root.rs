@@ -5,11 +5,12 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kv_node::auth::hash;
 use raft_storage::META_FILE;
 
 use super::OfflineError;
-use crate::auth::reset::Request;
-use crate::auth::{hash, random_key};
+use crate::secure::reset::Request;
+use crate::system::random_key;
 
 /// How long the node may take. It looks for a request every two seconds.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -14,6 +14,9 @@ use std::{io, thread};
 use addresses::Address;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use kv_client::{Answer, ConnectionError};
+use kv_node::admission::inspect;
+use kv_node::auth::hash;
+use kv_node::replica::Event;
 use kv_proto::auth::{AuthCommand, AuthError, ROOT, Secret};
 use kv_proto::keyring::{Keyring, KeyringCommand, Stage};
 use kv_proto::{Caller, ClusterCommand, Member, Rpc, RpcReply};
@@ -26,11 +29,9 @@ use super::enrol::{self, Failure, GREETING, Holder};
 use super::files::{Facts, Files};
 use super::saved::{Saved, keyring_file};
 use super::{issue, join_token};
-use crate::admission::inspect;
-use crate::auth::{hash, random_key};
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::{Automatic, Settings, host_name, is_anywhere};
-use crate::replica::Event;
+use crate::system::random_key;
 
 /// The pause between two looks at the keyring, and the one while a founder waits for its cluster.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -7,7 +7,7 @@ use kv_store::Auth;
 
 use super::issue;
 use super::join_token::{self, JoinToken};
-use crate::auth::random_key;
+use crate::system::random_key;
 
 /// Responds to a call that has been authorised.
 pub(crate) fn respond(auth: &Auth, call: KeyringCall) -> Result<KeyringReply, RpcError> {

@@ -20,6 +20,7 @@ mod files;
 mod issue;
 mod join_token;
 mod prepare;
+pub(crate) mod reset;
 mod saved;
 
 pub(crate) use self::agent::{Agent, AgentThread};

@@ -13,6 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use addresses::Address;
+use kv_node::members::Members;
 use kv_proto::keyring::Keyring;
 use log::warn;
 use raft_node::life_cycle::Markers;
@@ -24,7 +25,7 @@ use super::files::{Facts, Files};
 use super::issue;
 use super::join_token::JoinToken;
 use super::saved::{Saved, keyring_file};
-use crate::config::{Members, NODE_HOST, NodeOptions, Settings};
+use crate::config::{NODE_HOST, NodeOptions, Settings};
 
 /// The pause between two attempts to use a join token.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -9,9 +9,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::cluster::changed_flags::ChangedFlags;
+use crate::cluster::node_calls::inspect_now;
+use crate::secure::{Agent, AgentThread};
 use handoff::Sender;
 use kv_console::Steps;
 use kv_gateway::Gateway;
+use kv_node::admission::{inspect, searcher};
+use kv_node::apply::{ReportTask, version};
+use kv_node::maintenance::Policy;
+use kv_node::peers::Peers;
+use kv_node::replica::{Event, KvApplication, Notice, Replica, RequestId};
+use kv_node::reply::{Replies, Reply};
+use kv_node::settings::SettingsInForce;
+use kv_node::shared::Shared;
+use kv_node::watches::Watches;
 use kv_proto::{Caller, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError, Welcome};
 use log::warn;
 use raft_core::NodeId;
@@ -20,32 +32,22 @@ use raft_node::{
 };
 
 pub use self::signals::SignalThread;
-use crate::admission::{inspect, inspect_now, searcher};
-use crate::auth::Tokens;
-use crate::clients::{
-    Bounds, Clients, Drainer, Elsewhere, HELLO_TIMEOUT, Listener, Replies, Reply,
-};
+use crate::clients::{Bounds, Clients, Drainer, HELLO_TIMEOUT, Listener, Services};
 use crate::cluster::node_calls::NodeCalls;
-use crate::cluster::peers::Peers;
 use crate::cluster::round_trips::RoundTrips;
-use crate::cluster::settings::{ChangedFlags, SettingsInForce};
-use crate::config::{ClientBind, ClientPortTls, Settings};
+use crate::config::{ClientBind, ClientPortTls, Settings, memory_defaults};
 use crate::console::{Console, Members};
 use crate::gateway::{GatewayEntrance, ReportThread, Reporter, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
-use crate::replica::{Event, KvApplication, Notice, Replica, RequestId};
-use crate::secure::{Agent, AgentThread};
-use crate::snapshots::{OutboundSnapshots, StateFile};
+use crate::snapshots::StateFile;
 use crate::startup::{
     Arrived, Lobby, Ports, RaftPort, Recovery, StartError, descriptors, directory, discovery,
     follow_records, layout, network_config, recover, restart_if_superseded, store_options,
 };
-use crate::state::apply::{KvBackend, ReportRequest, ServerParts};
-use crate::state::completeness::Completeness;
-use crate::state::state_machine::version;
+use crate::system::SystemClock;
+use crate::threads::{BackendParts, KvBackend, WatchThread, completeness};
 use crate::timeline::Recorder;
-use crate::watches::{WatchThread, Watches};
 
 /// Further requests for reports are rejected as busy.
 const MAX_PENDING_REPORTS: usize = 64;
@@ -133,43 +135,49 @@ impl Server {
         let data = describe(&settings.data_dir, &replica);
         let (senders, inbox, steps) = loop_queues(settings);
         let (reports, report_requests) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
-        let tokens = Tokens::default();
         let identity = Header { cluster_id, node_id: settings.node_id, ..Header::default() };
         let mut network = network_config(settings, cluster_id, Some(directory(settings, &log)));
         follow_records(&mut network, &store);
         let events = senders.inside.clone();
         let to_loop = events.clone();
-        let (http, arrivals) = kv_gateway::connections(settings.client_threads);
+        let (http, inboxes) = kv_gateway::connections(settings.client_threads);
         for listener in probes {
             http.serve_metrics(listener);
         }
-        let in_force = SettingsInForce::new(&settings.flags);
+        let in_force = SettingsInForce::new(&settings.flags.or(&memory_defaults()));
         let bounds = bounds(&in_force, settings);
-        let completeness = Completeness::at_start(&settings.data_dir, &store, &mut replica);
-        let (is_complete, halt) = (completeness.is_complete(), settings.halt.clone());
-        let watch_thread =
-            WatchThread::start(&store, identity, is_complete, searcher(&events), halt.clone())?;
+        let memory = http.response_memory().clone();
+        let shared = Shared::new(Arc::new(SystemClock(clock)), in_force, memory);
+        let completeness = completeness(&settings.data_dir, &store, &mut replica);
+        let watch_thread = WatchThread::start(
+            &store,
+            identity,
+            completeness.is_complete(),
+            searcher(&events),
+            &shared,
+            settings.halt.clone(),
+        )?;
         let watches = watch_thread.watches();
         let clients = Clients::start(
             listeners,
-            Elsewhere { http: http.clone(), watches: watches.clone(), tls },
+            Services {
+                http: http.clone(),
+                watches: watches.clone(),
+                auth: shared.auth.clone(),
+                timeline: shared.timeline.clone(),
+                tls,
+            },
             welcome(identity, Limits::default()),
             settings.timing.client_delay,
             bounds.clone(),
             senders.clients.clone(),
             move || _ = to_loop.send(Event::Stop),
         )?;
-        let (mut replies, failures) = (clients.replies(), clients.replies());
-        replies.halt = halt;
+        let failures = clients.replies();
         let file = state_file(settings);
         let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.flags);
         let peers = Peers::new(settings.node_id, settings.members.clone(), events.clone());
-        let news = NodeNews {
-            own_address: Some(own_address),
-            changed_flags,
-            settings: in_force.clone(),
-            peers: peers.clone(),
-        };
+        let news = NodeNews { own_address: Some(own_address), changed_flags, peers: peers.clone() };
         let pins = store.pins().clone();
         let parts = Parts {
             replica,
@@ -186,27 +194,28 @@ impl Server {
             fail: Box::new(move |failed| send_failures(&failures, failed)),
             problems: problem_handler(settings),
         };
-        let backend = |snapshots, sync_times| {
-            let outbound = OutboundSnapshots::new(snapshots);
-            let mut backend =
-                KvBackend::start(store, file, identity, clock, replies, events, outbound)?;
-            backend.attach(ServerParts {
-                watches: watch_thread,
-                settings: in_force,
-                sync_times,
+        let backend = BackendParts {
+            store,
+            file,
+            identity,
+            completeness,
+            policy: Policy {
                 keeps_alarms: settings.etcd.keep_alarms,
                 compaction_interval: settings.etcd.compaction_interval.unwrap_or_default(),
-                completeness,
-                peers,
-                tokens: tokens.clone(),
-                reports,
-            });
-            Ok(backend)
+            },
+            shared: shared.clone(),
+            events,
+            watch_thread,
+            peers,
+            replies: clients.replies(),
+            reports,
+            halt: settings.halt.clone(),
         };
+        let backend = |snapshots, sync_times| backend.start(snapshots, sync_times);
         // Until now, it has told empty nodes that this one has data.
         drop(port.inquirer);
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
-        let calls = connect_nodes(identity, &engine, &clients, &http);
+        let calls = connect_nodes(identity, &engine, &clients, &http, &shared);
         let reporter = Reporter {
             data_dir: settings.data_dir.clone(),
             meters: engine.meters().clone(),
@@ -216,12 +225,13 @@ impl Server {
             watches: watches.clone(),
             ports: protection,
         };
-        let parts = GatewayParts { arrivals, reporter, tokens, pins, steps, report_requests };
+        let auth = shared.auth.clone();
+        let parts = GatewayParts { inboxes, reporter, shared, pins, steps, report_requests };
         let gateway = parts.start(settings, identity, &engine, &clients, &calls)?;
         drop(lobby);
         let events = engine.events();
         let maintenance = start_maintenance(settings, &calls, news, events, &watches)?;
-        let certificates = agent.map(|it| it.start(calls, events, clients.replies().auth));
+        let certificates = agent.map(|it| it.start(calls, events, auth));
         Ok(Self {
             _revision_time: start_recorder(settings, events.clone())?,
             _certificates: certificates.transpose()?,
@@ -292,7 +302,12 @@ impl Server {
             clients.refuse_requests();
         };
         engine.wait(close, |requests| {
-            replies.send(requests.iter().map(Reply::shutting_down).collect());
+            replies.send(
+                requests
+                    .iter()
+                    .map(|it| Reply::failed(it.waiter, RpcError::ShuttingDown))
+                    .collect(),
+            );
         });
         if let Some(dir) = etcd_dir {
             layout::mark_stop(&dir);
@@ -316,12 +331,12 @@ fn loop_queues(settings: &Settings) -> (EventSenders<KvApplication>, Inbox<KvApp
 
 /// What only the gateway and the console need.
 struct GatewayParts {
-    arrivals: kv_gateway::Arrivals,
+    inboxes: kv_gateway::Inboxes,
     reporter: Reporter,
-    tokens: Tokens,
+    shared: Shared,
     pins: kv_store::Pins,
     steps: Steps,
-    report_requests: crossbeam_channel::Receiver<ReportRequest>,
+    report_requests: crossbeam_channel::Receiver<ReportTask>,
 }
 
 impl GatewayParts {
@@ -333,16 +348,24 @@ impl GatewayParts {
         clients: &Clients,
         calls: &NodeCalls,
     ) -> io::Result<Gateway> {
-        let Self { arrivals, reporter, tokens, pins, steps, report_requests } = self;
+        let Self { inboxes, reporter, shared, pins, steps, report_requests } = self;
         let (parts, events) = (Arc::new(reporter), engine.events().clone());
-        ReportThread::start(&parts, calls, steps, &events, clients.replies(), report_requests)?;
+        ReportThread::start(
+            &parts,
+            calls,
+            steps,
+            &events,
+            shared.auth.clone(),
+            clients.replies(),
+            report_requests,
+        )?;
         let (timeout, limits) = (request_timeout(&settings.timing), Limits::default());
         // A read at a member takes a round of heartbeats.
         let member_timeout = Duration::from_secs(1) + 2 * settings.timing.heartbeat_interval;
-        let (Replies { auth, audit, .. }, calls) = (clients.replies(), calls.clone());
+        let calls = calls.clone();
         let console = Arc::new(Console {
-            auth: auth.clone(),
-            audit: audit.clone(),
+            auth: shared.auth.clone(),
+            audit: shared.audit.clone(),
             members: Members::new(calls.clone(), welcome(identity, limits), member_timeout),
             events: events.clone(),
             timeout,
@@ -350,24 +373,14 @@ impl GatewayParts {
             demo: settings.demo.clone().map(|(control, _)| control),
             calls_in_flight: 0.into(),
         });
-        let entrance = GatewayEntrance {
-            timeout,
-            limits,
-            events,
-            calls,
-            auth,
-            audit,
-            tokens,
-            parts,
-            console,
-            pins,
-        };
-        Gateway::start(arrivals, entrance, gateway_settings(settings, identity.cluster_id))
+        let entrance =
+            GatewayEntrance { timeout, limits, events, calls, shared, parts, console, pins };
+        Gateway::start(inboxes, entrance, gateway_settings(settings, identity.cluster_id))
     }
 }
 
 fn send_failures(replies: &Replies, failed: Vec<(RequestId, RpcError)>) {
-    let reply = |(request_id, error)| Reply { request_id, result: Err(error) };
+    let reply = |(request_id, error)| Reply::failed(request_id, error);
     replies.send(failed.into_iter().map(reply).collect());
 }
 
@@ -447,7 +460,6 @@ fn state_file(settings: &Settings) -> StateFile {
         dir: settings.data_dir.clone(),
         options: store_options(settings),
         bootstrap_members: settings.bootstrap_members(),
-        started_with: settings.members.clone(),
     }
 }
 
@@ -526,11 +538,12 @@ fn connect_nodes(
     engine: &Engine<KvBackend>,
     clients: &Clients,
     http: &kv_gateway::Connections,
+    shared: &Shared,
 ) -> NodeCalls {
     let (network, members) = (engine.requests(), engine.requests());
     network.accept(clients.serve_nodes(move |id| members.is_member(id)));
     let Header { node_id, cluster_id, .. } = identity;
-    let (timeline, relay) = (clients.replies().timeline, http.relay().clone());
+    let (timeline, relay) = (shared.timeline.clone(), http.relay().clone());
     NodeCalls { node_id, cluster_id, timeline, network, relay, round_trips: RoundTrips::default() }
 }
 

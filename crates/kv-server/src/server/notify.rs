@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use std::{env, io, thread};
 
 use handoff::Sender;
+use kv_node::replica::{Event, Inspection};
 use log::warn;
 
-use crate::admission::inspect_now;
-use crate::replica::{Event, Inspection};
+use crate::cluster::node_calls::inspect_now;
 
 const WAITING: &str = "STATUS=waiting for a majority of the members, and for their data\n";
 const READY: &str = "READY=1\nSTATUS=serving\n";

@@ -12,7 +12,7 @@ use raft_net_tcp::{SnapshotSender, SnapshotSource};
 
 /// The progress of the latest snapshot for each node.
 #[derive(Debug)]
-pub struct OutboundSnapshots {
+pub(crate) struct OutboundSnapshots {
     sender: SnapshotSender,
     transfers: BTreeMap<NodeId, Arc<TransferProgress>>,
 }
@@ -26,7 +26,7 @@ struct TransferProgress {
 
 impl OutboundSnapshots {
     /// Starts without snapshots. `sender` carries them.
-    pub fn new(sender: SnapshotSender) -> Self {
+    pub(crate) fn new(sender: SnapshotSender) -> Self {
         Self { sender, transfers: BTreeMap::new() }
     }
 
@@ -67,7 +67,7 @@ impl TransferProgress {
 
 /// The pieces of a snapshot of the store.
 #[derive(Debug)]
-pub struct Pieces {
+pub(crate) struct Pieces {
     content: Snapshot,
     read: Arc<TransferProgress>,
 }

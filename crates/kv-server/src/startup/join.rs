@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use addresses::Address;
 use kv_client::ConnectionError;
+use kv_node::members::Members;
 use kv_proto::{MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
 use log::info;
 use raft_core::NodeId;
@@ -22,7 +23,7 @@ use raft_node::life_cycle::Markers;
 use super::StartError;
 use super::contact::View;
 use crate::clients::REQUIRES_TLS;
-use crate::config::{Members, Settings};
+use crate::config::Settings;
 
 /// The outcome of an attempt to join.
 pub(super) enum Joined {

@@ -26,7 +26,6 @@ mod waiting;
 pub use lobby::Lobby;
 pub(crate) use peers::{directory, discovery, follow_records, network_config};
 pub(crate) use ports::Ports;
-pub use recovery::boot;
 pub(crate) use recovery::{Recovery, recover, store_options};
 pub use sequence::{Arrived, arrive};
 pub(crate) use sequence::{RaftPort, restart_if_superseded};

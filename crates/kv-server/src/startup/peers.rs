@@ -1,5 +1,8 @@
 //! How this node listens for the other nodes, connects to them, and identifies itself.
 
+use kv_node::apply::member_names;
+use kv_node::members::Members;
+use kv_node::snapshots::position;
 use kv_store::{Store, Timeline};
 use raft_core::NodeId;
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
@@ -7,10 +10,8 @@ use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, Log};
 
 use super::StartError;
-use crate::config::{Members, Settings};
+use crate::config::Settings;
 use crate::secure::Agent;
-use crate::snapshots::position;
-use crate::state::state_machine::member_names;
 
 /// Returns the identity of the data directory for the other nodes. It is that of the log, because
 /// the log holds the entries and votes that this node has acknowledged.

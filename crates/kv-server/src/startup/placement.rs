@@ -8,13 +8,14 @@ use std::thread;
 use std::time::Duration;
 
 use addresses::Address;
+use kv_node::members::Members;
 use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, LogIdentity};
 
 use super::StartError;
 use super::waiting::Waiting;
 use crate::cluster::own_address::local_ip;
-use crate::config::{Members, NodeOptions, Settings, is_anywhere};
+use crate::config::{NodeOptions, Settings, is_anywhere};
 
 /// The Raft port of a joining node without `--bind`.
 const DEFAULT_PORT: u16 = 8080;

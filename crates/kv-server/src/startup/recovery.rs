@@ -1,14 +1,16 @@
 //! Restores a node from its data directory: the log, the state, and the replica.
-//! [`boot`] is the part without files, which simulators use as well.
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kv_node::members::Members;
+use kv_node::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
+use kv_node::snapshots::boot;
 use kv_store::snapshot::remove_partial;
 use kv_store::{Retention, Store, StoreError, released};
 use log::{error, info};
-use raft_core::{Boot, ClusterConfig, Config, NodeId, Raft, Time};
+use raft_core::{Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
 use raft_node::{Clock, OpenLogError, Rejoin, seed};
@@ -18,10 +20,8 @@ use super::start_error::StartError;
 use super::takeover::layout;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::own_address::OwnAddress;
-use crate::config::{Members, Settings, is_anywhere};
+use crate::config::{Settings, is_anywhere};
 use crate::offline::{self, etcd::Conversion};
-use crate::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
-use crate::snapshots::{position, read_members};
 use crate::timeline::begin_timeline;
 
 /// The time between two log lines about the progress of a conversion.
@@ -220,21 +220,6 @@ fn convert(settings: &Settings) -> Result<(), StoreError> {
         dir.display()
     );
     Ok(())
-}
-
-/// Returns the initial state of the core, from a log, a store, and the members with which the
-/// cluster has started.
-///
-/// # Errors
-///
-/// A sentence, if the members in the state cannot be decoded.
-pub fn boot(
-    bootstrap_members: &ClusterConfig,
-    recovered: &Recovered,
-    store: &Store,
-) -> Result<Boot, String> {
-    let cluster = read_members(store.members(), bootstrap_members)?;
-    Ok(raft_node::boot(recovered, cluster, position(store.position())))
 }
 
 /// Opens the log, and says what was done if it was damaged.

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use addresses::Address;
+use kv_client::{Client, Options};
+use kv_node::peers;
 use kv_proto::FEATURE_LEVEL;
+use kv_proto::admin::Membership;
+use log::debug;
 use raft_core::NodeId;
 use raft_lifecycle::Place;
 use raft_node::life_cycle::Markers;
@@ -14,7 +18,6 @@ use super::StartError;
 use super::contact::View;
 use super::peers::network_config;
 use super::recovery::log_options;
-use crate::cluster::peers;
 use crate::config::Settings;
 
 /// How many of the longest election timeouts the other members have to respond.
@@ -61,7 +64,8 @@ pub(super) fn run(
     // and one that was removed never responds. Earlier releases name them at their client ports.
     let mut known_index = 0;
     let later_peers = |address: &str| {
-        let membership = (!is_current).then(|| peers::ask(address, options.cluster_id, timeout))?;
+        let membership =
+            (!is_current).then(|| ask_members(address, options.cluster_id, timeout))?;
         let membership = membership.filter(|it| it.index > known_index)?;
         known_index = membership.index;
         Some(peers::addresses(settings.node_id, &settings.members, &membership))
@@ -81,4 +85,13 @@ impl From<RejoinError> for StartError {
             other => Self::Rejoin(other),
         }
     }
+}
+
+/// Asks the node of an earlier release at this client address for the members of the cluster.
+fn ask_members(address: &str, cluster_id: u64, timeout: Duration) -> Option<Membership> {
+    let response = Client::new([address], Options { timeout }).and_then(|mut it| it.membership());
+    let response =
+        response.inspect_err(|why| debug!("cannot get the members from {address}: {why}")).ok()?;
+    // The address may belong to another cluster by now.
+    (response.header.cluster_id == cluster_id).then_some(response.reply)
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io, thread};
 
+use kv_node::members::Members;
 use log::warn;
 use raft_lifecycle::{Caller, Contents, Intent, Marks, Place, Plan, Reason};
 use raft_node::life_cycle::{Inquirer, Markers};
@@ -17,7 +18,7 @@ use super::join::{self, Joined};
 use super::twin::{self, is_of_client};
 use super::waiting::{Waiting, explain};
 use super::{Lobby, StartError, placement, rejoin, takeover};
-use crate::config::{Members, NodeOptions, RecoverOptions, RevisionOptions, Settings};
+use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
 use crate::offline::{recover, restore};
 use crate::output::stdio;
 use crate::secure;

@@ -2,7 +2,6 @@
 //! others are served.
 
 mod nodes;
-mod watch_costs;
 mod watches;
 
 use std::io::Write;
@@ -12,29 +11,20 @@ use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 use handoff::Parker;
+use kv_node::known_timeline::KnownTimeline;
+use kv_node::replica::{Event, Request};
+use kv_node::reply::Reply;
+use kv_node::settings::SettingsInForce;
+use kv_node::watches::Watches;
 use kv_proto::{
-    ClientHello, Header, Limits, Outcome, Range, RangeReply, Revision, Rpc, RpcError, RpcRequest,
+    ClientHello, Header, Limits, Range, RangeReply, Revision, Rpc, RpcError, RpcRequest,
     RpcResponse, Setting, Welcome,
 };
-use kv_server::testing::{
-    self, Bounds, Clients, Deadline, Elsewhere, Event, FREE_HELD_BYTES, KvBackend,
-    OutboundSnapshots, PendingQuery, Query, Reply, SettingsInForce, StateFile, Watches,
-};
-use kv_store::Store;
-use raft_core::{ClusterConfig, NodeId, Time};
-use raft_net_tcp::{Config, Network};
-use raft_node::{Backend, Clock};
+use kv_server::testing::{Bounds, Clients, FREE_HELD_BYTES, Services};
+use kv_store::SharedAuth;
 use wire::frame::{FrameReader, HEADER_BYTES, write_frame};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A way to send snapshots, without other nodes.
-fn outbound() -> (Network, OutboundSnapshots) {
-    let (own, listen) = (NodeId::new(1), "127.0.0.1:0".parse().unwrap());
-    let network = Network::start(Config::new(own, 1, listen, Vec::new()), |_| {}).unwrap();
-    let outbound = OutboundSnapshots::new(network.snapshots());
-    (network, outbound)
-}
 
 /// Starts the thread that serves clients. Returns the queue that leads from it to the event loop.
 fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
@@ -48,10 +38,16 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
     };
     let (event_loop, events) = Parker::new().unbounded();
     let (http, _) = kv_gateway::connections(4);
-    let elsewhere = Elsewhere { http, watches: Watches::none(), tls: None };
+    let services = Services {
+        http,
+        watches: Watches::none(),
+        auth: SharedAuth::default(),
+        timeline: KnownTimeline::default(),
+        tls: None,
+    };
     let clients = Clients::start(
         vec![listener.into()],
-        elsewhere,
+        services,
         welcome,
         Duration::ZERO,
         bounds,
@@ -67,7 +63,7 @@ fn limited(setting: Setting, value: u64) -> Bounds {
 }
 
 /// Waits for the next requests on the way to the event loop.
-fn next_requests(events: &Receiver<Event>) -> Vec<testing::Request> {
+fn next_requests(events: &Receiver<Event>) -> Vec<Request> {
     match events.recv_timeout(TIMEOUT) {
         Ok(Event::Requests(requests)) => requests,
         other => panic!("not requests: {other:?}"),
@@ -143,8 +139,10 @@ fn answer(clients: &Clients, events: &Receiver<Event>, count: usize, value_bytes
         let batch = next_requests(events);
         answered += batch.len();
         let result = || Ok((Header::default(), kv_proto::RpcReply::Range(range.clone())));
-        let reply =
-            |request: &testing::Request| Reply { request_id: request.waiter, result: result() };
+        let reply = |request: &kv_node::replica::Request| Reply {
+            request_id: request.waiter,
+            result: result(),
+        };
         clients.replies().send(batch.iter().map(reply).collect());
     }
     answered
@@ -257,47 +255,5 @@ fn requests_are_refused_once_the_loop_has_ended() {
     client.ask(1);
     let answer = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
     assert_eq!(answer, RpcResponse::Failed { id: 0, error: RpcError::ShuttingDown });
-    clients.stop().unwrap();
-}
-
-/// A read that waits in the queue of the apply thread for longer than its client must not cost a
-/// read of the store.
-#[test]
-fn an_expired_read_is_not_carried_out() {
-    let (clients, events) = start(Bounds::default());
-    let store = Store::new(Limits::default());
-    let (_network, outbound) = outbound();
-    let (header, clock, replies) = (Header::default(), Clock::start(), clients.replies());
-    let file = StateFile {
-        dir: "nowhere".into(),
-        options: kv_store::Options::default(),
-        bootstrap_members: ClusterConfig::of_voters([NodeId::new(1)]),
-        started_with: "127.0.0.1:1".parse().unwrap(),
-    };
-    let (notices, _loop) = handoff::unbounded();
-    let mut backend =
-        KvBackend::start(store, file, header, clock, replies, notices, outbound).unwrap();
-    let mut client = Client::greeted(&clients);
-    client.ask(2);
-    let hour = Duration::from_hours(1);
-    let mut deadlines = [Time::ZERO, Time::ZERO + hour].into_iter();
-    while deadlines.len() > 0 {
-        for request in next_requests(&events) {
-            let deadline = deadlines.next().expect("no more than were asked");
-            let deadline = Deadline { asked_at: Time::ZERO, expires_at: deadline };
-            let query = Query::Range(Range::key("key").into());
-            let query = PendingQuery { waiter: request.waiter, query, term: 1, deadline };
-            backend.query(query).expect("the store works");
-        }
-    }
-    backend.flush().expect("the store works");
-    let late = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
-    let RpcResponse::Failed { id: 0, error: RpcError::Timeout { outcome, .. } } = late else {
-        panic!("another answer: {late:?}");
-    };
-    assert_eq!(outcome, Outcome::NotApplied);
-    let in_time = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
-    assert!(matches!(in_time, RpcResponse::Done { id: 1, .. }), "{in_time:?}");
-    backend.stop();
     clients.stop().unwrap();
 }

@@ -9,7 +9,7 @@ use kv_proto::{
     AdminCall, ClusterCommand, Command, Forward, HEADER_BYTES, MemberCommand, NewMember, Principal,
     Put, Range, Rpc, RpcRequest, Watch,
 };
-use kv_server::testing::{self, Bounds};
+use kv_server::testing::Bounds;
 use raft_core::NodeId;
 use wire::transport::Transport;
 
@@ -118,7 +118,9 @@ fn a_member_forwards_requests_until_it_is_removed() {
     let forward = Forward::new(&request);
     send(&mut member, Rpc::Forward(forward));
     let requests = next_requests(&events);
-    assert!(matches!(&requests[0].call, testing::Call::Write(command) if **command == *put));
+    assert!(
+        matches!(&requests[0].call, kv_node::replica::Call::Write(command) if **command == *put)
+    );
     assert_eq!(requests[0].waiter.request, 1, "the id of the outer request counts");
 
     let user = Principal::User { id: 7, generation: 1 };

@@ -2,14 +2,19 @@
 //! readers stall and revisions are compacted.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use kv_node::memory::ResponseMemory;
+use kv_node::settings::SettingsInForce;
+use kv_node::shared::Shared;
+use kv_node::watches::{Answer, ClientId, WatchCall, Watches};
 use kv_proto::{
     Command, Compact, Delete, Event, EventKind, Header, KeyValue, Principal, Put, Revision,
-    RpcReply, Watch, WatchEnd, WatchReply,
+    RpcReply, Setting, Watch, WatchEnd, WatchReply,
 };
-use kv_server::testing::{Answer, ClientId, Halt, WatchCall, WatchThread, Watches};
+use kv_server::testing::{Halt, SystemClock, WatchThread};
 use kv_store::{Options, Position, Retention, Store};
 use tempfile::TempDir;
 
@@ -245,11 +250,15 @@ fn every_watch_reports_every_change_once_and_in_order() {
     let mut writer = Writer::new();
     (0..3_000).for_each(|_| writer.write());
     let (sender, searches) = unbounded();
+    let (clock, settings) =
+        (SystemClock(raft_node::Clock::start()), [(Setting::CacheSize, 32 << 20)]);
+    let settings = SettingsInForce::new(&settings.into_iter().collect());
     let thread = WatchThread::start(
         &writer.store,
         Header { node_id: 7, ..Header::default() },
         true,
         Box::new(move |search| _ = sender.send(search)),
+        &Shared::new(Arc::new(clock), settings, ResponseMemory::default()),
         Halt::default(),
     );
     let thread = thread.unwrap();
@@ -263,7 +272,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
         for _ in 0..dice.roll(40) {
             writer.write();
         }
-        thread.applied(3);
+        thread.watches().applied(3);
         // A node may drop a search, for example when it is overloaded.
         searches.try_iter().filter(|_| round % 7 > 0).for_each(|it| it.run(&writer.store));
         while next < WATCHES.min(round * 5) {
@@ -290,7 +299,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
             }
             250 => {
                 writer.replace("copy");
-                thread.replaced(&writer.store);
+                thread.watches().replaced(&writer.store);
             }
             _ => {}
         }

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use crossbeam_channel::unbounded;
-use kv_server::testing::Members;
+use kv_node::members::Members;
 use raft_core::{Body, Entries, Entry, Index, Message, NodeId, Payload, Position, Term};
 use raft_net_tcp::{Config, NetEvent, Network};
 use tempfile::TempDir;

@@ -22,8 +22,8 @@ use crate::mvcc::live_key::KeyAt;
 use crate::store::Store;
 use crate::value_log::{self, values};
 
-/// A slice ends after this number of keys, which takes about a millisecond.
-const SLICE_KEYS: u64 = 4096;
+/// By default, a slice ends after this number of keys, which takes about a millisecond.
+pub const SLICE_KEYS: usize = 4096;
 
 /// A slice is visited in strides, between which it may end. They double, so that a short page costs
 /// little, from at most the first of these lengths to the second.
@@ -83,6 +83,11 @@ pub struct Scan {
 }
 
 impl Store {
+    /// Sets the number of keys after which a slice ends. No result depends on it.
+    pub fn slice_reads(&mut self, keys: usize) {
+        self.slice_keys = keys.max(1);
+    }
+
     /// Begins a scan, and concludes it if one slice is enough. `count` is that of the range, if it
     /// is known.
     #[inline(never)]
@@ -114,7 +119,7 @@ impl Store {
             best: Best::new(&options, limits),
             unjudged: Vec::new(),
             file: None,
-            stride: limits.max_pairs.saturating_add(1).min(STRIDE_KEYS.0),
+            stride: limits.max_pairs.saturating_add(1).min(STRIDE_KEYS.0).min(self.slice_keys),
             visited: 0,
             copied_bytes: 0,
             sorted_bytes: 0,
@@ -212,10 +217,11 @@ impl Scan {
     fn visit_slice(&mut self, store: &Store) -> Result<(), Failure> {
         let (index, values) = (&store.index, store.values.reader());
         let work = |scan: &Self| scan.visited + scan.copied_bytes / BYTES_PER_KEY;
-        let end = work(self) + SLICE_KEYS;
+        let end = work(self) + store.slice_keys as u64;
+        let max_stride = STRIDE_KEYS.1.min(store.slice_keys);
         while work(self) < end {
             if let Some(stride) =
-                next_stride(&mut self.surplus, STRIDE_KEYS.1, Direction::Ascending, index)
+                next_stride(&mut self.surplus, max_stride, Direction::Ascending, index)
             {
                 self.visited += 1 + index.count_retained(stride.span()) as u64;
                 let keys = index.at(stride.span(), self.revision, &store.links).count();
@@ -227,7 +233,7 @@ impl Scan {
             else {
                 break;
             };
-            self.stride = STRIDE_KEYS.1.min(2 * self.stride);
+            self.stride = max_stride.min(2 * self.stride);
             self.visited += 1 + index.count_retained(stride.span()) as u64;
             for found in index.at(stride.span(), self.revision, &store.links) {
                 self.count += u64::from(self.is_counting);

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use kv_proto::FEATURE_LEVEL;
 use kv_proto::write_id::MAX_VALID_MILLIS;
 
 use super::asked::What;
+use super::clients::Fate;
 use super::ledger::KEPT_MILLIS;
 use super::sessions::Sessions;
 use super::world::World;
@@ -15,6 +17,7 @@ const MINUTE: Duration = Duration::from_mins(1);
 
 impl World {
     pub(super) fn aftermath(&mut self) -> Checked {
+        self.check_upkeep()?;
         if self.plan.has_long_silence {
             self.stay_silent()?;
         }
@@ -24,6 +27,30 @@ impl World {
         self.ask_leader(10, Sessions::late_duplicate)?;
         self.wait_for("every watcher catches up", 10 * MINUTE, |world| {
             world.watchers.are_caught_up(&world.ledger)
+        })
+    }
+
+    /// Waits for what a leader does without a request.
+    fn check_upkeep(&mut self) -> Checked {
+        self.wait_for("the feature level rises after an upgrade", MINUTE, |world| {
+            world.ledger.copy().cluster().feature_level == FEATURE_LEVEL
+        })?;
+        self.wait_for("an enabled cluster has a key for tokens", MINUTE, |world| {
+            let auth = world.ledger.copy().auth();
+            !auth.is_enabled() || auth.token_key().is_some()
+        })?;
+        let (sizes, revision) = (&self.plan.sizes, self.ledger.copy().revision().get());
+        let kept = if sizes.keep_time.is_zero() { sizes.revisions } else { 0 };
+        self.wait_for("old revisions are compacted", MINUTE, |world| {
+            world.ledger.copy().compacted_revision().get().max(1) + kept >= revision
+        })?;
+        let quota = self.plan.sizes.quota_bytes;
+        self.wait_for("the alarm is raised above the quota, and only there", MINUTE, |world| {
+            let leader = world.leader().and_then(|at| world.nodes[at].process.as_ref());
+            leader.map(|it| it.applier.store()).is_some_and(|store| match store.size_in_use() {
+                size if store.alarms().is_empty() => size <= quota,
+                size => size > quota / 10 * 9,
+            })
         })
     }
 
@@ -37,6 +64,8 @@ impl World {
         self.wait_for("no lease or outcome is kept for ever", limit, |world| {
             !world.ledger.copy().clock().is_awaited
         })?;
+        // The last lease may have ended a moment ago, and left a revision to compact.
+        self.pass(MINUTE)?;
         let entries = self.ledger.len();
         self.pass(MINUTE)?;
         self.tally.reach("long silences");
@@ -51,8 +80,10 @@ impl World {
             let Some(what) = next(&mut self.sessions) else { break };
             self.wait_for("a sound cluster has a leader", MINUTE, |it| it.leader().is_some())?;
             let leader = self.leader().unwrap_or_default();
-            if let Some(number) = self.ask_of(leader, what, Duration::from_secs(2), None)? {
-                self.wait_for("a request is answered", MINUTE, |it| !it.clients.is_open(number))?;
+            if let Some(number) = self.ask_of(leader, what, Duration::from_secs(2))? {
+                self.wait_for("a request is answered", MINUTE, |it| {
+                    it.clients.fate(number) != Fate::Open
+                })?;
             }
         }
         Ok(())

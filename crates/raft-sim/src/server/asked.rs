@@ -1,14 +1,20 @@
-//! What clients ask, and the calls that a server gets for it.
+//! What clients ask, and the bytes that they send for it.
 
+use kv_node::admission::{Admitted, Operation, admit};
+use kv_node::replica::Call;
+use kv_proto::auth::{AuthCall, Credentials};
 use kv_proto::{
-    ClusterCommand, Command, Compact, Compare, Consistency, Delete, LeaseChange, LeaseCommand,
-    LeaseId, LeaseQuery, MemberCommand, NewMember, Operator, Put, Range, Revision, Target,
-    Transaction, Write, WriteId,
+    Caller, ClusterCommand, Command, Compact, Compare, Consistency, Delete, LeaseChange,
+    LeaseCommand, LeaseId, LeaseQuery, Limits, MemberCommand, NewMember, Operator, Put, Revision,
+    Rpc, RpcRequest, Target, Transaction, Write, WriteId,
 };
-use kv_server::testing::{Call, Query};
+use kv_store::Auth;
 use raft_core::NodeId;
 
+use super::entrance::decode;
 use super::node::{client_address, raft_address};
+use super::read::{Read, Selection};
+use super::users::{NAMES, Password, UserChange};
 
 /// The most keys there can be: each is one byte.
 const KEYS: u8 = 6;
@@ -30,15 +36,29 @@ pub(super) enum What {
     /// Renews a lease.
     Renew(LeaseId),
     /// Lets minutes pass at once, which would take long to simulate. No real client can ask this.
-    SkipTime { millis: u64 },
+    SkipTime {
+        millis: u64,
+    },
     /// Adds a node, which takes over the vote of another one if there is one to replace.
-    AddMember { id: u64, replaces: Option<u64> },
+    AddMember {
+        id: u64,
+        replaces: Option<u64>,
+    },
     /// Removes a member.
-    RemoveMember { id: u64 },
-    /// Reads one key or all, at an old revision or the current one.
-    Read { key: Option<u8>, revision: Option<Revision>, consistency: Consistency },
+    RemoveMember {
+        id: u64,
+    },
+    Users(UserChange),
+    Login {
+        user: u8,
+        password: Password,
+    },
+    Read(Read),
     /// Reads all keys in a transaction, if one of them was not changed after a revision.
-    GuardedRead { key: u8, seen: Revision },
+    GuardedRead {
+        key: u8,
+        seen: Revision,
+    },
     /// Lists the leases.
     Leases,
     /// Asks for the time of the store.
@@ -95,21 +115,63 @@ impl What {
         matches!(self, Self::AddMember { .. } | Self::RemoveMember { .. })
     }
 
-    /// Returns the call of the request with this number. Where a command has room for the number,
-    /// it contains it, so that few commands of the log are equal.
+    /// Whether only a client proposes it, and never a leader by itself.
+    pub(super) fn is_only_asked(self) -> bool {
+        !self.changes_members() && !matches!(self, Self::Compact(_))
+    }
+
+    /// Whether it enters the log.
+    pub(super) fn is_write(self) -> bool {
+        !self.is_local()
+            && !matches!(
+                self,
+                Self::Read(_) | Self::GuardedRead { .. } | Self::Leases | Self::Login { .. }
+            )
+    }
+
+    /// Whether a node responds from its own state, however old that is.
+    pub(super) fn is_local(self) -> bool {
+        matches!(
+            self,
+            Self::Time
+                | Self::Status
+                | Self::Digests
+                | Self::Read(Read { consistency: Consistency::Stale, .. })
+        )
+    }
+
+    /// Returns the user of a write with an identity: the store gives each client number to one.
+    pub(super) fn owner(self) -> Option<u8> {
+        let (Self::Identified(write) | Self::Outcome(write)) = self else { return None };
+        u8::try_from(write.identity.client % NAMES.len() as u64).ok()
+    }
+
+    /// Returns the call that a cluster without users makes of the request with this number.
     pub(super) fn call(self, number: u64) -> Call {
-        match self {
-            Self::Write(change) => change.call(number, None),
-            Self::Identified(write) => write.change.call(write.name, Some(write.identity)),
-            Self::Outcome(write) => {
-                Call::Write(encoded(|out| write.identity.encode_question(out)).into())
-            }
+        if let Self::SkipTime { millis } = self {
+            return Call::Write(encoded(|out| ClusterCommand::Tick { millis }.encode(out)).into());
+        }
+        let body = self.body(number).unwrap_or_default();
+        let operation = Operation::Rpc(0, RpcRequest::new(0, 0, decode(&body)));
+        match admit(Caller::Local, operation, &Limits::default(), &Auth::default(), &|| 0) {
+            Ok(Admitted::Request(request)) => request.call,
+            other => unreachable!("{self:?} is valid, but admitted as {other:?}"),
+        }
+    }
+
+    /// Returns the bytes of the request with this number, if a real client can send it. Where a
+    /// command has room for the number, it contains it, so that few commands of the log are equal.
+    pub(super) fn body(self, number: u64) -> Option<Vec<u8>> {
+        Some(match self {
+            Self::SkipTime { .. } => return None,
+            Self::Write(change) => change.body(number, None),
+            Self::Identified(write) => write.change.body(write.name, Some(write.identity)),
+            Self::Outcome(write) => body(&Rpc::Outcome(write.identity)),
             Self::Compact(compact) => write(&Write::Command(Command::Compact(compact)), None),
             Self::Renew(id) => {
                 let ids = vec![id, LeaseId::new(LEASES + 1 + number)];
                 write(&Write::Lease(LeaseCommand::Renew { ids }), None)
             }
-            Self::SkipTime { millis } => of_cluster(&ClusterCommand::Tick { millis }),
             Self::AddMember { id, replaces } => {
                 of_cluster(&ClusterCommand::Members(MemberCommand::Add {
                     id,
@@ -121,27 +183,31 @@ impl What {
             Self::RemoveMember { id } => {
                 of_cluster(&ClusterCommand::Members(MemberCommand::Remove { id }))
             }
-            Self::Read { key, revision, consistency } => {
-                let mut range = range(key, revision);
-                range.options.consistency = consistency;
-                Query::Range(range.into()).into_call()
+            Self::Users(change) => of_cluster(&ClusterCommand::Auth(change.command())),
+            Self::Login { user, password } => {
+                let (user, password) =
+                    (NAMES[usize::from(user)].into(), password.to_string().into());
+                body(&Rpc::Auth(Box::new(AuthCall::Login(Credentials::Password {
+                    user,
+                    password,
+                }))))
             }
+            Self::Read(read) => body(&Rpc::Range(read.range())),
             Self::GuardedRead { key, seen } => {
-                let key = [key];
-                let read =
-                    Transaction::new([not_put_after(&key, seen)], [range(None, None).into()]);
-                Query::Transaction(encoded(|out| read.encode(out)).into()).into_call()
+                let (key, all) = ([key], Selection::All.range(None));
+                let read = Transaction::new([not_put_after(&key, seen)], [all.into()]);
+                write(&Write::Transaction(read), None)
             }
-            Self::Leases => Query::Lease(LeaseQuery::List { after: None }, 0).into_call(),
-            Self::Time => Query::Time.into_call(),
-            Self::Status => Query::Status(None).into_call(),
-            Self::Digests => Query::Digests(None).into_call(),
-        }
+            Self::Leases => body(&Rpc::Lease(LeaseQuery::List { after: None })),
+            Self::Time => body(&Rpc::Time),
+            Self::Status => body(&Rpc::Status),
+            Self::Digests => body(&Rpc::Digests),
+        })
     }
 }
 
 impl Change {
-    fn call(self, number: u64, identity: Option<WriteId>) -> Call {
+    fn body(self, number: u64, identity: Option<WriteId>) -> Vec<u8> {
         let name = &number.to_le_bytes()[..];
         let command = |command: Command<'_>| write(&Write::Command(command), identity);
         let transaction = |it: Transaction<'_>| write(&Write::Transaction(it), identity);
@@ -158,7 +224,7 @@ impl Change {
             })),
             Self::CompareAndSwap { key, seen } => transaction(
                 Transaction::new([not_put_after(&[key], seen)], [Put::new(&[key], name).into()])
-                    .or_else([range(Some(key), None).into()]),
+                    .or_else([Selection::Key(key).range(None).into()]),
             ),
             Self::GuardedDelete { seen } => {
                 let range_end = &end_after(KEYS);
@@ -171,7 +237,7 @@ impl Change {
                 let toggle =
                     Transaction::new([Compare::missing(next)], [Put::new(next, name).into()])
                         .or_else([Delete::key(next).into()]);
-                let (read, put) = (range(None, Some(seen)), Put::new(key, name));
+                let (read, put) = (Selection::All.range(Some(seen)), Put::new(key, name));
                 transaction(Transaction::new([], [read.into(), put.into(), toggle.into()]))
             }
             Self::Grant(id) => {
@@ -184,28 +250,21 @@ impl Change {
     }
 }
 
-/// Returns the range of one key, or of all.
-pub(super) fn range(key: Option<u8>, revision: Option<Revision>) -> Range {
-    let mut range = key.map_or_else(|| Range::prefix(b""), |key| Range::key([key]));
-    range.options.revision = revision;
-    range
-}
-
 fn not_put_after(key: &[u8], revision: Revision) -> Compare<'_> {
     Compare::new(key, Operator::Less, Target::ModRevision(revision.next()))
 }
 
-fn write(write: &Write<'_>, identity: Option<WriteId>) -> Call {
-    let bytes = encoded(|out| write.encode(out));
-    let command = encoded(|out| match identity {
-        Some(identity) => identity.enclose(&bytes, out),
-        None => write.enclose(&bytes, out),
-    });
-    Call::Write(command.into())
+fn write(write: &Write<'_>, identity: Option<WriteId>) -> Vec<u8> {
+    let bytes = &encoded(|out| write.encode(out));
+    body(&identity.map_or(Rpc::Write(bytes), |identity| Rpc::WriteOnce(identity, bytes)))
 }
 
-fn of_cluster(command: &ClusterCommand) -> Call {
-    Call::Write(encoded(|out| command.encode(out)).into())
+fn of_cluster(command: &ClusterCommand) -> Vec<u8> {
+    body(&Rpc::Write(&encoded(|out| command.encode(out))))
+}
+
+fn body(call: &Rpc<'_>) -> Vec<u8> {
+    call.to_body().expect("only requests of megabytes fail")
 }
 
 fn encoded(encode: impl FnOnce(&mut Vec<u8>) -> Result<(), kv_proto::Error>) -> Vec<u8> {

@@ -7,6 +7,84 @@ use super::{Mistake, Plan, Tally, run};
 use crate::campaign::for_each_seed;
 use crate::violation::Violation;
 
+/// The number of seeds that reach all [`PATHS`].
+pub const ENOUGH_SEEDS: u64 = 150;
+
+/// What a campaign has to reach: a simulation that does not get there proves nothing.
+pub const PATHS: [&str; 71] = [
+    "alarms cleared",
+    "alarms raised",
+    "answers not waited for",
+    "answers with events",
+    "answers with progress",
+    "applied writes repeated after ten minutes",
+    "applied writes repeated after their time",
+    "applied writes repeated in time",
+    "changes of members accepted",
+    "commands proposed without room",
+    "compactions by age",
+    "compactions by number",
+    "disks filled",
+    "disks slowed",
+    "elections won",
+    "entries applied during a sweep",
+    "feature levels raised",
+    "guards failed",
+    "guards held",
+    "hand-overs for room",
+    "keys expired",
+    "leaders whose disk stalled",
+    "leases ended",
+    "leases renewed",
+    "linearizable reads",
+    "links cut",
+    "log read back",
+    "logins",
+    "logins failed",
+    "logs cut",
+    "logs with hardly any room",
+    "logs with little room",
+    "logs with room again",
+    "long reads that waited for their turn",
+    "long silences",
+    "members removed",
+    "nodes with room again",
+    "nodes without room",
+    "old revisions read",
+    "pages read behind a compaction",
+    "power losses",
+    "processes killed",
+    "processes paused",
+    "reads during a sweep",
+    "reads in slices",
+    "reads that waited for memory",
+    "reads that waited for the disk",
+    "requests forwarded",
+    "requests not permitted",
+    "searches for watches",
+    "servers stopped",
+    "slow disks noticed",
+    "snapshots installed",
+    "snapshots sent",
+    "snapshots without room",
+    "stale reads",
+    "state files without room",
+    "tokens rejected",
+    "watches compacted",
+    "watches ended by a revocation",
+    "watches resumed",
+    "what can be done with full disks was done",
+    "writes acknowledged",
+    "writes denied when they were applied",
+    "writes overwritten",
+    "writes refused for room",
+    "writes rejected by an alarm",
+    "writes rejected for their feature level",
+    "writes settled unapplied",
+    "writes too late",
+    "writes unknown: leadership lost",
+];
+
 /// Which seeds to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
@@ -37,6 +115,13 @@ pub struct Summary {
     pub failure: Option<(u64, Violation)>,
     /// How long it took.
     pub elapsed: Duration,
+}
+
+impl Summary {
+    /// Returns the [`PATHS`] that no run has reached.
+    pub fn unreached(&self) -> Vec<&'static str> {
+        PATHS.into_iter().filter(|path| self.tally.count(path) == 0).collect()
+    }
 }
 
 impl Campaign {

@@ -1,25 +1,28 @@
-//! The clients: what they ask, what they are told, and what every answer is held to.
+//! The clients: what they ask of which node, and what becomes of each request. `verdicts` judges
+//! the responses.
 
 use std::time::Duration;
 
-use kv_proto::{Consistency, Header, Outcome, Revision, RpcError, RpcReply};
-use kv_server::testing::{Call, Event, Reply, Request, RequestId};
+use kv_node::reply::Reply;
+use kv_proto::auth::AuthReply;
+use kv_proto::{AdminReply, Caller, Consistency, Revision, RpcError, RpcReply, RpcResult};
 use kv_store::Applied;
 use raft_core::{NodeId, Time};
 
 use super::asked::What;
 use super::driver_mutations::DriverMutation;
-use super::node::client_address;
+use super::entrance::{CONNECTION, Relayed};
 use super::plan::Plan;
+use super::read::Read;
 use super::schedule::ScheduledEvent;
+use super::users::Sender;
 use super::world::World;
+use crate::node::seat;
 use crate::rng::Rng;
 use crate::violation::{Checked, Violation, check};
 
 /// How much longer than it said a client waits before it goes on.
 const GRACE: Duration = Duration::from_secs(1);
-
-const LINEARIZABLE: &str = "the history of the clients is linearizable";
 
 /// All clients, and all that they ever asked.
 #[derive(Debug)]
@@ -28,26 +31,35 @@ pub(super) struct Clients {
     asked: Vec<Asked>,
     /// Where each client believes the leader to be.
     leaders: Vec<Option<usize>>,
+    /// The next page of each client's list, with the request for the last one.
+    lists: Vec<Option<(Read, usize)>>,
 }
 
 /// One request.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
-    number: usize,
-    what: What,
-    is_write: bool,
-    /// Whose next question waits for it, if anybody's does.
+    pub(super) number: usize,
+    pub(super) what: What,
+    pub(super) user: u8,
+    pub(super) sender: Sender,
+    /// The number of the users' state when it was sent.
+    pub(super) rights: usize,
+    /// Whose next request waits for it, if anybody's does.
     client: Option<usize>,
-    at: usize,
+    /// The process that has it.
+    pub(super) at: usize,
     start: u64,
-    invoked: u64,
-    since: Time,
-    timeout: Duration,
-    pub(super) fate: Fate,
+    relayed: Option<Relayed>,
+    /// The step at which the node must have begun to keep its revision, if it continues a list.
+    pub(super) pinned_since: Option<u64>,
+    pub(super) invoked: u64,
+    pub(super) since: Time,
+    pub(super) timeout: Duration,
+    fate: Fate,
 }
 
 /// What has become of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     /// It waits.
     Open,
@@ -63,8 +75,9 @@ pub(super) enum Fate {
 
 impl Clients {
     pub(super) fn new(plan: &Plan) -> Self {
-        let leaders = vec![None; plan.workload.clients];
-        Self { rng: Rng::new(plan.seed, "clients"), asked: Vec::new(), leaders }
+        let (leaders, lists) =
+            (vec![None; plan.workload.clients], vec![None; plan.workload.clients]);
+        Self { rng: Rng::new(plan.seed, "clients"), asked: Vec::new(), leaders, lists }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -75,8 +88,12 @@ impl Clients {
         self.asked.len()
     }
 
-    pub(super) fn fate(&self, number: usize) -> &Fate {
-        &self.asked[number].fate
+    pub(super) fn fate(&self, number: usize) -> Fate {
+        self.asked[number].fate
+    }
+
+    pub(super) fn timeout(&self, number: usize) -> Duration {
+        self.asked[number].timeout
     }
 
     /// How many requests wait.
@@ -84,8 +101,8 @@ impl Clients {
         self.asked.iter().filter(|asked| asked.fate == Fate::Open).count()
     }
 
-    pub(super) fn is_open(&self, number: usize) -> bool {
-        self.asked[number].fate == Fate::Open
+    pub(super) fn relay(&mut self, number: usize, relayed: Relayed) {
+        self.asked[number].relayed = Some(relayed);
     }
 }
 
@@ -101,63 +118,95 @@ impl World {
         if self.recovery.as_ref().is_some_and(|recovery| !recovery.is_loaded()) {
             return Ok(());
         }
-        let (workload, rng) = (&self.plan.workload, &mut self.clients.rng);
-        let what = match workload.request(rng, self.ledger.copy().revision()) {
-            What::Write(change) if rng.chance(workload.identified_per_mille) => {
-                self.sessions.request(client, change)
-            }
-            other => other,
-        };
-        let anybody = self.clients.rng.place(self.nodes.len());
-        let is_faithful = self.clients.rng.chance(900);
-        let at = self.clients.leaders[client].filter(|_| is_faithful).unwrap_or(anybody);
-        let timeout = self.plan.workload.timeout;
-        if self.ask_of(at, what, timeout, Some(client))?.is_none() {
+        let (at, user, what, pinned_since) = self.next_request(client);
+        let Some((caller, sender)) = self.identify(at, user)? else {
             self.clients.leaders[client] = None;
             self.think(client);
-        }
-        Ok(())
+            return Ok(());
+        };
+        let timeout = self.plan.workload.timeout;
+        let number = self.open(at, (user, sender), what, timeout);
+        self.clients.asked[number].client = Some(client);
+        self.clients.asked[number].pinned_since = pinned_since;
+        self.later(timeout + GRACE, ScheduledEvent::ClientTimeout(number));
+        // Only the node that has served a page keeps the rest of its list.
+        let is_forwarded = !matches!(what, What::Read(_))
+            && self.clients.rng.chance(self.plan.workload.forwarded_per_mille);
+        self.send_as(at, caller, number, is_forwarded)
     }
 
-    /// Asks this of a node; returns the number of the request, unless nobody is there.
+    /// Returns the node, the user and the request, and since when the node keeps its revision.
+    fn next_request(&mut self, client: usize) -> (usize, u8, What, Option<u64>) {
+        if let Some((page, last)) = self.clients.lists[client].take() {
+            let Asked { at, start, user, invoked, .. } = self.clients.asked[last];
+            return (at, user, What::Read(page), self.nodes[at].runs(start).then_some(invoked));
+        }
+        let (workload, rng) = (&self.plan.workload, &mut self.clients.rng);
+        let anybody = rng.place(self.nodes.len());
+        let is_faithful = rng.chance(900 - workload.forwarded_per_mille);
+        let at = self.clients.leaders[client].filter(|_| is_faithful).unwrap_or(anybody);
+        let what = workload.request(rng, self.ledger.copy().revision());
+        let is_identified = rng.chance(workload.identified_per_mille);
+        let user = self.users.any();
+        let what = match self.due_login(user).unwrap_or(what) {
+            What::Write(change) if is_identified => self.sessions.request(client, change),
+            other => other,
+        };
+        (at, what.owner().unwrap_or(user), what, None)
+    }
+
+    /// Asks this of a node, as root or as the owner of the write. Returns the number of the
+    /// request, unless the node is down.
     pub(super) fn ask_of(
         &mut self,
         at: usize,
         what: What,
         timeout: Duration,
-        client: Option<usize>,
     ) -> Result<Option<usize>, Violation> {
-        let (now, invoked) = (self.now, self.steps);
-        let Some(process) = &mut self.nodes[at].process else { return Ok(None) };
-        let (start, number) = (process.start, self.clients.asked.len());
-        let mut sent = what;
-        if let (true, What::Read { consistency, .. }) =
-            (self.plan.has(DriverMutation::StaleRead), &mut sent)
-        {
-            *consistency = Consistency::Stale;
+        if self.nodes[at].process.is_none() {
+            return Ok(None);
         }
-        let call = sent.call(number as u64);
-        self.ledger.open(number, what, now);
+        let user = what.owner().unwrap_or(0);
+        let (caller, sender) = self.logged_in(user);
+        let number = self.open(at, (user, sender), what, timeout);
+        self.send_as(at, caller, number, false).map(|()| Some(number))
+    }
+
+    fn open(
+        &mut self,
+        at: usize,
+        (user, sender): (u8, Sender),
+        what: What,
+        timeout: Duration,
+    ) -> usize {
+        let number = self.clients.asked.len();
+        self.ledger.open(number, what, sender, self.now);
         self.clients.asked.push(Asked {
             number,
             what,
-            is_write: matches!(call, Call::Write(_)),
-            client,
+            user,
+            sender,
+            rights: self.ledger.rights().number(),
+            client: None,
             at,
-            start,
-            invoked,
-            since: now,
+            start: self.nodes[at].starts,
+            relayed: None,
+            pinned_since: None,
+            invoked: self.steps,
+            since: self.now,
             timeout,
             fate: Fate::Open,
         });
-        self.note(|| format!("#{number} asks node {} for {what:?}", at + 1));
-        if client.is_some() {
-            self.later(timeout + GRACE, ScheduledEvent::ClientTimeout(number));
+        self.note(|| format!("#{number} asks node {} for {what:?} as {sender:?}", at + 1));
+        number
+    }
+
+    fn send_as(&mut self, at: usize, caller: Caller, number: usize, is_forwarded: bool) -> Checked {
+        let mut what = self.clients.asked[number].what;
+        if let (true, What::Read(read)) = (self.plan.has(DriverMutation::StaleRead), &mut what) {
+            read.consistency = Consistency::Stale;
         }
-        let tag = RequestId { connection: 1, request: number as u64, ..RequestId::default() };
-        let request = Request { waiter: tag, timeout, call };
-        self.turn(at, vec![Event::Requests(vec![request])])?;
-        Ok(Some(number))
+        self.send_request(at, caller, number, what, is_forwarded)
     }
 
     /// A client has waited for long enough; its request may still be answered.
@@ -169,14 +218,15 @@ impl World {
         }
     }
 
-    /// A node answers.
-    pub(super) fn answered(&mut self, at: usize, reply: Reply) -> Checked {
-        let Reply { request_id: tag, result } = reply;
-        let number = usize::try_from(tag.request).unwrap_or(usize::MAX);
+    /// A node responds.
+    pub(super) fn answered(&mut self, at: usize, Reply { request_id, result }: Reply) -> Checked {
+        if request_id.connection != CONNECTION {
+            return Ok(());
+        }
+        let number = usize::try_from(request_id.request).unwrap_or(usize::MAX);
         self.note(|| format!("#{number} node {} answers {}", at + 1, brief(&result)));
-        let start = self.process(at).map_or(0, |process| process.start);
         let asked = self.clients.asked.get(number).cloned();
-        let asked = asked.filter(|asked| asked.at == at && asked.start == start);
+        let asked = asked.filter(|asked| asked.at == at && asked.start == self.nodes[at].starts);
         let asked = asked.ok_or_else(|| Violation {
             rule: "an answer belongs to a request",
             detail: format!("node {} answers #{number}", at + 1),
@@ -184,150 +234,63 @@ impl World {
         check(asked.fate == Fate::Open, "a request is answered once", || {
             format!("#{number} is answered with {result:?}, and was {:?}", asked.fate)
         })?;
-        let hint = match &result {
-            Err(RpcError::NotLeader { leader, client_address }) => {
-                self.check_redirect(*leader, client_address.as_ref())?;
-                usize::try_from(*leader - 1).ok()
+        let mut hint = None;
+        if let Err(RpcError::NotLeader { leader, client_address }) = &result {
+            self.check_redirect(*leader, client_address.as_ref())?;
+            let to = seat(NodeId::new(*leader));
+            let is_reachable =
+                self.nodes[to].process.is_some() && self.network.delivers((at, to), self.now);
+            if let Some(relayed) = asked.relayed.as_ref().filter(|_| is_reachable) {
+                self.tally.reach("requests forwarded");
+                let moved = &mut self.clients.asked[number];
+                (moved.at, moved.start, moved.relayed) = (to, self.nodes[to].starts, None);
+                return self.forward((at, to), number, relayed);
             }
-            // The store has answered, so the node works.
-            Err(
-                RpcError::Compacted { .. }
-                | RpcError::FutureRevision { .. }
-                | RpcError::KeyNotFound
-                | RpcError::LeaseNotFound { .. },
-            )
-            | Ok(_) => Some(at),
-            Err(_) => None,
-        };
+            hint = Some(to);
+        }
         let revision = result.as_ref().map_or(Revision::ZERO, |(header, _)| header.revision);
         let answer = Applied { revision, result: result.map(|(_, reply)| reply) };
-        let fate = match &answer.result {
-            Ok(_) => self.check_reply(&asked, &answer).map(|()| Fate::Answered)?,
-            Err(_) if self.ledger.allows(number, &answer) => Fate::Failed,
-            Err(error) => self.check_failure(&asked, error)?,
-        };
+        let fate = self.judge(&asked, &answer)?;
         self.ledger.close(number, fate == Fate::Refused)?;
-        if let What::Identified(write) | What::Outcome(write) = asked.what {
-            self.sessions.hear(&write.identity, &answer.result);
-        }
-        let asked = &mut self.clients.asked[number];
-        asked.fate = fate;
-        if let Some(client) = asked.client.take() {
-            self.clients.leaders[client] = hint;
+        self.learn(&asked, answer);
+        self.clients.asked[number].fate = fate;
+        if let Some(client) = self.clients.asked[number].client.take() {
+            // If the store has answered, the node works.
+            let works = matches!(fate, Fate::Answered | Fate::Failed);
+            self.clients.leaders[client] = hint.or(works.then_some(at));
             self.think(client);
         }
         Ok(())
     }
 
-    fn check_redirect(&self, leader: u64, address: Option<&String>) -> Checked {
-        let is_node = (1..=self.nodes.len() as u64).contains(&leader);
-        let right = is_node.then(|| client_address(NodeId::new(leader)));
-        check(
-            is_node && (address.is_none() || address == right.as_ref()),
-            "a redirect leads to a node",
-            || format!("node {leader} at {address:?}"),
-        )
-    }
-
-    /// What was asked for was done, and this came of it.
-    fn check_reply(&mut self, asked: &Asked, answer: &Applied) -> Checked {
-        let Asked { number, what, .. } = *asked;
-        let detail = || format!("#{number} {what:?} is answered with {answer:?}");
-        match (what, &answer.result) {
-            (What::Status, Ok(RpcReply::Status(_))) => return Ok(()),
-            (What::Digests, Ok(RpcReply::Digests(digests))) => {
-                let mut all = digests.checkpoints.iter().chain([&digests.applied]);
-                return all
-                    .try_for_each(|it| self.ledger.check_digest(asked.at, (it.index, it.digest)));
-            }
-            (What::Time, Ok(RpcReply::Time(time))) => {
-                if let Some(client) = asked.client {
-                    self.sessions.learn_time(client, *time);
-                }
-                return Ok(());
-            }
-            (What::Read { key, revision, consistency }, Ok(RpcReply::Range(range))) => {
-                let all = self.ledger.history().at(revision.unwrap_or(answer.revision));
-                let held = all.iter().filter(|pair| key.is_none_or(|key| *pair.key == [key]));
-                check(held.eq(&range.kvs), "a read shows one state that there was", detail)?;
-                if revision.is_some_and(|revision| revision < answer.revision) {
-                    self.tally.reach("old revisions read");
-                }
-                if consistency == Consistency::Stale {
-                    self.tally.reach("stale reads");
-                    return Ok(());
+    /// The client of a request keeps what the response tells it.
+    fn learn(&mut self, asked: &Asked, Applied { revision, result }: Applied) {
+        if let What::Identified(write) | What::Outcome(write) = asked.what {
+            self.sessions.hear(&write.identity, &result);
+        }
+        match (asked.what, result, asked.client) {
+            (_, Err(error), _) if error.needs_login() => self.users.log_out(asked.user),
+            (What::Login { user, password }, Ok(RpcReply::Admin(reply)), _) => {
+                if let AdminReply::Auth(AuthReply::LoggedIn { token, .. }) = *reply {
+                    self.users.log_in(user, password, token, self.now);
                 }
             }
-            (What::Write(_), Ok(RpcReply::Transaction(reply))) => {
-                self.tally.reach(if reply.succeeded { "guards held" } else { "guards failed" });
+            (What::Time, Ok(RpcReply::Time(time)), Some(client)) => {
+                self.sessions.learn_time(client, time);
             }
-            _ if what.changes_members() => self.tally.reach("changes of members accepted"),
+            (What::Read(read), Ok(RpcReply::Range(reply)), Some(client)) => {
+                let page = read.next_page(revision, &reply);
+                self.clients.lists[client] = page.map(|page| (page, asked.number));
+            }
             _ => {}
         }
-        let (reached, rule) = if asked.is_write {
-            ("writes acknowledged", "a write is answered with what it did")
-        } else {
-            ("linearizable reads", LINEARIZABLE)
-        };
-        self.tally.reach(reached);
-        check(self.ledger.allows(number, answer), rule, detail)
     }
 
-    /// The request failed, for this reason.
-    fn check_failure(&mut self, asked: &Asked, error: &RpcError) -> Result<Fate, Violation> {
-        let (number, is_write) = (asked.number, asked.is_write);
-        let deposed = self.process(asked.at).map_or(0, |it| it.deposed_at) >= asked.invoked;
-        let stops = self.process(asked.at).is_some_and(|it| it.is_stopping);
-        let is_late = self.now.since(asked.since) >= asked.timeout;
-        let fate = match error {
-            RpcError::NotLeader { .. }
-            | RpcError::NoLeader
-            | RpcError::Busy
-            | RpcError::LevelMissing(_) => Some(Fate::Refused),
-            RpcError::ShuttingDown if stops => Some(Fate::Refused),
-            RpcError::NoSpace { .. } if is_write => {
-                self.tally.reach("writes refused for room");
-                Some(Fate::Refused)
-            }
-            RpcError::Overwritten if is_write => {
-                self.tally.reach("writes overwritten");
-                Some(Fate::Refused)
-            }
-            RpcError::Timeout { outcome: Outcome::NotApplied, .. } if is_late || stops => {
-                Some(Fate::Refused)
-            }
-            RpcError::Timeout { outcome: Outcome::Unknown, .. } if is_write => {
-                (is_late || stops || deposed).then_some(Fate::Unknown)
-            }
-            RpcError::LeadershipLost if is_write && deposed => {
-                self.tally.reach("writes unknown: leadership lost");
-                Some(Fate::Unknown)
-            }
-            // Such as too few voters that run.
-            RpcError::InvalidArgument { .. } if asked.what.changes_members() => {
-                self.tally.reach("changes of members refused");
-                Some(Fate::Failed)
-            }
-            // The single copy has not failed like this, so only a stale read may.
-            RpcError::Compacted { .. } | RpcError::FutureRevision { .. } => {
-                let is_stale =
-                    matches!(asked.what, What::Read { consistency: Consistency::Stale, .. });
-                check(is_stale, LINEARIZABLE, || format!("#{number} fails with {error:?}"))?;
-                Some(Fate::Failed)
-            }
-            _ => None,
-        };
-        let rule = "a failure is of a kind that was promised";
-        fate.ok_or_else(|| Violation {
-            rule,
-            detail: format!("#{number} {:?} fails with {error:?}", asked.what),
-        })
-    }
-
-    /// A server that has stopped has answered everybody.
+    /// A server that has stopped has answered everybody. Only logins may be left: to wait for the
+    /// pauses of their throttle would delay the stop.
     pub(super) fn check_all_answered(&mut self, at: usize) -> Checked {
-        let start = self.process(at).map_or(0, |process| process.start);
-        let asked = self.clients.asked.iter();
+        let start = self.nodes[at].starts;
+        let asked = self.clients.asked.iter().filter(|it| !matches!(it.what, What::Login { .. }));
         let open = asked.filter(|it| it.at == at && it.start == start && it.fate == Fate::Open);
         let open: Vec<_> = open.map(|asked| asked.number).collect();
         check(open.is_empty(), "a server that stops has answered everybody", || {
@@ -353,8 +316,8 @@ impl World {
     }
 }
 
-/// An answer in few words.
-fn brief(result: &Result<(Header, RpcReply), RpcError>) -> String {
+/// A response in few words.
+fn brief(result: &RpcResult) -> String {
     match result {
         Ok((header, reply)) => {
             let mut words = format!("{reply:?}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_server::testing::Event;
+use kv_node::replica::Event;
 
 use super::node::{End, Pause};
 use super::schedule::ScheduledEvent;
@@ -62,7 +62,7 @@ pub(super) enum FaultEnd {
 const ROOMS_BYTES: [usize; 6] = [0, 0, 4 << 10, 16 << 10, 64 << 10, 256 << 10];
 
 /// Enough to go on for ever, if what is not needed any more goes, in bytes.
-const ENOUGH_BYTES: usize = 8 << 20;
+pub(super) const ENOUGH_BYTES: usize = 8 << 20;
 
 /// How long trouble lasts, in milliseconds.
 const LASTS_MILLIS: [u64; 5] = [50, 300, 1000, 4000, 12_000];

@@ -69,6 +69,8 @@ mod tests {
     fn recover_with_uncommitted(puts: usize) -> Result<Tally, Violation> {
         let mut plan = Plan { nodes: 3, spares: 0, left_full: 3, ..Plan::draw(0) };
         plan.faults = Faults::NONE;
+        plan.levels.clear();
+        plan.sizes.quota_bytes = u64::MAX;
         plan.sizes.segment_bytes = 16 << 10;
         plan.sizes.limits.max_uncommitted_bytes = 512 << 10;
         let (mut world, second) = (World::new(&plan, false), Duration::from_secs(1));
@@ -79,7 +81,7 @@ mod tests {
         world.network.cut(all);
         let put = Change::Put { key: 0, value_bytes: 3000, lease: LeaseChange::Detach };
         for _ in 0..puts {
-            world.ask_of(leader, What::Write(put), second, None)?;
+            world.ask_of(leader, What::Write(put), second)?;
         }
         world.pass(second)?;
         // The others cannot reach each other, so neither of them is elected.

@@ -1,10 +1,9 @@
 //! Whole clusters of servers on one thread from one seed: what a client of the real server is told.
 //!
-//! The real [`Replica`](kv_server::testing::Replica) and
-//! [`StateMachine`](kv_server::testing::StateMachine), the real log with what its thread does
-//! ([`LogWork`](raft_storage::LogWork)), the real store with its file, and the real hub of the
-//! watches. Each node has one simulated disk for all of it, which can be full. What the server has
-//! threads and sockets for is a step or a message here.
+//! Each node is the real `kv-node`, entered through [`admit`](kv_node::admission::admit), with the
+//! real log ([`LogWork`](raft_storage::LogWork)) and the real store on one simulated disk, which can
+//! be full. What a server has threads and sockets for is a step or a message here. Thresholds are
+//! so small that a few keys reach every path; [`campaign::PATHS`] lists them.
 //!
 //! ```text
 //! cargo xtask sim --server                 two hundred seeds, until one breaks a rule
@@ -17,12 +16,13 @@
 //! Messages are lost, repeated, overtaken and late; links are cut; power fails, processes are
 //! killed or paused, servers are asked to stop; disks are slow, and disks have hardly any room, or
 //! none: of one node, of a majority, of all. Logs are cut so soon that nodes need snapshots. An
-//! operator adds, replaces and removes members.
+//! operator adds, replaces and removes members, and upgrades the nodes of an older release. An
+//! administrator changes rights and passwords.
 //!
 //! # What is checked
 //!
 //! 1. Every request is answered, once, with an outcome of a kind that was promised, and that is
-//!    true: what was refused never takes effect, and what was done did just that (`clients`).
+//!    true: what was refused never takes effect, and what was done did just that (`verdicts`).
 //! 2. All nodes apply one log, and have equal digests at equal indexes, also after a restart and
 //!    after a snapshot (`ledger`).
 //! 3. Every read, a stale one too, shows one state that there was. All other requests are
@@ -33,35 +33,48 @@
 //! 6. No lease ends early, and a write with an identity is applied at most once, however late its
 //!    copies come (`ledger`, `aftermath`).
 //! 7. A watch gets every event once, in order (`watchers`).
+//! 8. Nobody reads, writes or watches without the right, also through a follower (`ledger`).
+//! 9. Reads keep their revision and their memory budget (`verdicts`, `applying`).
+//! 10. History, alarms and the feature level follow the settings and the members (`ledger`,
+//!     `upgrade`, `aftermath`).
 //!
 //! # The way through the code
 //!
-//! [`Plan`] is what a seed draws, `world` the loop. `node` starts and ends processes; `threads` is
-//! what they do, `snapshots` how they send each other their state. `clients` send the requests of
-//! `asked`, as `workload` and `sessions` choose them; `operator` changes the members; `ledger` and
-//! `recovery` judge; `faults` is what goes wrong, and [`Mistake`] what could be done wrong.
-//! [`campaign`] runs many seeds.
+//! [`Plan`] is what a seed draws, `world` the loop. `node` starts and ends processes; `threads` and
+//! `applying` schedule their parts, which get their time and queues from `host`; `snapshots` is how
+//! they send each other their state. `clients` send the requests of `asked` and `read` through the
+//! `entrance`, as `workload`, `sessions` and `users` choose them; `operator` changes the members;
+//! `verdicts`, `ledger` and `recovery` judge; `faults` is what goes wrong, and [`Mistake`] what could
+//! be done wrong. [`campaign`] runs many seeds.
 //!
-//! What it does not do: sockets, and the threads themselves. The writer of a store has a thread,
+//! What it does not do: sockets, backups, the files of the audit log, and the threads themselves.
+//! The writer of a store has a thread,
 //! because a database cannot be left in the middle of a commit; it moves only when it is told to.
 //! Damaged logs and clocks that go wrong are the business of the simulation without servers.
 
 mod aftermath;
+mod applying;
 mod asked;
 pub mod campaign;
 mod clients;
 mod driver_mutations;
+mod entrance;
 mod faults;
 mod full_disks;
+mod host;
 mod ledger;
 mod node;
 mod operator;
 mod plan;
+mod read;
 mod recovery;
 mod schedule;
 mod sessions;
 mod snapshots;
 mod threads;
+mod upgrade;
+mod users;
+mod verdicts;
 mod watchers;
 mod workload;
 mod world;

@@ -1,24 +1,38 @@
 //! A node: its disk, and the process on it while there is one. How that starts and ends.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use kv_proto::{ClusterCommand, Header, Limits, Revision};
-use kv_server::testing::{
-    ApplyWork, ClusterCommands, Deadline, Event, KvApplication, MemberAddresses, Members,
-    PendingRead, Replica, StateMachine, SteppedWatches, boot, version,
+use kv_node::admission::searcher;
+use kv_node::apply::{Applier, Completeness, Parts, version};
+use kv_node::auth::Passwords;
+use kv_node::clock::Clock;
+use kv_node::maintenance::Policy;
+use kv_node::members::Members;
+use kv_node::memory::{Charge, ResponseMemory};
+use kv_node::peers::Peers;
+use kv_node::replica::{
+    ApplyWork, ClusterCommands, Event, KvApplication, MemberAddresses, Replica,
 };
+use kv_node::settings::SettingsInForce;
+use kv_node::shared::Shared;
+use kv_node::snapshots::boot;
+use kv_node::watches::{HistoryReader, WatchOptions, WatchRunner};
+use kv_proto::{ClusterCommand, FEATURE_LEVEL, Header, Revision};
 use kv_store::snapshot::remove_partial;
-use kv_store::{Clock, MANIFEST_FILE, Options, Retention, Steps, Store, StoreError};
+use kv_store::{MANIFEST_FILE, Options, Retention, Steps, Store, StoreError};
 use raft_core::{ClusterConfig, Config, NodeId, Raft, Time};
 use raft_node::Reports;
 use raft_node::replica::FullDiskBudget;
 use raft_storage::{Disk, Log, LogQueue, LogWork, OpenError, Room};
 
 use super::driver_mutations::DriverMutation;
+use super::faults::ENOUGH_BYTES;
+use super::host::{Queues, SimClock, SimHost, SimReaders};
 use super::plan::Plan;
-use super::schedule::Step;
+use super::schedule::{Step, Timer};
 use super::snapshots::SnapshotReceiver;
 use crate::disk::SimDisk;
 use crate::rng::Rng;
@@ -37,6 +51,7 @@ pub(super) enum End {
 
 /// A node.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) disk: SimDisk,
@@ -44,9 +59,14 @@ pub(super) struct Node {
     /// It is a member, or about to join: its process is started again after every end.
     pub(super) is_used: bool,
     pub(super) starts: u64,
+    /// The feature level of its release.
+    pub(super) level: u32,
+    is_catching_up: Arc<AtomicBool>,
     pub(super) is_slow: bool,
     /// Whether there is any bound to what its disk takes.
     pub(super) is_bounded: bool,
+    /// Whether its disk has ever been small enough to be full.
+    pub(super) was_small: bool,
 }
 
 /// A process.
@@ -61,25 +81,23 @@ pub(super) struct Process {
     pub(super) is_logging: bool,
     pub(super) looks_for_room: bool,
     /// It keeps the state file open, so it is dropped before the store.
-    pub(super) hub: SteppedWatches,
-    pub(super) is_hub_awake: bool,
+    pub(super) hub: WatchRunner,
+    pub(super) history: HistoryReader,
     pub(super) pause: Option<Pause>,
-    pub(super) machine: StateMachine,
+    pub(super) applier: Applier<SimHost>,
+    pub(super) shared: Shared,
+    pub(super) queues: Arc<Queues>,
+    /// What the other threads have sent to the loop.
+    pub(super) events: handoff::Receiver<Event>,
     pub(super) reports: Reports,
-    /// How often the members had changed when the loop heard of it last.
-    pub(super) known_members: u64,
-    /// The clock of the store as the loop knows it.
-    pub(super) known_clock: Clock,
-    /// The term of the last applied entry, as the replica knows it.
-    pub(super) known_term: u64,
     pub(super) works: VecDeque<ApplyWork>,
-    pub(super) is_applying: bool,
-    /// Reads that are settled, of which values are on disk.
-    pub(super) unread: Vec<(PendingRead, Deadline)>,
+    pub(super) timers: BTreeMap<Timer, Time>,
+    /// The large responses that clients have not read, by request.
+    pub(super) unread: BTreeMap<u64, Unread>,
     pub(super) steps: Steps,
-    pub(super) is_saving: bool,
-    /// What the store says of its room, and what it said last.
-    pub(super) state_room: Receiver<bool>,
+    /// When it last installed a snapshot, as a count of steps.
+    pub(super) installed_at: u64,
+    /// What the store last said of its room.
     pub(super) state_waits: bool,
     pub(super) snapshot_receiver: SnapshotReceiver,
     pub(super) leads: bool,
@@ -90,6 +108,12 @@ pub(super) struct Process {
     pub(super) room: Known,
     /// What the replica last said of its disk.
     pub(super) is_full: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Unread {
+    pub(super) charge: Charge,
+    pub(super) is_read: bool,
 }
 
 /// The work that waits for a paused process.
@@ -184,8 +208,18 @@ impl Node {
             plan.has(DriverMutation::StateUnsynced),
             plan.has(DriverMutation::NamesUnsynced),
         );
-        let is_used = at < plan.nodes;
-        Self { id, disk, process: None, is_used, starts: 0, is_slow: false, is_bounded: false }
+        Self {
+            id,
+            disk,
+            process: None,
+            is_used: at < plan.nodes,
+            starts: 0,
+            level: plan.levels.get(at).copied().unwrap_or(FEATURE_LEVEL),
+            is_catching_up: Arc::default(),
+            is_slow: false,
+            is_bounded: false,
+            was_small: false,
+        }
     }
 
     /// Returns whether this start of its process still runs.
@@ -197,10 +231,12 @@ impl Node {
     pub(super) fn set_room(&mut self, more_bytes: Option<usize>) {
         self.disk.set_room(more_bytes);
         self.is_bounded = more_bytes.is_some();
+        self.was_small |= more_bytes.is_some_and(|bytes| bytes < ENOUGH_BYTES);
     }
 
     /// Starts a process with what the disk holds.
-    pub(super) fn start(&mut self, plan: &Plan, now: Time) -> Result<(), Refusal> {
+    pub(super) fn start(&mut self, plan: &Plan, clock: &Arc<SimClock>) -> Result<(), Refusal> {
+        let now = clock.now();
         self.disk.restart();
         remove_partial(self.disk.clone())?;
         let options = raft_storage::Options {
@@ -235,7 +271,8 @@ impl Node {
         let members = members(plan, self.id);
         let addresses = MemberAddresses::new(&members, self.id.get(), client_address(self.id));
         let Config { election_timeout_max, heartbeat_interval, .. } = config(plan, self.id, 0);
-        let commands = ClusterCommands::new(self.id, store.cluster(), BEGIN_TIMELINE);
+        let commands =
+            ClusterCommands::new(self.id, store.cluster(), BEGIN_TIMELINE).supporting(self.level);
         let timing = config(plan, self.id, self.starts);
         let records = Arc::clone(store.member_records());
         let application = KvApplication::new(self.id, addresses)
@@ -247,6 +284,44 @@ impl Node {
         replica.set_full_disk_budget(plan.sizes.full_disk_budget);
         self.starts += 1;
         let identity = Header { node_id: self.id.get(), ..Header::default() };
+        let was_catching_up = self.is_catching_up.load(Ordering::Relaxed);
+        let completeness = Completeness::at_start(was_catching_up, &store, &mut replica);
+        self.is_catching_up.store(completeness == Completeness::CatchingUp, Ordering::Relaxed);
+        let (to_loop, events) = handoff::unbounded();
+        let (memory, settings) =
+            (ResponseMemory::default(), SettingsInForce::new(&plan.sizes.flags()));
+        let shared = Shared::new(clock.clone(), settings, memory.clone());
+        let (replies, reads) = (Mutex::default(), Mutex::default());
+        let queues = Arc::new(Queues { clock: Arc::clone(clock), memory, replies, reads });
+        let options = WatchOptions {
+            identity,
+            is_complete: completeness.is_complete(),
+            settings: shared.settings.values(&store.settings()),
+            searcher: searcher(&to_loop),
+            history_readers: 2,
+        };
+        let (hub, history) = WatchRunner::new(&store, options, now).expect("it has a file");
+        hub.exhaust_shared_memory();
+        let reports = Reports::new(version(&store));
+        let applier = Applier::new(Parts {
+            store,
+            identity,
+            bootstrap_members: bootstrap_members(plan, self.id),
+            completeness,
+            policy: Policy::default(),
+            thresholds: plan.sizes.thresholds,
+            shared: shared.clone(),
+            watches: hub.watches().clone(),
+            peers: Peers::new(self.id.get(), members, to_loop.clone()),
+            events: to_loop,
+            replies: queues.clone(),
+            readers: Box::new(SimReaders(Arc::clone(&queues))),
+            host: SimHost {
+                rng: Rng::new(plan.seed, &format!("keys {} {}", self.id, self.starts)),
+                passwords: Passwords::new(clock.clone(), shared.audit.clone(), "key".into()),
+                is_catching_up: Arc::clone(&self.is_catching_up),
+            },
+        });
         self.process = Some(Process {
             start: self.starts,
             replica,
@@ -255,20 +330,19 @@ impl Node {
             requests: LogQueue::default(),
             is_logging: false,
             looks_for_room: false,
-            state_room: listen(&store),
-            reports: Reports::new(version(&store)),
-            known_clock: Clock::default(),
-            known_term: 0,
-            known_members: 0,
-            hub: SteppedWatches::new(store.feed().expect("it has a file"), identity),
-            is_hub_awake: false,
+            hub,
+            history,
             pause: None,
-            machine: StateMachine::new(store, identity),
+            applier,
+            shared,
+            queues,
+            events,
+            reports,
             works: VecDeque::new(),
-            is_applying: false,
-            unread: Vec::new(),
+            timers: BTreeMap::new(),
+            unread: BTreeMap::new(),
             steps,
-            is_saving: false,
+            installed_at: 0,
             state_waits: false,
             snapshot_receiver: SnapshotReceiver::default(),
             leads: false,
@@ -314,12 +388,9 @@ pub(super) fn store_options(plan: &Plan) -> Options {
     Options {
         retention,
         max_unwritten_bytes: usize::MAX,
-        cache_bytes: 1 << 10,
         // So that garbage is collected, and the manifest is replaced.
         segment_bytes: 4 << 10,
         scrub_bytes_per_second: 0,
-        // Every other cluster keeps what was read.
-        read_cache_bytes: if plan.seed.is_multiple_of(2) { 4 << 10 } else { 0 },
         ..Options::default()
     }
 }
@@ -328,19 +399,6 @@ pub(super) fn store_options(plan: &Plan) -> Options {
 pub(super) fn open_store(disk: &SimDisk, plan: &Plan) -> Result<(Store, Steps), Refusal> {
     let steps = Steps::default();
     Ok((Store::open_in_steps(disk.clone(), &store_options(plan), &steps)?, steps))
-}
-
-/// What a store says of its room.
-pub(super) fn listen(store: &Store) -> Receiver<bool> {
-    let (tell, told) = channel();
-    // It is dropped with the process.
-    store.on_full_disk(move |waits| _ = tell.send(waits));
-    told
-}
-
-/// A store that holds nothing, for the moment between two others.
-pub(super) fn no_store() -> Store {
-    Store::new(Limits::default())
 }
 
 /// The members with which a node is started: those of the beginning, and itself.
@@ -370,7 +428,10 @@ pub(super) fn client_address(id: NodeId) -> String {
 
 fn config(plan: &Plan, id: NodeId, starts: u64) -> Config {
     let mut config = Config::new(id);
-    kv_server::testing::TimingMode::Fast.timing().apply_to(&mut config);
+    // The server's preset "fast".
+    config.heartbeat_interval = Duration::from_millis(50);
+    config.election_timeout_min = Duration::from_millis(150);
+    config.election_timeout_max = Duration::from_millis(300);
     config.seed = Rng::new(plan.seed, &format!("timeouts {id} {starts}")).next();
     config.limits = plan.sizes.limits.clone();
     config

@@ -32,7 +32,7 @@ impl World {
             self.nodes[at].is_used = true;
             self.start(at)?;
         }
-        self.ask_of(leader, what, TIMEOUT, None).map(drop)
+        self.ask_of(leader, what, TIMEOUT).map(drop)
     }
 
     fn next_change(&mut self) -> Option<(usize, What)> {

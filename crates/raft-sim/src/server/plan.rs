@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use kv_node::apply::Thresholds;
+use kv_node::reads::ReadLimits;
+use kv_proto::{ClusterSettings, FEATURE_LEVEL, Setting};
 use raft_core::Limits;
 use raft_node::replica::{FullDiskBudget, LogRetention};
 
@@ -40,6 +43,12 @@ pub struct Plan {
     pub left_full: usize,
     /// Whether the clients are silent in the end, until the store has forgotten them.
     pub has_long_silence: bool,
+    /// Whether an administrator adds users, and keeps changing their rights.
+    pub has_users: bool,
+    /// The feature level of the release that each founder begins with.
+    pub levels: Vec<u32>,
+    /// The mean time of a slice of background work. Long ones let sweeps and reads meet faults.
+    pub slice_time: Duration,
     /// A mistake that is made on purpose: none, but to see that it is found.
     pub mistake: Option<Mistake>,
 }
@@ -59,6 +68,8 @@ pub struct Workload {
     pub read_per_mille: u64,
     /// The share of writes with an identity, in thousandths.
     pub identified_per_mille: u64,
+    /// The share of requests that a follower is to forward, in thousandths.
+    pub forwarded_per_mille: u64,
     /// Whether minutes pass at once now and then.
     pub skips_time: bool,
     /// The longest value, in bytes.
@@ -81,6 +92,14 @@ pub struct Sizes {
     pub reserve_bytes: u64,
     /// How many old revisions are kept.
     pub revisions: u64,
+    /// How long they are kept; zero for ever.
+    pub keep_time: Duration,
+    pub quota_bytes: u64,
+    /// The memory for responses.
+    pub memory_bytes: u64,
+    pub cache_bytes: u64,
+    pub token_ttl: Duration,
+    pub thresholds: Thresholds,
 }
 
 /// The reserve, in bytes.
@@ -102,8 +121,11 @@ impl Plan {
             duplication_per_mille: rng.pick(&[5, 50]),
             late_per_mille: rng.pick(&[2, 20]),
         };
-        // A generator of its own: other seeds do what they did before members could change.
-        let spares = Rng::new(seed, "spares").pick(&[0, 0, 1, 2]);
+        let spares = rng.pick(&[0, 0, 1, 2]);
+        // Those of the releases.
+        let older = rng.chance(250).then(|| rng.pick(&[0, 3, 3]));
+        let levels = (0..nodes).map(|_| older.filter(|_| rng.chance(700)).unwrap_or(FEATURE_LEVEL));
+        let levels = levels.collect();
         Self {
             seed,
             nodes,
@@ -118,6 +140,9 @@ impl Plan {
             // Who has to have room for a write depends on the members.
             left_full: if spares == 0 { rng.place(nodes + 1) } else { 0 },
             has_long_silence: rng.chance(40),
+            has_users: rng.chance(400),
+            levels,
+            slice_time: Duration::from_micros(rng.pick(&[300, 5_000, 40_000])),
             mistake: None,
         }
     }
@@ -136,6 +161,7 @@ impl Workload {
             timeout: Duration::from_millis(rng.pick(&[100, 1000, 5000])),
             read_per_mille: rng.pick(&[100, 400]),
             identified_per_mille: rng.pick(&[0, 500, 900]),
+            forwarded_per_mille: rng.pick(&[0, 100, 500]),
             skips_time: rng.chance(300),
             value_bytes: rng.pick(&[30, 300, 3000]),
         }
@@ -162,6 +188,37 @@ impl Sizes {
             segment_bytes: rng.pick(&[16 << 10, RESERVE as u64]),
             reserve_bytes: RESERVE as u64,
             revisions: rng.pick(&[5, 100, 10_000]),
+            keep_time: Duration::from_secs(rng.pick(&[0, 0, 2])),
+            quota_bytes: rng.pick(&[u64::MAX, u64::MAX, u64::MAX, 8 << 10, 32 << 10]),
+            memory_bytes: rng.pick(&[2 << 10, 8 << 10, 1 << 30]),
+            cache_bytes: rng.pick(&[0, 4 << 10, 16 << 10]),
+            token_ttl: Duration::from_secs(rng.pick(&[1, 3600])),
+            thresholds: Thresholds {
+                swept_keys: rng.pick(&[1, 1, 2, 1024]),
+                slice_keys: rng.pick(&[1, 3, 4096]),
+                reads: ReadLimits {
+                    small_bytes: 600,
+                    small_headroom_bytes: rng.pick(&[1 << 10, 1 << 20]),
+                    long_reads: rng.pick(&[1, 16]),
+                },
+            },
         }
+    }
+
+    /// Returns the flags of every node.
+    pub(super) fn flags(&self) -> ClusterSettings {
+        let millis = |time: Duration| time.as_millis().try_into().unwrap_or(u64::MAX);
+        let flags = [
+            (Setting::KeepRevisions, self.revisions),
+            (Setting::KeepTime, millis(self.keep_time)),
+            (Setting::KeepMemory, u64::MAX),
+            (Setting::LogKeepEntries, self.keep.entries),
+            (Setting::LogKeepSize, self.keep.bytes),
+            (Setting::Quota, self.quota_bytes),
+            (Setting::MaxAnswerMemory, self.memory_bytes),
+            (Setting::CacheSize, self.cache_bytes),
+            (Setting::AuthTokenTtl, millis(self.token_ttl)),
+        ];
+        flags.into_iter().collect()
     }
 }

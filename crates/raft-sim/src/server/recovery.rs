@@ -18,6 +18,7 @@ use raft_storage::Room;
 use super::asked::{Change, What};
 use super::clients::Fate;
 use super::node::Node;
+use super::read::{Read, Selection};
 use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
@@ -88,6 +89,7 @@ impl World {
         self.network.calm_down();
         self.network.lose_nothing();
         for at in 0..self.nodes.len() {
+            self.upgrade(at)?;
             self.nodes[at].is_slow = false;
             let room = if full.contains(&at) { Some(0) } else { self.some_room() };
             self.nodes[at].set_room(room);
@@ -167,7 +169,8 @@ impl World {
         if let Some(number) = recovery.question {
             match self.clients.fate(number) {
                 Fate::Open => return Ok(false),
-                Fate::Answered => {
+                // Only an alarm makes the store reject these, and it has done so through the log.
+                Fate::Answered | Fate::Failed => {
                     recovery.question = None;
                     return Ok(true);
                 }
@@ -183,11 +186,12 @@ impl World {
             }
             Wish::Read(at) => {
                 let consistency = Consistency::Linearizable;
-                let what = What::Read { key: None, revision: None, consistency };
+                let what =
+                    What::Read(Read { selection: Selection::All, revision: None, consistency });
                 (at.unwrap_or(somebody), what)
             }
         };
-        recovery.question = self.ask_of(at, what, Duration::from_secs(2), None)?;
+        recovery.question = self.ask_of(at, what, Duration::from_secs(2))?;
         Ok(false)
     }
 
@@ -197,7 +201,7 @@ impl World {
         let is_done = |node: &Node| {
             node.process.as_ref().is_some_and(|process| {
                 let status = process.replica.raft().status();
-                process.machine.store().durable().index == len
+                process.applier.store().durable().index == len
                     && status.commit.get() == len
                     && status.last.index.get() == len
                     && status.durable.get() == len
@@ -225,7 +229,7 @@ impl World {
                 status.last,
                 status.durable,
                 status.commit,
-                process.machine.store().durable().index,
+                process.applier.store().durable().index,
                 process.log.reported_room(),
                 process.state_waits,
                 process.is_full,

@@ -21,6 +21,10 @@ pub(super) enum ScheduledEvent {
     Piece(u64),
     /// The operator changes the members.
     Operate,
+    /// The administrator changes the users.
+    Administer,
+    /// The next node gets the current release.
+    Upgrade,
     /// Some trouble begins.
     Strike,
     /// Some trouble ends.
@@ -38,12 +42,25 @@ pub(super) enum Step {
     Log,
     /// The log looks whether a full disk has room.
     LookForRoom,
+    /// Another thread wakes up, unless its timer was set again.
+    Timer(Timer, Time),
+    /// A client reads the large response to this request.
+    Fetch(u64),
+}
+
+/// The work of the threads around the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Timer {
     /// The apply thread comes to its queue.
     Apply,
+    /// The idle apply thread checks the state, and does a slice of background work.
+    Check,
+    /// A reader loads values.
+    Read,
+    /// A password is checked.
+    Password,
     /// The hub reports changes to watches.
     Hub,
-    /// Values are read for clients.
-    ReadValues,
     /// The state is written behind, or looks for room.
     Save,
 }

@@ -3,15 +3,16 @@
 
 use std::time::{Duration, Instant};
 
-use kv_server::testing::{Event, check_arrival, offer, position, write_members};
-use kv_store::snapshot::{Restore, Restored, SnapshotError};
+use kv_node::replica::Event;
+use kv_node::snapshots::Received;
+use kv_store::snapshot::{Restore, SnapshotError};
 use kv_store::{Options, Store};
-use raft_core::{ClusterConfig, Message, NodeId, Position, SendSnapshot, Snapshot, Term, Time};
+use raft_core::{Message, NodeId, Position, SendSnapshot, Snapshot, Term, Time};
 use raft_node::SnapshotBackoff;
 
 use super::driver_mutations::DriverMutation;
 use super::faults::FaultEnd;
-use super::node::{End, Refusal, bootstrap_members, listen, no_store, open_store, store_options};
+use super::node::{End, Refusal, bootstrap_members, open_store, store_options};
 use super::plan::Plan;
 use super::schedule::ScheduledEvent;
 use super::world::World;
@@ -51,7 +52,7 @@ enum Stage {
     /// It is whole, and waits for the order to install it.
     Arrived {
         transfer: u64,
-        restored: Restored,
+        received: Received,
     },
 }
 
@@ -78,11 +79,9 @@ pub(super) struct Receipt {
 impl World {
     /// The apply thread is to send the state to another node.
     pub(super) fn send_snapshot(&mut self, at: usize, request: &SendSnapshot) -> Option<Event> {
-        let node = &self.nodes[at];
-        let bootstrap_members = bootstrap_members(&self.plan, node.id);
-        let process = node.process.as_ref()?;
+        let process = self.nodes[at].process.as_ref()?;
         let to = seat(request.to);
-        let offered = offer(request, process.machine.store(), &bootstrap_members);
+        let offered = process.applier.snapshot(request);
         let (Ok((offered, content)), Some(receiver)) = (offered, &self.nodes[to].process) else {
             return Some(Event::SnapshotSent { to: request.to, arrived: None });
         };
@@ -177,10 +176,10 @@ impl World {
             Ok(restored) => restored,
             Err(error) => return self.refuse_snapshot(number, &transfer, &error),
         };
-        check_arrival(&restored, &transfer.offered, &bootstrap_members)
+        let received = Received::verify(restored, &transfer.offered, &bootstrap_members)
             .map_err(|detail| Violation { rule: "what arrives is what was offered", detail })?;
         process.snapshot_receiver.backoff.clear();
-        process.snapshot_receiver.stage = Stage::Arrived { transfer: number, restored };
+        process.snapshot_receiver.stage = Stage::Arrived { transfer: number, received };
         let (at, message) = (transfer.to, transfer.message.clone());
         self.transfers.insert(number, transfer);
         self.turn(at, vec![Event::SnapshotArrived(message)])
@@ -215,45 +214,34 @@ impl World {
     /// The order to install came: the apply thread puts the draft in the place of the state.
     pub(super) fn install(&mut self, at: usize, snapshot: &Snapshot) -> Result<Event, Refusal> {
         let (plan, disk) = (&self.plan, self.nodes[at].disk.clone());
-        let is_founder = at < plan.nodes;
         let Some(process) = self.nodes[at].process.as_mut() else {
             return Ok(Event::SnapshotInstalled(None));
         };
-        let (number, restored) = match std::mem::take(&mut process.snapshot_receiver.stage) {
-            Stage::Arrived { transfer, restored } => (transfer, restored),
+        let (number, received) = match std::mem::take(&mut process.snapshot_receiver.stage) {
+            Stage::Arrived { transfer, received } if received.position() == snapshot.at => {
+                (transfer, received)
+            }
             other => {
                 process.snapshot_receiver.stage = other;
                 return Ok(Event::SnapshotInstalled(None));
             }
         };
-        if position(restored.position()) != snapshot.at {
-            process.snapshot_receiver.stage = Stage::Arrived { transfer: number, restored };
-            return Ok(Event::SnapshotInstalled(None));
-        }
         if !plan.has(DriverMutation::InstallForgotten) {
-            let replaced = process.machine.replace(|store| {
-                drop(std::mem::replace(store, no_store()));
-                let is_unsynced = plan.has(DriverMutation::InstallUnsynced);
-                if is_unsynced {
-                    disk.omit_syncs(false, true);
-                }
-                restored.put_in_place()?;
-                if !is_founder {
-                    adopt_members(&disk, plan, &snapshot.cluster)?;
-                }
-                let (new, steps) = open_store(&disk, plan)?;
-                if is_unsynced {
-                    disk.omit_syncs(false, false);
-                }
-                let state_room = listen(&new);
-                *store = new;
-                Ok::<_, Refusal>((state_room, steps))
-            });
-            (process.state_room, process.steps) = replaced?;
-            process.hub.replaced(process.machine.store().feed().expect("it has a file"));
-            process.reports.replaced(process.machine.stored());
-            // The members of the snapshot may be others.
-            process.known_members = u64::MAX;
+            let is_unsynced = plan.has(DriverMutation::InstallUnsynced);
+            if is_unsynced {
+                disk.omit_syncs(false, true);
+            }
+            process.applier.install(received, |members| {
+                members.map_or(Ok(()), |members| adopt_members(&disk, plan, members))?;
+                let store;
+                (store, process.steps) = open_store(&disk, plan)?;
+                Ok::<_, Refusal>(store)
+            })?;
+            if is_unsynced {
+                disk.omit_syncs(false, false);
+            }
+            process.reports.replaced(process.applier.stored());
+            process.installed_at = self.steps;
         }
         self.tally.reach("snapshots installed");
         if let Some(transfer) = self.transfers.remove(&number) {
@@ -378,14 +366,11 @@ impl SnapshotReceiver {
 
 /// Puts the members into a state that has none: its sender knew them from its start. The real
 /// server waits for the disk here, so this does not go in steps, and there is room.
-fn adopt_members(disk: &SimDisk, plan: &Plan, members: &ClusterConfig) -> Result<(), Refusal> {
-    if !open_store(disk, plan)?.0.members().is_empty() {
-        return Ok(());
-    }
+fn adopt_members(disk: &SimDisk, plan: &Plan, members: &[u8]) -> Result<(), Refusal> {
     disk.set_room(None);
     // This writer runs by itself, so it must have no garbage to collect at its own pace.
     let options = Options { segment_bytes: u64::MAX / 4, ..store_options(plan) };
-    Store::open_on(disk.clone(), &options)?.adopt_members(&write_members(members))?;
+    Store::open_on(disk.clone(), &options)?.adopt_members(members)?;
     Ok(())
 }
 

@@ -1,29 +1,22 @@
-//! What the real server has threads for, as steps: the loop, the log, the apply thread, the hub of
-//! the watches, and the one that writes the state.
+//! The event loop and the log thread of a server, as steps. `applying` has the other threads.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use kv_server::testing::{
-    ApplyWork, Deadline, Effect, Event, Notice, PendingQuery, Query, Read, Reply, read_error,
-    version,
-};
-use raft_core::{DropReason, Entries, Event as Told, Payload, RoleKind, Time};
+use kv_node::replica::{Effect, Event};
+use kv_node::reply::Reply;
+use raft_core::{DropReason, Entries, Event as Told, Payload, RoleKind};
 use raft_node::replica::{DiskNotice, FullDiskBudget};
 use raft_storage::Room;
 use raft_storage::thread::{LogEvent, LogRequest};
 
 use super::driver_mutations::DriverMutation;
 use super::node::{End, Process, Refusal, Taken};
-use super::schedule::{ScheduledEvent, Step};
+use super::schedule::{ScheduledEvent, Step, Timer};
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
 
 /// How often a full disk is looked at again.
-const LOOK_FOR_ROOM_AFTER: Duration = Duration::from_millis(200);
-
-/// How many entries the state holds more when the loop is told at once.
-const STORED_STEP: u64 = 1024;
+pub(super) const LOOK_FOR_ROOM_AFTER: Duration = Duration::from_millis(200);
 
 impl World {
     /// One turn of the loop of a node: it takes these events, and what it says is done.
@@ -86,7 +79,7 @@ impl World {
                     && self.plan.has(DriverMutation::FailureUntold);
                 let is_stopping = self.process(at).is_some_and(|it| it.is_stopping);
                 if !(is_untold || is_stopping && self.plan.has(DriverMutation::StoppedUntold)) {
-                    self.answered(at, Reply { request_id, result: Err(error) })?;
+                    self.answered(at, Reply::failed(request_id, error))?;
                 }
             }
             Effect::DiscardSnapshot => self.discard_snapshot(at),
@@ -187,41 +180,47 @@ impl World {
             }
             Step::Log => self.log_step(at, false),
             Step::LookForRoom => self.log_step(at, true),
-            Step::Apply => self.apply_step(at),
-            Step::Hub => {
-                self.hub_step(at);
+            Step::Timer(timer, due) => {
+                let Some(process) = self.process(at) else { return Ok(()) };
+                if process.timers.get(&timer) != Some(&due) {
+                    return Ok(());
+                }
+                process.timers.remove(&timer);
+                self.timer_step(at, timer)
+            }
+            Step::Fetch(request) => {
+                self.process(at).and_then(|process| process.unread.remove(&request));
                 Ok(())
             }
-            Step::ReadValues => self.read_values(at),
-            Step::Save => self.save_step(at),
         }
     }
 
-    fn schedule(&mut self, at: usize, after: Duration, step: Step) {
+    pub(super) fn schedule(&mut self, at: usize, after: Duration, step: Step) {
         if let Some(process) = &self.nodes[at].process {
             let start = process.start;
             self.schedule.push(self.now + after, ScheduledEvent::Step { at, start, step });
         }
     }
 
-    /// Schedules a step of the hub, if it has work.
-    pub(super) fn wake_hub(&mut self, at: usize) {
-        let Some(process) = self.process(at) else { return };
-        if process.hub.has_work() && !std::mem::replace(&mut process.is_hub_awake, true) {
-            let takes = self.rng.around(Duration::from_millis(20));
-            self.schedule(at, takes, Step::Hub);
+    /// Wakes a thread `after` this time, and about `lateness` later, unless it wakes by then anyway.
+    pub(super) fn set_alarm(
+        &mut self,
+        at: usize,
+        timer: Timer,
+        after: Duration,
+        lateness: Duration,
+    ) {
+        let Some(process) = self.nodes[at].process.as_mut() else { return };
+        // A slow disk stays slow, however much work is waiting for it.
+        let is_in_time = |due: &_| timer == Timer::Save || *due <= self.now + after + 2 * lateness;
+        if !process.timers.get(&timer).is_some_and(is_in_time) {
+            let after = after + self.rng.around(lateness);
+            process.timers.insert(timer, self.now + after);
+            self.schedule(at, after, Step::Timer(timer, self.now + after));
         }
     }
 
-    fn hub_step(&mut self, at: usize) {
-        let reads_history = self.rng.coin();
-        let Some(process) = self.process(at) else { return };
-        process.is_hub_awake = false;
-        process.hub.step(process.machine.store(), reads_history);
-        self.wake_hub(at);
-    }
-
-    fn ask_log(&mut self, at: usize, request: LogRequest) {
+    pub(super) fn ask_log(&mut self, at: usize, request: LogRequest) {
         let Some(process) = self.process(at) else { return };
         process.requests.push(request);
         if !std::mem::replace(&mut process.is_logging, true) {
@@ -230,7 +229,7 @@ impl World {
         }
     }
 
-    fn sync_time(&mut self, at: usize) -> Duration {
+    pub(super) fn sync_time(&mut self, at: usize) -> Duration {
         // Both are drawn, so that a disk that is slow does not change everything that follows.
         let usual = self.rng.around(Duration::from_millis(1));
         let slow = self.rng.around(Duration::from_millis(1500));
@@ -291,205 +290,6 @@ impl World {
         }
     }
 
-    fn ask_applier(&mut self, at: usize, mut work: ApplyWork) -> Checked {
-        if let (ApplyWork::Entries { entries, waiters }, true) =
-            (&mut work, self.plan.has(DriverMutation::AnsweredUnapplied))
-        {
-            self.ledger.note(at, entries, self.now, &mut self.tally)?;
-            for (_, request_id) in std::mem::take(waiters) {
-                let reply = kv_proto::RpcReply::Put(kv_proto::PutReply { prev: None });
-                let result = Ok((kv_proto::Header::default(), reply));
-                self.answered(at, Reply { request_id, result })?;
-            }
-        }
-        let overtakes = self.plan.has(DriverMutation::ReadOvertakes);
-        let Some(process) = self.process(at) else { return Ok(()) };
-        let is_read = |query: &Query| matches!(query, Query::Range(_));
-        if overtakes && matches!(&work, ApplyWork::Query(work) if is_read(&work.query)) {
-            process.works.push_front(work);
-        } else {
-            process.works.push_back(work);
-        }
-        if !std::mem::replace(&mut process.is_applying, true) {
-            let takes = self.rng.around(Duration::from_micros(800));
-            self.schedule(at, takes, Step::Apply);
-        }
-        Ok(())
-    }
-
-    /// The apply thread works off its queue.
-    pub(super) fn apply_step(&mut self, at: usize) -> Checked {
-        let mut events = Vec::new();
-        if let Some(process) = self.process(at) {
-            process.is_applying = false;
-        }
-        while let Some(work) = self.process(at).and_then(|process| process.works.pop_front()) {
-            match self.work(at, work) {
-                Ok(event) => events.extend(event),
-                Err(Refusal::System(why)) => return self.give_up(at, &why),
-                Err(Refusal::Broken(violation)) => return Err(violation),
-            }
-        }
-        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
-        self.ledger.check_digest(at, process.machine.store().digest())?;
-        let (stored, version) = (process.machine.stored(), version(process.machine.store()));
-        events.extend(process.reports.newly_stored(stored, STORED_STEP).map(Event::Stored));
-        events.extend(process.reports.changed_version(version).map(Event::ClusterChanged));
-        let clock = process.machine.store().clock();
-        if std::mem::replace(&mut process.known_clock, clock) != clock {
-            events.push(Event::Notice(Notice::Clock(clock)));
-        }
-        let store = process.machine.store();
-        process.hub.applied(store.position().term);
-        if store.member_changes() != process.known_members {
-            process.known_members = store.member_changes();
-            events.push(Event::Notice(Notice::Members(Arc::clone(store.member_records()))));
-        }
-        let term = store.position().term;
-        if std::mem::replace(&mut process.known_term, term) != term {
-            events.push(Event::Notice(Notice::AppliedTerm(term)));
-        }
-        if self.plan.has(DriverMutation::CutUnsaved) {
-            let applied = process.machine.store().applied_index();
-            events.push(Event::Stored(raft_core::Index::new(applied)));
-        }
-        let is_due = process.machine.stored() < process.machine.applied();
-        if is_due && !std::mem::replace(&mut process.is_saving, true) {
-            let pause = self.rng.between(Duration::from_millis(1), Duration::from_millis(600));
-            self.schedule(at, pause, Step::Save);
-        }
-        self.wake_hub(at);
-        self.turn(at, events)
-    }
-
-    /// One piece of work of the apply thread; what the loop hears of it.
-    fn work(&mut self, at: usize, work: ApplyWork) -> Result<Option<Event>, Refusal> {
-        if self.nodes[at].process.is_none() {
-            return Ok(None);
-        }
-        let mut answers = Vec::new();
-        match work {
-            ApplyWork::Entries { entries, waiters } => {
-                self.ledger
-                    .note(at, &entries, self.now, &mut self.tally)
-                    .map_err(Refusal::Broken)?;
-                let Some(process) = self.nodes[at].process.as_mut() else { return Ok(None) };
-                process.machine.apply(&entries, &waiters, &mut answers)?;
-            }
-            ApplyWork::Query(query) => self.answer_query(at, query, &mut answers)?,
-            ApplyWork::ReadLog(read) => self.ask_log(at, LogRequest::Read(read)),
-            ApplyWork::SendSnapshot(request) => return Ok(self.send_snapshot(at, &request)),
-            ApplyWork::CancelSnapshots => self.cancel_snapshots(at),
-            ApplyWork::InstallSnapshot(snapshot) => return self.install(at, &snapshot).map(Some),
-        }
-        answers
-            .into_iter()
-            .try_for_each(|answer| self.answered(at, answer))
-            .map_err(Refusal::Broken)?;
-        Ok(None)
-    }
-
-    /// The apply thread answers a query, or leaves its values to another thread.
-    fn answer_query(
-        &mut self,
-        at: usize,
-        query: PendingQuery,
-        answers: &mut Vec<Reply>,
-    ) -> Result<(), Refusal> {
-        let now = self.now;
-        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
-        let PendingQuery { waiter: request_id, query, term, deadline } = query;
-        match query {
-            Query::Range(range) => {
-                match process.machine.read(request_id, &range, term, may_read(deadline, now)) {
-                    Read::Done(reply) => answers.push(reply),
-                    Read::Pending(found) if found.is_complete() => {
-                        answers.push(found.answer(Ok(()))?);
-                    }
-                    Read::Pending(found) => {
-                        process.unread.push((found, deadline));
-                        let takes = self.rng.around(Duration::from_millis(4));
-                        self.schedule(at, takes, Step::ReadValues);
-                    }
-                }
-            }
-            Query::Status(status) => {
-                let status = status.expect("the loop has completed it");
-                answers.push(process.machine.status(request_id, *status));
-            }
-            Query::Digests(difference) => {
-                answers.push(process.machine.digests(request_id, term, difference));
-            }
-            Query::Lease(query, time) => {
-                answers.push(process.machine.lease(request_id, &query, time, term));
-            }
-            Query::Transaction(bytes) => {
-                let may = may_read(deadline, now);
-                answers.push(process.machine.read_transaction(request_id, &bytes, term, may));
-            }
-            Query::Redirect(error) => answers.push(Reply { request_id, result: Err(error) }),
-            Query::Time => answers.push(process.machine.time(request_id, term)),
-            // Nobody asks for these here: a backup has a thread of its own and waits for the disk,
-            // and no simulated node serves HTTP or operators.
-            Query::Backup(_)
-            | Query::Admin(_)
-            | Query::Health(_)
-            | Query::CaughtUp
-            | Query::Auth(..)
-            | Query::Denied(_)
-            | Query::Trace(..)
-            | Query::Inspect(..) => {}
-        }
-        Ok(())
-    }
-
-    /// A thread reads the values of one of the answers that wait for them, in whichever order.
-    fn read_values(&mut self, at: usize) -> Checked {
-        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
-        if process.unread.is_empty() {
-            return Ok(());
-        }
-        let (found, deadline) = process.unread.swap_remove(self.rng.place(process.unread.len()));
-        let answer = found.answer(may_read(deadline, self.now)).map_err(|error| Violation {
-            rule: "a sound state file goes on",
-            detail: error.to_string(),
-        })?;
-        self.tally.reach("values read beside");
-        self.answered(at, answer)
-    }
-
-    /// What was applied is written behind, or it is looked for room.
-    fn save_step(&mut self, at: usize) -> Checked {
-        let is_unheard = self.plan.has(DriverMutation::StateRoomUnheard);
-        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
-        process.steps.step();
-        let mut events = Vec::new();
-        for waits in process.state_room.try_iter() {
-            process.state_waits = waits;
-            if waits {
-                self.tally.reach("state files without room");
-            }
-            if waits || !is_unheard {
-                events.push(Event::StateRoom(waits));
-            }
-        }
-        let store = process.machine.store();
-        if let Err(error) = store.check() {
-            let rule = "a sound state file goes on";
-            return Err(Violation { rule, detail: error.to_string() });
-        }
-        let stored = process.machine.stored();
-        events.extend(process.reports.newly_stored(stored, 1).map(Event::Stored));
-        process.is_saving = process.machine.stored() < process.machine.applied();
-        let (goes_on, waits) = (process.is_saving, process.state_waits);
-        if goes_on {
-            let pause = self.rng.between(Duration::from_millis(1), Duration::from_millis(600));
-            let takes = self.sync_time(at);
-            self.schedule(at, if waits { LOOK_FOR_ROOM_AFTER } else { pause + takes }, Step::Save);
-        }
-        self.turn(at, events)
-    }
-
     /// A server that was asked to stop has nothing left to do but what is under way already.
     fn finish(&mut self, at: usize) -> Checked {
         let Some(process) = self.process(at) else { return Ok(()) };
@@ -498,25 +298,19 @@ impl World {
             let done = process.log.serve(first, next, &mut |_| {});
             done.map_err(|error| failed_log(&error))?;
         }
-        while let Some(work) = self.process(at).and_then(|process| process.works.pop_front()) {
-            match self.work(at, work) {
-                Ok(_) => {}
-                Err(Refusal::System(_)) => break,
-                Err(Refusal::Broken(violation)) => return Err(violation),
-            }
+        match self.work_off(at) {
+            Ok(_) => {}
+            Err(Refusal::System(why)) => return self.give_up(at, &why),
+            Err(Refusal::Broken(violation)) => return Err(violation),
         }
-        while self.process(at).is_some_and(|process| !process.unread.is_empty()) {
-            self.read_values(at)?;
-        }
+        let Some(process) = self.process(at) else { return Ok(()) };
+        process.applier.finish_sweeps();
+        process.applier.reject_pending();
+        self.deliver_replies(at)?;
         self.check_all_answered(at)?;
         self.note(|| format!("node {} has stopped", at + 1));
         self.end(at, End::Stop)
     }
-}
-
-/// Whether a read is still waited for.
-fn may_read(deadline: Deadline, now: Time) -> Result<(), kv_proto::RpcError> {
-    deadline.check(now).map_err(|why| read_error(&why))
 }
 
 fn failed_log(error: &dyn std::fmt::Display) -> Violation {

@@ -4,18 +4,23 @@
 //! 1. A watch gets every event once, in order, after the confirmation of its creation.
 //! 2. The revision of an answer never falls, and no event at or below it comes later.
 //! 3. A watch ends as compacted only if a revision that it needs is compacted.
+//! 4. A watch ends before the first event after its user has lost the right.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use kv_proto::{Event, EventKind, Principal, Revision, Watch, WatchEnd, WatchReply};
-use kv_server::testing::{Answer, ClientId, WatchCall};
+use kv_node::admission::Admitted;
+use kv_node::watches::{Answer, ClientId};
+use kv_proto::{
+    Caller, Event, EventKind, Revision, Rpc, RpcError, RpcRequest, Watch, WatchEnd, WatchReply,
+};
 
 use super::Tally;
-use super::ledger::Ledger;
+use super::ledger::{ALL_KEYS, Ledger, Needs};
 use super::plan::Plan;
 use super::schedule::ScheduledEvent;
+use super::users;
 use super::workload::revision_near;
 use super::world::World;
 use crate::rng::Rng;
@@ -40,6 +45,8 @@ struct Watcher {
     id: u64,
     at: usize,
     start: u64,
+    caller: Caller,
+    sender: users::Sender,
     /// Its `from` is the first revision that is not reported completely.
     watch: Watch,
     /// The number of events that have arrived from there on.
@@ -87,13 +94,13 @@ impl World {
         match (watcher.map(|it| it.watch.clone()), choice) {
             (None, _) | (_, Some(0)) => {
                 let watch = self.draw_watch();
-                self.begin_watch(place, watch);
+                self.begin_watch(place, watch)?;
             }
             (Some(watch), _) if !is_connected || choice == Some(1) => {
                 self.tally.reach("watches resumed");
-                self.begin_watch(place, watch);
+                self.begin_watch(place, watch)?;
             }
-            (_, Some(2..6)) => self.call_hub(place, WatchCall::Progress),
+            (_, Some(2..6)) => self.call_hub(place, Rpc::WatchProgress),
             _ => {}
         }
         // Answers were dropped, so windows may have room.
@@ -102,12 +109,16 @@ impl World {
     }
 
     fn fetch(&mut self, place: usize) -> Checked {
+        // On a full disk, a compaction also drops the events of its own revision.
+        let (compacted, was_full) =
+            (self.ledger.copy().compacted_revision(), self.nodes.iter().any(|it| it.was_small));
+        let oldest = if was_full { compacted.next() } else { compacted };
         while let Some(watcher) = &mut self.watchers.all[place]
             && let Some(Answer { id, header, reply, .. }) = watcher.unfetched.pop_front()
         {
             let (revision, reply) = (header.revision, WatchReply::from(reply));
             self.trace.note(self.now, || format!("watch {id} at {revision}: {}", brief(&reply)));
-            watcher.take(revision, &reply, &self.ledger, &mut self.tally)?;
+            watcher.take(revision, &reply, oldest, &self.ledger, &mut self.tally)?;
             if matches!(reply, WatchReply::Ended(_)) {
                 self.watchers.all[place] = None;
             }
@@ -122,35 +133,40 @@ impl World {
         let near = revision_near(rng, copy.revision());
         watch.options.from = rng.pick(&[None, Some(near), Some(copy.compacted_revision())]);
         watch.options.prev = rng.coin();
+        watch.options.progress = rng.coin();
         let kind = rng.pick(&[EventKind::Put, EventKind::Delete]);
         watch.options.only = rng.chance(200).then_some(kind);
         watch
     }
 
     /// Replaces the watch of a watcher by this one, on any node.
-    fn begin_watch(&mut self, place: usize, watch: Watch) {
-        self.call_hub(place, WatchCall::Cancel);
+    fn begin_watch(&mut self, place: usize, watch: Watch) -> Checked {
+        self.call_hub(place, Rpc::EndWatch);
+        self.watchers.all[place] = None;
         self.watchers.last_id += 1;
         let (id, at) = (self.watchers.last_id, self.watchers.rng.place(self.nodes.len()));
-        self.note(|| format!("watch {id} asks node {} for {watch:?}", at + 1));
-        let (start, unfetched) = (self.nodes[at].starts, VecDeque::new());
-        let call = WatchCall::Create(watch.clone(), Principal::Anonymous);
+        let user = self.users.any();
+        let Some((caller, sender)) = self.identify(at, user)? else { return Ok(()) };
+        self.note(|| format!("watch {id} asks node {} for {watch:?} as {sender:?}", at + 1));
+        let (start, call) = (self.nodes[at].starts, Rpc::Watch(watch.clone()));
+        let (received, reported, unfetched) = Default::default();
         self.watchers.all[place] =
-            Some(Watcher { id, at, start, watch, received: 0, reported: None, unfetched });
+            Some(Watcher { id, at, start, caller, sender, watch, received, reported, unfetched });
         self.call_hub(place, call);
+        Ok(())
     }
 
-    fn call_hub(&self, place: usize, call: WatchCall) {
-        let Some(watcher) = &self.watchers.all[place] else { return };
-        let Some(process) = &self.nodes[watcher.at].process else { return };
+    fn call_hub(&mut self, place: usize, call: Rpc<'_>) {
+        let Some(Watcher { id, at, caller, .. }) = self.watchers.all[place] else { return };
+        let Some(process) = &self.nodes[at].process else { return };
+        let Ok(Admitted::Watch(call)) = self.admit(at, caller, RpcRequest::new(id, 0, call)) else {
+            // It is denied, and the watcher tries something else.
+            self.watchers.all[place] = None;
+            return;
+        };
         let outlet = self.watchers.outlet.clone();
         let outlet = Box::new(move |answer| _ = outlet.send(answer));
-        process.hub.watches().call(
-            ClientId::Connection(place as u64 / 2),
-            watcher.id,
-            call,
-            outlet,
-        );
+        process.hub.watches().call(ClientId::Connection(place as u64 / 2), id, call, outlet);
     }
 }
 
@@ -164,17 +180,29 @@ impl Watcher {
             .skip(self.received)
     }
 
-    /// Checks an answer with this revision in its header.
+    /// Checks an answer with this revision in its header. The events from `oldest` on are kept.
     fn take(
         &mut self,
         revision: Revision,
         reply: &WatchReply,
+        oldest: Revision,
         ledger: &Ledger,
         tally: &mut Tally,
     ) -> Checked {
         let (id, from) = (self.id, *self.watch.options.from.get_or_insert(revision.next()));
         let detail = || format!("watch {id} needs {from}, and gets {} at {revision}", brief(reply));
         let is_first = self.reported.is_none();
+        if let WatchReply::Ended(WatchEnd::Failed(error)) = reply {
+            let may_fail = match RpcError::from(error.clone()) {
+                // The node has not caught up with its cluster in time.
+                RpcError::Timeout { .. } => is_first,
+                error => error.is_denial() && ledger.rights().number() > 0,
+            };
+            if !is_first {
+                tally.reach("watches ended by a revocation");
+            }
+            return check(may_fail, "a watch fails only for a reason", detail);
+        }
         check(is_first == (*reply == WatchReply::Created), "a watch is confirmed first", detail)?;
         match reply {
             WatchReply::Created => {
@@ -183,7 +211,7 @@ impl Watcher {
             }
             WatchReply::Ended(end) => {
                 tally.reach("watches compacted");
-                let lost = from.next()..=ledger.copy().compacted_revision();
+                let lost = from.next()..=oldest;
                 let must =
                     matches!(end, WatchEnd::Compacted { compacted } if lost.contains(compacted));
                 return check(must, "a watch ends only if its history is compacted", detail);
@@ -211,6 +239,16 @@ impl Watcher {
     }
 
     fn check_events(&self, events: &[Event], ledger: &Ledger) -> Checked {
+        if let Some(last) = events.last() {
+            let read = match *self.watch.range_end {
+                [] => self.watch.key[0],
+                [0] => ALL_KEYS,
+                [end, ..] => end - 1,
+            };
+            let mut later = ledger.rights().during(last.kv.mod_revision, ledger.copy().revision());
+            let may = later.any(|it| it.permit(self.sender, Needs::Keys { read, write: None }));
+            check(may, "nobody watches without the right", || format!("watch {}", self.id))?;
+        }
         let mut missing = self.missing(ledger).cloned();
         events.iter().try_for_each(|event| {
             let mut due = missing.next();

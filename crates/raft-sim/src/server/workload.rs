@@ -4,6 +4,7 @@ use kv_proto::{Compact, Consistency, LeaseChange, LeaseId, Revision};
 
 use super::asked::{Change, LEASES, What};
 use super::plan::Workload;
+use super::read::{Read, Selection};
 use crate::rng::Rng;
 
 impl Workload {
@@ -58,11 +59,11 @@ fn read(rng: &mut Rng, key: u8, seen: Revision) -> What {
         1 => What::Digests,
         2 => What::Leases,
         3..5 => What::GuardedRead { key, seen },
-        _ => What::Read {
-            key: rng.chance(700).then_some(key),
-            revision: rng.chance(300).then_some(seen),
-            consistency,
-        },
+        _ => {
+            let (all, page, one) = (Selection::All, Selection::Page(0), Selection::Key(key));
+            let selection = rng.pick(&[all, all, Selection::Sorted, page, page, one, one, one]);
+            What::Read(Read { selection, revision: rng.chance(300).then_some(seen), consistency })
+        }
     }
 }
 

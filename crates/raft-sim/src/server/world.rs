@@ -1,15 +1,16 @@
 //! [`World`]: a whole cluster of servers, their clients and their faults, on one thread.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use kv_proto::FEATURE_LEVEL;
-use kv_server::testing::Event;
+use kv_node::replica::Event;
 use raft_core::{Message, Position, Time};
 
 use super::Tally;
 use super::clients::Clients;
 use super::faults::{self, FaultEnd};
+use super::host::{SimClock, lock};
 use super::ledger::Ledger;
 use super::node::{End, Node, Refusal, client_address};
 use super::plan::Plan;
@@ -17,6 +18,7 @@ use super::recovery::Recovery;
 use super::schedule::{Schedule, ScheduledEvent};
 use super::sessions::Sessions;
 use super::snapshots::{Receipt, Transfer};
+use super::users::Users;
 use super::watchers::{WATCHERS, Watchers};
 use crate::network::{self, Network};
 use crate::node::seat;
@@ -33,6 +35,8 @@ const MAX_STEPS: u64 = 3_000_000;
 pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) now: Time,
+    /// Shows `now` to the nodes.
+    clock: Arc<SimClock>,
     /// How many things have happened.
     pub(super) steps: u64,
     pub(super) schedule: Schedule,
@@ -43,6 +47,7 @@ pub(super) struct World {
     /// The size of every command that was written to a log.
     pub(super) command_bytes: BTreeMap<Position, usize>,
     pub(super) sessions: Sessions,
+    pub(super) users: Users,
     pub(super) watchers: Watchers,
     pub(super) rng: Rng,
     /// Draws the changes of the members.
@@ -65,14 +70,16 @@ impl World {
         let lateness = Duration::from_secs(1);
         Self {
             now: Time::ZERO,
+            clock: Arc::new(SimClock(Mutex::new(Time::ZERO))),
             steps: 0,
             schedule: Schedule::default(),
             nodes: (0..plan.nodes + plan.spares).map(|at| Node::new(plan, at)).collect(),
             network: network::with(plan.seed, plan.network, plan.faults, lateness),
             clients: Clients::new(plan),
-            ledger: Ledger::new(plan.sizes.revisions),
+            ledger: Ledger::new(&plan.sizes),
             command_bytes: BTreeMap::new(),
             sessions: Sessions::new(plan),
+            users: Users::new(plan),
             watchers: Watchers::new(plan),
             rng: faults::rng(plan.seed),
             operator: Rng::new(plan.seed, "operator"),
@@ -100,10 +107,16 @@ impl World {
         if self.plan.spares > 0 {
             self.later(self.plan.gap, ScheduledEvent::Operate);
         }
+        if self.plan.has_users {
+            self.administer()?;
+        }
+        self.later(self.plan.span / 6, ScheduledEvent::Upgrade);
         self.pass(self.plan.span)?;
         self.begin_recovery()?;
         while !self.happen()? {}
-        self.aftermath()
+        self.aftermath()?;
+        (0..self.nodes.len()).for_each(|at| self.count_reads(at));
+        Ok(())
     }
 
     /// Lets this much time pass.
@@ -122,6 +135,7 @@ impl World {
             return Err(Violation { rule: "a cluster is never still for ever", detail });
         };
         (self.now, self.steps) = (at, self.steps + 1);
+        *lock(&self.clock.0) = at;
         if self.steps > MAX_STEPS {
             let detail = format!("at {at:?}");
             return Err(Violation { rule: "a run comes to its end", detail });
@@ -138,11 +152,14 @@ impl World {
             ScheduledEvent::ClientTimeout(number) => self.time_out(number),
             ScheduledEvent::Piece(transfer) => self.piece(transfer)?,
             ScheduledEvent::Operate => self.operate()?,
+            ScheduledEvent::Administer => self.administer()?,
+            ScheduledEvent::Upgrade => self.upgrade_next()?,
             ScheduledEvent::Strike => self.strike()?,
             ScheduledEvent::FaultEnd(end) => self.heal(&end)?,
             ScheduledEvent::Probe => return self.probe(),
         }
         self.hand_out_receipts()?;
+        self.check_level()?;
         Ok(false)
     }
 
@@ -189,8 +206,7 @@ impl World {
         if self.nodes[at].process.is_some() || !self.nodes[at].is_used {
             return Ok(());
         }
-        let (plan, now) = (&self.plan, self.now);
-        match self.nodes[at].start(plan, now) {
+        match self.nodes[at].start(&self.plan, &self.clock) {
             Ok(()) => {}
             Err(Refusal::System(why)) if self.nodes[at].is_bounded => {
                 self.tally.reach("starts without room");
@@ -212,8 +228,10 @@ impl World {
         }
         self.note(|| format!("node {} starts", at + 1));
         let Some(process) = &self.nodes[at].process else { return Ok(()) };
-        self.ledger.check_digest(at, process.machine.store().digest())?;
-        self.turn(at, Vec::new())?;
+        self.ledger.check_digest(at, process.applier.store().digest())?;
+        self.schedule_check(at);
+        // It has at least the notice of its settings, so the loop gets its first turn.
+        self.collect(at, Vec::new())?;
         self.connect(at)
     }
 
@@ -223,9 +241,9 @@ impl World {
         let others: Vec<usize> = (0..self.nodes.len()).filter(running).collect();
         for other in others {
             for (node, peer) in [(at, other), (other, at)] {
-                let peer = self.nodes[peer].id;
+                let (peer, feature_level) = (self.nodes[peer].id, self.nodes[peer].level);
                 let client_address = Some(client_address(peer));
-                let introduced = Event::Introduced { peer, feature_level: FEATURE_LEVEL };
+                let introduced = Event::Introduced { peer, feature_level };
                 self.turn(node, vec![introduced, Event::Connected { peer, client_address }])?;
             }
         }
@@ -238,6 +256,7 @@ impl World {
             return Ok(());
         };
         self.note(|| format!("the process of node {} ends: {end:?}", at + 1));
+        self.count_reads(at);
         self.break_transfers(at);
         self.nodes[at].end(end, &mut self.rng);
         self.forget_requests(at, start)?;
@@ -248,6 +267,19 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Adds what the reads of a process have reached to the tally, at its end.
+    fn count_reads(&mut self, at: usize) {
+        let Some(process) = &self.nodes[at].process else { return };
+        let counts = process.applier.read_counts();
+        for (what, count) in [
+            ("reads that waited for memory", counts.waited_for_memory),
+            ("reads in slices", counts.sliced),
+            ("long reads that waited for their turn", counts.waited_for_turn),
+        ] {
+            (0..count).for_each(|_| self.tally.reach(what));
+        }
     }
 
     /// A server is asked to stop, and is started again some time after it has.

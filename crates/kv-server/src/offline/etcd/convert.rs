@@ -8,6 +8,8 @@ use std::path::Path;
 
 use addresses::Address;
 use etcd_file::{Member, ReadError, Version, WalSummary};
+use kv_node::members::Members;
+use kv_node::snapshots::write_members;
 use kv_proto::auth::AuthCommand;
 use kv_proto::lease::MAX_TTL_MILLIS;
 use kv_proto::{
@@ -19,10 +21,8 @@ use log::error;
 use raft_storage::FileDisk;
 
 use super::{Database, addresses, explain};
-use crate::config::Members;
 use crate::offline::bootstrap::ClusterOrigin;
 use crate::offline::{OfflineError, files};
-use crate::snapshots::write_members;
 
 /// The directory of the files until all of them are complete.
 const CONVERTING: &str = "converting";

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use addresses::Address;
 use etcd_file::Member;
+use kv_node::members::Members;
 use log::info;
 use raft_core::NodeId;
 use raft_lifecycle::Marks;
@@ -35,7 +36,7 @@ use raft_node::life_cycle::Markers;
 use self::choice::{Found, Step};
 use self::offer::{Offer, Response, TIMEOUT};
 use super::waiting::Waiting;
-use crate::config::{Members, Settings};
+use crate::config::Settings;
 use crate::offline::etcd::{Conversion, Database, addresses, is_unfinished};
 
 /// The pause between two rounds of requests.

@@ -1,4 +1,4 @@
-//! Single watches. [`crate::watches`] has those that stall, and those that resume elsewhere.
+//! Single watches. [`kv_node::watches`] has those that stall, and those that resume elsewhere.
 
 use kv_proto::{
     Delete, Event, EventKind, Import, ImportedChange, ImportedPut, LeaseCommand, Put, Revision,

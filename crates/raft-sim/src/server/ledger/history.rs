@@ -1,20 +1,23 @@
 //! [`History`]: every state of the keys, and the events in between. It is never compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kv_proto::{Bytes, Event, EventKind, KeyValue, Revision};
+use raft_core::Time;
 
 /// All revisions.
 #[derive(Debug, Default)]
 pub(in crate::server) struct History {
     states: BTreeMap<Revision, Vec<KeyValue>>,
+    created_at: BTreeMap<Revision, Time>,
     events: Vec<Event>,
 }
 
 impl History {
     /// Adds the next revision. Its events are in the order of their keys, as the operations of all
     /// simulated transactions are.
-    pub(super) fn push(&mut self, revision: Revision, pairs: Vec<KeyValue>) {
+    pub(super) fn push(&mut self, revision: Revision, pairs: Vec<KeyValue>, now: Time) {
         let before = self.states.values().next_back().map_or(&[][..], Vec::as_slice);
         let keys: BTreeSet<_> = before.iter().chain(&pairs).map(|pair| &pair.key).collect();
         for key in keys {
@@ -27,6 +30,12 @@ impl History {
             self.events.push(Event::new(kind, pair, old.cloned()));
         }
         self.states.insert(revision, pairs);
+        self.created_at.insert(revision, now);
+    }
+
+    /// Returns how long ago the first node reached a revision.
+    pub(super) fn age(&self, revision: Revision, now: Time) -> Duration {
+        self.created_at.get(&revision).map_or(Duration::ZERO, |at| now.since(*at))
     }
 
     /// Returns the pairs at a revision.

@@ -1,18 +1,22 @@
 //! [`Ledger`]: what the cluster has done, as a single copy would have done it, and what every node
 //! and every answer is held to.
 //!
-//! `requests` checks that answers are linearizable. The single copy is a real store, so `leases`
-//! and `outcomes` check its rules in turn, and `history` remembers what it has compacted.
+//! `requests` checks that answers are linearizable. The single copy is a real store, so `leases`,
+//! `outcomes` and `rights` check its rules in turn, and `history` remembers what it has compacted.
 
 mod history;
 mod leases;
 mod outcomes;
 mod requests;
+mod rights;
 
 use std::collections::BTreeMap;
 
-use kv_proto::{Limits, MemberRecord, MemberRecords, Revision, Wanted};
-use kv_server::testing::{read_members, write_members};
+use kv_node::snapshots::{read_members, write_members};
+use kv_proto::{
+    Compact, FEATURE_LEVEL, Limits, LogCommand, MemberRecord, MemberRecords, Principal, Revision,
+    RpcReply, Wanted, Write,
+};
 use kv_store::{Applied, Position, Retention, Store};
 use raft_core::{ClusterConfig, Command, Entries, Entry, NodeId, Payload, Time};
 
@@ -21,10 +25,13 @@ use self::leases::Leases;
 pub(super) use self::outcomes::KEPT_MILLIS;
 use self::outcomes::Outcomes;
 use self::requests::{Origin, Requests};
+pub(super) use self::rights::{ALL_KEYS, Needs, RightsHistory};
 use super::Tally;
-use super::asked::{self, What};
+use super::asked::What;
 use super::node::bootstrap_members;
-use super::plan::Plan;
+use super::plan::{Plan, Sizes};
+use super::read::Selection;
+use super::users::Sender;
 use crate::violation::{Checked, Violation, check};
 
 /// The log as it was applied, and what came of it.
@@ -39,13 +46,17 @@ pub(super) struct Ledger {
     history: History,
     leases: Leases,
     outcomes: Outcomes,
+    rights: RightsHistory,
+    sizes: Sizes,
+    /// A new feature level that was not checked yet, and whether it came with the first command.
+    rise: Option<(u32, bool)>,
     /// Who led in which term.
     leaders: BTreeMap<u64, u64>,
 }
 
 impl Ledger {
-    pub(super) fn new(revisions: u64) -> Self {
-        let retention = Retention { revisions, ..Retention::default() };
+    pub(super) fn new(sizes: &Sizes) -> Self {
+        let retention = Retention { revisions: sizes.revisions, ..Retention::default() };
         Self {
             copy: Store::with_retention(Limits::default(), retention),
             entries: Vec::new(),
@@ -54,6 +65,9 @@ impl Ledger {
             history: History::default(),
             leases: Leases::default(),
             outcomes: Outcomes::default(),
+            rights: RightsHistory::default(),
+            sizes: sizes.clone(),
+            rise: None,
             leaders: BTreeMap::new(),
         }
     }
@@ -100,28 +114,104 @@ impl Ledger {
 
     fn apply(&mut self, at: Position, command: &Command, now: Time, tally: &mut Tally) -> Checked {
         let (before, leases_before) = (self.copy.revision(), self.leases.count());
+        let (level, had_alarm) =
+            (self.copy.cluster().feature_level, !self.copy.alarms().is_empty());
+        let needed = LogCommand::feature_level(command);
         let answer = self.copy.apply(at, command).map_err(broken)?;
         let (revision, origin) = (self.copy.revision(), self.requests.origin(command));
+        self.follow_level(level, needed, origin)?;
         // A tick may create several revisions. Those that a new timeline skips are compacted.
         for created in before.next().max(self.copy.compacted_revision()).get()..=revision.get() {
             let created = Revision::new(created);
-            let all = self.copy.range(&asked::range(None, Some(created))).map_err(broken)?;
-            self.history.push(created, all.kvs);
-            if origin.is_none() {
+            let all = self.copy.range(&Selection::All.range(Some(created))).map_err(broken)?;
+            self.history.push(created, all.kvs, now);
+            // Lower levels end all leases of a tick in one revision.
+            if origin.is_none() && level == FEATURE_LEVEL {
                 Leases::check_expiry(self.history.events_from(created))?;
             }
         }
+        self.check_alarm(had_alarm, before, tally)?;
         self.requests.observe(command, &answer, &self.copy)?;
-        self.leases.observe(&self.copy, origin, now, tally)?;
+        let is_denied = answer.result.as_ref().is_err_and(kv_proto::RpcError::is_denial);
+        self.leases.observe(&self.copy, origin.filter(|_| !is_denied), now, tally)?;
         self.leases.check_keys(self.history.at(revision))?;
         let Some(Origin { what, .. }) = origin else {
             if revision != before {
                 tally.reach("keys expired");
             }
-            return Ok(());
+            return self.check_own_compaction(command, now, tally);
         };
         let has_changed = revision != before || self.leases.count() != leases_before;
+        if has_changed || answer.result.is_ok() && what.owner().is_none() {
+            self.check_sender(command, what)?;
+        }
+        if let (What::Users(change), Ok(RpcReply::Applied)) = (what, &answer.result) {
+            self.rights.push(revision, change);
+        }
+        if is_denied {
+            // It is not the outcome of a write with an identity.
+            tally.reach("writes denied when they were applied");
+            return check(!has_changed, "a denied write changes nothing", || format!("{what:?}"));
+        }
         self.outcomes.observe(what, &answer, has_changed, self.copy.clock().now, tally)
+    }
+
+    /// Checks the level that a client's command has needed, and notes a rise.
+    fn follow_level(&mut self, before: u32, needed: u32, origin: Option<Origin>) -> Checked {
+        let level = self.copy.cluster().feature_level;
+        if level > before {
+            let is_first = !self.entries.iter().any(|it| matches!(it.payload, Payload::Command(_)));
+            self.rise = Some((level, is_first));
+        }
+        let rule = "no command enters the log before its feature level";
+        check(origin.is_none() || needed <= level, rule, || format!("{origin:?} at level {level}"))
+    }
+
+    /// Checks the revisions after `before`, which were created with an alarm or without.
+    fn check_alarm(&self, had_alarm: bool, before: Revision, tally: &mut Tally) -> Checked {
+        if had_alarm == self.copy.alarms().is_empty() {
+            tally.reach(if had_alarm { "alarms cleared" } else { "alarms raised" });
+        }
+        let mut events = self.history.events_from(before.next()).iter();
+        let put = events.find(|event| had_alarm && event.kind == kv_proto::EventKind::Put);
+        check(put.is_none(), "nothing is put while the alarm is raised", || format!("{put:?}"))
+    }
+
+    /// Checks a command of a leader, if it is a compaction.
+    fn check_own_compaction(&self, command: &Command, now: Time, tally: &mut Tally) -> Checked {
+        let Ok(LogCommand::Write(Write::Command(kv_proto::Command::Compact(Compact::Revision(
+            oldest,
+        ))))) = LogCommand::decode(command)
+        else {
+            return Ok(());
+        };
+        let Sizes { revisions, keep_time, .. } = self.sizes;
+        let are_too_many = oldest.get() + revisions <= self.copy.revision().get();
+        let is_old = !keep_time.is_zero() && self.history.age(oldest, now) >= keep_time;
+        tally.reach(if are_too_many { "compactions by number" } else { "compactions by age" });
+        check(are_too_many || is_old, "history is kept as long as the settings say", || {
+            format!("the leader compacts to {oldest} at {}", self.copy.revision())
+        })
+    }
+
+    /// Checks that somebody with the right has sent a command that took effect.
+    fn check_sender(&self, command: &Command, what: What) -> Checked {
+        // A leader may propose the same compaction or removal by itself.
+        let may_be_own = Principal::split(command).0 == Principal::Node && !what.is_only_asked();
+        let Some(needs) = Needs::of(what).filter(|_| !may_be_own) else { return Ok(()) };
+        let (rights, senders) = (self.rights.current(), self.requests.senders(command));
+        let is_permitted = senders.iter().any(|sender| rights.permit(*sender, needs));
+        check(is_permitted, "nobody writes without the right", || {
+            format!("{what:?} of {senders:?} takes effect with {rights:?}")
+        })
+    }
+
+    pub(super) fn take_rise(&mut self) -> Option<(u32, bool)> {
+        self.rise.take()
+    }
+
+    pub(super) fn rights(&self) -> &RightsHistory {
+        &self.rights
     }
 
     /// The members after the last applied entry.
@@ -173,8 +263,9 @@ impl Ledger {
     }
 
     /// A client sends a request.
-    pub(super) fn open(&mut self, number: usize, what: What, now: Time) {
-        self.requests.open(number, Origin { what, sent: self.leases.real_time(now) }, &self.copy);
+    pub(super) fn open(&mut self, number: usize, what: What, sender: Sender, now: Time) {
+        let origin = Origin { what, sent: self.leases.real_time(now) };
+        self.requests.open(number, origin, sender, &self.copy);
     }
 
     /// Returns whether this answer to an open request is linearizable.

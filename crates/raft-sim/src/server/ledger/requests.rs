@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_proto::{RpcReply, Transaction};
-use kv_server::testing::{Call, Query};
+use kv_node::replica::{Call, Query};
+use kv_proto::{Principal, RpcReply, Transaction};
 use kv_store::{Applied, Store};
-use raft_core::Command;
 
 use crate::server::asked::What;
+use crate::server::users::Sender;
 use crate::violation::{Checked, check};
 
 /// The open requests, and all commands that were ever sent.
@@ -21,8 +21,16 @@ use crate::violation::{Checked, check};
 pub(super) struct Requests {
     /// Each with the answers that it may get, by number.
     open: BTreeMap<usize, (Call, Vec<Applied>)>,
-    /// Each with the number of its copies that were neither refused nor applied.
-    commands: BTreeMap<Command, (Origin, u64)>,
+    /// By their bytes, without the envelope that names the sender.
+    commands: BTreeMap<Vec<u8>, Sent>,
+}
+
+#[derive(Debug)]
+struct Sent {
+    origin: Origin,
+    /// The number of its copies that were neither refused nor applied.
+    copies: u64,
+    senders: Vec<Sender>,
 }
 
 /// The first request with some command.
@@ -34,14 +42,16 @@ pub(super) struct Origin {
 }
 
 impl Requests {
-    pub(super) fn open(&mut self, number: usize, origin: Origin, copy: &Store) {
+    pub(super) fn open(&mut self, number: usize, origin: Origin, sender: Sender, copy: &Store) {
         let call = origin.what.call(number as u64);
         let answers = match &call {
+            Call::Read(Query::Auth(_)) => return,
             Call::Read(query) => vec![read(copy, query)],
-            // Leaders issue changes of the members as well, so their copies cannot be counted.
-            Call::Write(_) if origin.what.changes_members() => Vec::new(),
             Call::Write(command) => {
-                self.commands.entry(command.clone()).or_insert((origin, 0)).1 += 1;
+                let first = || Sent { origin, copies: 0, senders: Vec::new() };
+                let sent = self.commands.entry(bare(command).to_vec()).or_insert_with(first);
+                sent.copies += 1;
+                sent.senders.push(sender);
                 Vec::new()
             }
             // A node answers from its own state, however old that is.
@@ -50,16 +60,21 @@ impl Requests {
         self.open.insert(number, (call, answers));
     }
 
-    pub(super) fn origin(&self, command: &Command) -> Option<Origin> {
-        self.commands.get(command).map(|(origin, _)| *origin)
+    pub(super) fn origin(&self, command: &[u8]) -> Option<Origin> {
+        self.commands.get(bare(command)).map(|sent| sent.origin)
+    }
+
+    /// Returns everybody who has sent this command.
+    pub(super) fn senders(&self, command: &[u8]) -> &[Sender] {
+        self.commands.get(bare(command)).map_or(&[], |sent| &sent.senders)
     }
 
     /// Notes that the single copy has applied a command.
-    pub(super) fn observe(&mut self, command: &Command, answer: &Applied, copy: &Store) -> Checked {
+    pub(super) fn observe(&mut self, command: &[u8], answer: &Applied, copy: &Store) -> Checked {
         for (call, answers) in self.open.values_mut() {
             match call {
                 Call::Read(query) => answers.push(read(copy, query)),
-                Call::Write(own) if own == command => answers.push(answer.clone()),
+                Call::Write(own) if bare(own) == bare(command) => answers.push(answer.clone()),
                 _ => {}
             }
         }
@@ -69,7 +84,14 @@ impl Requests {
     /// Returns whether an open request may get this answer. An error has no revision.
     pub(super) fn allows(&self, number: usize, answer: &Applied) -> bool {
         let is_same = |it: &Applied| {
-            (answer.result.is_err() || it.revision == answer.revision) && it.result == answer.result
+            (answer.result.is_err() || it.revision == answer.revision)
+                && match (&it.result, &answer.result) {
+                    // Each replica removes compacted versions at its own pace.
+                    (Ok(RpcReply::Compact(one)), Ok(RpcReply::Compact(other))) => {
+                        one.compacted == other.compacted
+                    }
+                    (one, other) => one == other,
+                }
         };
         self.open.get(&number).is_some_and(|(_, answers)| answers.iter().any(is_same))
     }
@@ -81,13 +103,19 @@ impl Requests {
         }
     }
 
-    fn use_up(&mut self, command: &Command) -> Checked {
-        let Some((origin, copies)) = self.commands.get_mut(command) else { return Ok(()) };
+    fn use_up(&mut self, command: &[u8]) -> Checked {
+        // The copies of a command that leaders issue as well cannot be counted.
+        let sent = self.commands.get_mut(bare(command)).filter(|it| it.origin.what.is_only_asked());
+        let Some(Sent { origin, copies, .. }) = sent else { return Ok(()) };
         let rule = "a request enters the log at most once, and never if it was refused";
         check(*copies > 0, rule, || format!("{origin:?}"))?;
         *copies -= 1;
         Ok(())
     }
+}
+
+fn bare(command: &[u8]) -> &[u8] {
+    Principal::split(command).1
 }
 
 fn read(copy: &Store, query: &Query) -> Applied {

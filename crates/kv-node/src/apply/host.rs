@@ -1,0 +1,80 @@
+//! [`Host`]: what the apply thread needs from the process around it.
+
+use std::io;
+use std::time::Duration;
+
+use kv_proto::admin::ReportTopic;
+use kv_proto::audit::AuditQuery;
+use kv_proto::auth::Secret;
+use kv_proto::keyring::{KeyringCall, KeyringReply};
+use kv_proto::{BackupRequest, ClusterSettings, Header, RpcError, Sending};
+use kv_store::Auth;
+use kv_store::snapshot::Snapshots;
+use raft_core::Index;
+
+use crate::auth::PasswordJob;
+use crate::replica::{Deadline, RequestId};
+
+/// No method may block for long. The defaults suit a host without certificates or a network.
+pub trait Host {
+    /// Starts a task, which responds by itself. An error is the response instead.
+    fn spawn(&mut self, task: Task) -> Result<(), RpcError>;
+
+    /// Returns a key to sign tokens with.
+    fn random_key(&mut self) -> io::Result<Secret>;
+
+    /// Records durably that the node has [caught up](super::Completeness::CatchingUp).
+    fn caught_up(&mut self);
+
+    /// Executes an authorized call of the certificate authority.
+    fn keyring(&self, _auth: &Auth, _call: KeyringCall) -> Result<KeyringReply, RpcError> {
+        Err(kv_proto::auth::AuthError::NoAuthority.into())
+    }
+
+    /// Returns how long this node's log took to sync an entry, if that is known.
+    fn sync_time(&self, _index: Index) -> Option<Duration> {
+        None
+    }
+
+    /// Returns the progress of the snapshots that this node is sending.
+    fn sending(&mut self) -> Vec<Sending> {
+        Vec::new()
+    }
+
+    /// Is called at the start, and whenever the settings in force may have changed.
+    fn follow_settings(&mut self, _values: &ClusterSettings) {}
+}
+
+/// An authorized request that would take the apply thread too long.
+#[derive(Debug)]
+pub enum Task {
+    Password(PasswordJob),
+    Audit(AuditSearch),
+    Backup(BackupTask),
+    Report(ReportTask),
+}
+
+#[derive(Debug)]
+pub struct AuditSearch {
+    pub request_id: RequestId,
+    pub header: Header,
+    pub query: AuditQuery,
+}
+
+/// A request for a piece of a backup.
+#[derive(Debug)]
+pub struct BackupTask {
+    pub request_id: RequestId,
+    pub header: Header,
+    pub request: BackupRequest,
+    pub deadline: Deadline,
+    /// With the first piece: the state that the backup shows. `None` for a store without a file.
+    pub snapshots: Option<Snapshots>,
+}
+
+#[derive(Debug)]
+pub struct ReportTask {
+    pub request_id: RequestId,
+    pub header: Header,
+    pub topic: ReportTopic,
+}

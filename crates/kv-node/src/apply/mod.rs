@@ -1,0 +1,425 @@
+//! [`Applier`]: the store behind the apply thread. It applies committed entries, and executes the
+//! queries behind them; this order makes reads linearizable.
+//!
+//! `queries` executes the queries, `notices` keeps the event loop informed, `completeness` knows
+//! whether the state may be shown, `removals` delays the response to a removal until it is final,
+//! and `host` is the way to everything slow.
+
+mod change_log;
+mod completeness;
+mod host;
+mod notices;
+mod queries;
+mod removals;
+mod revision_times;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use handoff::Sender;
+use kv_proto::admin::Membership;
+use kv_proto::{Header, RpcError, Setting};
+use kv_store::{Auth, Store, StoreError, snapshot};
+use log::error;
+use raft_core::{ClusterConfig, Entries, Index, NodeId, SendSnapshot, Snapshot, Time};
+use raft_node::replica::LogRetention;
+use raft_node::{ClusterVersion, Histogram};
+
+use self::change_log::ChangeLog;
+pub use self::completeness::Completeness;
+pub use self::host::{AuditSearch, BackupTask, Host, ReportTask, Task};
+use self::notices::Notices;
+use self::removals::Removals;
+use self::revision_times::RevisionTimes;
+use crate::maintenance::{Policy, Upkeep};
+use crate::peers::Peers;
+use crate::reads::{ReadCounts, ReadLimits, Readers, Reads};
+use crate::replica::{Event, Notice, RequestId};
+use crate::reply::{Replies, Reply};
+use crate::settings::CacheSizes;
+use crate::shared::Shared;
+use crate::snapshots::{Received, offer, read_members};
+use crate::state_machine::StateMachine;
+use crate::watches::Watches;
+
+/// The maximum number of responses that are collected before they are sent, and their size.
+const REPLIES_PER_BATCH: usize = 128;
+const BYTES_PER_BATCH: usize = 1 << 20;
+
+/// The time after which an idle thread checks the store.
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The sizes above which work is divided or waits. No result depends on them, so a simulation makes
+/// them tiny.
+#[derive(Clone, Copy, Debug)]
+pub struct Thresholds {
+    /// A deletion of more keys is swept in the background, this many at a time.
+    pub swept_keys: usize,
+    /// A slice of a long read ends after this number of keys.
+    pub slice_keys: usize,
+    pub reads: ReadLimits,
+}
+
+impl Default for Thresholds {
+    /// A sweep or a slice takes about a millisecond.
+    fn default() -> Self {
+        Self { swept_keys: 1024, slice_keys: kv_store::SLICE_KEYS, reads: ReadLimits::default() }
+    }
+}
+
+/// Everything that an [`Applier`] is made of.
+#[derive(Debug)]
+pub struct Parts<H> {
+    pub store: Store,
+    /// The header of every response, without its revision and term.
+    pub identity: Header,
+    /// The members of the cluster while the state has none.
+    pub bootstrap_members: ClusterConfig,
+    pub completeness: Completeness,
+    pub policy: Policy,
+    pub thresholds: Thresholds,
+    pub shared: Shared,
+    /// Leads to the event loop.
+    pub events: Sender<Event>,
+    pub watches: Watches,
+    pub peers: Peers,
+    pub replies: Replies,
+    pub readers: Box<dyn Readers>,
+    pub host: H,
+}
+
+/// Its methods are those of [`raft_node::Backend`]. After an error, the store may hold a
+/// half-applied entry, so the node must stop.
+#[derive(Debug)]
+pub struct Applier<H> {
+    /// Dropped before the host, because that ends the wait of a backup for space in its file.
+    state: StateMachine,
+    bootstrap_members: ClusterConfig,
+    completeness: Completeness,
+    thresholds: Thresholds,
+    shared: Shared,
+    /// The users and roles that `shared` has.
+    published_auth: Arc<Auth>,
+    notices: Notices,
+    watches: Watches,
+    peers: Peers,
+    /// The responses since the last flush.
+    batch: Vec<Reply>,
+    reads: Reads,
+    removals: Removals,
+    upkeep: Upkeep,
+    change_log: ChangeLog,
+    revision_times: RevisionTimes,
+    /// How long it took to make batches durable in the store's file.
+    commits: Arc<Histogram>,
+    host: H,
+}
+
+impl<H: Host> Applier<H> {
+    pub fn new(parts: Parts<H>) -> Self {
+        let Parts { shared, replies, thresholds, .. } = parts;
+        let mut applier = Self {
+            state: StateMachine::new(parts.store, parts.identity, shared.audit.clone()),
+            bootstrap_members: parts.bootstrap_members,
+            completeness: parts.completeness,
+            thresholds,
+            published_auth: Arc::default(),
+            notices: Notices::new(parts.events),
+            watches: parts.watches,
+            peers: parts.peers,
+            batch: Vec::new(),
+            reads: Reads::new(&shared, Arc::clone(&replies), parts.readers, thresholds.reads),
+            removals: Removals::new(replies, Arc::clone(&shared.clock)),
+            upkeep: Upkeep::new(parts.policy, shared.settings.clone(), shared.clock.now()),
+            change_log: ChangeLog::default(),
+            revision_times: RevisionTimes::default(),
+            commits: Arc::default(),
+            shared,
+            host: parts.host,
+        };
+        applier.notices.send(Notice::CompleteState(applier.completeness.is_complete()));
+        applier.adopt_store();
+        applier.follow_cluster();
+        applier
+    }
+
+    pub fn store(&self) -> &Store {
+        self.state.store()
+    }
+
+    pub fn host_mut(&mut self) -> &mut H {
+        &mut self.host
+    }
+
+    pub fn read_counts(&self) -> ReadCounts {
+        self.reads.counts()
+    }
+
+    pub fn apply(
+        &mut self,
+        entries: &Entries,
+        waiters: &[(Index, RequestId)],
+    ) -> Result<(), StoreError> {
+        let member_changes = self.store().member_changes();
+        self.state.apply(entries, waiters, &mut self.batch)?;
+        if self.store().member_changes() != member_changes {
+            self.removals.hold(entries, waiters, &mut self.batch);
+        }
+        self.publish();
+        Ok(())
+    }
+
+    pub fn must_flush(&self) -> bool {
+        self.batch.len() >= REPLIES_PER_BATCH || self.reads.batch_bytes() >= BYTES_PER_BATCH
+    }
+
+    pub fn flush(&mut self) -> Result<(), StoreError> {
+        let now = self.shared.clock.now();
+        // A failure of the store behind a read was only reported to its client so far.
+        self.check_state(now)?;
+        self.follow_cluster();
+        if self.completeness.is_replayed(self.applied()) {
+            self.finish_state();
+        }
+        self.notices.report_progress(self.state.store());
+        self.note_revision(now);
+        // Before the responses, so that the alarm precedes the next write of the same client.
+        self.report_quota(false);
+        self.reads.send(std::mem::take(&mut self.batch));
+        self.wake_watches();
+        self.work(now)
+    }
+
+    pub fn next_check_in(&self) -> Duration {
+        self.work_due_in().unwrap_or(IDLE_INTERVAL)
+    }
+
+    pub fn check(&mut self) -> Result<(), StoreError> {
+        let now = self.shared.clock.now();
+        self.check_state(now)?;
+        self.work(now)
+    }
+
+    pub fn applied(&self) -> Index {
+        Index::new(self.store().applied_index())
+    }
+
+    pub fn stored(&self) -> Index {
+        Index::new(self.store().durable().index)
+    }
+
+    pub fn is_storing(&self) -> bool {
+        // The pause while storing is too long for work that is due, and replaces `next_check_in`.
+        self.stored() < self.applied() && self.work_due_in().is_none()
+    }
+
+    pub fn snapshot(
+        &self,
+        request: &SendSnapshot,
+    ) -> Result<(Snapshot, snapshot::Snapshot), String> {
+        offer(request, self.store(), &self.bootstrap_members)
+    }
+
+    /// Replaces the state by a snapshot. `open` opens the new files, and makes them
+    /// [adopt](Store::adopt_members) the members that it is given.
+    pub fn install<E: From<StoreError>>(
+        &mut self,
+        Received { restored, missing_members }: Received,
+        open: impl FnOnce(Option<&[u8]>) -> Result<Store, E>,
+    ) -> Result<(), E> {
+        self.state.replace(|| {
+            restored.put_in_place()?;
+            open(missing_members.as_deref())
+        })?;
+        self.adopt_store();
+        self.watches.replaced(self.store());
+        Ok(())
+    }
+
+    /// Finishes the sweeps before a graceful stop. Otherwise the state file would end before their
+    /// deletions; the log has them in either case.
+    pub fn finish_sweeps(&mut self) {
+        let store = self.state.store_mut();
+        while store.has_sweeping() && store.sweep(self.thresholds.swept_keys).is_ok() {}
+    }
+
+    /// Responds to every read and removal that is still pending.
+    pub fn reject_pending(&mut self) {
+        self.reads.stop();
+        self.removals.give_up();
+    }
+
+    /// Takes a store into use, at the start and after a snapshot.
+    fn adopt_store(&mut self) {
+        let store = self.state.store_mut();
+        store.defer_deletions(self.thresholds.swept_keys);
+        store.slice_reads(self.thresholds.slice_keys);
+        let commits = Arc::clone(&self.commits);
+        store.on_commit(move |took| commits.add(took));
+        self.notices.follow(store);
+        self.publish();
+        self.follow_settings();
+        // After the settings, which may turn the audit log off.
+        self.state.resume_audit();
+    }
+
+    /// Must be called whenever the state has changed, before any response from it is sent.
+    fn publish(&mut self) {
+        let store = self.state.store();
+        self.shared.timeline.follow(store.cluster(), store.revision());
+        if !Arc::ptr_eq(&self.published_auth, store.auth()) {
+            let before = std::mem::replace(&mut self.published_auth, Arc::clone(store.auth()));
+            self.shared.auth.set(Arc::clone(store.auth()));
+            if before.is_enabled() || store.auth().is_enabled() {
+                self.offer_token_key();
+            }
+        }
+    }
+
+    fn lacks_token_key(&self) -> bool {
+        self.published_auth.is_enabled() && self.published_auth.token_key().is_none()
+    }
+
+    /// Gives the loop a key for tokens if the cluster needs one, and takes it back otherwise.
+    fn offer_token_key(&mut self) {
+        match self.lacks_token_key().then(|| self.host.random_key()).transpose() {
+            Ok(key) => self.notices.send(Notice::TokenKey(key)),
+            Err(why) => error!("nobody can log in: cannot generate a key for tokens: {why}"),
+        }
+    }
+
+    /// Passes changes of the members and the settings on.
+    fn follow_cluster(&mut self) {
+        if !self.notices.report_members(self.state.store()) {
+            return;
+        }
+        self.follow_settings();
+        self.log_changes();
+        // The members can be decoded, or this node would not have started.
+        if let Ok(membership) = self.membership() {
+            // First, because the request may have come through the node that is now disconnected.
+            self.removals.release(&membership);
+            self.peers.follow(&membership);
+        }
+    }
+
+    fn follow_settings(&mut self) {
+        let store = self.state.store_mut();
+        let values = self.shared.settings.values(&store.settings());
+        // Except for this one, every setting has a value.
+        store.keep_revisions(values.get(Setting::KeepRevisions));
+        let value = |setting| values.get(setting).unwrap_or_default();
+        store.keep_bytes(value(Setting::KeepSize));
+        store.keep_memory(value(Setting::KeepMemory));
+        let caches = CacheSizes::of(&values);
+        store.resize_caches(caches.recent, caches.read);
+        self.shared.settings.follow(&values);
+        self.shared.audit.set_size(value(Setting::AuditSize));
+        self.shared.memory.set_limit(value(Setting::MaxAnswerMemory));
+        let (entries, bytes) = (value(Setting::LogKeepEntries), value(Setting::LogKeepSize));
+        self.notices.send(Notice::LogRetention(LogRetention { entries, bytes }));
+        self.host.follow_settings(&values);
+        self.watches.follow(values);
+    }
+
+    /// Logs changes of the members and settings, except those that a node replays from the past.
+    fn log_changes(&mut self) {
+        if self.completeness.is_complete()
+            && let Ok(membership) = self.membership()
+        {
+            self.change_log.note(&membership, self.state.store().settings());
+        }
+    }
+
+    fn membership(&self) -> Result<Membership, RpcError> {
+        let store = self.store();
+        let members = read_members(store.members(), &self.bootstrap_members)
+            .map_err(|reason| RpcError::Internal { reason })?;
+        let voters = members.members().filter(|id| !members.learners.contains(id));
+        let learners = members.learners.iter().copied();
+        Ok(Membership::new(
+            store.applied_index(),
+            voters.map(NodeId::get).collect(),
+            learners.map(NodeId::get).collect(),
+            store.member_records().as_ref().clone(),
+        ))
+    }
+
+    /// Lets stale reads and watches use the state from now on.
+    fn finish_state(&mut self) {
+        if std::mem::take(&mut self.completeness) == Completeness::CatchingUp {
+            self.host.caught_up();
+        }
+        self.notices.send(Notice::CompleteState(true));
+        self.watches.open();
+        self.note_revision(self.shared.clock.now());
+        self.log_changes();
+    }
+
+    /// Records when the revision was reached, unless the node is replaying the past.
+    fn note_revision(&mut self, now: Time) {
+        let revision = self.store().revision();
+        if self.completeness.is_complete() && self.revision_times.is_new(revision) {
+            self.revision_times.note(now, revision);
+        }
+    }
+
+    fn report_quota(&mut self, repeats: bool) {
+        // A state that is being replayed may be over a quota that no longer applies.
+        if self.completeness.is_complete()
+            && let Some(notice) =
+                self.upkeep.due_alarm(self.state.store(), self.state.node_id(), repeats)
+        {
+            self.notices.send(notice);
+        }
+    }
+
+    fn check_state(&mut self, now: Time) -> Result<(), StoreError> {
+        self.store().check()?;
+        self.removals.expire(now);
+        if self.upkeep.starts_round(now) {
+            self.report_quota(true);
+            self.state.store_mut().sweep_compacted();
+            if let Some(oldest) = self.upkeep.due_compaction(now, self.state.store()) {
+                self.notices.send(Notice::ExcessHistory(oldest));
+            }
+            // A leader change may have lost the last one.
+            if self.lacks_token_key() {
+                self.offer_token_key();
+            }
+        }
+        Ok(())
+    }
+
+    /// Does a slice of the work that no request has just asked for. The thread calls it whenever it
+    /// has sent its responses, and again and again while it is idle.
+    fn work(&mut self, now: Time) -> Result<(), StoreError> {
+        if self.store().has_sweeping() {
+            self.state.store_mut().sweep(self.thresholds.swept_keys)?;
+            self.wake_watches();
+        }
+        self.reads.resume(now, &self.state)
+    }
+
+    /// Returns when [`work`](Self::work) is needed, if it is.
+    fn work_due_in(&self) -> Option<Duration> {
+        self.store().has_sweeping().then_some(Duration::ZERO).or_else(|| self.reads.due_in())
+    }
+
+    fn wake_watches(&self) {
+        self.watches.applied(self.store().position().term);
+    }
+}
+
+/// Returns the feature level and timeline of the cluster, as the store has them.
+pub fn version(store: &Store) -> ClusterVersion {
+    let cluster = store.cluster();
+    ClusterVersion { feature_level: cluster.feature_level, timeline: cluster.timeline.id() }
+}
+
+/// Returns the names that the members have announced.
+pub fn member_names(store: &Store) -> BTreeMap<NodeId, String> {
+    let profiles = store.member_profiles().0.into_iter();
+    profiles.map(|(id, profile)| (NodeId::new(id), profile.name)).collect()
+}

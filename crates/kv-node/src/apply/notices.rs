@@ -1,0 +1,57 @@
+//! [`Notices`]: tells the event loop what has changed in the state.
+
+use std::sync::Arc;
+
+use handoff::Sender;
+use kv_store::{Clock, Store};
+
+use crate::replica::{Event, Notice};
+
+/// The way to the event loop, and what it knows already.
+#[derive(Debug)]
+pub(super) struct Notices {
+    events: Sender<Event>,
+    /// `None` after a start or a snapshot, when the members may be any.
+    member_changes: Option<u64>,
+    term: u64,
+    clock: Clock,
+}
+
+impl Notices {
+    pub(super) fn new(events: Sender<Event>) -> Self {
+        Self { events, member_changes: None, term: 0, clock: Clock::default() }
+    }
+
+    pub(super) fn send(&self, notice: Notice) {
+        // An error means that the loop has stopped; then the notice is not needed.
+        let _ = self.events.send(Event::Notice(notice));
+    }
+
+    /// Follows a store that was just opened. It reports by itself when its disk is full.
+    pub(super) fn follow(&mut self, store: &Store) {
+        self.member_changes = None;
+        let events = self.events.clone();
+        store.on_full_disk(move |waits| _ = events.send(Event::StateRoom(waits)));
+    }
+
+    /// Reports the members if they or the settings have changed, and returns whether they have.
+    pub(super) fn report_members(&mut self, store: &Store) -> bool {
+        let changes = store.member_changes();
+        let have_changed = self.member_changes.replace(changes) != Some(changes);
+        if have_changed {
+            self.send(Notice::Members(Arc::clone(store.member_records())));
+        }
+        have_changed
+    }
+
+    /// Reports a new term, and the store's clock. Must follow the report of the members.
+    pub(super) fn report_progress(&mut self, store: &Store) {
+        let (term, clock) = (store.position().term, store.clock());
+        if std::mem::replace(&mut self.term, term) != term {
+            self.send(Notice::AppliedTerm(term));
+        }
+        if std::mem::replace(&mut self.clock, clock) != clock {
+            self.send(Notice::Clock(clock));
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Executes the queries that the event loop has queued behind the entries that they must see.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_proto::admin::{self, Health, Trace};
+use kv_proto::auth::{AuthCall, AuthError, AuthReply, Credentials, Secret};
+use kv_proto::keyring::{KeyringCall, KeyringReply};
+use kv_proto::write_id::WRITE_ID_LEVEL;
+use kv_proto::{
+    AdminCall, AdminReply, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting, StatusReply,
+};
+use kv_store::{Need, StoreError};
+use raft_core::Index;
+use raft_node::replica::{Stage, StageEvent};
+
+use super::removals::has_left;
+use super::{Applier, AuditSearch, BackupTask, Host, ReportTask, Task};
+use crate::audit::Client;
+use crate::auth::{PasswordJob, PasswordWork, Tokens};
+use crate::reads::{Keys, ReadRequest};
+use crate::replica::{Deadline, Inspection, PendingQuery, Query, RequestId};
+use crate::reply::Reply;
+
+/// The response to a query, or `None` if it has none here.
+type Response = Result<Option<RpcReply>, RpcError>;
+
+impl<H: Host> Applier<H> {
+    pub fn query(&mut self, query: PendingQuery) -> Result<(), StoreError> {
+        let PendingQuery { waiter: request_id, query, term, deadline } = query;
+        if let Err(error) = self.state.authorize(request_id.principal, &query) {
+            self.shared.audit.denied_query(self.client(request_id), &query, &error);
+            self.batch.push(Reply::failed(request_id, error));
+            return Ok(());
+        }
+        let keys = match query {
+            Query::Range(query) => Keys::Range(query),
+            Query::Transaction(bytes) => Keys::Transaction(bytes),
+            query => {
+                let header = self.state.header(term);
+                let response = self.respond(request_id, header, deadline, query).transpose();
+                let reply = |result: Result<_, _>| Reply {
+                    request_id,
+                    result: result.map(|reply| (header, reply)),
+                };
+                self.batch.extend(response.map(reply));
+                return Ok(());
+            }
+        };
+        let request = ReadRequest::new(request_id, keys, term, deadline);
+        self.reads.add(request, &self.state, &mut self.batch)
+    }
+
+    /// Executes an authorized query that reads no keys.
+    fn respond(
+        &mut self,
+        request_id: RequestId,
+        header: Header,
+        deadline: Deadline,
+        query: Query,
+    ) -> Response {
+        let store = self.state.store();
+        Ok(Some(match query {
+            Query::Range(_) | Query::Transaction(_) | Query::Status(None) => {
+                return Err(RpcError::Internal { reason: format!("{query:?} is misrouted") });
+            }
+            Query::Lease(query, time) => RpcReply::Lease(store.find_lease(&query, time)),
+            Query::Time => {
+                let is_supported = store.cluster().feature_level >= WRITE_ID_LEVEL;
+                RpcReply::Time(is_supported.then(|| store.clock().now))
+            }
+            Query::Status(Some(status)) => RpcReply::Status(self.status(request_id, *status)),
+            Query::Digests(difference) => RpcReply::Digests(self.state.digests(difference)),
+            Query::Backup(request) => {
+                let snapshots = if request.piece == 0 {
+                    self.shared.audit.administered(self.client(request_id), "backup");
+                    store.snapshots()
+                } else {
+                    None
+                };
+                let task = BackupTask { request_id, header, request, deadline, snapshots };
+                return self.spawn(Task::Backup(task));
+            }
+            Query::Inspect(inspector, replica) => {
+                if let Some(replica) = &replica {
+                    let history = self.upkeep.history_reach(self.shared.clock.now(), store);
+                    let (is_complete, commits) = (self.completeness.is_complete(), &*self.commits);
+                    inspector.0(Inspection { replica, store, is_complete, commits, history });
+                }
+                return Ok(None);
+            }
+            Query::Admin(AdminCall::Report(topic)) => {
+                return self.spawn(Task::Report(ReportTask { request_id, header, topic }));
+            }
+            Query::Admin(call) => admin_reply(self.admin(request_id, call)?),
+            Query::Health(health) => admin_reply(AdminReply::Health(self.health(*health))),
+            Query::Trace(index, stages) => {
+                let stages = stages.iter().map(proto_stage).collect();
+                admin_reply(AdminReply::Traced(Trace::new(index.get(), stages)))
+            }
+            Query::Auth(call) => return self.auth(request_id, header, deadline, *call),
+            // The node has the permission now. Every client retries this error immediately.
+            Query::Denied(_) => return Err(RpcError::Overwritten),
+            Query::Redirect(error) => return Err(error),
+            Query::CaughtUp => {
+                self.finish_state();
+                return Ok(None);
+            }
+        }))
+    }
+
+    fn spawn(&mut self, task: Task) -> Response {
+        self.host.spawn(task).map(|()| None)
+    }
+
+    /// Returns the sender of a request, for the audit log.
+    fn client(&self, request_id: RequestId) -> Client<'_> {
+        let name = self.store().auth().name_of(request_id.principal);
+        Client { name, source: request_id.source }
+    }
+
+    /// Completes the event loop's part of a status.
+    fn status(&mut self, request_id: RequestId, mut status: StatusReply) -> StatusReply {
+        status.node.sending = self.host.sending();
+        if let Ok(membership) = self.membership() {
+            status.members.retain(|member| !has_left(member.id, &membership));
+        }
+        let (applied_index, state_digest) = self.store().digest();
+        status.node.applied_index = applied_index;
+        // Its steps are invertible, so two readings could reveal a value.
+        let is_root = self.store().authorize(request_id.principal, Need::Root).is_ok();
+        status.node.state_digest = if is_root { state_digest } else { 0 };
+        status
+    }
+
+    /// Completes the event loop's part of the node's health.
+    fn health(&self, mut health: Health) -> Health {
+        let (store, cluster) = (self.store(), self.store().cluster());
+        health.timeline = cluster.timeline.id();
+        health.feature_level = cluster.feature_level;
+        health.supported_level = FEATURE_LEVEL;
+        health.has_complete_state = self.completeness.is_complete();
+        health.is_importing = cluster.is_importing;
+        health.alarms = store.alarms().iter().map(|(kind, _)| kind).collect();
+        health.alarms.dedup();
+        health.revision = store.revision();
+        health.keys = store.stats().live_keys;
+        health.size_in_use = store.size_in_use();
+        health
+    }
+
+    fn admin(&self, request_id: RequestId, call: AdminCall) -> Result<AdminReply, RpcError> {
+        let now = self.shared.clock.now();
+        Ok(match call {
+            // The event loop has done it.
+            AdminCall::TransferLeadership { .. } => {
+                self.shared.audit.administered(self.client(request_id), "transfer-leader");
+                AdminReply::LeadershipTransferred
+            }
+            AdminCall::Settings => {
+                let set = self.store().settings();
+                AdminReply::Settings { in_force: self.shared.settings.values(&set), set }
+            }
+            AdminCall::Membership => AdminReply::Membership(self.membership()?),
+            AdminCall::SyncTime { index } => {
+                let took = self.host.sync_time(Index::new(index));
+                AdminReply::SyncTime { micros: took.and_then(|it| it.as_micros().try_into().ok()) }
+            }
+            AdminCall::RevisionAgo { millis } => {
+                AdminReply::RevisionAgo(self.revision_times.at(now, Duration::from_millis(millis)))
+            }
+            AdminCall::RevisionAge { revision } => {
+                let age = self.revision_times.age(now, revision);
+                let millis = age.and_then(|it| it.as_millis().try_into().ok());
+                AdminReply::RevisionAge { millis }
+            }
+            other => return Err(RpcError::Internal { reason: format!("{other:?} has no reply") }),
+        })
+    }
+
+    /// Executes a login, or a question about users.
+    fn auth(
+        &mut self,
+        request_id: RequestId,
+        header: Header,
+        deadline: Deadline,
+        call: AuthCall,
+    ) -> Response {
+        let auth = Arc::clone(self.store().auth());
+        let slow = |work| Task::Password(PasswordJob { request_id, header, deadline, work });
+        let reply = match call {
+            AuthCall::Status => {
+                let user = auth.name_of(request_id.principal).filter(|_| auth.is_enabled());
+                let (is_enabled, revision) = (auth.is_enabled(), auth.revision());
+                AuthReply::Status { is_enabled, revision, user: user.map(str::to_owned) }
+            }
+            AuthCall::Login(_) if !auth.is_enabled() => return Err(AuthError::NotEnabled.into()),
+            // The leader is about to provide the key. Every client retries this error.
+            AuthCall::Login(_) if auth.token_key().is_none() => return Err(RpcError::NoLeader),
+            AuthCall::Login(Credentials::Password { user, password }) => {
+                return self.spawn(slow(PasswordWork::Login { auth, user, password }));
+            }
+            AuthCall::Login(Credentials::Token(token)) => self.log_in_again(token)?,
+            AuthCall::Hash(password) => return self.spawn(slow(PasswordWork::Hash(password))),
+            AuthCall::Audit(query) => {
+                return self.spawn(Task::Audit(AuditSearch { request_id, header, query }));
+            }
+            AuthCall::Users => AuthReply::Names(auth.users()),
+            AuthCall::User(name) => AuthReply::Names(auth.roles_of(&name)?),
+            AuthCall::Roles => AuthReply::Names(auth.roles()),
+            AuthCall::Role(name) => AuthReply::Permissions(auth.permissions_of(&name)?),
+            AuthCall::Keyring(call) => {
+                let holder =
+                    if let KeyringCall::Issue(user) = &call { Some(user.clone()) } else { None };
+                let reply = self.host.keyring(&auth, call)?;
+                if let (Some(user), KeyringReply::Issued(issued)) = (holder, &reply) {
+                    self.shared.audit.issued(self.client(request_id), &user, issued.serial);
+                }
+                AuthReply::Keyring(reply)
+            }
+        };
+        Ok(Some(admin_reply(AdminReply::Auth(reply))))
+    }
+
+    fn log_in_again(&self, token: Secret) -> Result<AuthReply, AuthError> {
+        let auth = self.store().auth();
+        let principal = self.shared.identify(token.expose().as_bytes());
+        let principal = principal.filter(|it| auth.name_of(*it).is_some());
+        let principal = principal.ok_or(AuthError::InvalidToken)?;
+        let ttl_millis = self.shared.settings.get(Setting::AuthTokenTtl);
+        let renewed = Tokens::renew(auth, &token, self.shared.clock.unix_millis(), ttl_millis);
+        Ok(AuthReply::LoggedIn { principal, token: renewed.unwrap_or(token) })
+    }
+}
+
+fn admin_reply(reply: AdminReply) -> RpcReply {
+    RpcReply::Admin(Box::new(reply))
+}
+
+/// Returns a stage of a write as clients get it.
+fn proto_stage(stage: &Stage) -> admin::Stage {
+    let event = match stage.event {
+        StageEvent::Durable(node) => admin::StageEvent::Durable { node: node.get() },
+        StageEvent::Committed => admin::StageEvent::Committed,
+        StageEvent::Applied => admin::StageEvent::Applied,
+    };
+    admin::Stage::new(event, u64::try_from(stage.after.as_micros()).unwrap_or(u64::MAX))
+}

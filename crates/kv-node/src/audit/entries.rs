@@ -1,0 +1,277 @@
+//! [`EntryRecorder`]: turns applied entries into audit records.
+
+use std::sync::Arc;
+
+use kv_proto::audit::AuditRecord;
+use kv_proto::auth::{AuthCommand, Right};
+use kv_proto::keyring::KeyringCommand;
+use kv_proto::{
+    ClusterCommand, Command, LeaseCommand, LogCommand, MemberCommand, Origin, RpcError, RpcReply,
+    SettingsChange, Source, Write,
+};
+use kv_store::{Auth, LeaseCounts, Store};
+
+use super::{AuditLog, Buffer, Client, line};
+
+/// A command that was applied, and its result.
+type Applied<'a> = (&'a [u8], &'a Result<RpcReply, RpcError>);
+
+/// The apply thread's side of the audit log.
+#[derive(Debug)]
+pub(crate) struct EntryRecorder {
+    log: AuditLog,
+    /// The users before the next entry, which may delete its own author.
+    auth: Arc<Auth>,
+    leases: LeaseCounts,
+    /// The last time and address with their texts. Neighbouring entries usually share them.
+    time: (u64, String),
+    address: (Source, Option<String>),
+}
+
+impl EntryRecorder {
+    /// Records nothing before [`resume`](Self::resume).
+    pub(crate) fn new(log: AuditLog) -> Self {
+        let (auth, leases, time, address) = Default::default();
+        Self { log, auth, leases, time, address }
+    }
+
+    /// Continues with a state that is not the result of the last entry: at the start, and after a
+    /// snapshot.
+    pub(crate) fn resume(&mut self, store: &Store) {
+        (self.auth, self.leases) = (Arc::clone(store.auth()), store.lease_counts());
+        self.log.with_buffer(|buffer| {
+            follow(buffer, store);
+            if buffer.has_room() {
+                buffer.skip_to(store.applied_index());
+            }
+        });
+    }
+
+    /// Records the entry that `store` has just applied, which may be no command.
+    #[inline]
+    pub(crate) fn applied(
+        &mut self,
+        store: &Store,
+        command: Option<Applied<'_>>,
+        is_proposer: bool,
+    ) {
+        if store.auth().changes() == 0 {
+            return;
+        }
+        self.record(
+            store,
+            command.and_then(|(bytes, result)| Some((bytes, result.as_ref().ok()?))),
+        );
+        // One node is enough, as for the denials that never enter the log.
+        if let (Some((bytes, Err(error))), true) = (command, is_proposer) {
+            let (Origin { principal, source, .. }, _) = Origin::split(bytes);
+            let client = Client { name: self.auth.name_of(principal), source };
+            self.log.denied(client, operation(bytes), error);
+        }
+    }
+
+    #[inline(never)]
+    fn record(&mut self, store: &Store, command: Option<(&[u8], &RpcReply)>) {
+        let Self { log, auth, leases, time, address } = self;
+        let index = store.applied_index();
+        log.with_buffer(|buffer| {
+            follow(buffer, store);
+            if auth.changes() == 0 {
+                // The log begins with this entry, so nothing before it is missing.
+                buffer.recorded_index = buffer.recorded_index.max(index - 1);
+            }
+            if index <= buffer.recorded_index || !buffer.has_room() {
+                return;
+            }
+            buffer.skip_to(index - 1);
+            buffer.recorded_index = index;
+            let Some((bytes, reply)) = command else { return };
+            let (origin, _) = Origin::split(bytes);
+            let is_key_write =
+                matches!(reply, RpcReply::Put(_) | RpcReply::Delete(_) | RpcReply::Transaction(_));
+            let command = if is_key_write { None } else { LogCommand::decode(bytes).ok() };
+            // A repeated copy of a write has its reply, but no effect.
+            let has_effect = |action: &str| match action {
+                "lease-grant" => store.lease_counts().granted > leases.granted,
+                "lease-revoke" => store.lease_counts().ended > leases.ended,
+                // The leader compacts as often as every second.
+                "compact" => origin.source.address().is_some(),
+                _ => true,
+            };
+            let action = command.as_ref().and_then(describe).filter(|it| has_effect(it.0));
+            if action.is_none() && store.changed_keys().is_empty() {
+                return;
+            }
+            if origin.unix_millis != time.0 {
+                *time = (origin.unix_millis, line::time(origin.unix_millis));
+            }
+            if origin.source != address.0 {
+                *address = (origin.source, origin.source.address().map(|it| it.to_string()));
+            }
+            let author = AuditRecord {
+                // The cluster's own commands carry no time.
+                time: if origin.unix_millis == 0 { buffer.time() } else { (&*time.1).into() },
+                index,
+                user: auth.name_of(origin.principal).map(Into::into),
+                address: address.1.as_deref().map(Into::into),
+                ..AuditRecord::default()
+            };
+            if let Some((action, detail)) = action {
+                let detail = (!detail.is_empty()).then(|| detail.into());
+                buffer.push(&AuditRecord { action: action.into(), detail, ..author.clone() });
+            }
+            let cause = command.as_ref().and_then(cause_of_changes).map(Into::into);
+            push_keys(buffer, store, AuditRecord { detail: cause, ..author });
+        });
+        *leases = store.lease_counts();
+        if !Arc::ptr_eq(auth, store.auth()) {
+            *auth = Arc::clone(store.auth());
+        }
+    }
+}
+
+/// Starts or stops the recording according to the state.
+fn follow(buffer: &mut Buffer, store: &Store) {
+    let timeline = store.cluster().timeline.id();
+    buffer.is_active = timeline.is_some() && store.auth().changes() > 0;
+    if buffer.is_active && timeline != buffer.timeline {
+        let before = std::mem::replace(&mut buffer.timeline, timeline);
+        buffer.recorded_index = 0;
+        if let Some(before) = before.filter(|_| buffer.has_room()) {
+            let detail = format!("earlier records are in audit/*-{before:016x}.jsonl");
+            buffer.push(&AuditRecord {
+                detail: Some(detail.into()),
+                ..buffer.local_record("recover")
+            });
+        }
+    }
+}
+
+/// Appends a line for each key that the last entry has changed.
+fn push_keys<'a>(buffer: &mut Buffer, store: &'a Store, mut record: AuditRecord<'a>) {
+    for change in store.changed_keys() {
+        record.action = if change.is_put { "put" } else { "delete" }.into();
+        record.revision = Some(change.revision.get());
+        let (last, count) =
+            change.last_and_count.as_ref().map(|(last, count)| (&**last, *count)).unzip();
+        record.count = count;
+        line::set_keys(&mut record, &change.key, last);
+        buffer.push(&record);
+    }
+}
+
+fn cause_of_changes(command: &LogCommand<'_>) -> Option<&'static str> {
+    match command {
+        LogCommand::Cluster(ClusterCommand::Tick { .. }) => Some("its lease expired"),
+        LogCommand::Write(write) | LogCommand::Identified(_, write) => match write {
+            Write::Lease(_) => Some("its lease was revoked"),
+            Write::Import(_) => Some("imported"),
+            Write::Command(_) | Write::Transaction(_) => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns the name and the key of a command that was denied.
+pub(super) fn operation(command: &[u8]) -> (&'static str, Option<&[u8]>) {
+    let Ok(command) = LogCommand::decode(command) else { return ("write", None) };
+    if let LogCommand::Write(write) | LogCommand::Identified(_, write) = &command {
+        match write {
+            Write::Command(Command::Put(put)) => return ("put", Some(put.key)),
+            Write::Command(Command::Delete(delete)) => return ("delete", Some(delete.key)),
+            Write::Transaction(_) => return ("transaction", None),
+            _ => {}
+        }
+    }
+    (describe(&command).map_or("write", |(action, _)| action), None)
+}
+
+/// Returns the action and the detail of a command, apart from the keys that it changes.
+fn describe(command: &LogCommand<'_>) -> Option<(&'static str, String)> {
+    Some(match command {
+        LogCommand::Write(write) | LogCommand::Identified(_, write) => match write {
+            Write::Command(Command::Compact(compact)) => ("compact", describe_compaction(*compact)),
+            Write::Lease(LeaseCommand::Grant { id: Some(id), ttl_millis }) => {
+                ("lease-grant", format!("{id}, for {ttl_millis} ms"))
+            }
+            Write::Lease(LeaseCommand::Revoke { id }) => ("lease-revoke", id.to_string()),
+            _ => return None,
+        },
+        LogCommand::Cluster(ClusterCommand::Settings(change)) => {
+            ("config", describe_settings(change))
+        }
+        LogCommand::Cluster(ClusterCommand::Auth(command)) => describe_auth(command)?,
+        LogCommand::Cluster(ClusterCommand::Members(command)) => match command {
+            MemberCommand::Add { id, raft_address, .. } => {
+                ("member-add", format!("node {id} at {raft_address}"))
+            }
+            MemberCommand::Move { id, raft_address, .. } => {
+                ("member-move", format!("node {id} to {raft_address}"))
+            }
+            MemberCommand::Promote { id } => ("member-promote", format!("node {id}")),
+            MemberCommand::Remove { id } => ("member-remove", format!("node {id}")),
+            _ => return None,
+        },
+        _ => return None,
+    })
+}
+
+fn describe_settings(change: &SettingsChange) -> String {
+    let pairs = change.values().map(|(setting, value)| match value {
+        Some(value) => format!("{setting}={}", flags::setting_text(setting, value)),
+        None => format!("{setting}=default"),
+    });
+    pairs.collect::<Vec<_>>().join(" ")
+}
+
+fn describe_compaction(compact: kv_proto::Compact) -> String {
+    match compact {
+        kv_proto::Compact::Revision(revision) => format!("to revision {revision}"),
+        kv_proto::Compact::Keep(count) => format!("to the last {count} revisions"),
+    }
+}
+
+fn describe_auth(command: &AuthCommand) -> Option<(&'static str, String)> {
+    let keys = |key: &[u8], end: &[u8]| match end {
+        [] => format!("\"{}\"", key.escape_ascii()),
+        _ => format!("[\"{}\", \"{}\")", key.escape_ascii(), end.escape_ascii()),
+    };
+    Some(match command {
+        AuthCommand::Enable => ("auth-enable", String::new()),
+        AuthCommand::Disable => ("auth-disable", String::new()),
+        AuthCommand::AddUser { name, .. } => ("user-add", name.clone()),
+        AuthCommand::DeleteUser { name } => ("user-delete", name.clone()),
+        AuthCommand::SetPassword { name, .. } => ("user-passwd", name.clone()),
+        AuthCommand::GrantRole { user, role } => ("user-grant", format!("{role} to {user}")),
+        AuthCommand::RevokeRole { user, role } => ("user-revoke", format!("{role} from {user}")),
+        AuthCommand::AddRole { name } => ("role-add", name.clone()),
+        AuthCommand::DeleteRole { name } => ("role-delete", name.clone()),
+        AuthCommand::GrantPermission { role, permission } => {
+            let right = match permission.right {
+                Right::Read => "read",
+                Right::Write => "write",
+                Right::ReadWrite => "readwrite",
+            };
+            let keys = keys(&permission.key, &permission.range_end);
+            ("role-grant", format!("{right} on {keys} to {role}"))
+        }
+        AuthCommand::RevokePermission { role, key, range_end } => {
+            ("role-revoke", format!("{} from {role}", keys(key, range_end)))
+        }
+        AuthCommand::ResetRoot { .. } => ("root-reset", "through a data directory".to_owned()),
+        AuthCommand::ProvideTokenKey(_) => return None,
+        AuthCommand::Keyring(change) => match change {
+            KeyringCommand::AddJoinToken(_) => ("join-token", "created".to_owned()),
+            KeyringCommand::UseJoinToken { .. } => ("join-token", "used".to_owned()),
+            KeyringCommand::Revoke { serial } => ("cert-revoke", format!("{serial:016x}")),
+            KeyringCommand::Rotate => ("cert-rotate", "begin".to_owned()),
+            KeyringCommand::FinishRotation => ("cert-rotate", "finish".to_owned()),
+            // Several nodes may propose one, and only the first has an effect.
+            KeyringCommand::Found { .. }
+            | KeyringCommand::Provide { .. }
+            | KeyringCommand::Publish { .. }
+            | KeyringCommand::Confirm { .. }
+            | KeyringCommand::Advance { .. } => return None,
+        },
+    })
+}

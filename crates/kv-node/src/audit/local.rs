@@ -1,0 +1,165 @@
+//! Events that only one node knows: logins, denials, and administration outside the Raft log.
+//!
+//! Anyone can cause the first two, so each kind has a budget. Otherwise a stranger could push the
+//! changes out of the bounded files.
+
+use std::time::Duration;
+
+use kv_proto::audit::AuditRecord;
+use kv_proto::{RpcError, Source};
+use raft_core::Time;
+
+use super::{AuditLog, Buffer, entries, line};
+use crate::replica::{Denied, Query};
+
+/// The number of events of each kind that are recorded in a [`PERIOD`]. The rest are counted.
+const EVENTS_PER_PERIOD: u64 = 100;
+const PERIOD: Duration = Duration::from_mins(1);
+
+/// The part of a denied key that is recorded.
+const MAX_KEY_BYTES: usize = 128;
+
+/// The kinds of events, each with a budget of its own.
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Login,
+    FailedLogin,
+    Denial,
+    Administration,
+    /// Has no budget: its serial number may be needed to revoke it.
+    Certificate,
+}
+
+/// By [`Kind`]: the action of the record that counts the events beyond the budget.
+const ACTIONS: [&str; 5] = ["login", "login-failed", "denied", "administration", "cert-client"];
+
+/// Who has caused an event.
+#[derive(Clone, Copy, Debug)]
+pub struct Client<'a> {
+    /// Only the name of an existing user: people type their password there by mistake.
+    pub name: Option<&'a str>,
+    pub source: Source,
+}
+
+/// The number of events of each kind in the current period, and when that began.
+#[derive(Debug, Default)]
+pub(super) struct Budgets {
+    used: [u64; ACTIONS.len()],
+    began_at: Option<Time>,
+}
+
+impl Budgets {
+    /// Returns when the events beyond the budgets are due to be reported, if any period is open.
+    pub(super) fn ends_at(&self) -> Option<Time> {
+        self.began_at.map(|began_at| began_at + PERIOD)
+    }
+}
+
+impl AuditLog {
+    /// Records a check of a password.
+    pub(crate) fn login(&self, client: Client<'_>, is_correct: bool) {
+        let kind = if is_correct { Kind::Login } else { Kind::FailedLogin };
+        self.note(kind, client, AuditRecord::default());
+    }
+
+    /// Records something that only root may do, and that has no log entry.
+    pub fn administered(&self, client: Client<'_>, action: &'static str) {
+        let record = AuditRecord { action: action.into(), ..AuditRecord::default() };
+        self.note(Kind::Administration, client, record);
+    }
+
+    /// Records that a certificate was issued to a user.
+    pub(crate) fn issued(&self, client: Client<'_>, user: &str, serial: u64) {
+        let (action, detail) =
+            ("cert-client".into(), Some(format!("{serial:016x} to {user}").into()));
+        self.note(
+            Kind::Certificate,
+            client,
+            AuditRecord { action, detail, ..AuditRecord::default() },
+        );
+    }
+
+    /// Records that an operation has failed, if the reason is a missing login or permission.
+    #[cold]
+    pub fn denied(
+        &self,
+        client: Client<'_>,
+        (operation, key): (&str, Option<&[u8]>),
+        error: &RpcError,
+    ) {
+        if !error.is_denial() {
+            return;
+        }
+        let reason = if error.needs_login() { "not logged in" } else { "no permission" };
+        let detail = Some(format!("{operation}: {reason}").into());
+        let mut record = AuditRecord { detail, ..AuditRecord::default() };
+        if let Some(key) = key {
+            line::set_keys(&mut record, &key[..key.len().min(MAX_KEY_BYTES)], None);
+        }
+        self.note(Kind::Denial, client, record);
+    }
+
+    /// As [`denied`](Self::denied), for a query of the apply thread.
+    #[cold]
+    pub(crate) fn denied_query(&self, client: Client<'_>, query: &Query, error: &RpcError) {
+        let operation = match query {
+            // kv-client asks so for the revision, and whether a watch's node is alive.
+            Query::Range(query) if query.range.key == b"\0" && query.range.range_end.is_empty() => {
+                return;
+            }
+            Query::Range(query) => ("get", Some(&*query.range.key)),
+            Query::Transaction(_) => ("transaction", None),
+            Query::Denied(Denied::Command(command)) => entries::operation(command),
+            Query::Denied(Denied::Read(key, _)) => ("watch", Some(&**key)),
+            Query::Denied(Denied::AnyUser) | Query::Time => ("write", None),
+            Query::Lease(..) => ("lease", None),
+            Query::Backup(_) => ("backup", None),
+            Query::Auth(_) => ("auth", None),
+            Query::Status(_) | Query::Health(_) => ("status", None),
+            // `kv-cli status` asks for every user, and does without the answer.
+            Query::Digests(_) => return,
+            _ => ("administration", None),
+        };
+        self.denied(client, operation, error);
+    }
+
+    /// Completes and appends a record, or counts it if there are too many of its kind.
+    fn note(&self, kind: Kind, client: Client<'_>, mut record: AuditRecord<'_>) {
+        self.with_buffer(|buffer| {
+            if !buffer.has_room() {
+                return;
+            }
+            buffer.budgets.began_at.get_or_insert(buffer.clock.now());
+            buffer.budgets.used[kind as usize] += u64::from(!matches!(kind, Kind::Certificate));
+            if buffer.budgets.used[kind as usize] > EVENTS_PER_PERIOD {
+                return;
+            }
+            let AuditRecord { time, index, node, action, .. } =
+                buffer.local_record(ACTIONS[kind as usize]);
+            if record.action.is_empty() {
+                record.action = action;
+            }
+            let user = client.name.map(Into::into);
+            let address = client.source.address().map(|it| it.to_string().into());
+            buffer.push(&AuditRecord { time, index, node, user, address, ..record });
+        });
+    }
+}
+
+impl Buffer {
+    pub(super) fn local_record(&self, action: &'static str) -> AuditRecord<'static> {
+        let (time, index, node) = (self.time(), self.recorded_index, Some(self.node));
+        AuditRecord { time, index, node, action: action.into(), ..AuditRecord::default() }
+    }
+
+    /// Records how many events were beyond the budgets, and renews them.
+    pub(super) fn end_period(&mut self) {
+        for (action, used) in ACTIONS.into_iter().zip(std::mem::take(&mut self.budgets).used) {
+            if used > EVENTS_PER_PERIOD && self.has_room() {
+                let count = used - EVENTS_PER_PERIOD;
+                let detail = Some(format!("{count} more within a minute").into());
+                self.push(&AuditRecord { count: Some(count), detail, ..self.local_record(action) });
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The audit log: who changed what, from where and when, as JSON lines in the data directory.
+//!
+//! Changes are derived from the applied entries (`entries`), so all nodes record the same ones.
+//! Logins, denials and backups are known only to their node (`local`). Both append to a buffer,
+//! which `writer` moves to the files and `search`es.
+//!
+//! Invariants:
+//! 1. Nothing waits for the disk, and no failure here affects a request.
+//! 2. Every entry is recorded at most once, although a node applies some again after a restart.
+//! 3. Entries that cannot be recorded are marked as a gap.
+//! 4. Lines are in the order of their indexes.
+
+mod entries;
+mod line;
+mod local;
+mod search;
+mod writer;
+
+use std::borrow::Cow;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use kv_proto::Setting;
+use kv_proto::audit::AuditRecord;
+
+pub(crate) use self::entries::EntryRecorder;
+use self::local::Budgets;
+pub use self::local::Client;
+pub use self::writer::{AuditFiles, AuditWriter, Slice};
+use crate::clock::SharedClock;
+
+/// Beyond this size the disk is not keeping up, and records are dropped.
+const MAX_BUFFER_BYTES: usize = 16 << 20;
+
+/// A handle to a node's audit log. Clones share it. It records nothing until the apply thread has
+/// seen a user.
+#[derive(Clone, Debug)]
+pub struct AuditLog {
+    buffer: Arc<Mutex<Buffer>>,
+    /// Tells the thread that the buffer is no longer empty.
+    wake: (Sender<()>, Receiver<()>),
+}
+
+/// The lines that are not in a file yet.
+#[derive(Debug)]
+struct Buffer {
+    clock: SharedClock,
+    node: u64,
+    /// The timeline that the indexes belong to. A recovered cluster reuses indexes.
+    timeline: Option<u64>,
+    /// Every entry up to this one is recorded, needs no record, or is marked as missing.
+    recorded_index: u64,
+    /// The cluster has or had users, and the state is that of `timeline`.
+    is_active: bool,
+    /// The setting `audit-size`.
+    max_file_bytes: u64,
+    lines: Vec<u8>,
+    budgets: Budgets,
+}
+
+impl AuditLog {
+    pub(crate) fn new(clock: SharedClock) -> Self {
+        let buffer = Buffer {
+            clock,
+            node: 0,
+            timeline: None,
+            recorded_index: 0,
+            is_active: false,
+            max_file_bytes: Setting::AuditSize.default_value().unwrap_or_default(),
+            lines: Vec::new(),
+            budgets: Budgets::default(),
+        };
+        Self { buffer: Arc::new(Mutex::new(buffer)), wake: bounded(1) }
+    }
+
+    /// Sets the maximum size of all files. Zero stops the recording.
+    pub(crate) fn set_size(&self, max_bytes: u64) {
+        self.lock().max_file_bytes = max_bytes;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `append`, and wakes the thread if it has added the first line.
+    fn with_buffer(&self, append: impl FnOnce(&mut Buffer)) {
+        let mut buffer = self.lock();
+        let was_empty = buffer.lines.is_empty();
+        append(&mut buffer);
+        if was_empty && !buffer.lines.is_empty() {
+            let _ = self.wake.0.try_send(());
+        }
+    }
+}
+
+impl Buffer {
+    fn has_room(&self) -> bool {
+        self.is_active && self.max_file_bytes > 0 && self.lines.len() < MAX_BUFFER_BYTES
+    }
+
+    fn time(&self) -> Cow<'static, str> {
+        line::time(self.clock.unix_millis()).into()
+    }
+
+    fn push(&mut self, record: &AuditRecord<'_>) {
+        line::write(record, &mut self.lines);
+    }
+
+    /// Marks every entry up to `index` that is not recorded yet as missing.
+    fn skip_to(&mut self, index: u64) {
+        if index > self.recorded_index {
+            self.push(&line::gap(self.time(), self.node, self.recorded_index + 1..=index));
+            self.recorded_index = index;
+        }
+    }
+}

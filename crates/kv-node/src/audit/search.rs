@@ -1,0 +1,68 @@
+//! Finds the records that a query selects in one slice of the files.
+
+use std::ops::Bound;
+
+use kv_proto::Span;
+use kv_proto::audit::{AuditCursor, AuditFilter, AuditPage, AuditQuery, AuditRecord};
+
+use super::line;
+use super::writer::Slice;
+
+/// The maximum size of a page, apart from its last line.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// Returns the page that begins at the end of `slice`.
+pub(super) fn search(query: &AuditQuery, Slice { lines, start }: &Slice) -> AuditPage {
+    let since = match query.filter {
+        AuditFilter::Records { since_unix_millis, .. } => line::time(since_unix_millis),
+        AuditFilter::Writers { .. } => String::new(),
+    };
+    let (mut page, mut page_bytes, mut left_bytes) = (AuditPage::default(), 0, lines.len());
+    for text in lines.split_inclusive(|byte| *byte == b'\n').rev() {
+        left_bytes -= text.len();
+        // A power failure may have torn a line.
+        let Ok(record) = serde_json::from_slice::<AuditRecord<'_>>(text) else { continue };
+        page.oldest_index = Some(record.index);
+        let found = match &query.filter {
+            AuditFilter::Records { keys, user, .. } => {
+                let is_wanted = record.action == AuditRecord::GAP
+                    || keys.as_ref().is_none_or(|(key, end)| concerns(&record, key, end))
+                        && (user.is_none() || user.as_deref() == record.user.as_deref());
+                (is_wanted && *record.time >= *since).then_some(record)
+            }
+            AuditFilter::Writers { key, since } => match record.revision {
+                Some(revision) if revision < since.get() => return page,
+                Some(_) => concerns(&record, key, b"").then(|| for_any_reader(record)),
+                None => None,
+            },
+        };
+        if let Some(text) = found.and_then(|record| serde_json::to_string(&record).ok()) {
+            page_bytes += text.len();
+            page.lines.push(text);
+            if page_bytes >= PAGE_BYTES || page.lines.len() >= query.limit as usize {
+                break;
+            }
+        }
+    }
+    page.next = Some(AuditCursor(start.0, start.1 + left_bytes as u64));
+    page
+}
+
+/// Returns whether a record may be about one of these keys.
+fn concerns(record: &AuditRecord<'_>, key: &[u8], range_end: &[u8]) -> bool {
+    let (Some([first, last]), Ok(span)) = (line::keys(record), Span::parse(key, range_end)) else {
+        return false;
+    };
+    *key <= *last
+        && match span.bounds().1 {
+            Bound::Included(end) => *first <= *end,
+            Bound::Excluded(end) => *first < *end,
+            Bound::Unbounded => true,
+        }
+}
+
+/// Leaves out the address, and the other keys of a large deletion.
+fn for_any_reader(record: AuditRecord<'_>) -> AuditRecord<'_> {
+    let AuditRecord { time, index, user, action, revision, detail, .. } = record;
+    AuditRecord { time, index, user, action, revision, detail, ..AuditRecord::default() }
+}

@@ -1,0 +1,204 @@
+//! [`Tokens`]: issues and verifies the tokens that stand for a login.
+//!
+//! A token is signed with a replicated key, so every node accepts it and none has to store it:
+//!
+//! ```text
+//! principal (9) | changes of the users (8) | time of issue (8) | HMAC-SHA256 (32), in base64
+//! ```
+//!
+//! It is valid for `auth-token-ttl` after its issue or its last use on this node. etcd's tokens
+//! slide in the same way, and some clients never log in again.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use hmac::Mac;
+use kv_proto::Principal;
+use kv_proto::auth::Secret;
+use kv_store::Auth;
+
+use super::mac;
+
+const SIGNATURE_BYTES: usize = 32;
+
+/// The maximum number of tokens whose last use is known. Others count from their issue.
+const MAX_USED: usize = 100_000;
+
+/// The minimum time between two searches for expired tokens, in milliseconds.
+const SWEEP_MILLIS: u64 = 10_000;
+
+/// The tokens that were used on this node. Clones share them. All times are the node's Unix
+/// time in milliseconds: the store's clock stands still when nothing waits for it.
+#[derive(Clone, Debug, Default)]
+pub struct Tokens(Arc<Mutex<Used>>);
+
+/// Also saves verifying a signature for every request.
+#[derive(Default)]
+struct Used {
+    /// The key that all of them were verified with.
+    key: Secret,
+    last_uses: HashMap<Box<[u8]>, (Principal, u64)>,
+    swept_at: u64,
+}
+
+struct Claims {
+    principal: Principal,
+    changes: u64,
+    issued_at: u64,
+}
+
+impl Tokens {
+    /// Returns a new token, or `None` while the cluster has no key.
+    pub(crate) fn issue(auth: &Auth, principal: Principal, now: u64) -> Option<Secret> {
+        let claims = [&principal.to_bytes()[..], &auth.changes().to_le_bytes(), &now.to_le_bytes()];
+        let mut token = claims.concat();
+        token.extend(mac(auth.token_key()?, &token).finalize().into_bytes());
+        Some(BASE64.encode(token).into())
+    }
+
+    /// Returns a successor for a valid token that has had a quarter of its life. Only this node
+    /// knows that the token is in use, and its client may soon need another node.
+    pub(crate) fn renew(auth: &Auth, token: &Secret, now: u64, ttl_millis: u64) -> Option<Secret> {
+        let decoded = BASE64.decode(token.expose()).ok()?;
+        let claims = Claims::decode(&decoded[..decoded.len().checked_sub(SIGNATURE_BYTES)?])?;
+        let is_due = now.saturating_sub(claims.issued_at) >= ttl_millis / 4;
+        is_due.then(|| Self::issue(auth, claims.principal, now))?
+    }
+
+    /// Returns whom a token stands for. `None` means that it may be newer than `auth`: the node
+    /// must catch up before it can tell.
+    pub(crate) fn identify(
+        &self,
+        auth: &Auth,
+        token: &[u8],
+        now: u64,
+        ttl_millis: u64,
+    ) -> Option<Principal> {
+        let is_live = |since: u64| now < since.saturating_add(ttl_millis);
+        let used = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if auth.token_key() == Some(&used.key)
+            && let Some((principal, used_at)) = used.last_uses.get_mut(token)
+            && is_live(*used_at)
+        {
+            *used_at = now;
+            return Some(*principal);
+        }
+        let decoded = BASE64.decode(token).unwrap_or_default();
+        let (signed, signature) = decoded.split_at(decoded.len().saturating_sub(SIGNATURE_BYTES));
+        let claims = Claims::decode(signed);
+        if claims.as_ref().is_some_and(|claims| claims.changes > auth.changes()) {
+            return None;
+        }
+        let (Some(Claims { principal, issued_at, .. }), Some(key)) = (claims, auth.token_key())
+        else {
+            return Some(Principal::Invalid);
+        };
+        if mac(key, signed).verify_slice(signature).is_err() || !is_live(issued_at) {
+            return Some(Principal::Invalid);
+        }
+        if used.key != *key {
+            *used = Used { key: key.clone(), ..Used::default() };
+        }
+        if now.abs_diff(used.swept_at) >= SWEEP_MILLIS {
+            used.last_uses.retain(|_, (_, used_at)| is_live(*used_at));
+            used.swept_at = now;
+        }
+        if used.last_uses.len() < MAX_USED {
+            used.last_uses.insert(token.into(), (principal, now));
+        }
+        Some(principal)
+    }
+}
+
+impl Claims {
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (rest, issued_at) = bytes.split_last_chunk()?;
+        let (principal, changes) = rest.split_last_chunk()?;
+        let principal =
+            Some(Principal::from_bytes(principal)).filter(|it| it.user_id().is_some())?;
+        let [changes, issued_at] = [*changes, *issued_at].map(u64::from_le_bytes);
+        Some(Self { principal, changes, issued_at })
+    }
+}
+
+impl std::fmt::Debug for Used {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} tokens", self.last_uses.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::auth::{AuthCommand, ROOT};
+    use kv_proto::{ClusterCommand, Limits};
+    use kv_store::{Position, Store};
+
+    use super::*;
+
+    const TTL: u64 = 100;
+
+    fn apply(store: &mut Store, commands: impl IntoIterator<Item = AuthCommand>) -> Arc<Auth> {
+        for command in commands {
+            let mut bytes = Vec::new();
+            Principal::Node.enclose(&mut bytes);
+            ClusterCommand::Auth(command).encode(&mut bytes).unwrap();
+            let at = Position { term: 1, index: store.applied_index() + 1 };
+            store.apply(at, &bytes).unwrap().result.unwrap();
+        }
+        Arc::clone(store.auth())
+    }
+
+    fn enable(key: &str) -> [AuthCommand; 2] {
+        [AuthCommand::Enable, AuthCommand::ProvideTokenKey(key.into())]
+    }
+
+    /// Returns a store with authentication, root, and a token from time 1000.
+    fn logged_in() -> (Store, Principal, Vec<u8>) {
+        let mut store = Store::new(Limits::default());
+        let add = AuthCommand::AddUser { name: ROOT.into(), hash: None };
+        apply(&mut store, [add, AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }]);
+        let auth = apply(&mut store, enable("first"));
+        let root = auth.user(ROOT).unwrap().0;
+        (store, root, Tokens::issue(&auth, root, 1000).unwrap().expose().into())
+    }
+
+    #[test]
+    fn a_token_lives_as_long_as_it_is_used_on_the_same_node() {
+        let ((store, root, token), node) = (logged_in(), Tokens::default());
+        for now in [1099, 1198, 1297] {
+            assert_eq!(node.identify(store.auth(), &token, now, TTL), Some(root));
+        }
+        let other_node = Tokens::default().identify(store.auth(), &token, 1297, TTL);
+        assert_eq!(other_node, Some(Principal::Invalid));
+        assert_eq!(node.identify(store.auth(), &token, 1397, TTL), Some(Principal::Invalid));
+    }
+
+    #[test]
+    fn no_changed_or_shortened_token_stands_for_a_user() {
+        let ((store, _, token), node) = (logged_in(), Tokens::default());
+        let bytes = BASE64.decode(&token).unwrap();
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            for forged in [&changed[..], &bytes[..at]] {
+                let found =
+                    node.identify(store.auth(), BASE64.encode(forged).as_bytes(), 1000, TTL);
+                assert!(matches!(found, None | Some(Principal::Invalid)), "byte {at}: {found:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn disabling_ends_every_token_and_a_lagging_node_cannot_tell() {
+        let ((mut store, root, token), node) = (logged_in(), Tokens::default());
+        let lagging = Arc::clone(store.auth());
+        assert_eq!(node.identify(&lagging, &token, 1000, TTL), Some(root));
+        apply(&mut store, [AuthCommand::Disable]);
+        let auth = apply(&mut store, enable("second"));
+        assert_eq!(node.identify(&auth, &token, 1000, TTL), Some(Principal::Invalid));
+        let newer = Tokens::issue(&auth, root, 1000).unwrap();
+        assert_eq!(node.identify(&lagging, newer.expose().as_bytes(), 1000, TTL), None);
+    }
+}

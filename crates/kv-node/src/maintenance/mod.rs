@@ -1,0 +1,102 @@
+//! What a node does without a request: [`Upkeep`] asks for compactions and alarms, and [`compare`]
+//! judges the state digests that the nodes exchange (`digest_history`).
+
+mod compare;
+mod digest_history;
+mod history_reach;
+mod revision_ages;
+
+use std::time::Duration;
+
+use kv_proto::auth::AUTH_LEVEL;
+use kv_proto::{AlarmCommand, Revision, Setting};
+use kv_store::Store;
+use raft_core::Time;
+
+pub use self::compare::{Comparison, compare};
+pub(crate) use self::digest_history::DigestHistory;
+use self::history_reach::HistoryReach;
+use self::revision_ages::RevisionAges;
+use crate::replica::Notice;
+use crate::settings::SettingsInForce;
+
+/// The time between two rounds.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Where a node follows etcd's behaviour instead of its own.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Policy {
+    /// An alarm stays until an operator disarms it.
+    pub keeps_alarms: bool,
+    /// The minimum time between two compactions by the number or size of revisions.
+    pub compaction_interval: Duration,
+}
+
+/// Finds the commands that the state calls for. Every node does, so that a new leader can continue
+/// immediately; only the leader proposes them.
+#[derive(Debug)]
+pub(crate) struct Upkeep {
+    policy: Policy,
+    settings: SettingsInForce,
+    round_at: Time,
+    excess_reported_at: Time,
+    /// The change of the alarms that the event loop was last asked for.
+    due_alarm: Option<AlarmCommand>,
+    ages: RevisionAges,
+    reach: HistoryReach,
+}
+
+impl Upkeep {
+    pub(crate) fn new(policy: Policy, settings: SettingsInForce, now: Time) -> Self {
+        Self {
+            policy,
+            settings,
+            round_at: now,
+            excess_reported_at: now,
+            due_alarm: None,
+            ages: RevisionAges::default(),
+            reach: HistoryReach::default(),
+        }
+    }
+
+    /// Returns whether the next round is due, and starts it if so.
+    pub(crate) fn starts_round(&mut self, now: Time) -> bool {
+        let is_due = now.since(self.round_at) >= INTERVAL;
+        if is_due {
+            self.round_at = now;
+        }
+        is_due
+    }
+
+    /// Returns the revision before which there is too much history, or history that is too old.
+    /// Must be called once in every round.
+    pub(crate) fn due_compaction(&mut self, now: Time, store: &Store) -> Option<Revision> {
+        let (current, compacted) = (store.revision(), store.compacted_revision());
+        self.reach.note(now, current, compacted);
+        let is_due = now.since(self.excess_reported_at) >= self.policy.compaction_interval;
+        let excess = store.excess().filter(|_| is_due);
+        if excess.is_some() {
+            self.excess_reported_at = now;
+        }
+        let keep = Duration::from_millis(self.settings.get(Setting::KeepTime));
+        let expired = self.ages.note(now, current, keep);
+        excess.max(expired.filter(|oldest| *oldest > compacted.max(Revision::FRESH)))
+    }
+
+    /// Returns a notice if the store has crossed its quota, in either direction. With `repeats`, it
+    /// does so again, because a leader change may have lost the command.
+    pub(crate) fn due_alarm(&mut self, store: &Store, own: u64, repeats: bool) -> Option<Notice> {
+        if store.cluster().feature_level < AUTH_LEVEL {
+            return None;
+        }
+        let quota_bytes = self.settings.get(Setting::Quota);
+        let due = store.due_alarm(quota_bytes, own, !self.policy.keeps_alarms);
+        let has_changed = std::mem::replace(&mut self.due_alarm, due) != due;
+        (has_changed || repeats && due.is_some()).then_some(Notice::Alarm(due))
+    }
+
+    /// Returns how far back the history reaches, at least.
+    pub(crate) fn history_reach(&self, now: Time, store: &Store) -> Duration {
+        self.reach.at(now, store.compacted_revision())
+    }
+}

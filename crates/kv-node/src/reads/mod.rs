@@ -1,0 +1,554 @@
+//! [`Reads`]: executes the reads of keys for all protocols, as memory for their responses permits.
+//!
+//! The keys are in memory, so the size of a response is known before its values are loaded. That
+//! makes this the one place that enforces `max-answer-memory`. A response takes memory first *in
+//! transit* to the thread of its protocol, which ends by itself, and then as *unread*, which ends
+//! when its client reads.
+//!
+//! * A large read starts while both together are below the limit. So the limit is exceeded by at
+//!   most one response.
+//! * A small read waits only for responses in transit, never for other clients.
+//!
+//! A read that must wait is executed again at its turn, first come, first served. It then sees a
+//! later state, which every consistency level allows. A long read keeps its result instead.
+//!
+//! `long` runs reads in slices, `continuations` pins the revisions of long lists, and `jobs` loads
+//! values from disk.
+
+mod continuations;
+mod jobs;
+mod long;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_proto::{Bytes, Header, Query, Range, RpcError, RpcReply, Transaction};
+use kv_store::{Begun, PendingRange, Pin, StoreError};
+use raft_core::Time;
+
+use self::continuations::{Continuations, EndedBy};
+use self::jobs::Job;
+pub use self::jobs::{ReadJob, Readers};
+use self::long::{LongRead, LongReads};
+use crate::clock::SharedClock;
+use crate::memory::{ResponseMemory, SMALL_RESPONSE_BYTES};
+use crate::replica::{self, Deadline, RequestId, read_error};
+use crate::reply::size::range_reply_bytes;
+use crate::reply::{Replies, Reply, reply_bytes};
+use crate::shared::Shared;
+use crate::state_machine::StateMachine;
+
+/// The maximum number of reads in one job.
+const READS_TOGETHER: usize = 32;
+
+/// The maximum size of responses in transit at which a large read starts. More would not keep the
+/// threads busier, but delay the small responses behind them.
+const MAX_TRANSIT_BYTES: usize = 32 << 20;
+
+/// The time between two checks for free memory while reads wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The same while a long read waits for a reader thread.
+const LOAD_INTERVAL: Duration = Duration::from_micros(500);
+
+/// The time between two searches for reads that have waited too long, and for expired pins.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+pub struct ReadLimits {
+    /// A response of up to this size is small.
+    pub small_bytes: usize,
+    /// How much more may be in transit when a small read starts: more than the largest response.
+    pub small_headroom_bytes: usize,
+    /// The maximum number of long reads in progress.
+    pub long_reads: usize,
+}
+
+impl Default for ReadLimits {
+    fn default() -> Self {
+        Self { small_bytes: SMALL_RESPONSE_BYTES, small_headroom_bytes: 16 << 20, long_reads: 16 }
+    }
+}
+
+/// How often reads have left the fast path.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadCounts {
+    pub waited_for_memory: u64,
+    pub sliced: u64,
+    /// Long reads that had to wait until others had finished.
+    pub waited_for_turn: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct ReadRequest {
+    request_id: RequestId,
+    keys: Keys,
+    term: u64,
+    deadline: Deadline,
+    /// Its result, if it has run in slices.
+    long: Option<Box<LongRead>>,
+}
+
+/// The outcome of starting a read.
+#[derive(Debug)]
+enum Read {
+    /// The read has this response, which may be an error.
+    Done(Reply),
+    Pending(PendingRead),
+}
+
+/// A read whose result is fixed, and whose values may still be on disk. Entries that are applied
+/// later do not change it.
+#[derive(Debug)]
+struct PendingRead {
+    request_id: RequestId,
+    header: Header,
+    found: PendingRange,
+}
+
+/// What a read asks for.
+#[derive(Debug)]
+pub(crate) enum Keys {
+    Range(Query),
+    /// The bytes of a transaction that changes nothing.
+    Transaction(Bytes),
+}
+
+/// The size class of a response.
+#[derive(Clone, Copy, Debug)]
+enum Size {
+    Small,
+    Large,
+}
+
+/// The place in [`Reads::waiting`] of the long reads that have not begun.
+const LONG: usize = 2;
+
+/// The reads of the apply thread.
+#[derive(Debug)]
+pub(crate) struct Reads {
+    limits: ReadLimits,
+    counts: ReadCounts,
+    clock: SharedClock,
+    replies: Replies,
+    memory: ResponseMemory,
+    readers: Box<dyn Readers>,
+    /// Reads whose result is fixed, and whose values must still be read from disk.
+    unread: Vec<(PendingRead, Deadline)>,
+    unread_bytes: usize,
+    /// The size of the complete responses since the last [`send`](Self::send).
+    batch_bytes: usize,
+    /// By [`Size`], and then [`LONG`]. They need no bound: connections and their requests in flight
+    /// have one.
+    waiting: [VecDeque<ReadRequest>; 3],
+    long: LongReads,
+    continuations: Continuations,
+    expire_at: Time,
+}
+
+impl Reads {
+    pub(crate) fn new(
+        shared: &Shared,
+        replies: Replies,
+        readers: Box<dyn Readers>,
+        limits: ReadLimits,
+    ) -> Self {
+        Self {
+            limits,
+            counts: ReadCounts::default(),
+            clock: Arc::clone(&shared.clock),
+            memory: shared.memory.clone(),
+            readers,
+            replies,
+            unread: Vec::new(),
+            unread_bytes: 0,
+            batch_bytes: 0,
+            waiting: Default::default(),
+            long: LongReads::new(limits.long_reads),
+            continuations: Continuations::default(),
+            expire_at: Time::ZERO,
+        }
+    }
+
+    pub(crate) fn counts(&self) -> ReadCounts {
+        self.counts
+    }
+
+    /// Executes a read, or lets it wait. Adds its response to `batch` if that is complete.
+    pub(crate) fn add(
+        &mut self,
+        request: ReadRequest,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Result<(), StoreError> {
+        let may_be_long = self.waiting[LONG].is_empty();
+        self.execute(request, may_be_long, state, batch)
+    }
+
+    #[inline]
+    fn execute(
+        &mut self,
+        request: ReadRequest,
+        may_be_long: bool,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Result<(), StoreError> {
+        let Some((request, read)) = self.begin(request, may_be_long, state) else { return Ok(()) };
+        let size = self.size_of(&read);
+        if self.waiting[size as usize].is_empty() && self.has_room(size) {
+            return self.finish(&request, read, state, batch);
+        }
+        self.counts.waited_for_memory += 1;
+        self.waiting[size as usize].push_back(request);
+        Ok(())
+    }
+
+    /// Executes a slice of a long read, and the waiting reads that have memory now. Sends their
+    /// responses.
+    pub(crate) fn resume(&mut self, now: Time, state: &StateMachine) -> Result<(), StoreError> {
+        let mut batch = Vec::new();
+        if now >= self.expire_at {
+            self.expire_at = now + EXPIRY_INTERVAL;
+            self.continuations.expire(now);
+            self.reject_waiting(&RpcError::Busy, |request| request.has_waited_enough(now));
+        }
+        if let Some(request) = self.long.advance(state.store(), &*self.readers, now) {
+            self.add(request, state, &mut batch)?;
+        } else if self.long.has_room()
+            && let Some(request) = self.next_waiting(LONG, state, &mut batch)
+        {
+            self.execute(request, true, state, &mut batch)?;
+        }
+        for size in [Size::Small, Size::Large] {
+            while !self.waiting[size as usize].is_empty()
+                && self.has_room(size)
+                && let Some(request) = self.next_waiting(size as usize, state, &mut batch)
+            {
+                let Some((request, read)) = self.begin(request, true, state) else { continue };
+                match (size, self.size_of(&read)) {
+                    // Its keys have grown in the meantime.
+                    (Size::Small, Size::Large) => {
+                        self.waiting[Size::Large as usize].push_back(request);
+                    }
+                    _ => self.finish(&request, read, state, &mut batch)?,
+                }
+            }
+        }
+        self.memory.set_waiting(!self.waiting[Size::Large as usize].is_empty());
+        self.send_unread();
+        if !batch.is_empty() {
+            self.send(batch);
+        }
+        Ok(())
+    }
+
+    /// Takes the next read of a queue that is still permitted. It will see a later state, in which
+    /// its user may have lost the right.
+    fn next_waiting(
+        &mut self,
+        queue: usize,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Option<ReadRequest> {
+        loop {
+            let request = self.waiting[queue].pop_front()?;
+            let request_id = request.request_id;
+            match state.authorize(request_id.principal, &request.keys.query()) {
+                Ok(()) => return Some(request),
+                Err(error) => batch.push(Reply::failed(request_id, error)),
+            }
+        }
+    }
+
+    /// Returns when [`resume`](Self::resume) is needed, if any read waits for it.
+    pub(crate) fn due_in(&self) -> Option<Duration> {
+        if self.long.are_due() || self.long.has_room() && !self.waiting[LONG].is_empty() {
+            Some(Duration::ZERO)
+        } else if self.long.are_loading() {
+            Some(LOAD_INTERVAL)
+        } else {
+            self.waiting.iter().any(|waiting| !waiting.is_empty()).then_some(POLL_INTERVAL)
+        }
+    }
+
+    /// Returns the size of the responses that were added to the batch.
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.batch_bytes
+    }
+
+    /// Sends the batch, and passes the incomplete reads to the threads.
+    pub(crate) fn send(&mut self, batch: Vec<Reply>) {
+        self.replies.send(batch);
+        self.batch_bytes = 0;
+        self.send_unread();
+    }
+
+    /// Responds to every read, and waits for the readers.
+    pub(crate) fn stop(&mut self) {
+        self.reject_waiting(&RpcError::ShuttingDown, |_| true);
+        self.readers.finish();
+        let reject = |it: ReadRequest| Reply::failed(it.request_id, RpcError::ShuttingDown);
+        self.replies.send(self.long.drain().map(reject).collect());
+    }
+
+    fn size_of(&self, read: &Read) -> Size {
+        let bytes = match read {
+            Read::Done(reply) => reply_bytes(&reply.result),
+            Read::Pending(read) => read.size_bytes(),
+        };
+        if bytes <= self.limits.small_bytes { Size::Small } else { Size::Large }
+    }
+
+    fn has_room(&self, size: Size) -> bool {
+        // A response counts as unread before it stops counting as in transit. So in this order,
+        // none is missed.
+        let transit_bytes = self.memory.transit_bytes() + self.batch_bytes + self.unread_bytes;
+        let limit_bytes = self.memory.limit_bytes();
+        let max_transit_bytes = limit_bytes.min(MAX_TRANSIT_BYTES);
+        match size {
+            Size::Small => transit_bytes < max_transit_bytes + self.limits.small_headroom_bytes,
+            Size::Large => {
+                let all_bytes = transit_bytes + self.memory.used_bytes();
+                // An older release may have stored a limit of 0.
+                all_bytes == 0 || transit_bytes < max_transit_bytes && all_bytes < limit_bytes
+            }
+        }
+    }
+
+    /// Fixes the result of a read, without waiting for the disk if it is a range. Returns `None`
+    /// for a long read, which comes again with its result. Unless it `may_be_long`, it waits first.
+    #[inline]
+    fn begin(
+        &mut self,
+        mut request: ReadRequest,
+        may_be_long: bool,
+        state: &StateMachine,
+    ) -> Option<(ReadRequest, Read)> {
+        let ReadRequest { request_id, keys, term, deadline, long } = &mut request;
+        let (store, header) = (state.store(), state.header(*term));
+        let may = deadline.check(self.clock.now()).map_err(|why| read_error(&why));
+        let read = match (keys, long) {
+            (_, Some(long)) => {
+                let may = long.error.clone().map_or(may, Err);
+                Read::of(*request_id, long.header, may.and_then(|()| store.conclude(&long.scan)))
+            }
+            (Keys::Range(query), None) => {
+                if request_id.connection != RequestId::GATEWAY {
+                    query.is_pinned = self.continuations.pin_of(&query.range).is_some();
+                }
+                let Query { range, filters, is_pinned, .. } = query;
+                match may.and_then(|()| store.begin_read(range, filters, *is_pinned)) {
+                    Ok(Begun::Found(found)) => Read::of(*request_id, header, Ok(found)),
+                    Err(error) => Read::of(*request_id, header, Err(error)),
+                    Ok(Begun::Scan(scan)) => {
+                        if may_be_long && self.long.has_room() {
+                            let pin = self.pin_for(range, state);
+                            self.counts.sliced += 1;
+                            self.long.add(request, scan, header, pin);
+                        } else {
+                            self.counts.waited_for_turn += 1;
+                            self.waiting[LONG].push_back(request);
+                        }
+                        return None;
+                    }
+                }
+            }
+            (Keys::Transaction(bytes), None) => {
+                let reply = may.and_then(|()| store.read_transaction(&Transaction::decode(bytes)?));
+                let result = reply.map(|reply| (header, RpcReply::Transaction(reply)));
+                Read::Done(Reply { request_id: *request_id, result })
+            }
+        };
+        Some((request, read))
+    }
+
+    /// Returns a pin for the revision of a range that can be read now.
+    fn pin_for(&self, range: &Range, state: &StateMachine) -> Arc<Pin> {
+        // A new pin would not cover a revision that is compacted by now.
+        self.continuations.pin_of(range).unwrap_or_else(|| Arc::new(state.store().pins().pin()))
+    }
+
+    fn finish(
+        &mut self,
+        request: &ReadRequest,
+        read: Read,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Result<(), StoreError> {
+        // The gateway holds its pins by itself.
+        if let (Keys::Range(query), Read::Pending(read)) = (&request.keys, &read)
+            && (query.is_pinned || read.found.next_key().is_some())
+            && request.request_id.connection != RequestId::GATEWAY
+        {
+            self.pin_next_page(&query.range, read, request.long.as_deref(), state);
+        }
+        let reply = match read {
+            Read::Done(reply) => reply,
+            Read::Pending(read) if read.found.is_complete() => read.complete()?,
+            Read::Pending(read) => {
+                // A large read goes alone, so that no small one waits for it in a batch.
+                let is_large = read.size_bytes() > self.limits.small_bytes;
+                if is_large {
+                    self.send_unread();
+                }
+                self.unread_bytes += read.size_bytes();
+                self.unread.push((read, request.deadline));
+                if is_large || self.unread.len() >= READS_TOGETHER {
+                    self.send_unread();
+                }
+                return Ok(());
+            }
+        };
+        self.batch_bytes += reply_bytes(&reply.result);
+        batch.push(reply);
+        Ok(())
+    }
+
+    fn pin_next_page(
+        &mut self,
+        range: &Range,
+        read: &PendingRead,
+        long: Option<&LongRead>,
+        state: &StateMachine,
+    ) {
+        let now = self.clock.now();
+        self.continuations.served(range, now);
+        let Some(next_key) = read.found.next_key() else { return };
+        let pin = long.map_or_else(|| self.pin_for(range, state), |long| Arc::clone(&long.pin));
+        let mut rest = Range::new(next_key.to_vec(), range.range_end.clone());
+        rest.options.revision = range.options.revision.or(Some(read.header.revision));
+        let is_at_limit =
+            range.options.limit.is_some_and(|limit| limit as usize == read.found.pairs());
+        let ended_by = if is_at_limit { EndedBy::Client } else { EndedBy::Node };
+        self.continuations.expect(&rest, pin, ended_by, now);
+    }
+
+    fn send_unread(&mut self) {
+        if !self.unread.is_empty() {
+            let reserved = self.memory.reserve(std::mem::take(&mut self.unread_bytes));
+            self.readers.submit(ReadJob(Job::Complete(std::mem::take(&mut self.unread), reserved)));
+        }
+    }
+
+    fn reject_waiting(&mut self, error: &RpcError, rejects: impl Fn(&ReadRequest) -> bool) {
+        let mut batch = Vec::new();
+        for waiting in &mut self.waiting {
+            waiting.retain(|request| {
+                let is_rejected = rejects(request);
+                if is_rejected {
+                    batch.push(Reply::failed(request.request_id, error.clone()));
+                }
+                !is_rejected
+            });
+        }
+        self.replies.send(batch);
+    }
+}
+
+impl ReadRequest {
+    pub(crate) fn new(request_id: RequestId, keys: Keys, term: u64, deadline: Deadline) -> Self {
+        Self { request_id, keys, term, deadline, long: None }
+    }
+
+    /// Returns whether the client should get "busy", and retry. That must happen well before its
+    /// deadline, after which it would suspect the node.
+    fn has_waited_enough(&self, now: Time) -> bool {
+        let Deadline { asked_at, expires_at } = self.deadline;
+        now.since(asked_at) >= expires_at.since(asked_at) / 4 * 3
+    }
+}
+
+impl Keys {
+    fn query(&self) -> replica::Query {
+        match self {
+            Self::Range(query) => replica::Query::Range(query.clone()),
+            Self::Transaction(bytes) => replica::Query::Transaction(bytes.clone()),
+        }
+    }
+}
+
+impl Read {
+    #[inline]
+    fn of(request_id: RequestId, header: Header, found: Result<PendingRange, RpcError>) -> Self {
+        match found {
+            Ok(found) => Self::Pending(PendingRead { request_id, header, found }),
+            Err(error) => Self::Done(Reply::failed(request_id, error)),
+        }
+    }
+}
+
+impl PendingRead {
+    /// Returns the size of the response in memory.
+    fn size_bytes(&self) -> usize {
+        range_reply_bytes(self.found.pairs(), self.found.size_bytes())
+    }
+
+    /// Reads the missing values, and sorts the result if requested.
+    fn complete(self) -> Result<Reply, StoreError> {
+        let result = Ok((self.header, RpcReply::Range(self.found.complete()?)));
+        Ok(Reply { request_id: self.request_id, result })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::{ClusterSettings, Limits, Outcome};
+    use kv_store::Store;
+
+    use super::*;
+    use crate::clock::Clock;
+    use crate::reply::ReplySink;
+    use crate::settings::SettingsInForce;
+
+    /// One second after the start, with all values in memory.
+    #[derive(Debug)]
+    struct Fixture;
+
+    impl Clock for Fixture {
+        fn now(&self) -> Time {
+            Time::ZERO + Duration::from_secs(1)
+        }
+
+        fn unix_millis(&self) -> u64 {
+            0
+        }
+    }
+
+    impl ReplySink for Fixture {
+        fn send(&self, replies: Vec<Reply>) {
+            panic!("{replies:?} belong in the batch");
+        }
+    }
+
+    impl Readers for Fixture {
+        fn submit(&self, job: ReadJob) {
+            panic!("nothing is on disk for {job:?}");
+        }
+
+        fn finish(&mut self) {}
+    }
+
+    /// A read that has waited in the queue for longer than its client must not cost a read of the
+    /// store.
+    #[test]
+    fn an_expired_read_is_not_executed() {
+        let fixture = Arc::new(Fixture);
+        let settings = SettingsInForce::new(&ClusterSettings::default());
+        let shared = Shared::new(fixture.clone(), settings, ResponseMemory::default());
+        let store = Store::new(Limits::default());
+        let state = StateMachine::new(store, Header::default(), shared.audit.clone());
+        let readers = Box::new(Fixture);
+        let mut reads = Reads::new(&shared, fixture, readers, ReadLimits::default());
+        let mut batch = Vec::new();
+        for expires_at in [Time::ZERO, Time::ZERO + Duration::from_hours(1)] {
+            let deadline = Deadline { asked_at: Time::ZERO, expires_at };
+            let keys = Keys::Range(Range::key("key").into());
+            let request = ReadRequest::new(RequestId::default(), keys, 1, deadline);
+            reads.add(request, &state, &mut batch).unwrap();
+        }
+        let [late, in_time] = [0, 1].map(|at| &batch[at].result);
+        assert!(matches!(late, Err(RpcError::Timeout { outcome: Outcome::NotApplied, .. })));
+        assert!(in_time.is_ok(), "{in_time:?}");
+    }
+}

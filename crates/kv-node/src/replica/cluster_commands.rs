@@ -1,0 +1,334 @@
+//! [`ClusterCommands`]: the commands that a leader proposes without a client. They raise the
+//! feature level, and name the timeline.
+//!
+//! Rules:
+//! 1. The feature level rises to the highest one that every member supports: voters, learners, and
+//!    members that are leaving. A member that has not connected since this node started counts as
+//!    level 0. A member that is down may return with an earlier release than it has announced, so
+//!    every member must also have responded since the last announcement of any of them.
+//! 2. A cluster that is being founded takes the lowest level of the founders that its leader has
+//!    met. It must not wait for one that may never start; an older latecomer is told to upgrade.
+//! 3. The first leader of a restored or recovered cluster names its timeline before it proposes
+//!    anything else. Other clusters get theirs together with [`TIMELINE_LEVEL`]. Only the first
+//!    name counts: [`Store`](kv_store::Store) ignores later ones.
+//! 4. A leader change can lose a command, so it is repeated until the state shows it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kv_proto::{ClusterCommand, FEATURE_LEVEL, TIMELINE_LEVEL};
+use kv_store::{ClusterState, Timeline};
+use raft_core::{ClusterConfig, NodeId, Time};
+use raft_node::ClusterVersion;
+
+/// How long to wait for the effect of a command before it is repeated.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The commands of one node, and the data for their rules.
+#[derive(Clone, Debug)]
+pub struct ClusterCommands {
+    own: NodeId,
+    /// The highest feature level that this node supports.
+    own_level: u32,
+    /// The feature level of the cluster after the last applied entry.
+    feature_level: u32,
+    /// The feature level that each peer sent last.
+    levels: BTreeMap<NodeId, u32>,
+    /// The peers that were heard since the last announcement, election, or attempt to raise the
+    /// level. Only their levels are current.
+    confirmed: BTreeSet<NodeId>,
+    /// The command that names the timeline of a restored cluster, while it has no name.
+    begin: Option<ClusterCommand>,
+    /// The name that this node would give any other timeline, while that has none.
+    name: Option<u64>,
+    /// This node is about to become a founding leader.
+    founds_next: bool,
+    /// This node leads a cluster that is being founded, and has proposed nothing yet.
+    is_founder: bool,
+    /// The level that this node has proposed last, until the state shows it.
+    rising_to: Option<u32>,
+    /// The commands that are due. They enter the log together.
+    queued: Vec<ClusterCommand>,
+    /// When the last command was proposed.
+    proposed_at: Option<Time>,
+}
+
+impl ClusterCommands {
+    /// Creates the commands of node `own`, with the feature level and timeline of its state.
+    /// `begin` is the [`ClusterCommand::BeginTimeline`] for a timeline without a name. The caller
+    /// creates it, because its id is random and this module must be deterministic.
+    pub fn new(own: NodeId, cluster: ClusterState, begin: ClusterCommand) -> Self {
+        let name = match (cluster.timeline, &begin) {
+            (Timeline::Original, ClusterCommand::BeginTimeline { id, .. }) => Some(*id),
+            _ => None,
+        };
+        Self {
+            own,
+            own_level: FEATURE_LEVEL,
+            feature_level: cluster.feature_level,
+            levels: BTreeMap::new(),
+            confirmed: BTreeSet::new(),
+            begin: (cluster.timeline == Timeline::Awaited).then_some(begin),
+            name,
+            founds_next: false,
+            is_founder: false,
+            rising_to: None,
+            queued: Vec::new(),
+            proposed_at: None,
+        }
+    }
+
+    /// Acts as a release that supports only this feature level, for simulations of upgrades.
+    #[must_use]
+    pub fn supporting(self, own_level: u32) -> Self {
+        Self { own_level, ..self }
+    }
+
+    /// Notes the feature level of a peer. Peers send it on every connection, so a downgrade is
+    /// noticed.
+    pub(crate) fn learn_level(&mut self, peer: NodeId, feature_level: u32) {
+        self.levels.insert(peer, feature_level);
+        self.confirmed.clear();
+    }
+
+    /// Notes that a peer is running, with the level that it sent last.
+    #[inline]
+    pub(crate) fn confirm(&mut self, peer: NodeId) {
+        if self.feature_level < FEATURE_LEVEL {
+            self.confirmed.insert(peer);
+        }
+    }
+
+    /// Notes that an applied entry has changed the feature level or the timeline.
+    pub(crate) fn learn_version(&mut self, cluster: ClusterVersion) {
+        self.feature_level = cluster.feature_level;
+        self.proposed_at = None;
+        if cluster.timeline.is_some() {
+            (self.begin, self.name) = (None, None);
+        }
+        self.rising_to = self.rising_to.filter(|level| *level > cluster.feature_level);
+    }
+
+    /// Notes that this node is about to lead a cluster whose log holds no command.
+    pub(crate) fn found(&mut self) {
+        self.founds_next = true;
+    }
+
+    /// Notes that this node has become the leader. A command of an earlier leader may be lost, so
+    /// it is proposed again at once.
+    pub(crate) fn lead(&mut self) {
+        self.is_founder = std::mem::take(&mut self.founds_next);
+        (self.proposed_at, self.rising_to) = (None, None);
+        self.confirmed.clear();
+    }
+
+    /// Returns true while a restored cluster still shows the revision of its backup.
+    pub(crate) fn awaits_timeline(&self) -> bool {
+        self.begin.is_some()
+    }
+
+    /// Returns true if a member is known to run a release below this level.
+    pub(crate) fn is_held_below(&self, level: u32, members: &ClusterConfig) -> bool {
+        members.members().any(|id| self.levels.get(&id).is_some_and(|known| *known < level))
+    }
+
+    /// Returns true if this node, as the leader, is raising the level or about to do so.
+    /// `all_respond` says whether every member can be expected to confirm its level.
+    pub(crate) fn is_rising(&self, members: &ClusterConfig, all_respond: bool) -> bool {
+        self.rising_to.is_some() || all_respond && self.common_level(members) > self.feature_level
+    }
+
+    /// Returns the next command that the leader must propose now. Each goes in front of those that
+    /// were returned before it.
+    pub(crate) fn due(&mut self, now: Time, members: &ClusterConfig) -> Option<ClusterCommand> {
+        // This runs in every iteration of the event loop, almost always with nothing left to do.
+        if self.begin.is_none() && self.name.is_none() && self.feature_level >= FEATURE_LEVEL {
+            return None;
+        }
+        if self.queued.is_empty() && self.proposed_at.is_none_or(|at| now >= at + PAUSE) {
+            self.queue(members);
+            if !self.queued.is_empty() {
+                self.proposed_at = Some(now);
+            }
+        }
+        self.queued.pop()
+    }
+
+    /// Queues the commands that are due, in the order of the log.
+    fn queue(&mut self, members: &ClusterConfig) {
+        if let Some(begin) = &self.begin {
+            return self.queued.push(begin.clone());
+        }
+        // Only responses count that come after the rise has become possible, also by a removal.
+        if self.common_level(members) <= self.feature_level {
+            self.confirmed.clear();
+        }
+        let is_current = |id: NodeId| id == self.own || self.confirmed.contains(&id);
+        let may_rise = self.is_founder || members.members().all(is_current);
+        let level = if may_rise { self.common_level(members) } else { 0 }.max(self.feature_level);
+        let is_founding = std::mem::take(&mut self.is_founder);
+        if level > self.feature_level {
+            self.rising_to = Some(level);
+            self.confirmed.clear();
+            self.queued.push(ClusterCommand::RaiseFeatureLevel(level));
+        }
+        if let Some(id) = self.name.filter(|_| level >= TIMELINE_LEVEL) {
+            self.queued.push(ClusterCommand::NameTimeline { id, is_founding });
+        }
+    }
+
+    /// Returns the highest level that all members support, as far as they count.
+    fn common_level(&self, members: &ClusterConfig) -> u32 {
+        let counts =
+            |id: &NodeId| !self.is_founder || *id == self.own || self.levels.contains_key(id);
+        members.members().filter(counts).map(|id| self.level_of(id)).min().unwrap_or(0)
+    }
+
+    /// Returns true if a command that does not show its effect yet may be proposed again, and notes
+    /// that it is.
+    pub(crate) fn may_repeat(&mut self, now: Time) -> bool {
+        let is_due = self.proposed_at.is_none_or(|at| now >= at + PAUSE);
+        if is_due {
+            self.proposed_at = Some(now);
+        }
+        is_due
+    }
+
+    fn level_of(&self, id: NodeId) -> u32 {
+        if id == self.own {
+            return self.own_level;
+        }
+        // A later release may support a higher level, but the log must only hold commands that this
+        // node can apply.
+        self.levels.get(&id).map_or(0, |level| FEATURE_LEVEL.min(*level))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::Revision;
+
+    use super::*;
+
+    const BEGIN: ClusterCommand =
+        ClusterCommand::BeginTimeline { id: 7, revision: Revision::new(1000) };
+    const RAISE: ClusterCommand = ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL);
+    const NAME: ClusterCommand = ClusterCommand::NameTimeline { id: 7, is_founding: false };
+
+    fn node(id: u64) -> NodeId {
+        NodeId::new(id)
+    }
+
+    fn after(seconds: u64) -> Time {
+        Time::ZERO + Duration::from_secs(seconds)
+    }
+
+    fn commands(cluster: ClusterState) -> ClusterCommands {
+        ClusterCommands::new(node(1), cluster, BEGIN)
+    }
+
+    /// Returns the commands that are due, in the order of the log.
+    fn due(
+        commands: &mut ClusterCommands,
+        seconds: u64,
+        members: &ClusterConfig,
+    ) -> Vec<ClusterCommand> {
+        let mut due: Vec<_> =
+            std::iter::from_fn(|| commands.due(after(seconds), members)).collect();
+        due.reverse();
+        due
+    }
+
+    #[test]
+    fn the_level_waits_for_every_member_the_learners_too() {
+        let mut members = ClusterConfig::of_voters([1, 2].map(node));
+        members.learners.insert(node(3));
+        let mut commands = commands(ClusterState::default());
+        assert_eq!(due(&mut commands, 0, &members), []);
+        commands.learn_level(node(2), FEATURE_LEVEL);
+        assert_eq!(due(&mut commands, 0, &members), [], "node 3 is down");
+        commands.learn_level(node(3), 0);
+        assert_eq!(due(&mut commands, 0, &members), [], "node 3 runs an earlier release");
+        assert!(!commands.is_rising(&members, true));
+        commands.learn_level(node(3), FEATURE_LEVEL + 5);
+        assert!(commands.is_rising(&members, true));
+        commands.confirm(node(2));
+        commands.confirm(node(3));
+        assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
+        commands.learn_version(ClusterVersion { feature_level: FEATURE_LEVEL, timeline: Some(7) });
+        assert_eq!(due(&mut commands, 9, &members), [], "it is done");
+        assert!(!commands.is_rising(&members, true));
+    }
+
+    #[test]
+    fn an_announcement_does_not_count_while_its_member_is_down() {
+        let members = ClusterConfig::of_voters([1, 2, 3].map(node));
+        let mut commands = commands(ClusterState::default());
+        let mut start = |id, level| {
+            commands.learn_level(node(id), level);
+            commands.confirm(node(id));
+            due(&mut commands, 0, &members)
+        };
+        assert_eq!(start(2, FEATURE_LEVEL), []);
+        assert_eq!(start(3, FEATURE_LEVEL), [], "node 2 was stopped to be downgraded");
+        assert_eq!(start(2, 0), []);
+        assert_eq!(start(2, FEATURE_LEVEL), [], "node 3 may be down by now");
+        commands.confirm(node(3));
+        assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
+    }
+
+    #[test]
+    fn a_response_does_not_count_if_it_came_before_the_last_old_member_was_removed() {
+        let mut commands = commands(ClusterState::default());
+        commands.learn_level(node(2), FEATURE_LEVEL);
+        commands.learn_level(node(3), 0);
+        commands.confirm(node(2));
+        assert_eq!(due(&mut commands, 0, &ClusterConfig::of_voters([1, 2, 3].map(node))), []);
+        let members = ClusterConfig::of_voters([1, 2].map(node));
+        assert_eq!(due(&mut commands, 0, &members), [], "node 2 may be down by now");
+        commands.confirm(node(2));
+        assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
+    }
+
+    #[test]
+    fn a_new_cluster_takes_the_lowest_level_of_the_nodes_that_have_met() {
+        let members = ClusterConfig::of_voters([1, 2, 3].map(node));
+        let found_with = |level| {
+            let mut commands = commands(ClusterState::default());
+            commands.learn_level(node(2), level);
+            commands.found();
+            commands.lead();
+            (due(&mut commands, 0, &members), commands)
+        };
+        let name = ClusterCommand::NameTimeline { id: 7, is_founding: true };
+        assert_eq!(found_with(FEATURE_LEVEL).0, [RAISE, name]);
+        let (proposed, mut commands) = found_with(3);
+        assert_eq!(proposed, [ClusterCommand::RaiseFeatureLevel(3)]);
+        commands.learn_version(ClusterVersion { feature_level: 3, timeline: None });
+        commands.learn_level(node(2), FEATURE_LEVEL);
+        assert_eq!(due(&mut commands, 9, &members), [], "an existing cluster waits for node 3");
+    }
+
+    #[test]
+    fn a_command_that_does_not_show_is_repeated_and_by_a_new_leader_at_once() {
+        let members = ClusterConfig::of_voters([node(1)]);
+        let mut commands = commands(ClusterState::default());
+        assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
+        assert_eq!(due(&mut commands, 0, &members), []);
+        assert_eq!(due(&mut commands, 1, &members), [RAISE, NAME]);
+        commands.lead();
+        assert_eq!(due(&mut commands, 1, &members), [RAISE, NAME]);
+    }
+
+    #[test]
+    fn the_timeline_of_a_restore_is_named_once_and_before_anything_else() {
+        let members = ClusterConfig::of_voters([node(1)]);
+        let timeline = Timeline::Awaited;
+        let awaits = ClusterState { timeline, ..ClusterState::default() };
+        let mut commands = commands(awaits);
+        assert_eq!(due(&mut commands, 0, &members), [BEGIN]);
+        // Another leader was faster.
+        commands.learn_version(ClusterVersion { feature_level: 0, timeline: Some(8) });
+        assert_eq!(due(&mut commands, 0, &members), [RAISE]);
+    }
+}

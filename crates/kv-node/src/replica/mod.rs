@@ -1,0 +1,531 @@
+//! The store's part in the event loop of its node, without I/O: which requests a node refuses, how
+//! it words a failure, and what a leader proposes by itself.
+//!
+//! [`raft_node::replica`] has the replica, its events and its effects. A simulator runs all of it
+//! on simulated clocks, disks and networks.
+//!
+//! Reading order: this file connects the parts; `request` has the requests; `answers` has the
+//! answers that are not results; `divergence` restricts a node with a corrupt state;
+//! `cluster_commands` raises the feature level; `members` changes the members, and
+//! `member_addresses` knows where they are; `ticks` counts the time that ends leases, and
+//! `lease_commands` completes their grants; `full_disk` says which commands a full disk accepts.
+
+mod answers;
+mod cluster_commands;
+mod divergence;
+mod full_disk;
+mod lease_commands;
+mod member_addresses;
+mod members;
+mod request;
+mod ticks;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
+use kv_proto::write_id::WRITE_ID_LEVEL;
+use kv_proto::{
+    AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
+    LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError, Write,
+};
+use kv_store::Clock;
+use raft_core::{
+    ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleChange, RoleKind,
+    Time,
+};
+use raft_node::replica::{LogRetention, NodeStatus, Stage};
+use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
+
+pub use answers::read_error;
+pub use cluster_commands::ClusterCommands;
+use divergence::Divergence;
+use lease_commands::LeaseCommands;
+pub use member_addresses::MemberAddresses;
+use members::MemberChanges;
+pub(crate) use members::peers;
+pub use raft_node::replica::Deadline;
+pub use request::{Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
+use ticks::Ticks;
+
+/// A replica of the store.
+pub type Replica = raft_node::replica::Replica<KvApplication>;
+/// An event for a replica of the store.
+pub type Event = raft_node::replica::Event<KvApplication>;
+/// An effect of a replica of the store.
+pub type Effect = raft_node::replica::Effect<KvApplication>;
+/// Work for the apply thread.
+pub type ApplyWork = raft_node::replica::ApplyWork<KvApplication>;
+/// A query that may now be answered from the store.
+pub type PendingQuery = raft_node::replica::PendingQuery<KvApplication>;
+/// A request of a client, checked against the limits.
+pub type Request = raft_node::replica::Request<KvApplication>;
+/// The operation of a request.
+pub type Call = raft_node::replica::Call<Query>;
+
+/// Why a leader cannot be removed. The gateway recognizes this error.
+pub const NO_SUCCESSOR: &str = "cannot remove the leader, because no other voter took over: they \
+                                run with --never-lead, are lagging, or have a full or slow disk; \
+                                add a voter that can lead, or see 'kv-cli status'";
+
+/// The time between two attempts of a removed leader to transfer its leadership.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(1);
+
+/// The store's part in the event loop.
+#[derive(Debug)]
+pub struct KvApplication {
+    own: NodeId,
+    addresses: MemberAddresses,
+    divergence: Divergence,
+    has_complete_state: bool,
+    /// `None` in tests whose log holds only writes of clients.
+    commands: Option<ClusterCommands>,
+    records: Arc<MemberRecords>,
+    changes: MemberChanges,
+    ticks: Ticks,
+    leases: LeaseCommands,
+    feature_level: u32,
+    /// The feature level that each peer sent last.
+    peer_levels: BTreeMap<NodeId, u32>,
+    /// The revision to compact to, because there is too much history.
+    excess: Option<Revision>,
+    /// The key to propose, because the cluster has none to sign tokens with.
+    token_key: Option<Secret>,
+    /// The change of the alarms that the quota calls for.
+    alarm: Option<AlarmCommand>,
+    next_transfer_at: Time,
+    /// The latest request for a leadership transfer was one for this node's removal.
+    transfers_to_leave: bool,
+    log_retention: Option<LogRetention>,
+}
+
+/// News for the event loop from the other threads.
+#[derive(Clone, Debug)]
+pub enum Notice {
+    /// The known difference between this node's state and that of the others.
+    Difference(Option<Difference>),
+    /// Whether the state is complete enough for stale reads. It is, unless this says otherwise.
+    CompleteState(bool),
+    /// The members that were added, removed or moved.
+    Members(Arc<MemberRecords>),
+    /// The first entry of this term was applied, and the members up to it were reported.
+    AppliedTerm(u64),
+    /// The clock of the store after the last applied entry.
+    Clock(Clock),
+    /// There is too much history before this revision. The leader compacts it.
+    ExcessHistory(Revision),
+    /// A random key while the cluster has none to sign tokens with. The leader proposes it.
+    TokenKey(Option<Secret>),
+    /// The change of the alarms that the quota calls for, if any. The leader proposes it.
+    Alarm(Option<AlarmCommand>),
+    /// How much of the log stays for nodes that are behind.
+    LogRetention(LogRetention),
+}
+
+impl KvApplication {
+    /// Creates the part of node `own`, which proposes nothing by itself.
+    pub fn new(own: NodeId, addresses: MemberAddresses) -> Self {
+        Self {
+            own,
+            addresses,
+            divergence: Divergence::new(own.get()),
+            has_complete_state: true,
+            commands: None,
+            records: Arc::default(),
+            changes: MemberChanges::default(),
+            ticks: Ticks::new(Duration::from_millis(50)),
+            leases: LeaseCommands::new(Duration::from_millis(300), own.get()),
+            feature_level: 0,
+            peer_levels: BTreeMap::new(),
+            excess: None,
+            token_key: None,
+            alarm: None,
+            next_transfer_at: Time::ZERO,
+            transfers_to_leave: false,
+            log_retention: None,
+        }
+    }
+
+    /// Sets what the state says of the members and of the cluster.
+    #[must_use]
+    pub fn with_state(mut self, records: Arc<MemberRecords>, feature_level: u32) -> Self {
+        self.addresses.follow(&records);
+        (self.records, self.feature_level) = (records, feature_level);
+        self
+    }
+
+    /// Sets the timing of the node, and a random number that differs on every start.
+    #[must_use]
+    pub fn with_timing(mut self, timing: &Config, seed: u64) -> Self {
+        self.ticks = Ticks::new(timing.heartbeat_interval);
+        self.leases = LeaseCommands::new(timing.election_timeout_max, seed);
+        self
+    }
+
+    /// Lets the node propose commands of its own when it leads.
+    #[must_use]
+    pub fn commanding(mut self, commands: ClusterCommands) -> Self {
+        self.commands = Some(commands);
+        self
+    }
+}
+
+impl KvApplication {
+    /// Rejects a request for the moment, unless this node knows that the feature level stays below
+    /// `needed`. If no member runs an earlier release, only a leader knows that, and only after it
+    /// has applied what earlier leaders proposed.
+    #[cold]
+    fn await_level(&self, needed: u32, status: &NodeStatus) -> Result<(), RpcError> {
+        let raft = &status.raft;
+        // That member may be the leader, which could not even read the request.
+        if self.commands.as_ref().is_some_and(|it| it.is_held_below(needed, &raft.cluster)) {
+            return Ok(());
+        }
+        if raft.role != RoleKind::Leader {
+            let why = Rejection::NotLeader { leader: raft.leader };
+            return Err(self.explain(RequestError::Rejected(why)));
+        }
+        let all_respond = raft.cluster.members().all(|id| !is_silent(id, raft));
+        let may_rise = |commands: &ClusterCommands| {
+            !self.changes.has_applied(raft.term) || commands.is_rising(&raft.cluster, all_respond)
+        };
+        // Every client retries this one.
+        if self.commands.as_ref().is_some_and(may_rise) { Err(RpcError::NoLeader) } else { Ok(()) }
+    }
+
+    /// Returns the next command that this leader proposes by itself, beginning with `tick`.
+    #[inline]
+    fn own_command(
+        &mut self,
+        now: Time,
+        members: &ClusterConfig,
+        tick: Option<ClusterCommand>,
+    ) -> Option<Command> {
+        let commands = self.commands.as_mut()?;
+        let command = tick.or_else(|| commands.due(now, members)).or_else(|| {
+            let command = members::replaced(&self.records, members)?;
+            commands.may_repeat(now).then_some(command)
+        });
+        let key =
+            || Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(self.token_key.take()?)));
+        let alarm = || self.alarm.take().map(ClusterCommand::Alarm);
+        let mut bytes = Vec::new();
+        // A client could request some of the same commands.
+        let node =
+            if self.feature_level >= AUTH_LEVEL { Principal::Node } else { Principal::Anonymous };
+        if let Some(command) = command.or_else(key).or_else(alarm) {
+            if matches!(
+                command,
+                ClusterCommand::Members(_) | ClusterCommand::Auth(_) | ClusterCommand::Alarm(_)
+            ) {
+                node.enclose(&mut bytes);
+            }
+            command.encode(&mut bytes).ok()?;
+        } else {
+            // If this command is lost, the store will report the excess again.
+            let compact = Compact::Revision(self.excess.take()?);
+            node.enclose(&mut bytes);
+            kv_proto::Command::Compact(compact).encode(&mut bytes).ok()?;
+        }
+        Some(bytes.into())
+    }
+
+    /// Sends the client to the leader, unless this node is the leader.
+    fn require_leadership(&self, status: &NodeStatus) -> Result<(), RpcError> {
+        if status.raft.role == RoleKind::Leader {
+            return Ok(());
+        }
+        let why = Rejection::NotLeader { leader: status.raft.leader };
+        Err(self.explain(RequestError::Rejected(why)))
+    }
+
+    /// Checks a write that needs a feature level, and completes it. Returns the call that must be
+    /// executed in its place, if any.
+    #[cold]
+    fn check_enveloped(
+        &mut self,
+        command: &mut Command,
+        status: &dyn Fn() -> NodeStatus,
+    ) -> Result<Option<Call>, RpcError> {
+        let (mut members, mut lease, mut write_id) = (None, None, None);
+        let feature = match LogCommand::decode(command) {
+            Ok(LogCommand::Cluster(ClusterCommand::Members(change))) => {
+                members = Some(change);
+                Feature::MemberChanges
+            }
+            Ok(LogCommand::Write(Write::Lease(change))) => {
+                lease = Some(change);
+                Feature::Leases
+            }
+            Ok(LogCommand::Identified(id, Write::Lease(change))) => {
+                (lease, write_id) = (Some(change), Some(id));
+                Feature::Leases
+            }
+            // The envelope of a write with an ID does not tell how deep its transaction is.
+            Ok(
+                LogCommand::Write(Write::Transaction(transaction))
+                | LogCommand::Identified(_, Write::Transaction(transaction)),
+            ) if transaction.check_depth(self.feature_level).is_err() => {
+                self.await_level(transaction.feature_level(), &status())?;
+                // Not `LevelMissing`, which a client would retry until its timeout.
+                return transaction.check_depth(self.feature_level).map(|()| None);
+            }
+            Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Feature::WriteIds,
+            Ok(LogCommand::Cluster(ClusterCommand::Settings(change))) => {
+                // Not when it is applied: entries that are in the log must keep their effect.
+                change.check().map_err(|reason| RpcError::InvalidArgument { reason })?;
+                Feature::Settings
+            }
+            Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) => Feature::Users,
+            Ok(LogCommand::Cluster(ClusterCommand::Describe(..) | ClusterCommand::Alarm(_))) => {
+                Feature::Other
+            }
+            Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
+            _ => Feature::Transactions,
+        };
+        if self.feature_level < LogCommand::feature_level(command) {
+            self.await_level(LogCommand::feature_level(command), &status())?;
+            return Err(RpcError::LevelMissing(feature));
+        }
+        if let Some(change) = members {
+            let status = status();
+            // The core rejects a follower's proposal too, but only at the end of the iteration. By
+            // then this node may have been elected, and would propose the change unchecked.
+            self.require_leadership(&status)?;
+            members::check(&change, &status)?;
+            self.changes.admit(&change, &self.records, &status)?;
+            if change == (MemberCommand::Remove { id: self.own.get() }) {
+                self.transfers_to_leave = true;
+                let redirect = Query::Redirect(RpcError::NoLeader);
+                return Ok(Some(Call::TransferLeadership(None, redirect)));
+            }
+        }
+        if let Some(mut lease) = lease {
+            self.leases.complete(&mut lease);
+            if !matches!(lease, LeaseCommand::Revoke { .. }) {
+                self.ticks.note_lease();
+            }
+            let (write, mut bytes, mut enclosed) = (Write::Lease(lease), Vec::new(), Vec::new());
+            write.encode(&mut bytes)?;
+            Origin::split(command).0.enclose(&mut enclosed);
+            match write_id {
+                Some(id) => id.enclose(&bytes, &mut enclosed)?,
+                None => write.enclose(&bytes, &mut enclosed)?,
+            }
+            *command = enclosed.into();
+        }
+        Ok(None)
+    }
+}
+
+/// Returns true if this node leads, and the member has stopped responding to it.
+fn is_silent(id: NodeId, raft: &raft_core::Status) -> bool {
+    raft.role == RoleKind::Leader && !raft_node::replica::is_running(id, raft)
+}
+
+impl Application for KvApplication {
+    type Waiter = RequestId;
+    type Query = Query;
+    type Error = RpcError;
+    type Notice = Notice;
+
+    fn explain(&self, why: RequestError) -> RpcError {
+        match why {
+            RequestError::Rejected(Rejection::TransferFailed { .. }) if self.transfers_to_leave => {
+                RpcError::invalid(NO_SUCCESSOR)
+            }
+            why => answers::explain(self.own, &self.addresses, why),
+        }
+    }
+
+    fn check(&mut self, call: &mut Call, status: &dyn Fn() -> NodeStatus) -> Result<(), RpcError> {
+        self.divergence.check(call)?;
+        match call {
+            Call::Write(command) => {
+                self.ticks.note_write();
+                let needed_level = LogCommand::feature_level(command);
+                // Nearly all writes are puts and deletes, with an identity or without.
+                if needed_level == 0
+                    || needed_level <= self.feature_level && LogCommand::is_plain(command)
+                {
+                    return Ok(());
+                }
+                if let Some(other) = self.check_enveloped(command, status)? {
+                    *call = other;
+                }
+                Ok(())
+            }
+            Call::TransferLeadership(..) => {
+                self.transfers_to_leave = false;
+                Ok(())
+            }
+            // A new cluster gets identities of writes in a moment, and clients must not do without.
+            Call::Local(Query::Time) if self.feature_level < WRITE_ID_LEVEL => {
+                let status = status();
+                let is_led = status.raft.leader.is_some_and(|leader| leader != self.own);
+                if is_led { Ok(()) } else { self.await_level(WRITE_ID_LEVEL, &status) }
+            }
+            // As a linearizable read, it waits until the node has caught up, or goes to the leader.
+            Call::Local(query) if !self.has_complete_state && query.reads_keys() => {
+                *call = Call::Read(query.clone());
+                Ok(())
+            }
+            // An operator must be able to examine a cluster without a leader. An outdated password
+            // gains nothing but stale reads: everything else is decided on the current state.
+            Call::Read(query) if query.is_login() => {
+                if self.has_complete_state && status().raft.leader.is_none() {
+                    *call = Call::Local(query.clone());
+                }
+                Ok(())
+            }
+            // A client that read the old revision would watch from one that is compacted next.
+            Call::Read(_)
+                if self.commands.as_ref().is_some_and(ClusterCommands::awaits_timeline) =>
+            {
+                Err(RpcError::NoLeader)
+            }
+            // Only the leader has counted the time since the last tick.
+            Call::Read(Query::Lease(LeaseQuery::TimeToLive { .. }, _)) => {
+                self.require_leadership(&status())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn complete(&self, query: &mut Query, status: &dyn Fn() -> NodeStatus) {
+        match query {
+            Query::Range(_)
+            | Query::Transaction(_)
+            | Query::Time
+            | Query::Backup(_)
+            | Query::Admin(_)
+            | Query::Trace(..)
+            | Query::CaughtUp
+            | Query::Auth(..)
+            | Query::Denied(_) => {}
+            Query::Status(known) => {
+                *known = Some(Box::new(answers::status(&status(), &self.addresses)));
+            }
+            Query::Redirect(error) => {
+                *error = self.require_leadership(&status()).err().unwrap_or(RpcError::NoLeader);
+            }
+            Query::Digests(difference) => *difference = self.divergence.difference(),
+            Query::Inspect(_, state) => {
+                let (members, is_corrupt) =
+                    (Arc::clone(&self.records), self.divergence.corrupt_at().is_some());
+                *state = Some(Box::new(ReplicaState { status: status(), members, is_corrupt }));
+            }
+            Query::Health(health) => {
+                let raft = status().raft;
+                let others = raft.cluster.members().filter(|id| *id != self.own);
+                let level = |id| self.peer_levels.get(&id).filter(|_| !is_silent(id, &raft));
+                health.member_levels = others.map(|id| (id.get(), level(id).copied())).collect();
+            }
+            Query::Lease(_, time) => *time = self.ticks.time_millis(),
+        }
+    }
+
+    fn traced(&self, query: &mut Query, index: Index, stages: Vec<Stage>) {
+        *query = Query::Trace(index, stages);
+    }
+
+    fn log_retention(&self) -> Option<LogRetention> {
+        self.log_retention
+    }
+
+    fn notice(&mut self, notice: Notice) {
+        match notice {
+            Notice::Difference(difference) => self.divergence.learn(difference),
+            Notice::CompleteState(is_complete) => self.has_complete_state = is_complete,
+            Notice::Members(records) => {
+                self.addresses.follow(&records);
+                self.records = records;
+                self.changes.note_records();
+            }
+            Notice::AppliedTerm(term) => self.changes.learn_applied_term(term),
+            Notice::Clock(clock) => self.ticks.learn(clock),
+            Notice::ExcessHistory(oldest) => self.excess = Some(oldest),
+            Notice::TokenKey(key) => self.token_key = key,
+            Notice::Alarm(command) => self.alarm = command,
+            Notice::LogRetention(retention) => self.log_retention = Some(retention),
+        }
+    }
+
+    fn connected(&mut self, peer: NodeId, address: Option<String>) {
+        if let Some(address) = address {
+            self.addresses.learn(peer.get(), address);
+        }
+    }
+
+    fn introduced(&mut self, peer: NodeId, feature_level: u32) {
+        self.peer_levels.insert(peer, feature_level);
+        self.commands.iter_mut().for_each(|it| it.learn_level(peer, feature_level));
+    }
+
+    #[inline]
+    fn heard_from(&mut self, peer: NodeId) {
+        self.commands.iter_mut().for_each(|it| it.confirm(peer));
+    }
+
+    fn cluster_changed(&mut self, cluster: ClusterVersion) {
+        self.feature_level = cluster.feature_level;
+        self.commands.iter_mut().for_each(|it| it.learn_version(cluster));
+    }
+
+    fn founds(&mut self) {
+        self.commands.iter_mut().for_each(ClusterCommands::found);
+    }
+
+    fn role_changed(&mut self, change: RoleChange) {
+        self.changes.learn_term(change.term);
+    }
+
+    fn leads(&mut self) {
+        self.ticks.lead();
+        self.changes.lead();
+        self.commands.iter_mut().for_each(ClusterCommands::lead);
+    }
+
+    fn due_command(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
+        self.commands.as_ref()?;
+        let tick = self.ticks.due(now);
+        self.own_command(now, members, tick)
+    }
+
+    fn due_command_when_full(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
+        // Renewals are rejected, so no time may pass for the leases.
+        self.ticks.pause();
+        self.own_command(now, members, None)
+    }
+
+    fn classify(&self, command: &[u8]) -> CommandClass {
+        full_disk::classify(command)
+    }
+
+    fn command_before_transfer(&mut self, now: Time) -> Option<Command> {
+        let mut bytes = Vec::new();
+        self.ticks.flush(now)?.encode(&mut bytes).ok()?;
+        Some(bytes.into())
+    }
+
+    fn writes_proposed(&mut self, last: Index, stored: Index) {
+        self.changes.follow_log(last, stored);
+    }
+
+    fn due_change(&mut self, now: Time, members: &ClusterConfig) -> Option<ConfigChange> {
+        self.changes.due(now, self.own, &self.records, members)
+    }
+
+    fn must_transfer_leadership(&mut self, now: Time) -> bool {
+        // A transfer in progress would make the core reject the removal.
+        if self.changes.must_remove_itself(now) {
+            return false;
+        }
+        if self.records.is_removed(self.own.get()) && now >= self.next_transfer_at {
+            self.next_transfer_at = now + TRANSFER_PAUSE;
+            return true;
+        }
+        self.divergence.must_transfer_leadership(now)
+    }
+}

@@ -1,0 +1,177 @@
+//! The requests of clients, as the event loop and the apply thread see them.
+
+use std::fmt;
+use std::sync::Arc;
+
+use kv_proto::admin::Health;
+use kv_proto::audit::{AuditFilter, AuditQuery};
+use kv_proto::auth::AuthCall;
+use kv_proto::{
+    AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, MemberRecords, Principal,
+    Source, StatusReply,
+};
+use kv_store::Store;
+use raft_core::Index;
+use raft_node::Histogram;
+use raft_node::replica::{NodeStatus, Stage};
+
+use super::Call;
+
+/// Identifies one request of one connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RequestId {
+    /// The number of the connection. It is never reused.
+    pub connection: u64,
+    /// The client's number for the request.
+    pub request: u64,
+    /// The most memory that the answer can take, in bytes. It is reserved until the answer is sent.
+    pub most_reply_bytes: usize,
+    /// When it arrived, in nanoseconds since the start of the thread that serves clients.
+    pub arrived_nanos: u64,
+    /// Whose rights it runs with.
+    pub principal: Principal,
+    /// The address of its client.
+    pub source: Source,
+}
+
+impl RequestId {
+    /// Takes the place of a connection in the requests of `kv-gateway`, which has connections of
+    /// its own.
+    pub const GATEWAY: u64 = u64::MAX;
+
+    /// Takes the place of a connection in a request that stands for renewals of several clients.
+    pub const RENEWALS: u64 = u64::MAX - 1;
+}
+
+/// A request that reads the store.
+#[derive(Clone, Debug)]
+pub enum Query {
+    /// Read keys.
+    Range(kv_proto::Query),
+    /// Answer a transaction that changes nothing. These are its bytes.
+    Transaction(kv_proto::Bytes),
+    /// Answer a question about leases. The event loop adds the time of the leader.
+    Lease(LeaseQuery, u64),
+    /// Return the time of the store's clock.
+    Time,
+    /// Return the status of this node. The event loop adds what it knows.
+    Status(Option<Box<StatusReply>>),
+    /// Return a piece of a backup. The first piece fixes the state that the backup shows.
+    Backup(BackupRequest),
+    /// Return earlier digests of this node's state. The event loop adds the known difference from
+    /// the state of other nodes.
+    Digests(Option<Difference>),
+    /// Show the node's state to a function. The event loop adds its part.
+    Inspect(Inspector, Option<Box<ReplicaState>>),
+    /// Return the health of this node. The event loop and the apply thread add what they know.
+    Health(Box<Health>),
+    /// Answer a request of an operator.
+    Admin(AdminCall),
+    /// Answer with the index and the stages of a write, which the event loop adds.
+    Trace(Index, Vec<Stage>),
+    /// Note that this node has caught up with its cluster. No client waits for this.
+    CaughtUp,
+    /// Log in, or read users, roles or the audit log.
+    Auth(Box<AuthCall>),
+    /// Decide again on a request that admission has denied: this node may have lacked a change.
+    Denied(Denied),
+    /// Send the client to the node that has just taken over. The event loop names it in the error.
+    Redirect(kv_proto::RpcError),
+}
+
+/// What a denied request needs.
+#[derive(Clone, Debug)]
+pub enum Denied {
+    /// The right to this log command.
+    Command(raft_core::Command),
+    /// The right to read the keys that this key and range end select.
+    Read(Vec<u8>, Vec<u8>),
+    /// A login.
+    AnyUser,
+    /// The role root.
+    Root,
+}
+
+impl Query {
+    /// Returns true if the query begins to read keys.
+    pub(super) fn reads_keys(&self) -> bool {
+        matches!(self, Self::Range(_) | Self::Backup(BackupRequest { piece: 0, .. }))
+    }
+
+    /// Returns true for a login.
+    pub(super) fn is_login(&self) -> bool {
+        matches!(self, Self::Auth(call) if matches!(**call, AuthCall::Login(_)))
+    }
+
+    /// Returns the operation that answers this query with the consistency that it asks for.
+    pub fn into_call(self) -> Call {
+        let is_local = match &self {
+            Self::Range(query) => query.range.options.consistency == Consistency::Stale,
+            Self::Backup(backup) => backup.piece > 0 || backup.consistency == Consistency::Stale,
+            Self::Time
+            | Self::Status(_)
+            | Self::Digests(_)
+            | Self::Inspect(..)
+            | Self::Redirect(_)
+            | Self::Health(_) => true,
+            Self::Admin(call) => matches!(
+                call,
+                AdminCall::Membership
+                    | AdminCall::SyncTime { .. }
+                    | AdminCall::RevisionAgo { .. }
+                    | AdminCall::RevisionAge { .. }
+                    | AdminCall::Report(_)
+            ),
+            Self::Auth(call) => matches!(
+                **call,
+                AuthCall::Audit(AuditQuery { filter: AuditFilter::Records { .. }, .. })
+            ),
+            Self::Lease(..)
+            | Self::Transaction(_)
+            | Self::Trace(..)
+            | Self::CaughtUp
+            | Self::Denied(_) => false,
+        };
+        if is_local { Call::Local(self) } else { Call::Read(self) }
+    }
+}
+
+/// A function that the apply thread calls with the node's state. It must not block.
+#[derive(Clone)]
+pub struct Inspector(pub(crate) Arc<dyn Fn(Inspection<'_>) + Send + Sync>);
+
+/// The state of a node between two entries.
+#[derive(Clone, Copy, Debug)]
+pub struct Inspection<'a> {
+    pub replica: &'a ReplicaState,
+    pub store: &'a Store,
+    /// Whether the state is complete enough for stale reads.
+    pub is_complete: bool,
+    /// The durations of the commits of the state file.
+    pub commits: &'a Histogram,
+    /// How far back the history reaches, at least.
+    pub history: std::time::Duration,
+}
+
+impl Inspection<'_> {
+    /// Returns false if the state must not pass for the cluster's data: it is still being received,
+    /// or a majority has another one.
+    pub fn may_serve_stale(&self) -> bool {
+        self.is_complete && !self.replica.is_corrupt
+    }
+}
+
+/// The event loop's part of an inspection.
+#[derive(Clone, Debug)]
+pub struct ReplicaState {
+    pub status: NodeStatus,
+    pub members: Arc<MemberRecords>,
+    /// A majority has another state than this node.
+    pub is_corrupt: bool,
+}
+
+impl fmt::Debug for Inspector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Inspector")
+    }
+}

@@ -1,0 +1,65 @@
+//! [`SettingsInForce`]: the settings that the cluster stores, and the flags of this node for those
+//! that it does not.
+//!
+//! The apply thread learns of a change from the store, and passes the values on: to the store, the
+//! event loop, the sender of snapshots, and the watches. Other threads read them here.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kv_proto::{ClusterSettings, Setting};
+
+/// The settings in force on this node. Clones share them.
+#[derive(Clone, Debug)]
+pub struct SettingsInForce {
+    /// The values that count where the cluster has set none.
+    own: ClusterSettings,
+    /// By the numbers of the settings.
+    current: Arc<[AtomicU64]>,
+}
+
+impl SettingsInForce {
+    /// Starts with the flags, and the defaults of all other settings.
+    pub fn new(flags: &ClusterSettings) -> Self {
+        let defaults = Setting::ALL.iter().filter_map(|it| Some((*it, it.default_value()?)));
+        let own = flags.or(&defaults.collect());
+        Self { current: Setting::ALL.iter().map(|it| own.limit(*it).into()).collect(), own }
+    }
+
+    /// Returns the values in force when the cluster has set these.
+    pub fn values(&self, set: &ClusterSettings) -> ClusterSettings {
+        set.or(&self.own)
+    }
+
+    /// Puts the [`values`](Self::values) into force for all threads.
+    pub(crate) fn follow(&self, values: &ClusterSettings) {
+        for (setting, current) in Setting::ALL.iter().zip(&*self.current) {
+            current.store(values.limit(*setting), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the current value of a setting.
+    pub fn get(&self, setting: Setting) -> u64 {
+        self.current[setting as usize].load(Ordering::Relaxed)
+    }
+}
+
+/// How `cache-size` is divided, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CacheSizes {
+    /// The latest records of the store.
+    pub(crate) recent: usize,
+    /// Values that were read from the state file.
+    pub(crate) read: usize,
+    /// Events that watches have reported.
+    pub(crate) events: usize,
+}
+
+impl CacheSizes {
+    /// Returns the sizes that follow from these settings.
+    pub(crate) fn of(settings: &ClusterSettings) -> Self {
+        let all = settings.get(Setting::CacheSize);
+        let all = usize::try_from(all.unwrap_or(0)).unwrap_or(usize::MAX);
+        Self { recent: all / 4, read: all / 2, events: all / 4 }
+    }
+}

@@ -1,0 +1,46 @@
+//! [`Shared`]: the state that all threads of a node can read.
+
+use std::sync::Arc;
+
+use kv_proto::{Principal, Setting};
+use kv_store::SharedAuth;
+
+use crate::audit::AuditLog;
+use crate::auth::Tokens;
+use crate::clock::SharedClock;
+use crate::known_timeline::KnownTimeline;
+use crate::memory::ResponseMemory;
+use crate::settings::SettingsInForce;
+
+/// Clones share everything. The apply thread updates the users and the timeline before it sends a
+/// response from a state that has them.
+#[derive(Clone, Debug)]
+pub struct Shared {
+    pub clock: SharedClock,
+    pub settings: SettingsInForce,
+    pub memory: ResponseMemory,
+    pub timeline: KnownTimeline,
+    pub auth: SharedAuth,
+    pub tokens: Tokens,
+    pub audit: AuditLog,
+}
+
+impl Shared {
+    pub fn new(clock: SharedClock, settings: SettingsInForce, memory: ResponseMemory) -> Self {
+        Self {
+            audit: AuditLog::new(Arc::clone(&clock)),
+            clock,
+            settings,
+            memory,
+            timeline: KnownTimeline::default(),
+            auth: SharedAuth::default(),
+            tokens: Tokens::default(),
+        }
+    }
+
+    /// Returns whom a token stands for, or `None` if the node must catch up before it can tell.
+    pub fn identify(&self, token: &[u8]) -> Option<Principal> {
+        let ttl_millis = self.settings.get(Setting::AuthTokenTtl);
+        self.tokens.identify(&self.auth.get(), token, self.clock.unix_millis(), ttl_millis)
+    }
+}

@@ -1,0 +1,76 @@
+//! Snapshots of the store: [`offer`] makes one for another node, and [`Received`] verifies one that
+//! has arrived. `raft_node` decides when, and carries them.
+
+mod members;
+
+use kv_store::snapshot::{self, Restored};
+use kv_store::{Position as StorePosition, Store};
+use raft_core::{Boot, ClusterConfig, Index, Position, SendSnapshot, Snapshot, Term};
+use raft_storage::Recovered;
+
+pub use members::{read_members, write_members};
+
+/// Returns a snapshot for another node: where it ends, and its content. If the state has no
+/// members, the snapshot has `bootstrap_members`.
+pub(crate) fn offer(
+    request: &SendSnapshot,
+    store: &Store,
+    bootstrap_members: &ClusterConfig,
+) -> Result<(Snapshot, snapshot::Snapshot), String> {
+    let content = store.snapshot().ok_or("the state is in memory only")?;
+    let at = position(content.position());
+    if at.index < request.at_least {
+        let needed = request.at_least;
+        return Err(format!("the state file ends at {at}, but the log starts after {needed}"));
+    }
+    let cluster = read_members(content.members(), bootstrap_members)?;
+    Ok((Snapshot { at, cluster: cluster.into() }, content))
+}
+
+/// A snapshot of another node that can be installed.
+#[derive(Debug)]
+pub struct Received {
+    pub(crate) restored: Restored,
+    /// The encoded members that the new state must adopt. The sender knows them from its start, but
+    /// a node that joined later does not.
+    pub(crate) missing_members: Option<Vec<u8>>,
+}
+
+impl Received {
+    /// Checks that a snapshot is the one that was announced.
+    pub fn verify(
+        restored: Restored,
+        announced: &Snapshot,
+        bootstrap_members: &ClusterConfig,
+    ) -> Result<Self, String> {
+        let at = position(restored.position());
+        let lacks_members = restored.members().is_empty() && bootstrap_members.voters.is_empty();
+        let members = read_members(restored.members(), bootstrap_members)?;
+        if at != announced.at || members != *announced.cluster && !lacks_members {
+            let end = announced.at;
+            return Err(format!("the received snapshot ends at {at}, but was announced as {end}"));
+        }
+        let missing_members = lacks_members.then(|| write_members(&announced.cluster));
+        Ok(Self { restored, missing_members })
+    }
+
+    pub fn position(&self) -> Position {
+        position(self.restored.position())
+    }
+}
+
+/// Returns the initial state of the core, from a log, a store, and the members with which the
+/// cluster has started.
+pub fn boot(
+    bootstrap_members: &ClusterConfig,
+    recovered: &Recovered,
+    store: &Store,
+) -> Result<Boot, String> {
+    let cluster = read_members(store.members(), bootstrap_members)?;
+    Ok(raft_node::boot(recovered, cluster, position(store.position())))
+}
+
+/// Converts a position of the store into one of the core.
+pub fn position(at: StorePosition) -> Position {
+    Position::new(Term::new(at.term), Index::new(at.index))
+}

@@ -1,0 +1,129 @@
+//! [`EventCache`]: the changes that were reported lately, as events.
+//!
+//! Watches that read at different speeds are in different scans, and meet the same change at
+//! different times. They find it here, with its previous pair and its encodings.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use kv_store::{Change, Previous, PreviousPairs, StoreError};
+
+use super::handle::Signal;
+use super::shared_event::SharedEvent;
+
+/// The memory of a cached change besides its pairs and their encoding.
+const CHANGE_BYTES: usize = 512;
+
+/// A change that belongs to some watch.
+#[derive(Debug)]
+pub(super) struct Found {
+    pub(super) number: u64,
+    /// The event without the previous pair.
+    pub(super) event: SharedEvent,
+    with_previous: OnceLock<SharedEvent>,
+    /// Held by the history reader that reads the previous pair, and never by the hub.
+    reading: Mutex<()>,
+}
+
+impl Found {
+    /// Returns the event with its previous pair, if that is loaded.
+    pub(super) fn with_previous(&self) -> Option<&SharedEvent> {
+        self.with_previous.get()
+    }
+
+    /// Loads the previous pair unless that was done before. Returns its size, or `None` if it is
+    /// in the file and `pairs` may not read that.
+    pub(super) fn load_previous(
+        &self,
+        pairs: &mut PreviousPairs,
+        signal: &Signal,
+    ) -> Result<Option<usize>, StoreError> {
+        if self.with_previous().is_none()
+            && let Previous::Known(pair) = pairs.get(self.number)?
+        {
+            signal.count_previous_pairs(pair.is_some().into());
+            let event = pair.map_or_else(|| self.event.clone(), |it| self.event.with_previous(it));
+            self.with_previous.get_or_init(|| event);
+        }
+        Ok(self.with_previous().map(|event| event.size_bytes() - self.event.size_bytes()))
+    }
+
+    /// Does the same, but waits for another thread that reads this pair.
+    pub(super) fn read_previous(
+        &self,
+        pairs: &mut PreviousPairs,
+        signal: &Signal,
+    ) -> Result<Option<usize>, StoreError> {
+        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        self.load_previous(pairs, signal)
+    }
+
+    /// Returns its memory, with room for one encoding. The event without its previous value stays
+    /// beside the one with it.
+    fn memory_bytes(&self) -> usize {
+        let plain = self.event.size_bytes();
+        CHANGE_BYTES + self.with_previous().map_or(2 * plain, |it| plain + 2 * it.size_bytes())
+    }
+}
+
+/// Changes by their numbers. The one that was added first is evicted first.
+#[derive(Debug)]
+pub(super) struct EventCache {
+    /// Each with the size that it counts for.
+    changes: HashMap<u64, (Arc<Found>, usize)>,
+    order: VecDeque<u64>,
+    bytes: usize,
+    max_bytes: usize,
+    signal: Arc<Signal>,
+}
+
+impl EventCache {
+    pub(super) fn new(max_bytes: usize, signal: Arc<Signal>) -> Self {
+        Self { changes: HashMap::new(), order: VecDeque::new(), bytes: 0, max_bytes, signal }
+    }
+
+    /// Returns the cached form of a change, and adds it if there is none.
+    pub(super) fn get(&mut self, change: &Change<'_>) -> Arc<Found> {
+        if let Some((found, _)) = self.changes.get(&change.number) {
+            return Arc::clone(found);
+        }
+        let found = Arc::new(Found {
+            number: change.number,
+            event: SharedEvent::new(change.event(None), self.signal.encodings()),
+            with_previous: OnceLock::new(),
+            reading: Mutex::new(()),
+        });
+        let bytes = found.memory_bytes();
+        self.changes.insert(found.number, (Arc::clone(&found), bytes));
+        self.order.push_back(found.number);
+        self.bytes += bytes;
+        self.evict();
+        found
+    }
+
+    /// Counts the previous pair that a change has got since it was added.
+    pub(super) fn recount(&mut self, number: u64) {
+        if let Some((found, counted)) = self.changes.get_mut(&number) {
+            let bytes = found.memory_bytes();
+            self.bytes += bytes - std::mem::replace(counted, bytes);
+            self.evict();
+        }
+    }
+
+    pub(super) fn resize(&mut self, max_bytes: usize) {
+        self.max_bytes = max_bytes;
+        self.evict();
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self::new(self.max_bytes, Arc::clone(&self.signal));
+    }
+
+    fn evict(&mut self) {
+        while self.bytes > self.max_bytes
+            && let Some(number) = self.order.pop_front()
+        {
+            self.bytes -= self.changes.remove(&number).map_or(0, |(_, bytes)| bytes);
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! [`Watches`]: how the other threads reach the watches.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crossbeam_channel::{SendError, Sender, unbounded};
+use kv_proto::{ClusterSettings, Header, Principal, RpcError, Watch, WatchEnd};
+use kv_store::{ChangeSearch, Changes, Feed, FeedError, Store};
+
+use super::scan::{Batch, ScanId};
+use super::shared_event::SharedReply;
+use super::window::Unfetched;
+
+/// A client with watches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ClientId {
+    /// A connection of the native protocol.
+    Connection(u64),
+    /// A stream of the gateway.
+    Stream(u64),
+}
+
+/// What a client wants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchCall {
+    /// Begins a watch. The first answer is [`SharedReply::Created`], unless the watch is refused;
+    /// the last one is [`SharedReply::Ended`]. It ends if the principal loses the right to it.
+    Create(Watch, Principal),
+    /// Asks for [`SharedReply::Progress`].
+    Progress,
+    /// Ends the watch. Has no effect if there is none.
+    Cancel,
+}
+
+/// One answer to a watch.
+#[derive(Debug)]
+pub struct Answer {
+    /// The client's number for the watch.
+    pub id: u64,
+    /// Origin of the answer, and the revision up to which the watch has reported all changes.
+    pub header: Header,
+    /// The answer.
+    pub reply: SharedReply,
+    /// Must be dropped when the client has the answer.
+    pub unfetched: Unfetched,
+}
+
+/// Takes the answers for one client. Must not block.
+pub type Outlet = Box<dyn Fn(Answer) + Send>;
+
+/// The watches of the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WatchReport {
+    /// The watches that exist.
+    pub watches: u64,
+    /// The connections and streams that carry them.
+    pub streams: u64,
+    /// The watches that wait until their client fetches earlier events.
+    pub stalled: u64,
+    /// The events that were sent.
+    pub events: u64,
+    /// How often an event was encoded.
+    pub encodings: u64,
+    /// The changes that were read and compared with the watches.
+    pub scanned_changes: u64,
+    /// The previous pairs that were loaded, from memory or from the state file.
+    pub previous_pairs: u64,
+}
+
+/// A handle to the watches of a node.
+#[derive(Clone, Debug)]
+pub struct Watches {
+    pub(super) messages: Sender<Message>,
+    pub(super) signal: Arc<Signal>,
+}
+
+/// What the hub and other threads tell each other without a message.
+#[derive(Debug, Default)]
+pub(super) struct Signal {
+    /// Whether there are watches.
+    is_watched: AtomicBool,
+    /// Whether the hub has been notified of new entries, and has not read them yet.
+    is_woken: AtomicBool,
+    /// The term of the last applied entry.
+    term: AtomicU64,
+    /// The numbers of the hub after its last step.
+    report: Mutex<WatchReport>,
+    /// The numbers that other threads count.
+    encodings: Arc<AtomicU64>,
+    previous_pairs: AtomicU64,
+}
+
+pub(super) enum Message {
+    Call {
+        client: ClientId,
+        id: u64,
+        call: WatchCall,
+        outlet: Outlet,
+    },
+    /// The client has left.
+    Close(ClientId),
+    /// The client has fetched answers and has room for more.
+    HasRoom(ClientId),
+    /// The state is complete, so watches may begin.
+    Open,
+    /// Entries were applied.
+    Applied,
+    /// The store was replaced by a snapshot.
+    Replaced(Feed),
+    /// A slice of the search for a scan has run. `None` if the node could not run it.
+    Searched(ScanId, Option<ChangeSearch>),
+    /// A history reader has read changes for a scan.
+    Read(ScanId, Result<Changes, FeedError>),
+    /// The history readers have loaded the previous pairs.
+    Completed(ScanId, Batch),
+    /// The node may not answer from its state, or may do so again.
+    RefuseAll(Option<RpcError>),
+    /// The settings of the cluster have changed.
+    Settings(ClusterSettings),
+    Stop,
+}
+
+impl Watches {
+    /// Returns a handle that refuses every watch, for a store without a file.
+    pub fn none() -> Self {
+        Self { messages: unbounded().0, signal: Arc::default() }
+    }
+
+    /// Carries out a call about the watch that has the number `id` at this client. Answers go to
+    /// `outlet`, or to that of an earlier call of the same client.
+    pub fn call(&self, client: ClientId, id: u64, call: WatchCall, outlet: Outlet) {
+        let message = Message::Call { client, id, call, outlet };
+        if let Err(SendError(message)) = self.messages.send(message) {
+            refuse(message, &RpcError::ShuttingDown);
+        }
+    }
+
+    /// Ends all watches of a client, without an answer.
+    pub fn close(&self, client: ClientId) {
+        self.send(Message::Close(client));
+    }
+
+    /// Returns the numbers for the metrics.
+    pub fn report(&self) -> WatchReport {
+        WatchReport {
+            encodings: self.signal.encodings.load(Ordering::Relaxed),
+            previous_pairs: self.signal.previous_pairs.load(Ordering::Relaxed),
+            ..*self.signal.report.lock().unwrap_or_else(PoisonError::into_inner)
+        }
+    }
+
+    /// Must be called when the store has become complete.
+    pub(crate) fn open(&self) {
+        self.send(Message::Open);
+    }
+
+    /// Must be called after entries were applied, the last of them in this term.
+    pub fn applied(&self, term: u64) {
+        if self.signal.applied(term) {
+            self.send(Message::Applied);
+        }
+    }
+
+    /// Must be called after the store was replaced by that of a snapshot.
+    pub fn replaced(&self, store: &Store) {
+        if let Some(feed) = store.feed() {
+            self.send(Message::Replaced(feed));
+        }
+    }
+
+    /// Follows the limits in these settings from now on. Existing watches stay.
+    pub(crate) fn follow(&self, settings: ClusterSettings) {
+        self.send(Message::Settings(settings));
+    }
+
+    /// Ends all watches with this error, and refuses new ones. `None` allows them again.
+    pub fn refuse_all(&self, why: Option<RpcError>) {
+        self.send(Message::RefuseAll(why));
+    }
+
+    /// Ends all watches because the server is stopping, so that their clients go to other nodes.
+    pub fn end_all(&self) {
+        self.send(Message::Stop);
+    }
+
+    fn send(&self, message: Message) {
+        // An error means that all watches have ended.
+        let _ = self.messages.send(message);
+    }
+}
+
+/// Rejects a message that does not reach the hub.
+pub(super) fn refuse(message: Message, why: &RpcError) {
+    if let Message::Call { id, call: WatchCall::Create(..), outlet, .. } = message {
+        let reply = SharedReply::Ended(WatchEnd::Failed(why.clone().into()));
+        outlet(Answer { id, header: Header::default(), reply, unfetched: Unfetched::none() });
+    }
+}
+
+impl Signal {
+    pub(super) fn set_watched(&self, is_watched: bool) {
+        self.is_watched.store(is_watched, Ordering::Release);
+    }
+
+    /// Notes that entries up to this term were applied. Returns whether the hub must be woken.
+    pub(super) fn applied(&self, term: u64) -> bool {
+        self.term.fetch_max(term, Ordering::Relaxed);
+        self.is_watched.load(Ordering::Acquire) && !self.is_woken.swap(true, Ordering::AcqRel)
+    }
+
+    /// Called before the hub looks for new entries: later ones wake it again.
+    pub(super) fn begin(&self) {
+        self.is_woken.swap(false, Ordering::AcqRel);
+    }
+
+    pub(super) fn publish(&self, report: WatchReport) {
+        *self.report.lock().unwrap_or_else(PoisonError::into_inner) = report;
+    }
+
+    /// Returns the counter of encoded events.
+    pub(super) fn encodings(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.encodings)
+    }
+
+    pub(super) fn count_previous_pairs(&self, count: u64) {
+        self.previous_pairs.fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
+    }
+}
+
+impl fmt::Debug for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Call { .. } => "Call",
+            Self::Close(_) => "Close",
+            Self::HasRoom(_) => "HasRoom",
+            Self::Open => "Open",
+            Self::Applied => "Applied",
+            Self::Replaced(_) => "Replaced",
+            Self::Searched(..) => "Searched",
+            Self::Read(..) => "Read",
+            Self::Completed(..) => "Completed",
+            Self::RefuseAll(_) => "RefuseAll",
+            Self::Settings(_) => "Settings",
+            Self::Stop => "Stop",
+        })
+    }
+}

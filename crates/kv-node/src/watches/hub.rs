@@ -1,0 +1,777 @@
+//! [`Hub`]: all watches of a node.
+
+use std::collections::{BTreeMap, HashMap};
+use std::iter::Peekable;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crossbeam_channel::Sender;
+use kv_proto::{
+    ClusterSettings, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting, Watch,
+    WatchEnd,
+};
+use kv_store::{
+    Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Need, StoreError,
+};
+
+use super::event_cache::{EventCache, Found};
+use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall, WatchReport, Watches};
+use super::history::{HistoryJobs, Job};
+use super::key_index::{Keys, WatchId, keys};
+use super::route::{MAX_SEARCHES, Route, Search, Searcher, is_worthwhile};
+use super::scan::{Batch, Scan, ScanId, before};
+use super::shared_event::{SharedEvent, SharedReply};
+use super::window::{Unfetched, Window};
+use crate::settings::CacheSizes;
+
+/// The changes that a scan reads at a time. Then the others have their turn.
+pub(super) const STEP_BYTES: usize = 256 << 10;
+
+/// A watch joins a scan that is at most this many changes behind it, instead of beginning one.
+const SHARED_CHANGES: u64 = 50_000;
+
+/// An answer has no further revision beyond this size.
+const ANSWER_BYTES: usize = 64 << 10;
+
+/// An answer has no further event beyond this size.
+const MAX_REVISION_BYTES: usize = 1 << 20;
+
+/// The state of all watches. A thread passes messages to it, and calls
+/// [`advance`](Self::advance).
+pub(super) struct Hub {
+    feed: Feed,
+    /// The header of every answer, without its revision and term.
+    identity: Header,
+    signal: Arc<Signal>,
+    clients: HashMap<ClientId, Client>,
+    watches: HashMap<WatchId, ActiveWatch>,
+    next_watch: WatchId,
+    scans: BTreeMap<ScanId, Scan>,
+    next_scan: ScanId,
+    /// The scans of the watches that have reported everything: without previous pairs, and with
+    /// them.
+    live: [ScanId; 2],
+    /// Watches that belong to no scan yet.
+    unplaced: Vec<WatchId>,
+    /// Watches whose clients have asked for their progress.
+    asked: Vec<WatchId>,
+    history: HistoryJobs,
+    searcher: Searcher,
+    /// The number of searches in progress.
+    searches: usize,
+    /// The number of changes in all routes.
+    routed_changes: Arc<AtomicUsize>,
+    cache: EventCache,
+    unfetched_bytes: Arc<AtomicUsize>,
+    messages: Sender<Message>,
+    /// Why no watch is allowed now.
+    refusal: Option<RpcError>,
+    /// How far the store was with an import when that was last checked.
+    import: ImportState,
+    /// The users and roles that permit all watches.
+    auth: Arc<Auth>,
+    settings: ClusterSettings,
+    /// The sum of [`Client::stalled`] over all clients.
+    stalled: usize,
+    sent_events: u64,
+    scanned_changes: u64,
+    /// Why the node must stop.
+    pub(super) failure: Option<StoreError>,
+}
+
+struct Client {
+    outlet: Outlet,
+    window: Arc<Window>,
+    /// By the client's numbers.
+    watches: HashMap<u64, WatchId>,
+    /// Watches that have events, and wait until the client has room for them.
+    stalled: Vec<WatchId>,
+}
+
+struct ActiveWatch {
+    client: ClientId,
+    /// The client's number.
+    id: u64,
+    keys: Keys,
+    selection: Selection,
+    /// The changes before it were reported, and those that its scan has reported.
+    at: FeedPosition,
+    /// Its scan. `None` while it is unplaced or stalled.
+    scan: Option<ScanId>,
+    /// The route of its last scan, while it has none.
+    route: Option<Arc<Route>>,
+    /// The last reported revision, if some of its events may be missing.
+    incomplete: Option<Revision>,
+    wants_progress: bool,
+    /// Whether it has reported nothing since the last regular progress.
+    is_quiet: bool,
+    /// The client waits for progress up to this revision.
+    asked: Option<Revision>,
+    principal: Principal,
+    /// The key and the range end, to decide on the watch again.
+    span: (Vec<u8>, Vec<u8>),
+}
+
+/// Which changes of its keys a watch reports.
+#[derive(Clone, Copy)]
+struct Selection {
+    from: Revision,
+    only: Option<EventKind>,
+    with_previous: bool,
+    /// Events up to this revision come without their previous pair.
+    previous_after: Revision,
+}
+
+impl Hub {
+    pub(super) fn new(
+        feed: Feed,
+        identity: Header,
+        settings: ClusterSettings,
+        Watches { messages, signal }: Watches,
+        history: HistoryJobs,
+        searcher: Searcher,
+    ) -> Self {
+        Self {
+            auth: feed.auth(),
+            cache: EventCache::new(CacheSizes::of(&settings).events, Arc::clone(&signal)),
+            feed,
+            identity,
+            signal,
+            clients: HashMap::new(),
+            watches: HashMap::new(),
+            next_watch: 0,
+            scans: BTreeMap::new(),
+            next_scan: 2,
+            live: [0, 1],
+            unplaced: Vec::new(),
+            asked: Vec::new(),
+            history,
+            searcher,
+            searches: 0,
+            routed_changes: Arc::default(),
+            unfetched_bytes: Arc::default(),
+            messages,
+            refusal: None,
+            import: ImportState::NotBegun,
+            settings,
+            stalled: 0,
+            sent_events: 0,
+            scanned_changes: 0,
+            failure: None,
+        }
+    }
+
+    pub(super) fn handle(&mut self, message: Message) {
+        match message {
+            Message::Call { client, id, call: WatchCall::Create(watch, principal), outlet } => {
+                self.create(client, id, watch, principal, outlet);
+            }
+            Message::Call { client, id, call: WatchCall::Progress, .. } => self.ask(client, id),
+            Message::Call { client, id, call: WatchCall::Cancel, .. } => {
+                self.end(client, id, WatchEnd::Cancelled);
+            }
+            Message::Close(client) => self.close(client),
+            Message::HasRoom(client) => {
+                if let Some(client) = self.clients.get_mut(&client) {
+                    self.stalled -= client.stalled.len();
+                    self.unplaced.append(&mut client.stalled);
+                }
+            }
+            Message::Replaced(feed) => {
+                self.feed = feed;
+                // Results for the old scans find nothing.
+                while let Some((_, scan)) = self.scans.pop_first() {
+                    self.dissolve(&scan);
+                }
+                self.cache.clear();
+            }
+            Message::Searched(id, search) => {
+                self.searches -= 1;
+                self.search(id, search);
+            }
+            Message::Read(id, result) => self.take_read(id, result),
+            Message::Completed(id, batch) => _ = self.complete(id, batch),
+            Message::RefuseAll(why) => {
+                if let Some(why) = &why {
+                    self.end_all(why);
+                }
+                self.refusal = why;
+            }
+            Message::Settings(settings) => {
+                self.cache.resize(CacheSizes::of(&settings).events);
+                self.settings = settings;
+            }
+            // The caller advances after every message, and ends after a stop.
+            Message::Applied | Message::Open | Message::Stop => {}
+        }
+    }
+
+    /// Reports the next changes. Returns whether there are more.
+    pub(super) fn advance(&mut self) -> bool {
+        self.signal.begin();
+        self.follow_import();
+        self.follow_auth();
+        self.place();
+        let mut has_more = false;
+        for id in self.scans.keys().copied().collect::<Vec<_>>() {
+            has_more |= self.advance_scan(id);
+        }
+        self.report_asked();
+        self.signal.publish(WatchReport {
+            watches: self.watches.len() as u64,
+            streams: self.clients.len() as u64,
+            stalled: self.stalled as u64,
+            events: self.sent_events,
+            scanned_changes: self.scanned_changes,
+            ..WatchReport::default()
+        });
+        has_more || !self.unplaced.is_empty()
+    }
+
+    /// Acts as if other clients had taken all memory for unfetched events.
+    pub(super) fn exhaust_shared_memory(&self) {
+        self.unfetched_bytes.fetch_add(usize::MAX / 2, Ordering::Relaxed);
+    }
+
+    /// Ends all watches if an import has begun. It may divide a revision among several entries, so
+    /// a watch could not tell when it has reported all of one.
+    fn follow_import(&mut self) {
+        let before = std::mem::replace(&mut self.import, self.feed.import_state());
+        if before == ImportState::NotBegun && self.import != before {
+            self.end_all(&RpcError::Importing);
+        }
+    }
+
+    /// Ends the watches that are no longer permitted, if users or roles have changed.
+    fn follow_auth(&mut self) {
+        let before = std::mem::replace(&mut self.auth, self.feed.auth());
+        if Arc::ptr_eq(&before, &self.auth) {
+            return;
+        }
+        let denied = self.watches.values().filter_map(|watch| {
+            let need = Need::Read(&watch.span.0, &watch.span.1);
+            Some((watch.client, watch.id, self.auth.authorize(watch.principal, need).err()?))
+        });
+        for (client, id, why) in denied.collect::<Vec<_>>() {
+            self.end(client, id, WatchEnd::Failed(why.into()));
+        }
+    }
+
+    fn header(&self, revision: Revision) -> Header {
+        Header { revision, term: self.signal.term(), ..self.identity }
+    }
+
+    fn create(
+        &mut self,
+        client_id: ClientId,
+        id: u64,
+        watch: Watch,
+        principal: Principal,
+        outlet: Outlet,
+    ) {
+        self.follow_import();
+        self.follow_auth();
+        // From now on the apply thread reports every entry. So none is missed after the end of the
+        // feed, which is read below.
+        self.signal.set_watched(true);
+        let end = self.feed.end();
+        // The client may know of entries that the feed holds back behind a large deletion.
+        let current = self.feed.revision();
+        let header = self.header(current);
+        let (all_bytes, messages) = (&self.unfetched_bytes, &self.messages);
+        let client = self.clients.entry(client_id).or_insert_with(|| Client {
+            outlet,
+            window: Arc::new(Window::new(client_id, Arc::clone(all_bytes), messages.clone())),
+            watches: HashMap::new(),
+            stalled: Vec::new(),
+        });
+        let of_import = || (self.import == ImportState::UnderWay).then_some(RpcError::Importing);
+        let may = self.refusal.clone().or_else(of_import).map_or(Ok(()), Err);
+        let may = may.and_then(|()| may_create(client, id, self.watches.len(), &self.settings));
+        let need = Need::Read(&watch.key, &watch.range_end);
+        let may = self.auth.authorize(principal, need).and(may);
+        let span = match may.and_then(|()| Ok(watch.span()?)) {
+            Ok(span) => span,
+            Err(error) => {
+                let ended = SharedReply::Ended(WatchEnd::Failed(error.into()));
+                return client.send(id, header, ended, 0);
+            }
+        };
+        // As in etcd, a watch of a compacted revision is created first, and then cancelled.
+        client.send(id, header, SharedReply::Created, 0);
+        let from = watch.options.from.unwrap_or(current.next());
+        let at = match watch.options.from {
+            Some(from) => self.feed.after(before(from)),
+            None => Ok(end),
+        };
+        let at = match at {
+            Ok(at) => at,
+            Err(FeedError::Compacted(compacted)) => {
+                let ended = SharedReply::Ended(WatchEnd::Compacted { compacted });
+                return client.send(id, header, ended, 0);
+            }
+            Err(FeedError::Failed(error)) => return self.fail(error),
+        };
+        let previous_after = match client_id {
+            // etcd reads the previous pair at the revision before, which fails once that is
+            // compacted. Kubernetes' storage tests rely on it.
+            ClientId::Stream(_) => self.feed.compacted(),
+            ClientId::Connection(_) => Revision::ZERO,
+        };
+        let (only, with_previous) = (watch.options.only, watch.options.prev);
+        let selection = Selection { from, only, with_previous, previous_after };
+        let active = ActiveWatch {
+            client: client_id,
+            id,
+            keys: keys(span),
+            selection,
+            at,
+            scan: None,
+            route: None,
+            incomplete: None,
+            wants_progress: watch.options.progress,
+            is_quiet: false,
+            asked: None,
+            principal,
+            span: (watch.key, watch.range_end),
+        };
+        client.watches.insert(id, self.next_watch);
+        self.watches.insert(self.next_watch, active);
+        self.unplaced.push(self.next_watch);
+        self.next_watch += 1;
+    }
+
+    /// Notes that a client wants to hear of the progress of a watch.
+    fn ask(&mut self, client: ClientId, id: u64) {
+        let current = self.feed.revision();
+        let watch = self.clients.get(&client).and_then(|client| client.watches.get(&id));
+        let Some(id) = watch else { return };
+        let Some(watch) = self.watches.get_mut(id) else { return };
+        // A client that asks again before the answer gets one answer.
+        if watch.asked.replace(current).is_none() {
+            self.asked.push(*id);
+        }
+    }
+
+    /// Answers those who have asked for progress, if their watches have reported everything.
+    fn report_asked(&mut self) {
+        for id in std::mem::take(&mut self.asked) {
+            let Some(watch) = self.watches.get_mut(&id) else { continue };
+            let (Some(asked), Some(client)) = (watch.asked, self.clients.get(&watch.client)) else {
+                continue;
+            };
+            let scan = watch.scan.and_then(|scan| self.scans.get(&scan));
+            // After a stall, a watch may have joined a scan that is behind it.
+            let reported = scan.map(|scan| scan.reported.revision.max(watch.at.revision));
+            let Some(revision) = reported.filter(|it| *it >= asked && client.window.has_room())
+            else {
+                self.asked.push(id);
+                continue;
+            };
+            watch.asked = None;
+            let header = Header { revision, term: self.signal.term(), ..self.identity };
+            // Counts, so that a client that only asks is slowed down as well.
+            client.send(watch.id, header, SharedReply::Progress, PROGRESS_BYTES);
+        }
+    }
+
+    /// Reports the progress of watches that have had no event since the last call.
+    pub(super) fn report_quiet(&mut self) {
+        // Not as soon as the last watch ends: a client that pauses a watch creates it again soon.
+        if self.watches.is_empty() {
+            self.cache.clear();
+        }
+        let current = self.feed.revision();
+        for (id, watch) in &mut self.watches {
+            let is_live = watch.scan.is_some_and(|scan| self.live.contains(&scan));
+            let is_due = watch.wants_progress && watch.is_quiet && is_live && watch.asked.is_none();
+            if is_due {
+                watch.asked = Some(current);
+                self.asked.push(*id);
+            }
+            watch.is_quiet = true;
+        }
+        // The order of the map differs from run to run, and a simulation must not.
+        self.asked.sort_unstable();
+    }
+
+    /// Ends a watch with an answer.
+    fn end(&mut self, client: ClientId, id: u64, why: WatchEnd) {
+        let Some(found) = self.clients.get_mut(&client) else { return };
+        let Some(watch) = found.watches.remove(&id) else { return };
+        let revision = self.remove(watch);
+        let header = self.header(revision);
+        if let Some(client) = self.clients.get(&client) {
+            client.send(id, header, SharedReply::Ended(why), 0);
+        }
+    }
+
+    fn close(&mut self, client: ClientId) {
+        let Some(client) = self.clients.remove(&client) else { return };
+        self.stalled -= client.stalled.len();
+        for watch in client.watches.into_values() {
+            self.remove(watch);
+        }
+    }
+
+    /// Has the node halted, and reports nothing more while it stops.
+    fn fail(&mut self, error: StoreError) {
+        self.failure = Some(error);
+        self.handle(Message::RefuseAll(Some(RpcError::ShuttingDown)));
+    }
+
+    /// Ends all watches with this error.
+    pub(super) fn end_all(&mut self, why: &RpcError) {
+        let all: Vec<_> = self.watches.values().map(|watch| (watch.client, watch.id)).collect();
+        for (client, id) in all {
+            self.end(client, id, WatchEnd::Failed(why.clone().into()));
+        }
+    }
+
+    /// Removes a watch from everything but its client. Returns the revision up to which it has
+    /// reported everything.
+    fn remove(&mut self, id: WatchId) -> Revision {
+        let Some(watch) = self.watches.remove(&id) else { return Revision::ZERO };
+        if self.watches.is_empty() {
+            self.signal.set_watched(false);
+        }
+        let Some(scan) = watch.scan.and_then(|scan| self.scans.get_mut(&scan)) else {
+            return watch.at.revision;
+        };
+        scan.keys.remove(&watch.keys, id);
+        watch.at.revision.max(scan.reported.revision)
+    }
+
+    /// Gives every unplaced watch a scan.
+    fn place(&mut self) {
+        if self.unplaced.is_empty() {
+            return;
+        }
+        // The oldest first: the others can join its scan.
+        let mut unplaced: Vec<_> = std::mem::take(&mut self.unplaced)
+            .into_iter()
+            .filter_map(|id| Some((self.watches.get(&id)?.at.next, id)))
+            .collect();
+        unplaced.sort_unstable();
+        for (_, id) in unplaced {
+            let Some(watch) = self.watches.get_mut(&id) else { continue };
+            let (at, live) = (watch.at, usize::from(watch.selection.with_previous));
+            let route = watch.route.take().filter(|route| at.next < route.until.next);
+            let scan_id = self.scan_for(at, route, live);
+            let Some(scan) = self.scans.get_mut(&scan_id) else { continue };
+            let Some(watch) = self.watches.get_mut(&id) else { continue };
+            scan.keys.insert(&watch.keys, id);
+            scan.incomplete.extend(watch.incomplete.map(|_| id));
+            watch.scan = Some(scan_id);
+        }
+    }
+
+    /// Returns a scan for a watch with this position and route: the live one, if possible.
+    fn scan_for(&mut self, at: FeedPosition, route: Option<Arc<Route>>, live: usize) -> ScanId {
+        let is_recent = self.feed.end().next - at.next <= SHARED_CHANGES;
+        // A live scan that began far back would delay every up-to-date watch that joins it.
+        if is_recent && !self.scans.contains_key(&self.live[live]) {
+            self.live[live] = self.begin_scan(at, route.clone());
+        }
+        let covers = |scan: &Scan| scan.covers(at, route.as_ref());
+        if self.scans.get(&self.live[live]).is_some_and(covers) {
+            return self.live[live];
+        }
+        let is_near = |scan: &Scan| covers(scan) && at.next - scan.matched.next <= SHARED_CHANGES;
+        let mut others = self.scans.iter().filter(|(id, _)| !self.live.contains(id));
+        match others.find(|(_, scan)| is_near(scan) && scan.suits(route.as_ref())) {
+            Some((id, _)) => *id,
+            None => self.begin_scan(at, route),
+        }
+    }
+
+    fn begin_scan(&mut self, at: FeedPosition, route: Option<Arc<Route>>) -> ScanId {
+        let id = self.next_scan;
+        self.next_scan += 1;
+        self.scans.insert(id, Scan::new(at, route));
+        id
+    }
+
+    /// Lets the watches of a removed scan look for another one.
+    fn dissolve(&mut self, scan: &Scan) {
+        for id in scan.keys.watches() {
+            let Some(watch) = self.watches.get_mut(&id) else { continue };
+            // While a watch is in a scan, only the scan's position advances, at no cost per watch.
+            if watch.at.next < scan.reported.next {
+                watch.at = scan.reported;
+            }
+            (watch.scan, watch.route) = (None, scan.route.clone());
+            self.unplaced.push(id);
+        }
+    }
+
+    /// Reports the next changes of a scan. Returns whether it can go on at once.
+    fn advance_scan(&mut self, id: ScanId) -> bool {
+        let Some(scan) = self.scans.get_mut(&id).filter(|scan| !scan.is_waiting) else {
+            return false;
+        };
+        if scan.keys.is_empty() {
+            self.scans.remove(&id);
+            return false;
+        }
+        let end = self.feed.end();
+        if scan.matched.next >= end.next {
+            (scan.matched, scan.reported) = (end, end);
+            if self.live.contains(&id) {
+                return false;
+            }
+            // It has caught up, and no live scan is further.
+            self.scans.remove(&id).iter().for_each(|scan| self.dissolve(scan));
+            return true;
+        }
+        let route = scan.route.clone();
+        let reads_all = match &route {
+            Some(route) => !route.skips(),
+            // A large cache may have so many changes that a search pays there too.
+            None => self.live.contains(&id) || end.next - scan.matched.next <= SHARED_CHANGES,
+        };
+        if reads_all && let Some(changes) = self.feed.read_memory(scan.matched, STEP_BYTES) {
+            return self.take_changes(id, &changes);
+        }
+        // The other scans continue while another thread works for this one.
+        if let Some(route) = route {
+            scan.is_waiting = true;
+            self.history.submit(Job::Read(id, self.feed.clone(), scan.matched, route));
+            return false;
+        }
+        // The end of another search wakes the hub.
+        if self.searches >= MAX_SEARCHES {
+            return false;
+        }
+        (scan.is_waiting, scan.searched_until) = (true, Some(end));
+        // Compacted changes cannot be found, but memory may still have them.
+        let is_intact = scan.matched.revision.next() >= self.feed.compacted();
+        let search = || ChangeSearch::new(scan.keys.ranges(), scan.matched.next..end.next);
+        let search = is_intact.then(search);
+        self.search(id, search)
+    }
+
+    /// Has the next slice of a search run, or gives the scan its route. Returns whether it has one.
+    fn search(&mut self, id: ScanId, search: Option<ChangeSearch>) -> bool {
+        let Some(scan) = self.scans.get_mut(&id) else { return false };
+        let Some(until) = scan.searched_until else { return false };
+        let changes = until.next - scan.matched.next;
+        match search.filter(|search| is_worthwhile(search, changes) && !scan.keys.is_empty()) {
+            Some(search) if !search.is_complete() => {
+                self.searches += 1;
+                (self.searcher)(Search::new(id, search, self.messages.clone()));
+                false
+            }
+            search => {
+                scan.route = Some(Route::new(until, search, &self.routed_changes));
+                (scan.is_waiting, scan.searched_until) = (false, None);
+                true
+            }
+        }
+    }
+
+    /// Takes the changes that a history reader has read.
+    fn take_read(&mut self, id: ScanId, result: Result<Changes, FeedError>) {
+        match result {
+            Ok(changes) => _ = self.take_changes(id, &changes),
+            Err(FeedError::Compacted(oldest)) => {
+                // Some of its watches may be further than the scan.
+                let Some(scan) = self.scans.remove(&id) else { return };
+                let first = self.unplaced.len();
+                self.dissolve(&scan);
+                for id in self.unplaced.split_off(first) {
+                    let Some(watch) = self.watches.get_mut(&id) else { continue };
+                    // A watch that began ahead of this node needs nothing before its start.
+                    let start = before(watch.selection.from);
+                    if watch.at.revision < start {
+                        watch.at = self.feed.after(start).unwrap_or(watch.at);
+                    }
+                    if watch.at.revision.next() >= oldest {
+                        self.unplaced.push(id);
+                    } else {
+                        let ended = WatchEnd::Compacted { compacted: oldest };
+                        let (client, id) = (watch.client, watch.id);
+                        self.end(client, id, ended);
+                    }
+                }
+            }
+            Err(FeedError::Failed(error)) => self.fail(error),
+        }
+    }
+
+    /// Matches the next changes of a scan with its watches, and reports them. Returns whether that
+    /// is done: the history readers may have to load previous pairs first.
+    fn take_changes(&mut self, id: ScanId, changes: &Changes) -> bool {
+        let Some(scan) = self.scans.get_mut(&id) else { return false };
+        let watches = &self.watches;
+        let wants_previous =
+            |id| watches.get(&id).is_some_and(|watch| watch.selection.with_previous);
+        let batch = scan.matches(changes, &mut self.cache, wants_previous);
+        scan.matched = batch.end;
+        self.scanned_changes += batch.scanned;
+        self.complete(id, batch)
+    }
+
+    /// Reports a batch if its previous pairs are loaded or in memory, and returns whether they are.
+    fn complete(&mut self, id: ScanId, mut batch: Batch) -> bool {
+        let Some(scan) = self.scans.get_mut(&id) else { return false };
+        let mut pairs = self.feed.previous_pairs(false);
+        match batch.add_previous(&mut pairs, &mut self.cache, &self.signal) {
+            Ok(true) => {
+                self.report(id, &batch);
+                true
+            }
+            Ok(false) => {
+                scan.is_waiting = true;
+                self.history.complete(id, self.feed.clone(), batch, Arc::clone(&self.signal));
+                false
+            }
+            Err(error) => {
+                self.fail(error);
+                false
+            }
+        }
+    }
+
+    /// Reports the changes of a step.
+    fn report(&mut self, id: ScanId, batch: &Batch) {
+        // After the changes were read: they may have been applied after a right was revoked.
+        self.follow_auth();
+        for matches in batch.matches.chunk_by(|(left, _), (right, _)| left == right) {
+            let found =
+                matches.iter().filter_map(|(_, place)| batch.found.get(*place).map(|it| &**it));
+            self.report_to(matches[0].0, id, found, batch.end);
+        }
+        let Some(scan) = self.scans.get_mut(&id) else { return };
+        scan.is_waiting = false;
+        // The previous pairs may have shortened the batch.
+        (scan.matched, scan.reported) = (batch.end, batch.end);
+        scan.route.take_if(|route| route.until.next <= batch.end.next);
+        let incomplete = std::mem::take(&mut scan.incomplete);
+        let header = self.header(batch.end.revision);
+        for watch_id in incomplete {
+            let watch = self.watches.get_mut(&watch_id).filter(|watch| watch.scan == Some(id));
+            let Some((watch, revision)) = watch.and_then(|watch| {
+                let revision = watch.incomplete?;
+                Some((watch, revision))
+            }) else {
+                continue;
+            };
+            if revision > batch.end.revision {
+                self.scans.get_mut(&id).into_iter().for_each(|it| it.incomplete.push(watch_id));
+                continue;
+            }
+            // The rest of that revision has no event for this watch.
+            watch.incomplete = None;
+            let reply = SharedReply::Events { events: Vec::new(), continues: false };
+            if let Some(client) = self.clients.get(&watch.client) {
+                client.send(watch.id, header, reply, PROGRESS_BYTES);
+            }
+        }
+    }
+
+    /// Reports changes to one watch, as far as its client has room.
+    fn report_to<'a>(
+        &mut self,
+        id: WatchId,
+        scan_id: ScanId,
+        found: impl Iterator<Item = &'a Found>,
+        end: FeedPosition,
+    ) {
+        let header = self.header(end.revision);
+        // It may have been cancelled meanwhile.
+        let watch = self.watches.get_mut(&id).filter(|watch| watch.scan == Some(scan_id));
+        let Some(watch) = watch else { return };
+        let Some(client) = self.clients.get_mut(&watch.client) else { return };
+        let Some(scan) = self.scans.get_mut(&scan_id) else { return };
+        // The scan may be behind the watch, which must not get a change twice.
+        let (selection, first) = (watch.selection, watch.at.next);
+        let mut found =
+            found.filter(|found| found.number >= first && selection.takes(found)).peekable();
+        while let Some(next) = found.peek() {
+            if !client.window.has_room() {
+                // Leave the scan, so that a slow client delays nobody and buffers nothing. The
+                // watch resumes from the store when the client has caught up.
+                watch.at = next.position();
+                (watch.scan, watch.route) = (None, scan.route.clone());
+                scan.keys.remove(&watch.keys, id);
+                self.stalled += 1;
+                return client.stalled.push(id);
+            }
+            let max_bytes = ANSWER_BYTES.min(client.window.size_bytes());
+            let (events, bytes) = next_events(&mut found, selection, max_bytes);
+            let last = events.last().map_or(end.revision, |event| event.kv.mod_revision);
+            // A client resumes after the revision in the header, so that must be a complete one.
+            let (continues, revision) = match found.peek() {
+                Some(next) if next.revision() == last => (true, before(last)),
+                Some(_) => (false, last),
+                None if last > end.revision => (true, before(last)),
+                None => (false, end.revision),
+            };
+            watch.incomplete = continues.then_some(last);
+            watch.is_quiet = false;
+            self.sent_events += events.len() as u64;
+            let reply = SharedReply::Events { events, continues };
+            client.send(watch.id, Header { revision, ..header }, reply, bytes);
+        }
+        scan.incomplete.extend(watch.incomplete.map(|_| id));
+    }
+}
+
+/// The size of an answer without events.
+const PROGRESS_BYTES: usize = 64;
+
+/// Checks the limits of a new watch.
+fn may_create(
+    client: &Client,
+    id: u64,
+    all_watches: usize,
+    settings: &ClusterSettings,
+) -> Result<(), RpcError> {
+    if client.watches.contains_key(&id) {
+        return Err(RpcError::invalid(format!("this client already has a watch with ID {id}")));
+    }
+    for (setting, kind, count) in [
+        (Setting::MaxStreams, LimitKind::Streams, client.watches.len() as u64),
+        (Setting::MaxWatches, LimitKind::Watches, all_watches as u64),
+    ] {
+        if count >= settings.limit(setting) {
+            return Err(kind.exceeded(count + 1, settings.limit(setting)));
+        }
+    }
+    Ok(())
+}
+
+/// Takes the events of the next answer. Returns them with their size. A revision is divided only if
+/// it is large.
+fn next_events<'a>(
+    found: &mut Peekable<impl Iterator<Item = &'a Found>>,
+    selection: Selection,
+    max_bytes: usize,
+) -> (Vec<SharedEvent>, usize) {
+    let (mut events, mut bytes, mut last) = (Vec::new(), 0, Revision::ZERO);
+    while let Some(found) = found.next_if(|next| {
+        bytes < max_bytes || (next.revision() == last && bytes < MAX_REVISION_BYTES)
+    }) {
+        last = found.revision();
+        let wants_previous = selection.with_previous && last > selection.previous_after;
+        let event = found.with_previous().filter(|_| wants_previous).unwrap_or(&found.event);
+        bytes += event.size_bytes();
+        events.push(event.clone());
+    }
+    (events, bytes)
+}
+
+impl Client {
+    /// Sends an answer. Its events take `bytes`; answers without any are few.
+    fn send(&self, id: u64, header: Header, reply: SharedReply, bytes: usize) {
+        let unfetched = if bytes > 0 { self.window.add(bytes) } else { Unfetched::none() };
+        (self.outlet)(Answer { id, header, reply, unfetched });
+    }
+}
+
+impl Selection {
+    fn takes(&self, found: &Found) -> bool {
+        found.revision() >= self.from && self.only.is_none_or(|only| found.event.kind == only)
+    }
+}

@@ -1,0 +1,46 @@
+//! Watches: one thread reports the changes of the store to all clients that watch them.
+//!
+//! ```text
+//!   apply thread -- "entries are applied" --> Hub -- answers --> clients, gateway
+//!        ^                                   |  ^
+//!        `-- which changes have these keys? -+  | what is not in memory,
+//!                                            v  | read from the state file
+//!                                       history readers
+//! ```
+//!
+//! The hub queues no events. The store has all changes in their order ([`kv_store::Feed`]): the
+//! latest in memory, and the others in its file. So every client gets them from there, at its own
+//! speed:
+//!
+//! * A [`Scan`](scan::Scan) reads the changes once for many watches, and finds the watches of each
+//!   key in a tree. Watches that have reported everything belong to a *live* scan.
+//! * A scan that is far behind follows a [`Route`](route::Route), which skips the changes of other
+//!   keys.
+//! * A client that does not take its events has a small [`Window`](window::Window) of them in
+//!   memory. Beyond it the hub only remembers the position of each watch, and begins another scan
+//!   there when the client has room again.
+//! * All scans share their latest events, with previous pairs and encodings, through the
+//!   [`EventCache`](event_cache::EventCache).
+//! * Everything that needs the disk is done by the history readers, and only the scan that needs it
+//!   waits. Watches with previous pairs have a live scan of their own for this reason.
+//!
+//! What the hub does not do: it never waits for a client, a disk or the apply thread.
+
+mod event_cache;
+mod gate;
+mod handle;
+mod history;
+mod hub;
+mod key_index;
+mod route;
+mod runner;
+mod scan;
+mod shared_event;
+mod window;
+
+pub use handle::{Answer, ClientId, Outlet, WatchCall, WatchReport, Watches};
+pub use history::HistoryReader;
+pub use route::{Search, Searcher};
+pub use runner::{WatchOptions, WatchRunner};
+pub use shared_event::{SharedEvent, SharedReply};
+pub use window::Unfetched;

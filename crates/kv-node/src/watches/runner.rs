@@ -1,0 +1,128 @@
+//! [`WatchRunner`]: the hub with its inbox. A thread or a simulation calls it again and again.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, unbounded};
+use kv_proto::{ClusterSettings, Header, RpcError};
+use kv_store::{Store, StoreError};
+use raft_core::Time;
+
+use super::gate::Gate;
+use super::handle::{Message, Signal, Watches, refuse};
+use super::history::{HistoryJobs, HistoryReader};
+use super::hub::Hub;
+use super::route::Searcher;
+
+/// The maximum number of messages that are handled before the next changes are reported.
+const MESSAGES_TOGETHER: usize = 1024;
+
+/// How often a watch without events reports its progress, if its client has asked for that.
+/// Kubernetes has its etcd do it as often.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the watches of a node start with.
+pub struct WatchOptions {
+    /// The header of every response, without its revision and term.
+    pub identity: Header,
+    /// Unless the state is complete, watches wait for [`Watches::open`].
+    pub is_complete: bool,
+    pub settings: ClusterSettings,
+    pub searcher: Searcher,
+    /// The number of [`HistoryReader`]s that run concurrently.
+    pub history_readers: usize,
+}
+
+/// The watches of a node. They advance only in [`step`](Self::step).
+pub struct WatchRunner {
+    hub: Hub,
+    gate: Gate,
+    watches: Watches,
+    inbox: Receiver<Message>,
+    /// The message that has ended a [`wait`](Self::wait).
+    first: Option<Message>,
+    progress_at: Time,
+    has_more: bool,
+}
+
+impl WatchRunner {
+    /// Returns `None` for a store without a file. The reader is to be cloned for each thread.
+    pub fn new(store: &Store, options: WatchOptions, now: Time) -> Option<(Self, HistoryReader)> {
+        let WatchOptions { identity, is_complete, settings, searcher, history_readers } = options;
+        let (messages, inbox) = unbounded();
+        let signal = Arc::new(Signal::default());
+        signal.applied(store.position().term);
+        let (history, reader) = HistoryJobs::new(history_readers, messages.clone());
+        let watches = Watches { messages, signal };
+        let runner = Self {
+            hub: Hub::new(store.feed()?, identity, settings, watches.clone(), history, searcher),
+            gate: Gate::new(is_complete),
+            watches,
+            inbox,
+            first: None,
+            progress_at: now + PROGRESS_INTERVAL,
+            has_more: false,
+        };
+        Some((runner, reader))
+    }
+
+    pub fn watches(&self) -> &Watches {
+        &self.watches
+    }
+
+    /// Gives every client the minimum window, as if others had taken all shared memory.
+    pub fn exhaust_shared_memory(&self) {
+        self.hub.exhaust_shared_memory();
+    }
+
+    /// Returns how long the next step can wait, unless a message arrives.
+    pub fn due_in(&self, now: Time) -> Duration {
+        if self.has_more || !self.inbox.is_empty() {
+            return Duration::ZERO;
+        }
+        self.gate.deadline().map_or(self.progress_at, |at| at.min(self.progress_at)).since(now)
+    }
+
+    /// Blocks until the next step is due.
+    pub fn wait(&mut self, now: Time) {
+        // Even a wait without time would give the processor away.
+        if self.first.is_none() && !self.due_in(now).is_zero() {
+            self.first = self.inbox.recv_timeout(self.due_in(now)).ok();
+        }
+    }
+
+    /// Handles the messages, and reports the next changes. Returns false once the watches have
+    /// [ended](Watches::end_all). After an error the node must stop; until then, steps reject calls.
+    pub fn step(&mut self, now: Time) -> Result<bool, StoreError> {
+        let Self { hub, gate, inbox, first, .. } = self;
+        for message in first.take().into_iter().chain(inbox.try_iter().take(MESSAGES_TOGETHER)) {
+            if let Message::Stop = message {
+                hub.end_all(&RpcError::ShuttingDown);
+                gate.fail_all(&RpcError::ShuttingDown);
+                inbox.try_iter().for_each(|it| refuse(it, &RpcError::ShuttingDown));
+                return Ok(false);
+            }
+            gate.pass(now, message, hub);
+        }
+        gate.expire(now);
+        if now >= self.progress_at {
+            hub.report_quiet();
+            self.progress_at = now + PROGRESS_INTERVAL;
+        }
+        self.has_more = hub.advance();
+        hub.failure.take().map_or(Ok(true), Err)
+    }
+}
+
+impl fmt::Debug for WatchRunner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchRunner").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for WatchOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchOptions").finish_non_exhaustive()
+    }
+}

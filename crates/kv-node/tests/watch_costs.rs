@@ -1,0 +1,215 @@
+//! What watches cost, by counting. The hub runs in steps here, so every count is exact.
+
+use std::sync::mpsc::{Receiver, channel};
+
+use kv_node::watches::{
+    Answer, ClientId, HistoryReader, Search, WatchCall, WatchOptions, WatchRunner,
+};
+use kv_node::watches::{SharedEvent, SharedReply};
+use kv_proto::{Command, Compact, Header, Principal, Put, Revision, Setting, Watch, WatchEnd};
+use kv_store::{Options, Position, Retention, Store};
+use raft_core::Time;
+use tempfile::TempDir;
+
+/// A store that has nothing in memory that it has written, and its watches.
+struct Node {
+    hub: WatchRunner,
+    reader: HistoryReader,
+    searches: Receiver<Search>,
+    searched_slices: u64,
+    store: Store,
+    clients: u64,
+    _folder: TempDir,
+}
+
+impl Node {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let retention = Retention { revisions: u64::MAX, history_bytes: u64::MAX };
+        let options = Options { retention, cache_bytes: 0, ..Options::default() };
+        let store = Store::open(&folder.path().join("state"), &options).unwrap();
+        let (sender, searches) = channel();
+        let options = WatchOptions {
+            identity: Header::default(),
+            is_complete: true,
+            settings: [(Setting::CacheSize, 32 << 20)].into_iter().collect(),
+            searcher: Box::new(move |search| _ = sender.send(search)),
+            history_readers: 2,
+        };
+        let (hub, reader) = WatchRunner::new(&store, options, Time::ZERO).unwrap();
+        hub.exhaust_shared_memory();
+        Self { hub, reader, searches, searched_slices: 0, store, clients: 0, _folder: folder }
+    }
+
+    /// Runs one step of the hub; with `reads_history`, after a job of each other thread. Returns
+    /// whether anything was to be done.
+    fn step(&mut self, reads_history: bool) -> bool {
+        if reads_history {
+            self.reader.step();
+            if let Ok(search) = self.searches.try_recv() {
+                search.run(&self.store);
+                self.searched_slices += 1;
+            }
+        }
+        let has_work = self.hub.due_in(Time::ZERO).is_zero() || self.reader.has_work();
+        self.hub.step(Time::ZERO).unwrap();
+        has_work
+    }
+
+    /// Has 20 000 changes of 10 000 keys in its file. Key N changes at revision N + 2 and 10 000
+    /// revisions later.
+    fn with_history() -> Self {
+        let mut node = Self::new();
+        (0..20_000).for_each(|number| node.put(&format!("{:04}", number % 10_000), 100));
+        node.evict();
+        node
+    }
+
+    fn apply(&mut self, command: &Command<'_>) {
+        let mut bytes = Vec::new();
+        command.encode(&mut bytes).unwrap();
+        let at = Position { term: 1, index: self.store.applied_index() + 1 };
+        self.store.apply(at, &bytes).unwrap().result.unwrap();
+        self.hub.watches().applied(1);
+    }
+
+    fn put(&mut self, key: &str, value_bytes: usize) {
+        self.apply(&Command::Put(Put::new(key.as_bytes(), &vec![7; value_bytes])));
+    }
+
+    fn evict(&mut self) {
+        self.store.flush().unwrap();
+        self.store.skip(Position { term: 1, index: self.store.applied_index() + 1 }).unwrap();
+    }
+
+    /// Begins a watch of a new client, whose window has 4 KiB.
+    fn watch(&mut self, watch: Watch) -> Receiver<Answer> {
+        let (outlet, answers) = channel();
+        self.clients += 1;
+        let (call, outlet) =
+            (WatchCall::Create(watch, Principal::Anonymous), move |it| _ = outlet.send(it));
+        self.hub.watches().call(ClientId::Connection(self.clients), 0, call, Box::new(outlet));
+        answers
+    }
+
+    fn settle(&mut self) {
+        while self.step(true) {}
+    }
+
+    /// Fetches the events of a watch until no more come. Also returns why it has ended, if it has.
+    fn fetch(&mut self, answers: &Receiver<Answer>) -> (Vec<SharedEvent>, Option<WatchEnd>) {
+        let mut all = Vec::new();
+        loop {
+            self.settle();
+            match answers.try_recv().map(|answer| answer.reply) {
+                Ok(SharedReply::Events { events, .. }) => all.extend(events),
+                Ok(SharedReply::Created | SharedReply::Progress) => {}
+                Ok(SharedReply::Ended(why)) => return (all, Some(why)),
+                Err(_) => return (all, None),
+            }
+        }
+    }
+
+    fn revisions(&mut self, answers: &Receiver<Answer>) -> Vec<u64> {
+        let (events, end) = self.fetch(answers);
+        assert_eq!(end, None);
+        events.iter().map(|event| event.kv.mod_revision.get()).collect()
+    }
+
+    fn scanned(&self) -> u64 {
+        self.hub.watches().report().scanned_changes
+    }
+}
+
+fn from_start(watch: Watch) -> Watch {
+    watch.from_revision(Revision::new(2))
+}
+
+#[test]
+fn a_resumed_watch_reads_only_the_changes_of_its_keys() {
+    let mut node = Node::with_history();
+    let one = node.watch(from_start(Watch::key("0007")));
+    assert_eq!((node.revisions(&one), node.scanned()), (vec![9, 10_009], 2));
+    let absent = node.watch(from_start(Watch::key("never")));
+    assert_eq!((node.revisions(&absent), node.scanned()), (vec![], 2));
+
+    // The client stalls again and again. The search takes two slices, and is not repeated.
+    let searches = node.searched_slices;
+    let range = node.watch(from_start(Watch::new("1000", "2500")));
+    let expected: Vec<_> = (1_002..2_502).chain(11_002..12_502).collect();
+    assert_eq!(node.revisions(&range), expected);
+    assert_eq!(node.searched_slices - searches, 2);
+
+    // All of them have caught up.
+    node.put("0007", 0);
+    node.put("never", 0);
+    assert_eq!([node.revisions(&one), node.revisions(&absent)], [[20_002], [20_003]]);
+}
+
+#[test]
+fn a_watch_that_comes_later_misses_nothing_that_a_scan_for_other_keys_skips() {
+    let mut node = Node::with_history();
+    // One begins in each stage of the scan of the one before: the search, the reading, the end.
+    let mut watches = Vec::new();
+    for number in 0..8 {
+        let from = Revision::new(2 + number);
+        watches.push(node.watch(Watch::key(format!("{:04}", 100 + number)).from_revision(from)));
+        (0..=number % 3).for_each(|_| _ = node.step(number % 2 == 0));
+    }
+    for (number, answers) in (102..).zip(&watches) {
+        assert_eq!(node.revisions(answers), [number, 10_000 + number]);
+    }
+}
+
+#[test]
+fn a_search_for_most_keys_is_given_up_early_and_once() {
+    let mut node = Node::with_history();
+    let all = node.watch(Watch::prefix(b"").from_revision(Revision::new(15_002)));
+    assert!(node.revisions(&all).into_iter().eq(15_002..20_002));
+    assert!(node.searched_slices <= 2);
+}
+
+#[test]
+fn a_compaction_during_a_resume_ends_the_watch_instead_of_leaving_a_gap() {
+    for steps in 0..6 {
+        let mut node = Node::new();
+        (0..600).for_each(|number| node.put(&format!("{:03}", number % 300), 0));
+        node.evict();
+        let answers = node.watch(from_start(Watch::key("007")));
+        (0..steps).for_each(|_| _ = node.step(true));
+        let compacted = Revision::new(590);
+        node.apply(&Command::Compact(Compact::Revision(compacted)));
+        node.evict();
+        let (events, end) = node.fetch(&answers);
+        let is_whole = events.len() == 2 && end.is_none();
+        assert!(is_whole || events.is_empty() && end == Some(WatchEnd::Compacted { compacted }));
+        assert_eq!(is_whole, steps >= 3, "the third step reads them");
+    }
+}
+
+#[test]
+fn watches_of_different_speeds_share_each_previous_pair_and_each_encoding() {
+    const KEYS: u64 = 20;
+    let mut node = Node::new();
+    (0..KEYS).for_each(|key| node.put(&key.to_string(), 3_000));
+    node.evict();
+    let watches = [(); 5].map(|()| node.watch(Watch::prefix(b"").with_previous()));
+    node.settle();
+    (0..KEYS).for_each(|key| node.put(&key.to_string(), 2_000));
+    // Each stalls after every event, and the last one continues when the others have finished.
+    for answers in &watches {
+        let (events, _) = node.fetch(answers);
+        assert_eq!(events.len() as u64, KEYS);
+        for event in events {
+            assert_eq!(event.prev.as_ref().map(|pair| pair.value.len()), Some(3_000));
+            event.native();
+        }
+    }
+    // So does a client that comes back after all have left.
+    (1..=5).for_each(|client| node.hub.watches().close(ClientId::Connection(client)));
+    let again =
+        node.watch(Watch::prefix(b"").with_previous().from_revision(Revision::new(2 + KEYS)));
+    assert_eq!(node.revisions(&again).len() as u64, KEYS);
+    let report = node.hub.watches().report();
+    assert_eq!((report.events, report.previous_pairs, report.encodings), (6 * KEYS, KEYS, KEYS));
+}

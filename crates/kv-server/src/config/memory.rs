@@ -1,0 +1,146 @@
+//! The settings whose defaults follow the memory of the machine, or of the container.
+//!
+//! Nodes may have different values, because no command's result depends on them: a cache is local,
+//! and only the leader acts on `keep-memory`, by proposing a compaction in the log.
+
+use std::fs;
+use std::path::Path;
+use std::sync::LazyLock;
+
+use kv_proto::{ClusterSettings, Setting};
+
+const MIB: u64 = 1 << 20;
+
+/// The memory that is assumed on a system that does not report it the way Linux does.
+const ASSUMED_BYTES: u64 = 2048 * MIB;
+
+/// Larger caches gain little by default, because the system's page cache has the state file too.
+const MAX_CACHE_BYTES: u64 = 128 * MIB;
+
+/// What version 0.1.1 allows for history. An upgrade must not shorten it.
+const MIN_KEEP_BYTES: u64 = 64 * MIB;
+
+/// The memory that this process may use.
+static MEMORY_BYTES: LazyLock<u64> =
+    LazyLock::new(|| memory_bytes(Path::new("/")).unwrap_or(ASSUMED_BYTES));
+
+/// Returns the defaults for this process.
+pub(crate) fn memory_defaults() -> ClusterSettings {
+    defaults_for(*MEMORY_BYTES)
+}
+
+fn defaults_for(memory_bytes: u64) -> ClusterSettings {
+    let part = |parts: u64| (memory_bytes / parts / MIB).max(1) * MIB;
+    let keep_memory = part(8).max(MIN_KEEP_BYTES);
+    let cache_size = part(64).min(MAX_CACHE_BYTES);
+    [(Setting::KeepMemory, keep_memory), (Setting::CacheSize, cache_size)].into_iter().collect()
+}
+
+/// Returns the lowest of the machine's memory and the limits of the control groups of this process.
+/// `root` is the root of the file system.
+fn memory_bytes(root: &Path) -> Option<u64> {
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let machine_kib = field(&read("proc/meminfo"), "MemTotal:");
+    let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
+    let limits = mounts.lines().filter_map(|mount| group_limit(root, mount, &groups));
+    limits.chain(machine_kib.map(|kib| kib.saturating_mul(1024))).min()
+}
+
+/// Returns the limit of this process in the control groups of one line of `mountinfo`, if any.
+fn group_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
+    let (place, kind) = mount.split_once(" - ")?;
+    let (mut place, mut kind) = (place.split(' '), kind.split(' '));
+    let (mounted_group, mount_point) = (place.nth(3)?, place.next()?);
+    let has = |list: &str, controller| list.split(',').any(|name| name == controller);
+    // Version 2 has one hierarchy, which lists no controllers.
+    let (controller, files) = match (kind.next()?, kind.nth(1)?) {
+        ("cgroup2", _) => ("", ["memory.max", "memory.high"].as_slice()),
+        ("cgroup", options) if has(options, "memory") => {
+            ("memory", ["memory.limit_in_bytes"].as_slice())
+        }
+        _ => return None,
+    };
+    let mut groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let (_, group) = groups.find(|(controllers, _)| has(controllers, controller))?;
+    // A container may see only its own group, under a name that it cannot resolve.
+    let group = Path::new(group).strip_prefix(mounted_group).unwrap_or(Path::new(""));
+    let top = root.join(mount_point.trim_start_matches('/'));
+    // The limits of the parents apply too. "max" stands for none.
+    let limits = group.ancestors().flat_map(|group| {
+        let directory = top.join(group);
+        let read = move |file| fs::read_to_string(directory.join(file)).unwrap_or_default();
+        // Version 1 also reports the limit of the parents that are not mounted.
+        let inherited = field(&read("memory.stat"), "hierarchical_memory_limit ");
+        files.iter().filter_map(move |file| read(file).trim().parse().ok()).chain(inherited)
+    });
+    limits.min()
+}
+
+/// Returns the number that follows `name` at the start of a line.
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const V2: &str = "30 24 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw";
+    const V1: &str = "40 36 0:36 /docker/ab /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n\
+                      41 36 0:37 /docker/ab /sys/fs/cgroup/pids ro - cgroup cgroup rw,pids";
+
+    /// Returns the MiB of a process on a machine with 8 GiB, and these files in `/sys/fs/cgroup`.
+    fn mebibytes(mounts: &str, groups: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, format!("{text}\n")).unwrap();
+        };
+        write("proc/meminfo", "MemTotal:        8388608 kB\nMemFree: 1 kB");
+        write("proc/self/mountinfo", mounts);
+        write("proc/self/cgroup", groups);
+        for (path, text) in files {
+            write(&format!("sys/fs/cgroup/{path}"), text);
+        }
+        memory_bytes(root.path()).map(|bytes| bytes / MIB)
+    }
+
+    #[test]
+    fn the_lowest_limit_of_the_machine_and_the_control_groups_counts() {
+        let (half, one) = ("536870912", "1073741824");
+        assert_eq!(mebibytes("", "", &[]), Some(8192));
+        assert_eq!(mebibytes(V2, "0::/", &[("memory.max", "max")]), Some(8192));
+        assert_eq!(mebibytes(V2, "0::/", &[("memory.max", one)]), Some(1024));
+        let service = [("a/b/memory.max", "max"), ("a/memory.max", one), ("c/memory.max", half)];
+        assert_eq!(mebibytes(V2, "0::/a/b", &service), Some(1024));
+        assert_eq!(
+            mebibytes(V2, "0::/a", &[("a/memory.max", one), ("a/memory.high", half)]),
+            Some(512)
+        );
+
+        let (groups, limit) =
+            ("5:pids:/x\n4:memory:/docker/ab\n0::/", "memory/memory.limit_in_bytes");
+        let none = (limit, "9223372036854771712");
+        assert_eq!(mebibytes(V1, groups, &[none]), Some(8192));
+        assert_eq!(mebibytes(V1, groups, &[(limit, half)]), Some(512));
+        assert_eq!(mebibytes(V1, "4:memory:/elsewhere", &[(limit, half)]), Some(512));
+        let of_pod = ("memory/memory.stat", "rss 1\nhierarchical_memory_limit 1073741824");
+        assert_eq!(mebibytes(V1, groups, &[none, of_pod]), Some(1024));
+        assert_eq!(memory_bytes(Path::new("/no/such/root")), None);
+    }
+
+    #[test]
+    fn the_defaults_grow_with_the_memory_and_are_valid() {
+        for (memory, expected) in
+            [(4, [64, 1]), (512, [64, 8]), (2000, [250, 31]), (65_536, [8192, 128])]
+        {
+            let defaults = defaults_for(memory * MIB);
+            let values = [Setting::KeepMemory, Setting::CacheSize].map(|setting| {
+                assert_eq!(setting.check(defaults.limit(setting)), Ok(()));
+                defaults.limit(setting) / MIB
+            });
+            assert_eq!(values, expected);
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! [`Files`]: the files of the audit log, named `NUMBER-TIMELINE.jsonl`.
+//!
+//! They are not synced. A power failure may take the last lines, and the next start marks the gap.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::PathBuf;
+
+use kv_node::audit::{AuditFiles, Slice};
+use kv_proto::audit::{AuditCursor, AuditRecord};
+
+/// The oldest file is deleted as a whole, so this many keep most of the allowed size in use.
+const FILES: u64 = 8;
+const MAX_FILE_BYTES: u64 = 32 << 20;
+
+/// The size of one read. It is longer than any line.
+const SLICE_BYTES: u64 = 2 << 20;
+
+/// The directory, and the file that is being appended to.
+#[derive(Debug)]
+pub(super) struct Files {
+    dir: PathBuf,
+    open: Option<(Name, File)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    number: u64,
+    timeline: u64,
+}
+
+impl Files {
+    /// Touches nothing before the first line is appended.
+    pub(super) const fn new(dir: PathBuf) -> Self {
+        Self { dir, open: None }
+    }
+
+    fn path(&self, Name { number, timeline }: Name) -> PathBuf {
+        self.dir.join(format!("{number:08}-{timeline:016x}.jsonl"))
+    }
+
+    /// Returns the files, oldest first. An operator may delete or add some at any time.
+    fn list(&self) -> Vec<Name> {
+        let parse = |entry: fs::DirEntry| {
+            let name = entry.file_name();
+            let (number, timeline) = name.to_str()?.strip_suffix(".jsonl")?.split_once('-')?;
+            let timeline = u64::from_str_radix(timeline, 16).ok()?;
+            Some(Name { number: number.parse().ok()?, timeline })
+        };
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let mut names: Vec<_> = entries.filter_map(parse).collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// Creates the next file, and deletes the oldest ones until the rest fit in `kept_bytes`. Each
+    /// start of a node begins a file, because the last one may end within a line.
+    fn begin_file(&self, timeline: u64, kept_bytes: u64) -> io::Result<(Name, File)> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        let names = self.list();
+        let mut total_bytes = 0;
+        for path in names.iter().rev().map(|name| self.path(*name)) {
+            total_bytes += fs::metadata(&path).map_or(0, |it| it.len());
+            if total_bytes > kept_bytes {
+                fs::remove_file(path)?;
+            }
+        }
+        let name = Name { number: names.last().map_or(1, |last| last.number + 1), timeline };
+        let file =
+            OpenOptions::new().append(true).create(true).mode(0o600).open(self.path(name))?;
+        Ok((name, file))
+    }
+}
+
+impl AuditFiles for Files {
+    fn last_recorded(&self) -> Option<(u64, u64)> {
+        let timeline = self.list().last()?.timeline;
+        let mut end = None;
+        loop {
+            let Slice { lines, start } = self.read_before(timeline, end).ok()??;
+            let mut lines = lines.rsplit(|byte| *byte == b'\n');
+            match lines.find_map(|line| serde_json::from_slice::<AuditRecord<'_>>(line).ok()) {
+                Some(record) => return Some((timeline, record.index)),
+                None => end = Some(start),
+            }
+        }
+    }
+
+    fn append(&mut self, timeline: u64, lines: &[u8], max_bytes: u64) -> io::Result<()> {
+        let file_bytes = (max_bytes / FILES).min(MAX_FILE_BYTES);
+        // The path tells whether the file was deleted, and the length whether it was truncated.
+        let length = self.open.as_ref().filter(|(name, _)| name.timeline == timeline);
+        let length = length.and_then(|(name, _)| fs::metadata(self.path(*name)).ok());
+        let length = length.map(|it| it.len()).filter(|length| *length < file_bytes);
+        let (name, mut file) = match self.open.take().filter(|_| length.is_some()) {
+            Some(open) => open,
+            None => self.begin_file(timeline, max_bytes.saturating_sub(file_bytes))?,
+        };
+        let written = file.write_all(lines);
+        if written.is_err() {
+            // A full disk may have taken half of a line.
+            file.set_len(length.unwrap_or(0))?;
+        }
+        self.open = Some((name, file));
+        written
+    }
+
+    fn read_before(&self, timeline: u64, end: Option<AuditCursor>) -> io::Result<Option<Slice>> {
+        let AuditCursor(last_number, offset) = end.unwrap_or(AuditCursor(u64::MAX, 0));
+        let is_wanted = |name: &Name| name.timeline == timeline && name.number <= last_number;
+        for name in self.list().into_iter().rev().filter(is_wanted) {
+            let file = File::open(self.path(name))?;
+            let limit = if name.number == last_number { offset } else { u64::MAX };
+            let end = file.metadata()?.len().min(limit);
+            if end == 0 {
+                continue;
+            }
+            let mut start = end.saturating_sub(SLICE_BYTES);
+            let mut lines = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
+            file.read_exact_at(&mut lines, start)?;
+            // The first line may begin earlier. If it is the only one, it is garbage to skip.
+            let newline = lines[..lines.len() - 1].iter().position(|byte| *byte == b'\n');
+            if let Some(newline) = newline.filter(|_| start > 0) {
+                lines.drain(..=newline);
+                start += newline as u64 + 1;
+            }
+            return Ok(Some(Slice { lines, start: AuditCursor(name.number, start) }));
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(index: u64) -> String {
+        format!("{{\"time\":\"\",\"index\":{index},\"action\":\"{}\"}}\n", "x".repeat(1000))
+    }
+
+    fn read_all(files: &Files, timeline: u64) -> String {
+        let (mut text, mut end) = (String::new(), None);
+        while let Some(Slice { lines, start }) = files.read_before(timeline, end).unwrap() {
+            text.insert_str(0, str::from_utf8(&lines).unwrap());
+            end = Some(start);
+        }
+        text
+    }
+
+    #[test]
+    fn the_newest_lines_are_kept_within_the_size_and_read_back_whole() {
+        let (dir, max_bytes) = (tempfile::tempdir().unwrap(), 24 << 20);
+        let mut files = Files::new(dir.path().join("audit"));
+        let mut all = String::new();
+        for batch in 0..400 {
+            let lines: String = (0..100).map(|it| line(batch * 100 + it)).collect();
+            files.append(7, lines.as_bytes(), max_bytes).unwrap();
+            all += &lines;
+        }
+        let kept = read_all(&files, 7);
+        assert!(all.ends_with(&kept) && kept.starts_with('{'));
+        assert!((max_bytes / 2..=max_bytes).contains(&(kept.len() as u64)), "{}", kept.len());
+        assert_eq!(files.last_recorded(), Some((7, 39_999)));
+    }
+
+    #[test]
+    fn a_torn_end_and_a_deleted_file_are_survived() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = Files::new(dir.path().into());
+        files.append(7, (line(1) + &line(2)[..50] + "\0\0\0").as_bytes(), 1 << 20).unwrap();
+        let mut files = Files::new(dir.path().into());
+        assert_eq!(files.last_recorded(), Some((7, 1)));
+        files.append(8, line(2).as_bytes(), 1 << 20).unwrap();
+        assert_eq!(read_all(&files, 8), line(2));
+        fs::remove_dir_all(dir.path()).unwrap();
+        files.append(8, line(3).as_bytes(), 1 << 20).unwrap();
+        assert_eq!(read_all(&files, 8), line(3));
+    }
+}

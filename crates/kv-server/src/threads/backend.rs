@@ -1,0 +1,262 @@
+//! [`KvBackend`]: gives the [`Applier`] its threads and files, and `raft-node` its backend.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use handoff::Sender;
+use kv_node::apply::{
+    Applier, Completeness, Host, Parts, ReportTask, Task, Thresholds, member_names, version,
+};
+use kv_node::maintenance::Policy;
+use kv_node::peers::Peers;
+use kv_node::replica::{Event, KvApplication, PendingQuery, Replica, RequestId};
+use kv_node::reply::Replies;
+use kv_node::shared::Shared;
+use kv_node::snapshots::Received;
+use kv_proto::auth::Secret;
+use kv_proto::keyring::{KeyringCall, KeyringReply};
+use kv_proto::{ClusterSettings, Header, Revision, RpcError, Sending, Setting};
+use kv_store::{Auth, Store, StoreError};
+use log::warn;
+use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
+use raft_net_tcp::SnapshotSender;
+use raft_node::{Backend, ClusterVersion, Problem, SyncTimes};
+
+use super::audit::AuditThread;
+use super::backups::Backups;
+use super::passwords::PasswordThread;
+use super::readers::ReaderThreads;
+use super::watches::WatchThread;
+use crate::output::halt::Halt;
+use crate::secure::calls;
+use crate::snapshots::{OutboundSnapshots, Pieces, StateFile};
+use crate::system::random_key;
+
+/// The file that marks a node which has not caught up yet.
+const INCOMPLETE_FILE: &str = "incomplete";
+
+#[derive(Debug)]
+pub(crate) struct KvBackend {
+    /// Dropped first, because it keeps the state file open.
+    _watch_thread: WatchThread,
+    applier: Applier<ServerHost>,
+    file: StateFile,
+    /// The encoded profiles whose names the network has.
+    known_profiles: Vec<u8>,
+}
+
+/// What a backend needs besides the network.
+pub(crate) struct BackendParts {
+    pub(crate) store: Store,
+    pub(crate) file: StateFile,
+    pub(crate) identity: Header,
+    pub(crate) completeness: Completeness,
+    pub(crate) policy: Policy,
+    pub(crate) shared: Shared,
+    pub(crate) events: Sender<Event>,
+    pub(crate) watch_thread: WatchThread,
+    pub(crate) peers: Peers,
+    pub(crate) replies: Replies,
+    pub(crate) reports: crossbeam_channel::Sender<ReportTask>,
+    pub(crate) halt: Halt,
+}
+
+#[derive(Debug)]
+struct ServerHost {
+    data_dir: PathBuf,
+    passwords: PasswordThread,
+    audit: AuditThread,
+    backups: Backups,
+    reports: crossbeam_channel::Sender<ReportTask>,
+    outbound: OutboundSnapshots,
+    sync_times: Arc<SyncTimes>,
+}
+
+impl BackendParts {
+    /// Starts the threads beside the apply thread.
+    pub(crate) fn start(
+        self,
+        snapshots: SnapshotSender,
+        sync_times: Arc<SyncTimes>,
+    ) -> io::Result<KvBackend> {
+        let Self { file, identity, shared, replies, watch_thread, .. } = self;
+        let host = ServerHost {
+            data_dir: file.dir.clone(),
+            passwords: PasswordThread::start(&shared, Arc::clone(&replies))?,
+            audit: AuditThread::start(&shared, Arc::clone(&replies), &file.dir, identity.node_id)?,
+            backups: Backups::start(&shared, Arc::clone(&replies), file.dir.clone())?,
+            reports: self.reports,
+            outbound: OutboundSnapshots::new(snapshots),
+            sync_times,
+        };
+        let applier = Applier::new(Parts {
+            store: self.store,
+            identity,
+            bootstrap_members: file.bootstrap_members.clone(),
+            completeness: self.completeness,
+            policy: self.policy,
+            thresholds: Thresholds::default(),
+            events: self.events,
+            watches: watch_thread.watches(),
+            peers: self.peers,
+            readers: Box::new(ReaderThreads::start(&shared.clock, &replies, &self.halt)?),
+            shared,
+            replies,
+            host,
+        });
+        Ok(KvBackend { _watch_thread: watch_thread, applier, file, known_profiles: Vec::new() })
+    }
+}
+
+/// Finds out what the state of a starting node lacks, and marks its directory if it must catch up.
+pub(crate) fn completeness(dir: &Path, store: &Store, replica: &mut Replica) -> Completeness {
+    let completeness = Completeness::at_start(dir.join(INCOMPLETE_FILE).exists(), store, replica);
+    if completeness == Completeness::CatchingUp {
+        sync_marker(dir, File::create(dir.join(INCOMPLETE_FILE)).map(drop));
+    }
+    completeness
+}
+
+/// Makes a change of the marker durable. A failure matters only after a restart, so the node
+/// continues.
+fn sync_marker(dir: &Path, changed: io::Result<()>) {
+    if let Err(error) = changed.and_then(|()| durable_fs::sync_directory(dir)) {
+        warn!("cannot update {}: {error}", dir.join(INCOMPLETE_FILE).display());
+    }
+}
+
+impl Host for ServerHost {
+    fn spawn(&mut self, task: Task) -> Result<(), RpcError> {
+        let is_queued = match task {
+            Task::Password(job) => self.passwords.submit(job),
+            Task::Audit(search) => self.audit.submit(search),
+            Task::Backup(task) => self.backups.submit(task),
+            Task::Report(task) => self.reports.try_send(task).is_ok(),
+        };
+        if is_queued { Ok(()) } else { Err(RpcError::Busy) }
+    }
+
+    fn random_key(&mut self) -> io::Result<Secret> {
+        random_key()
+    }
+
+    fn caught_up(&mut self) {
+        sync_marker(&self.data_dir, fs::remove_file(self.data_dir.join(INCOMPLETE_FILE)));
+    }
+
+    fn keyring(&self, auth: &Auth, call: KeyringCall) -> Result<KeyringReply, RpcError> {
+        calls::respond(auth, call)
+    }
+
+    fn sync_time(&self, index: Index) -> Option<Duration> {
+        self.sync_times.of(index)
+    }
+
+    fn sending(&mut self) -> Vec<Sending> {
+        self.outbound.sending()
+    }
+
+    fn follow_settings(&mut self, values: &ClusterSettings) {
+        self.outbound.limit_rate(values.get(Setting::SnapshotRate).and_then(NonZeroU64::new));
+    }
+}
+
+impl Backend for KvBackend {
+    type Application = KvApplication;
+    type SnapshotFiles = StateFile;
+    type Pieces = Pieces;
+
+    fn apply(
+        &mut self,
+        entries: &Entries,
+        waiters: Vec<(Index, RequestId)>,
+    ) -> Result<(), Problem> {
+        self.applier.apply(entries, &waiters).map_err(failed)
+    }
+
+    fn query(&mut self, query: PendingQuery) -> Result<(), Problem> {
+        self.applier.query(query).map_err(failed)
+    }
+
+    fn must_flush(&self) -> bool {
+        self.applier.must_flush()
+    }
+
+    fn flush(&mut self) -> Result<(), Problem> {
+        self.applier.flush().map_err(failed)
+    }
+
+    fn next_check_in(&self) -> Duration {
+        self.applier.next_check_in()
+    }
+
+    fn check(&mut self) -> Result<(), Problem> {
+        self.applier.check().map_err(failed)
+    }
+
+    fn applied(&self) -> Index {
+        self.applier.applied()
+    }
+
+    fn stored(&self) -> Index {
+        self.applier.stored()
+    }
+
+    fn is_storing(&self) -> bool {
+        self.applier.is_storing()
+    }
+
+    fn version(&self) -> ClusterVersion {
+        version(self.applier.store())
+    }
+
+    fn changed_names(&mut self) -> Option<BTreeMap<NodeId, String>> {
+        let store = self.applier.store();
+        if self.known_profiles == store.encoded_member_profiles() {
+            return None;
+        }
+        self.known_profiles = store.encoded_member_profiles().to_vec();
+        Some(member_names(store))
+    }
+
+    fn is_unwritten(&self) -> bool {
+        let store = self.applier.store();
+        store.revision() == Revision::FRESH && store.auth().changes() == 0
+    }
+
+    fn snapshot(&mut self, request: &SendSnapshot) -> Result<(Snapshot, Pieces), String> {
+        let (snapshot, content) = self.applier.snapshot(request)?;
+        Ok((snapshot, self.applier.host_mut().outbound.pieces(request.to, content)))
+    }
+
+    fn install(&mut self, received: Received) -> Result<(), Problem> {
+        let open = |members: Option<&[u8]>| {
+            let mut store = Store::open(&self.file.dir, &self.file.options)?;
+            members.map_or(Ok(()), |members| store.adopt_members(members))?;
+            Ok(store)
+        };
+        self.applier.install(received, open).map_err(failed)
+    }
+
+    fn stop(mut self) {
+        self.applier.finish_sweeps();
+        self.stop_after_halt();
+    }
+
+    fn stop_after_halt(mut self) {
+        self.applier.reject_pending();
+    }
+}
+
+/// Nothing is lost when the store fails, because the log has all entries.
+fn failed(error: StoreError) -> Problem {
+    match error {
+        StoreError::Removed { file } => Problem::FileMissing(file.display().to_string()),
+        other => Problem::StateFailed(other.to_string()),
+    }
+}

@@ -1,0 +1,203 @@
+//! Backups while the node serves: a thread of its own makes the pieces of snapshots.
+//!
+//! Clients request each piece, so a slow client slows down its own backup only. The apply thread
+//! fixes the state that a backup shows, and passes the requests on.
+//!
+//! Invariants:
+//! 1. Neither the loop nor the apply thread waits for this thread: its queue is unbounded.
+//! 2. At most [`MAX_BACKUPS`] are under way, one for each connection. One more gets the answer
+//!    "busy".
+//! 3. A backup prevents the state file from reusing space. So it ends if its client requests no
+//!    piece within [`IDLE_TIMEOUT`], and the space is free again.
+//! 4. Pieces are made in the order of their numbers. Every request is answered exactly once.
+//! 5. A request never takes longer than its client waits, even if the disk has no space.
+//! 6. All backups together use at most half of one processor, because other clients' writes would
+//!    wait for it: after each piece the thread sleeps for as long as the piece took.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use kv_node::apply::BackupTask;
+use kv_node::clock::SharedClock;
+use kv_node::replica::{Deadline, read_error};
+use kv_node::reply::{Replies, Reply};
+use kv_node::shared::Shared;
+use kv_proto::{BackupPiece, Consistency, RpcError, RpcReply};
+use kv_store::snapshot::{Snapshot, Snapshots};
+use kv_store::{RevisionTime, StoreError};
+use log::{debug, error};
+
+use crate::timeline;
+
+/// The most backups at once.
+const MAX_BACKUPS: usize = 4;
+
+/// How long a backup waits for the request for its next piece.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The longest sleep after a piece. A piece that took longer was waiting for the disk, not using
+/// the processor.
+const MAX_REST: Duration = Duration::from_millis(50);
+
+/// Dropping this waits until the thread has handled everything in its queue.
+#[derive(Debug)]
+pub(super) struct Backups(Option<(Sender<BackupTask>, JoinHandle<()>)>);
+
+impl Backups {
+    pub(super) fn start(shared: &Shared, replies: Replies, data_dir: PathBuf) -> io::Result<Self> {
+        let (queue, work) = unbounded();
+        let clock = Arc::clone(&shared.clock);
+        let worker =
+            Worker { open: BTreeMap::new(), replies, clock, data_dir, rest: Duration::ZERO };
+        let thread =
+            thread::Builder::new().name("backups".into()).spawn(move || worker.run(&work))?;
+        Ok(Self(Some((queue, thread))))
+    }
+
+    /// Returns false if the thread has ended. The queue needs no bound of its own: the number of
+    /// requests in flight is limited for each connection, and the number of connections too.
+    pub(super) fn submit(&self, task: BackupTask) -> bool {
+        self.0.as_ref().is_some_and(|(queue, _)| queue.send(task).is_ok())
+    }
+}
+
+impl Drop for Backups {
+    fn drop(&mut self) {
+        let Some((queue, thread)) = self.0.take() else { return };
+        drop(queue);
+        if thread.join().is_err() {
+            error!("the backup thread panicked");
+        }
+    }
+}
+
+struct Worker {
+    /// By connection.
+    open: BTreeMap<u64, Open>,
+    replies: Replies,
+    clock: SharedClock,
+    data_dir: PathBuf,
+    /// How long to sleep after the last piece.
+    rest: Duration,
+}
+
+/// A backup that is under way.
+struct Open {
+    snapshot: Snapshot,
+    asked_at: Instant,
+}
+
+impl Worker {
+    fn run(mut self, work: &Receiver<BackupTask>) {
+        loop {
+            match work.recv_timeout(self.time_until_idle()) {
+                Ok(work) => {
+                    let (request_id, header) = (work.request_id, work.header);
+                    let result = self.answer(work).map(|piece| (header, RpcReply::Backup(piece)));
+                    self.replies.send(vec![Reply { request_id, result }]);
+                    thread::sleep(std::mem::take(&mut self.rest));
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            self.close_the_idle();
+        }
+    }
+
+    fn answer(&mut self, work: BackupTask) -> Result<BackupPiece, RpcError> {
+        work.deadline.check(self.clock.now()).map_err(|why| read_error(&why))?;
+        let connection = work.request_id.connection;
+        if work.request.piece == 0 {
+            let time = self.time_of(&work);
+            self.begin(connection, work.snapshots, time, work.deadline)?;
+        }
+        let Some(open) = self.open.get_mut(&connection) else {
+            return Err(none_under_way(work.request.piece));
+        };
+        let due = open.snapshot.next_number();
+        if due != work.request.piece {
+            return Err(out_of_order(work.request.piece, due));
+        }
+        open.asked_at = Instant::now();
+        let made = open.snapshot.next_piece().map_err(|error| cannot_be_read(&error));
+        self.rest = open.asked_at.elapsed().min(MAX_REST);
+        let (done, total) = open.snapshot.progress();
+        let is_last = open.snapshot.is_over();
+        if is_last || made.is_err() {
+            self.open.remove(&connection);
+        }
+        let bytes = made?.ok_or_else(|| none_under_way(work.request.piece))?;
+        Ok(BackupPiece { bytes: bytes.into(), is_last, done, total })
+    }
+
+    /// Returns the time for a backup, from which a restore computes its first revision.
+    fn time_of(&self, first: &BackupTask) -> Option<RevisionTime> {
+        if first.request.consistency == Consistency::Stale {
+            // The cluster may be far ahead of this node.
+            return timeline::last_recorded(&self.data_dir);
+        }
+        let unix_micros = timeline::unix_micros(self.clock.now().since(first.deadline.asked_at));
+        Some(RevisionTime { revision: first.header.revision, unix_micros })
+    }
+
+    fn begin(
+        &mut self,
+        connection: u64,
+        snapshots: Option<Snapshots>,
+        time: Option<RevisionTime>,
+        deadline: Deadline,
+    ) -> Result<(), RpcError> {
+        self.open.remove(&connection);
+        if self.open.len() >= MAX_BACKUPS {
+            return Err(RpcError::Busy);
+        }
+        let Some(snapshots) = snapshots else { return Err(no_file()) };
+        let rest = deadline.expires_at.since(self.clock.now());
+        let taken = snapshots.take_within(rest).map_err(|error| cannot_be_read(&error))?;
+        let Some(mut snapshot) = taken else {
+            return Err(read_error(&deadline.timed_out(self.clock.now())));
+        };
+        snapshot.remove_secrets();
+        if let Some(time) = time {
+            snapshot.set_time(time);
+        }
+        debug!("starting a client backup at index {}", snapshot.position().index);
+        self.open.insert(connection, Open { snapshot, asked_at: Instant::now() });
+        Ok(())
+    }
+
+    fn time_until_idle(&self) -> Duration {
+        let oldest = self.open.values().map(|open| open.asked_at).min();
+        oldest.map_or(IDLE_TIMEOUT, |at| (at + IDLE_TIMEOUT).duration_since(Instant::now()))
+    }
+
+    fn close_the_idle(&mut self) {
+        self.open.retain(|_, open| open.asked_at.elapsed() < IDLE_TIMEOUT);
+    }
+}
+
+fn none_under_way(piece: u64) -> RpcError {
+    RpcError::invalid(format!(
+        "backup chunk {piece} was requested, but no backup is in progress on this connection (a \
+         backup expires after {} s without a request): restart from chunk 0",
+        IDLE_TIMEOUT.as_secs()
+    ))
+}
+
+fn out_of_order(came: u64, due: u64) -> RpcError {
+    RpcError::invalid(format!("backup chunk {came} was requested, but chunk {due} is next"))
+}
+
+fn no_file() -> RpcError {
+    RpcError::invalid("this node keeps its state in memory only, so it cannot be backed up")
+}
+
+fn cannot_be_read(error: &StoreError) -> RpcError {
+    error!("a backup failed: {error}");
+    RpcError::Internal { reason: error.to_string() }
+}

@@ -1,0 +1,16 @@
+//! The threads that run the parts of `kv-node`, and the slow work that it leaves to its host.
+//!
+//! `backend` is the apply thread's part, and owns all others: `watches` runs the hub, `readers`
+//! load values from disk, `passwords` runs bcrypt, `audit` writes the `audit_files`, and `backups`
+//! streams the state to clients.
+
+mod audit;
+mod audit_files;
+mod backend;
+mod backups;
+mod passwords;
+mod readers;
+mod watches;
+
+pub(crate) use backend::{BackendParts, KvBackend, completeness};
+pub use watches::WatchThread;

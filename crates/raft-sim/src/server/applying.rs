@@ -1,0 +1,240 @@
+//! Schedules the parts of `kv-node` that a server runs on threads: the applier, the readers, the
+//! passwords and the watches. It decides only when each runs.
+//!
+//! It also plays the clients' end of the memory budget. Large responses stay unread for a while,
+//! and those of reads must not exceed the budget by more than one.
+
+use std::time::Duration;
+
+use kv_node::apply::version;
+use kv_node::replica::{ApplyWork, Event, Query};
+use kv_node::reply::{Reply, ReplySink, reply_bytes};
+use kv_proto::{Header, PutReply, RpcReply};
+use kv_store::StoreError;
+use raft_storage::thread::LogRequest;
+
+use super::driver_mutations::DriverMutation;
+use super::host::lock;
+use super::node::{Refusal, Unread};
+use super::schedule::{Step, Timer};
+use super::threads::LOOK_FOR_ROOM_AFTER;
+use super::world::World;
+use crate::violation::{Checked, Violation, check};
+
+/// How many more entries must be durable before the loop is told immediately.
+const STORED_STEP: u64 = 1024;
+
+/// How long an idle apply thread sleeps while the state is being stored.
+const STORED_PAUSE: Duration = Duration::from_millis(500);
+
+impl World {
+    pub(super) fn ask_applier(&mut self, at: usize, mut work: ApplyWork) -> Checked {
+        if let (ApplyWork::Entries { entries, waiters }, true) =
+            (&mut work, self.plan.has(DriverMutation::AnsweredUnapplied))
+        {
+            self.ledger.note(at, entries, self.now, &mut self.tally)?;
+            for (_, request_id) in std::mem::take(waiters) {
+                let result = Ok((Header::default(), RpcReply::Put(PutReply { prev: None })));
+                self.answered(at, Reply { request_id, result })?;
+            }
+        }
+        let overtakes = self.plan.has(DriverMutation::ReadOvertakes);
+        let Some(process) = self.process(at) else { return Ok(()) };
+        let is_read = |query: &Query| matches!(query, Query::Range(_));
+        if overtakes && matches!(&work, ApplyWork::Query(work) if is_read(&work.query)) {
+            process.works.push_front(work);
+        } else {
+            process.works.push_back(work);
+        }
+        self.set_alarm(at, Timer::Apply, Duration::ZERO, Duration::from_micros(800));
+        Ok(())
+    }
+
+    pub(super) fn timer_step(&mut self, at: usize, timer: Timer) -> Checked {
+        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
+        match timer {
+            Timer::Apply => return self.apply_step(at),
+            Timer::Save => return self.save_step(at),
+            Timer::Check => {
+                process.applier.check().map_err(|error| failed(&error))?;
+                self.schedule_check(at);
+            }
+            Timer::Read => {
+                let mut jobs = lock(&process.queues.reads);
+                let place = self.rng.place(jobs.len());
+                let job = (place < jobs.len()).then(|| jobs.swap_remove(place));
+                drop(jobs);
+                if let Some(job) = job {
+                    self.tally.reach("reads that waited for the disk");
+                    process.queues.run(job);
+                }
+            }
+            Timer::Password => {
+                let reply = process.applier.host_mut().passwords.step();
+                process.queues.send(reply.into_iter().collect());
+            }
+            Timer::Hub => {
+                if self.rng.coin() {
+                    process.history.step();
+                }
+                process.hub.step(self.now).map_err(|error| failed(&error))?;
+            }
+        }
+        self.collect(at, Vec::new())
+    }
+
+    /// The apply thread works off its queue.
+    fn apply_step(&mut self, at: usize) -> Checked {
+        let mut events = match self.work_off(at) {
+            Ok(events) => events,
+            Err(Refusal::System(why)) => return self.give_up(at, &why),
+            Err(Refusal::Broken(violation)) => return Err(violation),
+        };
+        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
+        let (stored, applied) = (process.applier.stored(), process.applier.applied());
+        events.extend(process.reports.newly_stored(stored, STORED_STEP).map(Event::Stored));
+        if self.plan.has(DriverMutation::CutUnsaved) {
+            events.push(Event::Stored(applied));
+        }
+        self.schedule_check(at);
+        self.collect(at, events)
+    }
+
+    /// Executes all work in the queue, and flushes. Returns the events for the loop, in order.
+    pub(super) fn work_off(&mut self, at: usize) -> Result<Vec<Event>, Refusal> {
+        let mut events = Vec::new();
+        while let Some(process) = self.nodes[at].process.as_mut() {
+            let Some(work) = process.works.pop_front() else {
+                let store = process.applier.store();
+                self.ledger.check_digest(at, store.digest()).map_err(Refusal::Broken)?;
+                let changed = process.reports.changed_version(version(store));
+                events.extend(process.events.try_iter().chain(changed.map(Event::ClusterChanged)));
+                process.applier.flush()?;
+                break;
+            };
+            match work {
+                ApplyWork::Entries { entries, waiters } => {
+                    let noted = self.ledger.note(at, &entries, self.now, &mut self.tally);
+                    noted.map_err(Refusal::Broken)?;
+                    if process.applier.store().is_deleting() {
+                        self.tally.reach("entries applied during a sweep");
+                    }
+                    process.applier.apply(&entries, &waiters)?;
+                }
+                ApplyWork::Query(query) => {
+                    match query.query {
+                        Query::Range(_) if process.applier.store().is_deleting() => {
+                            self.tally.reach("reads during a sweep");
+                        }
+                        Query::Inspect(..) => self.tally.reach("searches for watches"),
+                        _ => {}
+                    }
+                    process.applier.query(query)?;
+                }
+                ApplyWork::ReadLog(read) => self.ask_log(at, LogRequest::Read(read)),
+                ApplyWork::SendSnapshot(request) => events.extend(self.send_snapshot(at, &request)),
+                ApplyWork::CancelSnapshots => self.cancel_snapshots(at),
+                ApplyWork::InstallSnapshot(snapshot) => events.push(self.install(at, &snapshot)?),
+            }
+        }
+        Ok(events)
+    }
+
+    /// Lets the apply thread sleep for as long as it would.
+    pub(super) fn schedule_check(&mut self, at: usize) {
+        let Some(process) = &self.nodes[at].process else { return };
+        let applier = &process.applier;
+        let pause = if applier.is_storing() { STORED_PAUSE } else { applier.next_check_in() };
+        self.set_alarm(at, Timer::Check, pause, self.plan.slice_time);
+    }
+
+    /// Passes on what a step has left in the queues: responses to the clients, `events` and the
+    /// notices to the loop, and work to the other threads.
+    pub(super) fn collect(&mut self, at: usize, mut events: Vec<Event>) -> Checked {
+        self.deliver_replies(at)?;
+        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
+        events.extend(process.events.try_iter());
+        for event in &events {
+            if let Event::StateRoom(waits) = event {
+                process.state_waits = *waits;
+                if *waits {
+                    self.tally.reach("state files without room");
+                }
+            }
+        }
+        if self.plan.has(DriverMutation::StateRoomUnheard) {
+            events.retain(|event| !matches!(event, Event::StateRoom(false)));
+        }
+        let has_reads = !lock(&process.queues.reads).is_empty();
+        let must_save = process.applier.stored() < process.applier.applied();
+        let password = process.applier.host_mut().passwords.due_in();
+        if has_reads {
+            self.set_alarm(at, Timer::Read, Duration::ZERO, Duration::from_millis(2));
+        }
+        if must_save {
+            self.set_alarm(at, Timer::Save, Duration::ZERO, Duration::from_millis(300));
+        }
+        if let Some(pause) = password {
+            self.set_alarm(at, Timer::Password, pause, Duration::from_millis(20));
+        }
+        self.wake_hub(at);
+        if events.is_empty() { Ok(()) } else { self.turn(at, events) }
+    }
+
+    pub(super) fn deliver_replies(&mut self, at: usize) -> Checked {
+        let Some(process) = &self.nodes[at].process else { return Ok(()) };
+        let replies = std::mem::take(&mut *lock(&process.queues.replies));
+        for (reply, _in_transit) in replies {
+            self.leave_unread(at, &reply)?;
+            self.answered(at, reply)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the memory of a large response until its client reads it.
+    fn leave_unread(&mut self, at: usize, reply: &Reply) -> Checked {
+        let (bytes, request) = (reply_bytes(&reply.result), reply.request_id.request);
+        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
+        if bytes <= self.plan.sizes.thresholds.reads.small_bytes {
+            return Ok(());
+        }
+        let is_read = matches!(reply.result, Ok((_, RpcReply::Range(_))));
+        let memory = &process.queues.memory;
+        process.unread.insert(request, Unread { charge: memory.charge(bytes), is_read });
+        let sizes = || process.unread.values().filter(|it| it.is_read).map(|it| it.charge.bytes());
+        let (others, limit) =
+            (sizes().sum::<usize>() - sizes().max().unwrap_or(0), memory.limit_bytes());
+        check(others < limit, "reads exceed their memory by at most one response", || {
+            format!("node {} holds {others} bytes and one more response, of {limit}", at + 1)
+        })?;
+        let mean = Duration::from_millis(self.rng.pick(&[2, 2, 2, 20, 200]));
+        let takes = self.rng.around(mean);
+        self.schedule(at, takes, Step::Fetch(request));
+        Ok(())
+    }
+
+    pub(super) fn wake_hub(&mut self, at: usize) {
+        let Some(process) = &self.nodes[at].process else { return };
+        let has_jobs = process.history.has_work();
+        let pause = if has_jobs { Duration::ZERO } else { process.hub.due_in(self.now) };
+        self.set_alarm(at, Timer::Hub, pause, Duration::from_millis(20));
+    }
+
+    /// The store's writer makes what was applied durable, or looks for space.
+    fn save_step(&mut self, at: usize) -> Checked {
+        let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
+        process.steps.step();
+        process.applier.store().check().map_err(|error| failed(&error))?;
+        let stored = process.applier.stored();
+        let events = process.reports.newly_stored(stored, 1).map(Event::Stored);
+        if stored < process.applier.applied() {
+            let pause = if process.state_waits { LOOK_FOR_ROOM_AFTER } else { self.sync_time(at) };
+            self.set_alarm(at, Timer::Save, pause, Duration::from_millis(300));
+        }
+        self.collect(at, events.into_iter().collect())
+    }
+}
+
+fn failed(error: &StoreError) -> Violation {
+    Violation { rule: "a sound state file goes on", detail: error.to_string() }
+}

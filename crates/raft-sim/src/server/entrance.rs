@@ -1,0 +1,107 @@
+//! The way of a request into a node: through [`admit`], and on to the leader if it is forwarded.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kv_node::admission::{Admitted, Forwarded, Operation, admit};
+use kv_node::replica::{Event, Request, RequestId};
+use kv_node::reply::Reply;
+use kv_proto::{Caller, Forward, Limits, Origin, Principal, Rpc, RpcError, RpcRequest};
+
+use super::asked::What;
+use super::world::World;
+use crate::violation::{Checked, check};
+
+/// The connection of all clients. The requests of a node itself have another one.
+pub(super) const CONNECTION: u64 = 1;
+
+/// A request that a node forwards if it turns out not to lead.
+#[derive(Clone, Debug)]
+pub(super) struct Relayed {
+    origin: Origin,
+    body: Vec<u8>,
+}
+
+/// Returns the caller with this principal, from the address of its user.
+pub(super) fn client(user: u8, principal: Principal) -> Caller {
+    Caller::Client(SocketAddr::from(([10, 0, 0, user], 1)), principal)
+}
+
+impl World {
+    /// Has a node admit a request. A node that is down is shutting down, as far as anyone can tell.
+    pub(super) fn admit(
+        &self,
+        at: usize,
+        caller: Caller,
+        request: RpcRequest<'_>,
+    ) -> Result<Admitted, RpcError> {
+        let shared = &self.nodes[at].process.as_ref().ok_or(RpcError::ShuttingDown)?.shared;
+        let operation = Operation::Rpc(CONNECTION, request);
+        let now = || shared.clock.unix_millis();
+        admit(caller, operation, &Limits::default(), &shared.auth.get(), &now)
+    }
+
+    /// Sends the request with this number. With `is_forwarded`, the client cannot reach the leader.
+    pub(super) fn send_request(
+        &mut self,
+        at: usize,
+        caller: Caller,
+        number: usize,
+        what: What,
+        is_forwarded: bool,
+    ) -> Checked {
+        let (id, timeout) = (number as u64, self.clients.timeout(number));
+        let Some(body) = what.body(id) else {
+            let waiter = RequestId { connection: CONNECTION, request: id, ..RequestId::default() };
+            let request = Request { waiter, timeout, call: what.call(id) };
+            return self.turn(at, vec![Event::Requests(vec![request])]);
+        };
+        if !is_forwarded {
+            return self.submit(at, caller, number, decode(&body));
+        }
+        let node = Origin::new(Principal::Node, caller.source(), 0).to_bytes();
+        let forged = Rpc::Forward(Forward::on_behalf_of(&node, &body));
+        let is_denied = self.admit(at, caller, request(number, timeout, forged)).is_err();
+        check(is_denied, "only a member can name another sender", || format!("#{number}"))?;
+        self.submit(at, caller, number, Rpc::Forward(Forward::new(&body)))
+    }
+
+    /// Sends a request from a follower to the leader that it has named. The response comes from
+    /// there.
+    pub(super) fn forward(
+        &mut self,
+        (from, to): (usize, usize),
+        number: usize,
+        Relayed { origin, body }: &Relayed,
+    ) -> Checked {
+        let (member, origin) = (Caller::Member(self.nodes[from].id.get()), origin.to_bytes());
+        self.submit(to, member, number, Rpc::Forward(Forward::on_behalf_of(&origin, body)))
+    }
+
+    fn submit(&mut self, at: usize, caller: Caller, number: usize, call: Rpc<'_>) -> Checked {
+        match self.admit(at, caller, request(number, self.clients.timeout(number), call)) {
+            Ok(Admitted::Request(request)) => self.turn(at, vec![Event::Requests(vec![request])]),
+            // As the gateway does, the node tries the request by itself first.
+            Ok(Admitted::Forward(forwarded)) => {
+                let Forwarded { caller, body, .. } = *forwarded;
+                let origin = Origin::new(caller.principal(), caller.source(), 0);
+                self.clients.relay(number, Relayed { origin, body: body.clone() });
+                self.submit(at, caller, number, decode(&body))
+            }
+            Ok(other) => unreachable!("#{number} is admitted as {other:?}"),
+            Err(error) => {
+                let (connection, request) = (CONNECTION, number as u64);
+                let request_id = RequestId { connection, request, ..RequestId::default() };
+                self.answered(at, Reply::failed(request_id, error))
+            }
+        }
+    }
+}
+
+fn request(number: usize, timeout: Duration, call: Rpc<'_>) -> RpcRequest<'_> {
+    RpcRequest::new(number as u64, timeout.as_millis().try_into().unwrap_or(u32::MAX), call)
+}
+
+pub(super) fn decode(body: &[u8]) -> Rpc<'_> {
+    RpcRequest::decode(body).expect("the simulation has encoded it").call
+}
