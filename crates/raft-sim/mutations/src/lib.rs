@@ -39,7 +39,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 24] = {
+pub const PATCHES: [Patch; 25] = {
     use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -72,6 +72,7 @@ pub const PATCHES: [Patch; 24] = {
         patch!("life-cycle", Test),
         patch!("server", Servers),
         patch!("store", Servers),
+        patch!("kv-node", Servers),
         patch!("state-file", Test),
         patch!("rights", Test),
         patch!("client", Test),
