@@ -6,7 +6,7 @@ use kv_node::watches::{
     Answer, ClientId, HistoryReader, Search, WatchCall, WatchOptions, WatchRunner,
 };
 use kv_node::watches::{SharedEvent, SharedReply};
-use kv_proto::{Command, Compact, Header, Principal, Put, Revision, Setting, Watch, WatchEnd};
+use kv_proto::{Command, Compact, Delete, Header, Principal, Put, Revision, Setting, Watch, WatchEnd};
 use kv_store::{Options, Position, Retention, Store};
 use raft_core::Time;
 use tempfile::TempDir;
@@ -167,6 +167,22 @@ fn a_search_for_most_keys_is_given_up_early_and_once() {
     let all = node.watch(Watch::prefix(b"").from_revision(Revision::new(15_002)));
     assert!(node.revisions(&all).into_iter().eq(15_002..20_002));
     assert!(node.searched_slices <= 2);
+}
+
+#[test]
+fn a_watch_from_the_future_learns_of_a_compaction_that_waits_behind_a_sweep() {
+    let mut node = Node::new();
+    let (from, compacted) = (Revision::new(300), Revision::new(500));
+    let answers = node.watch(Watch::prefix(b"").from_revision(from));
+    node.settle();
+    (0..600).for_each(|number| node.put(&format!("{:03}", number % 300), 0));
+    node.apply(&Command::Compact(Compact::Revision(from)));
+    node.evict();
+    node.store.defer_deletions(1);
+    node.apply(&Command::Delete(Delete { key: b"0", range_end: b"9", prev: false }));
+    node.apply(&Command::Compact(Compact::Revision(compacted)));
+    // Not `from`, at which its client would try again.
+    assert_eq!(node.fetch(&answers).1, Some(WatchEnd::Compacted { compacted }));
 }
 
 #[test]

@@ -583,8 +583,14 @@ impl Hub {
                     let Some(watch) = self.watches.get_mut(&id) else { continue };
                     // A watch that began ahead of this node needs nothing before its start.
                     let start = before(watch.selection.from);
+                    let mut oldest = oldest;
                     if watch.at.revision < start {
-                        watch.at = self.feed.after(start).unwrap_or(watch.at);
+                        match self.feed.after(start) {
+                            Ok(at) => watch.at = at,
+                            // A later compaction waits behind a sweep.
+                            Err(FeedError::Compacted(later)) => oldest = later,
+                            Err(FeedError::Failed(_)) => {}
+                        }
                     }
                     if watch.at.revision.next() >= oldest {
                         self.unplaced.push(id);
