@@ -125,8 +125,8 @@ impl Plan {
         // Those of the releases.
         let older = rng.chance(250).then(|| rng.pick(&[0, 3, 3]));
         let levels = (0..nodes).map(|_| older.filter(|_| rng.chance(700)).unwrap_or(FEATURE_LEVEL));
-        let levels = levels.collect();
-        Self {
+        let levels: Vec<_> = levels.collect();
+        let mut plan = Self {
             seed,
             nodes,
             spares,
@@ -144,7 +144,12 @@ impl Plan {
             levels,
             slice_time: Duration::from_micros(rng.pick(&[300, 5_000, 40_000])),
             mistake: None,
+        };
+        // At level 0, each replica compacts by number at its own pace, so none is like the ledger.
+        if plan.levels.contains(&0) {
+            plan.sizes.revisions = 10_000;
         }
+        plan
     }
 
     pub(super) fn has(&self, mutation: DriverMutation) -> bool {
