@@ -10,7 +10,6 @@ use tokio::sync::mpsc::Receiver;
 /// The content of an answer.
 #[derive(Debug)]
 pub(crate) enum Body {
-    /// All of it.
     Whole(Bytes),
     /// The only message of a gRPC call that has succeeded. HTTP/2 adds the content type and the
     /// status, so nearly all answers need no map of fields.

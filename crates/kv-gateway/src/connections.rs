@@ -177,7 +177,6 @@ impl Connections {
         self.threads.iter().for_each(|thread| thread.send(Event::Stop));
     }
 
-    /// Returns the number of the gateway's threads.
     pub fn threads(&self) -> usize {
         self.threads.len()
     }

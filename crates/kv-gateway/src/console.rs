@@ -35,7 +35,6 @@ const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
-/// Returns whether a path belongs to the console.
 pub(crate) fn serves(path: &str) -> bool {
     path == "/" || path.starts_with("/console/")
 }

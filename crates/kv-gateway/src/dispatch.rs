@@ -25,7 +25,6 @@ pub(crate) fn thread_of(id: u64) -> usize {
     id as usize % MAX_THREADS
 }
 
-/// A batch of responses from the node.
 pub(crate) struct Responses {
     pub(crate) responses: Vec<RpcResponse>,
     /// The node's memory reservation, which is released when every thread has delivered its part.

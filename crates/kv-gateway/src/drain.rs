@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// The maximum duration of a drain.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a connection still accepts requests that its client sent before it knew of the drain.

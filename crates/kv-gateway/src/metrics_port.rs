@@ -22,7 +22,6 @@ use crate::routes::Routes;
 /// make a liveness probe fail. They do not count as clients.
 const MAX_CONNECTIONS: usize = 64;
 
-/// The maximum size of a request's head.
 const MAX_HEAD_BYTES: usize = 16 << 10;
 
 /// The pause after a failure to accept a connection, for example for lack of file descriptors.

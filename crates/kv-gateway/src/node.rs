@@ -165,7 +165,6 @@ impl fmt::Debug for Credential<'_> {
 /// A connection of the native protocol to another member, after its handshake.
 #[derive(Debug)]
 pub struct MemberConnection {
-    /// The connection.
     pub stream: Arc<dyn wire::transport::Transport>,
     /// The member's part of the handshake.
     pub welcome: Welcome,
@@ -182,7 +181,6 @@ impl<T> Answer<T> {
         answer.recv().await
     }
 
-    /// Sends the answer.
     pub fn send(&self, answer: T) {
         // The client may have left, or was answered already.
         let _ = self.0.try_send(answer);

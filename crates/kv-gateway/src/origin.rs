@@ -21,7 +21,6 @@ use hyper::header::{
 use hyper::http::uri::Authority;
 use hyper::{Request, Version};
 
-/// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// HTTP/1.1 requires exactly one `Host`.

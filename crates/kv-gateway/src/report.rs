@@ -10,35 +10,25 @@ use kv_proto::{Alarms, MemberProfiles, MemberRecords};
 /// The numbers of a node at one moment. Counters begin at zero with the process.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
-    /// The id of the node.
     pub node_id: u64,
-    /// The version of the program.
     pub version: &'static str,
-    /// Consensus.
     pub raft: RaftReport,
-    /// The other members.
     pub peers: Vec<PeerReport>,
     /// The members that were added, removed or moved.
     pub members: Arc<MemberRecords>,
     /// The names and URLs that members have announced.
     pub profiles: MemberProfiles,
-    /// The alarms that are raised in the cluster.
     pub alarms: Alarms,
     /// Connections to this node that it refused, because they came from no member.
     pub peer_connections_refused: u64,
     /// The claimed ids and the addresses of nodes of other clusters that it has met recently.
     pub foreign_nodes: Vec<(u64, String)>,
-    /// The log on disk.
     pub log: LogReport,
-    /// The keys.
     pub store: StoreReport,
     /// How long it took to make a batch durable in the store's file.
     pub commits: Durations,
-    /// The clients.
     pub clients: ClientReport,
-    /// The watches of its clients.
     pub watches: WatchReport,
-    /// The leases of the cluster.
     pub leases: LeaseReport,
     /// The protection of the client port and the Raft port.
     pub ports: Vec<PortReport>,
@@ -72,19 +62,15 @@ pub struct PortReport {
 /// The part of the node in consensus.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftReport {
-    /// The node leads.
     pub is_leader: bool,
     /// The node does not vote.
     pub is_learner: bool,
     /// The leader, if one is known.
     pub leader: Option<u64>,
-    /// The term.
     pub term: u64,
-    /// The last index of the log.
     pub last_index: u64,
     /// The last index that is known to be committed.
     pub commit_index: u64,
-    /// The last applied index.
     pub applied_index: u64,
     /// Commands of this node's clients without an outcome.
     pub pending_proposals: u64,
@@ -94,9 +80,7 @@ pub struct RaftReport {
     pub leader_changes: u64,
     /// The terms in which a leader was known.
     pub leaders_seen: u64,
-    /// Elections that this node has begun.
     pub elections: u64,
-    /// Elections that this node has won.
     pub elections_won: u64,
     /// How often this node gave up leadership because it heard from no majority.
     pub quorums_lost: u64,
@@ -109,7 +93,6 @@ pub struct RaftReport {
 /// Another member, as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PeerReport {
-    /// Its id.
     pub id: u64,
     /// It does not vote.
     pub is_learner: bool,
@@ -117,9 +100,7 @@ pub struct PeerReport {
     pub is_connected: bool,
     /// How many entries it lacks. Only the leader knows.
     pub lag_entries: Option<u64>,
-    /// Bytes sent to it.
     pub sent_bytes: u64,
-    /// Bytes received from it.
     pub received_bytes: u64,
     /// Messages to it that were dropped, because it was not reached or did not keep up.
     pub failed_messages: u64,
@@ -127,10 +108,8 @@ pub struct PeerReport {
     pub round_trips: Durations,
 }
 
-/// The log on disk.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogReport {
-    /// The size of its files.
     pub size_bytes: u64,
     /// Bytes of entries that were written.
     pub written_bytes: u64,
@@ -138,14 +117,10 @@ pub struct LogReport {
     pub syncs: Durations,
 }
 
-/// The keys of the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreReport {
-    /// The keys that exist.
     pub keys: u64,
-    /// The keys that were put.
     pub puts: u64,
-    /// The keys that were deleted.
     pub deletes: u64,
     /// The older versions that can still be read, or are not removed yet.
     pub old_versions: u64,
@@ -155,7 +130,6 @@ pub struct StoreReport {
     pub history_memory_bytes: u64,
     /// The oldest state that can be read is at least this old.
     pub history_seconds: u64,
-    /// The current revision.
     pub revision: u64,
     /// The oldest revision that can be read.
     pub compacted_revision: u64,
@@ -163,11 +137,9 @@ pub struct StoreReport {
     pub size_bytes: u64,
     /// The size of the versions that can be read, which is what the quota limits.
     pub in_use_bytes: u64,
-    /// The quota, if there is one.
     pub quota_bytes: Option<u64>,
     /// The free space on its disk, if it is known.
     pub free_bytes: Option<u64>,
-    /// The disk has no space.
     pub is_disk_full: bool,
     /// A majority has another state than this node.
     pub is_corrupt: bool,
@@ -178,19 +150,14 @@ pub struct StoreReport {
 /// The leases, as the node has applied them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseReport {
-    /// The leases that exist.
     pub live: u64,
-    /// Grants.
     pub granted: u64,
-    /// Renewals.
     pub renewed: u64,
     /// Leases that were revoked or have expired.
     pub ended: u64,
-    /// Leases that have expired.
     pub expired: u64,
 }
 
-/// The clients of the node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientReport {
     /// Open connections with the native protocol.
@@ -216,7 +183,6 @@ pub struct ClientReport {
 /// The successful requests of one kind.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RequestReport {
-    /// The kind.
     pub operation: &'static str,
     /// How long the node needed for them.
     pub durations: Durations,

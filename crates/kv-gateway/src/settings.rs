@@ -13,11 +13,8 @@ pub struct Settings {
     pub clients_use_tls: bool,
     /// Whether their peer URLs do.
     pub peers_use_tls: bool,
-    /// The rules for changes of the members.
     pub member_rules: MemberRules,
-    /// The id of the cluster.
     pub cluster_id: u64,
-    /// The id of the node.
     pub node_id: u64,
     /// How long the node may take to answer a question.
     pub answer_timeout: Duration,

@@ -25,7 +25,6 @@ use crate::routes::{JSON, TEXT, method_not_allowed, response};
 use crate::socket::Socket;
 use crate::{etcd, metrics};
 
-/// The maximum size of a request's head.
 const MAX_HEAD_BYTES: usize = 16 << 10;
 
 /// The maximum number of open streams of a connection.
@@ -39,9 +38,7 @@ const HTTP2_LIFETIME: Duration = Duration::from_millis(500);
 pub struct Waiting {
     /// What the node waits for, as one line.
     pub reason: String,
-    /// The version of the binary.
     pub version: &'static str,
-    /// When the process started.
     pub started_at: SystemTime,
 }
 

@@ -42,7 +42,6 @@ pub struct WatchAnswer {
     pub id: u64,
     /// Origin of the answer, and the revision up to which the watch has reported all changes.
     pub header: Header,
-    /// The answer.
     pub reply: SharedReply,
     /// Tells the node that the client has the answer.
     pub(crate) unfetched: Unfetched,

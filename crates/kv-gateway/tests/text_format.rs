@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A page of metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     samples: BTreeMap<String, f64>,

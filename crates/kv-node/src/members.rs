@@ -46,7 +46,6 @@ impl Members {
         Self { addresses: BTreeMap::from([(id, address)]), id: None }
     }
 
-    /// Returns the Raft address of a member.
     pub fn address(&self, id: u64) -> Option<&Address> {
         self.addresses.get(&id)
     }
@@ -62,7 +61,6 @@ impl Members {
         others.map(|(id, address)| (NodeId::new(id), address.to_string()))
     }
 
-    /// Returns the ids as text.
     pub fn ids(&self) -> String {
         let ids: Vec<String> = self.addresses.keys().map(u64::to_string).collect();
         ids.join(", ")

@@ -80,7 +80,6 @@ impl ResponseMemory {
         self.0.limit_bytes.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     }
 
-    /// Notes whether large reads are waiting.
     pub fn set_waiting(&self, has_waiting_reads: bool) {
         self.0.has_waiting_reads.store(has_waiting_reads, Ordering::Relaxed);
     }

@@ -38,7 +38,6 @@ impl SettingsInForce {
         }
     }
 
-    /// Returns the current value of a setting.
     pub fn get(&self, setting: Setting) -> u64 {
         self.current[setting as usize].load(Ordering::Relaxed)
     }

@@ -176,7 +176,6 @@ impl StateMachine {
     }
 }
 
-/// Returns the command in an entry, if it has one.
 fn command(entry: &Entry) -> Option<&[u8]> {
     match &entry.payload {
         Payload::Command(command) => Some(command),

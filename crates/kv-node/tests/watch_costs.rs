@@ -6,7 +6,9 @@ use kv_node::watches::{
     Answer, ClientId, HistoryReader, Search, WatchCall, WatchOptions, WatchRunner,
 };
 use kv_node::watches::{SharedEvent, SharedReply};
-use kv_proto::{Command, Compact, Delete, Header, Principal, Put, Revision, Setting, Watch, WatchEnd};
+use kv_proto::{
+    Command, Compact, Delete, Header, Principal, Put, Revision, Setting, Watch, WatchEnd,
+};
 use kv_store::{Options, Position, Retention, Store};
 use raft_core::Time;
 use tempfile::TempDir;

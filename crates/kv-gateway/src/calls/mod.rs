@@ -216,7 +216,6 @@ impl<N: Node> Calls<N> {
         }
     }
 
-    /// Reads keys.
     pub(crate) async fn read(&self, query: Query) -> Result<(Header, RangeReply), RpcError> {
         let is_plain = query.filters == Filters::default() && !query.is_pinned;
         let call = if is_plain { Rpc::Range(query.range) } else { Rpc::Query(Box::new(query)) };

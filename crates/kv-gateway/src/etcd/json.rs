@@ -205,7 +205,6 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// Writes a message of a stream.
 pub(super) fn line(method: &Method, message: &[u8]) -> Bytes {
     format!("{{\"result\":{}}}\n", object(&method.response.0, message)).into()
 }

@@ -76,7 +76,6 @@ struct Page {
 enum Form {
     /// One message of gRPC, with this length.
     Message(u32),
-    /// One JSON object.
     Object,
     /// The messages of `RangeStream`.
     Stream,
@@ -115,7 +114,6 @@ impl List {
         }
     }
 
-    /// Sends the response to `Range`.
     pub(super) async fn send_whole<N: Node>(
         mut self,
         calls: &Calls<N>,
@@ -128,7 +126,6 @@ impl List {
         self.send(form, calls, sender).await
     }
 
-    /// Sends the responses to `RangeStream`.
     pub(super) async fn send_stream<N: Node>(
         self,
         calls: &Calls<N>,

@@ -445,7 +445,6 @@ const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionI
 /// The same under its older name.
 const OLD_REFLECTION: &str = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
 
-/// Returns whether this is the path of a gRPC method.
 pub(crate) fn is_grpc_path(path: &str) -> bool {
     SCHEMA.method(path).is_some()
 }

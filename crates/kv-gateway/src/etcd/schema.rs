@@ -37,7 +37,6 @@ pub(crate) struct Field {
     pub(crate) number: u32,
     pub(crate) kind: Kind,
     pub(crate) is_repeated: bool,
-    /// The name of the union that it belongs to.
     pub(crate) union: Option<&'static str>,
 }
 

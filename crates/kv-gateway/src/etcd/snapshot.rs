@@ -23,7 +23,6 @@ use crate::node::{NoAnswer, Node, OpenSnapshot};
 /// The maximum number of concurrent snapshots. Further ones wait.
 pub(super) const MAX_SNAPSHOTS: usize = 4;
 
-/// The size of the pieces that a client gets.
 const PIECE_BYTES: usize = 32 << 10;
 
 /// The maximum number of pieces between the thread and the stream.

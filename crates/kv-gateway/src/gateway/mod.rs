@@ -43,7 +43,6 @@ use crate::socket::Socket;
 /// Stands for the address of a client on a Unix socket.
 pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// The largest head of a request.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// How long a stopping gateway waits for requests under way.

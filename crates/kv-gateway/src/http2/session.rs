@@ -157,7 +157,6 @@ struct Stream {
     answer_bytes: usize,
 }
 
-/// New requests.
 type Requests = Vec<(StreamId, Head)>;
 
 // The connection as a whole.

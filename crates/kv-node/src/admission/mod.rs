@@ -70,7 +70,6 @@ pub enum Action {
 pub enum Admitted {
     /// To the event loop.
     Request(Request),
-    /// To the watch hub.
     Watch(WatchCall),
     /// To the leader, because the client cannot reach it.
     Forward(Box<Forwarded>),

@@ -61,7 +61,6 @@ pub struct AuditSearch {
     pub query: AuditQuery,
 }
 
-/// A request for a piece of a backup.
 #[derive(Debug)]
 pub struct BackupTask {
     pub request_id: RequestId,

@@ -418,7 +418,6 @@ pub fn version(store: &Store) -> ClusterVersion {
     ClusterVersion { feature_level: cluster.feature_level, timeline: cluster.timeline.id() }
 }
 
-/// Returns the names that the members have announced.
 pub fn member_names(store: &Store) -> BTreeMap<NodeId, String> {
     let profiles = store.member_profiles().0.into_iter();
     profiles.map(|(id, profile)| (NodeId::new(id), profile.name)).collect()

@@ -39,7 +39,6 @@ pub(super) fn gap(
     }
 }
 
-/// Sets the key of a record, or the first and last of its keys.
 pub(super) fn set_keys<'a>(record: &mut AuditRecord<'a>, key: &'a [u8], last: Option<&'a [u8]>) {
     (record.key, record.last_key, record.key_encoding) =
         if let (Ok(key), Ok(last)) = (str::from_utf8(key), last.map(str::from_utf8).transpose()) {
@@ -50,7 +49,6 @@ pub(super) fn set_keys<'a>(record: &mut AuditRecord<'a>, key: &'a [u8], last: Op
         };
 }
 
-/// Returns the first and the last key of a record.
 pub(super) fn keys<'a>(record: &'a AuditRecord<'_>) -> Option<[Cow<'a, [u8]>; 2]> {
     let decode = |text: &'a str| match record.key_encoding {
         None => Some(text.as_bytes().into()),

@@ -120,7 +120,6 @@ impl<T> Throttle<T> {
         self.turns.iter().map(|source| self.due_at(*source, now).unwrap_or(now)).min()
     }
 
-    /// Notes a failed login.
     pub(super) fn fail(&mut self, source: Source, name: &str, now: Time) {
         if self.failures.len() >= MAX_SOURCES {
             // bcrypt allows far fewer failures than that within the time that they are remembered.

@@ -17,10 +17,8 @@ use std::collections::BTreeMap;
 
 use kv_proto::{Difference, DigestsReply, StateDigest};
 
-/// The result of a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
-    /// The difference between this node and others.
     difference: Option<Difference>,
     /// The nodes with the same state as this one.
     equal: Vec<u64>,

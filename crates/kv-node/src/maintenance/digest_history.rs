@@ -13,7 +13,6 @@ const STEP: u64 = 64;
 /// further behind is compared when it has caught up.
 const MAX_CHECKPOINTS: usize = 1024;
 
-/// The most digests in a reply.
 const MAX_IN_REPLY: usize = 128;
 
 /// The digests of a state at multiples of `STEP`, oldest first.

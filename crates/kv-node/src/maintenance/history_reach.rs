@@ -17,7 +17,6 @@ const PARTS: u32 = 256;
 pub(crate) struct HistoryReach(VecDeque<(Time, Revision)>);
 
 impl HistoryReach {
-    /// Notes the revisions of the store.
     pub(crate) fn note(&mut self, now: Time, current: Revision, compacted: Revision) {
         while self.0.pop_front_if(|(_, revision)| *revision < compacted).is_some() {}
         let pause = self.at(now, compacted) / PARTS;

@@ -55,7 +55,6 @@ impl Continuations {
         self.0.get(&NextPage::of(range)?).map(|page| Arc::clone(&page.pin))
     }
 
-    /// Notes that `range` was served.
     pub(super) fn served(&mut self, range: &Range, now: Time) {
         let Some(page) = NextPage::of(range).and_then(|page| self.0.get_mut(&page)) else { return };
         page.clients = page.clients.saturating_sub(1);

@@ -17,7 +17,6 @@ use super::ReadRequest;
 use super::jobs::{Job, ReadJob, Readers};
 use crate::replica::{Deadline, read_error};
 
-/// The progress of a long read.
 #[derive(Debug)]
 pub(super) struct LongRead {
     pub(super) scan: Box<Scan>,
@@ -32,7 +31,6 @@ pub(super) struct LongRead {
 /// A long read with its request.
 pub(super) type Running = (ReadRequest, Box<LongRead>);
 
-/// The long reads of the apply thread.
 #[derive(Debug)]
 pub(super) struct LongReads {
     /// Those that are due for a slice, in their order.

@@ -90,7 +90,6 @@ pub(crate) struct ReadRequest {
     long: Option<Box<LongRead>>,
 }
 
-/// The outcome of starting a read.
 #[derive(Debug)]
 enum Read {
     /// The read has this response, which may be an error.
@@ -115,7 +114,6 @@ pub(crate) enum Keys {
     Transaction(Bytes),
 }
 
-/// The size class of a response.
 #[derive(Clone, Copy, Debug)]
 enum Size {
     Small,
@@ -125,7 +123,6 @@ enum Size {
 /// The place in [`Reads::waiting`] of the long reads that have not begun.
 const LONG: usize = 2;
 
-/// The reads of the apply thread.
 #[derive(Debug)]
 pub(crate) struct Reads {
     limits: ReadLimits,

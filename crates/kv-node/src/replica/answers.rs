@@ -75,7 +75,6 @@ fn not_leader(addresses: &MemberAddresses, leader: NodeId) -> RpcError {
     RpcError::NotLeader { leader: leader.get(), client_address }
 }
 
-/// Returns the answer to a request that has timed out.
 fn timed_out(waited: Duration, outcome: Outcome) -> RpcError {
     let waited_millis = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
     RpcError::Timeout { waited_millis, outcome }

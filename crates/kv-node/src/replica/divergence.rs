@@ -34,7 +34,6 @@ impl Divergence {
         self.difference = difference;
     }
 
-    /// Returns the known difference.
     pub(crate) fn difference(&self) -> Option<Difference> {
         self.difference.clone()
     }

@@ -30,7 +30,6 @@ impl MemberAddresses {
         addresses
     }
 
-    /// Sets the client address of a member.
     pub(crate) fn learn(&mut self, id: u64, client_address: String) {
         if let Some(member) = self.members.get_mut(&id) {
             member.client_address = Some(client_address);

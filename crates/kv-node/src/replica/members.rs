@@ -35,7 +35,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How long a leader whose removal is recorded looks for a successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Decides about the members.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberChanges {
     next_step_at: Time,
@@ -46,7 +45,6 @@ pub(super) struct MemberChanges {
     removal: Option<Removal>,
     /// The records have everything of the terms before this one.
     applied_term: u64,
-    /// The current term of this node.
     term: Term,
     /// Since when this leader knows that its own removal is recorded.
     leaving_since: Option<Time>,

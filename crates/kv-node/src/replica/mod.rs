@@ -49,11 +49,8 @@ pub use raft_node::replica::Deadline;
 pub use request::{Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
 use ticks::Ticks;
 
-/// A replica of the store.
 pub type Replica = raft_node::replica::Replica<KvApplication>;
-/// An event for a replica of the store.
 pub type Event = raft_node::replica::Event<KvApplication>;
-/// An effect of a replica of the store.
 pub type Effect = raft_node::replica::Effect<KvApplication>;
 /// Work for the apply thread.
 pub type ApplyWork = raft_node::replica::ApplyWork<KvApplication>;

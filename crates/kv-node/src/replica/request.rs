@@ -22,7 +22,6 @@ use super::Call;
 pub struct RequestId {
     /// The number of the connection. It is never reused.
     pub connection: u64,
-    /// The client's number for the request.
     pub request: u64,
     /// The most memory that the answer can take, in bytes. It is reserved until the answer is sent.
     pub most_reply_bytes: usize,
@@ -30,7 +29,6 @@ pub struct RequestId {
     pub arrived_nanos: u64,
     /// Whose rights it runs with.
     pub principal: Principal,
-    /// The address of its client.
     pub source: Source,
 }
 
@@ -98,7 +96,6 @@ impl Query {
         matches!(self, Self::Range(_) | Self::Backup(BackupRequest { piece: 0, .. }))
     }
 
-    /// Returns true for a login.
     pub(super) fn is_login(&self) -> bool {
         matches!(self, Self::Auth(call) if matches!(**call, AuthCall::Login(_)))
     }

@@ -47,7 +47,6 @@ pub(super) struct Ticks {
     counted: Duration,
     /// The last tick, until its effect is reported.
     in_flight: Option<InFlight>,
-    /// This iteration has a write.
     has_write: bool,
     /// This iteration grants or renews a lease.
     starts_lease: bool,
@@ -60,7 +59,6 @@ struct InFlight {
 }
 
 impl Ticks {
-    /// Creates the ticks of a node with this heartbeat interval.
     pub(super) fn new(heartbeat_interval: Duration) -> Self {
         Self {
             longest_gap: 2 * heartbeat_interval,

@@ -8,7 +8,6 @@ use wire::codec;
 /// Voters, outgoing voters, learners: as a configuration in the log, `docs/format.md`.
 type Row = (Vec<u64>, Option<Vec<u64>>, Vec<u64>);
 
-/// Encodes the members.
 pub fn write_members(cluster: &ClusterConfig) -> Vec<u8> {
     let ids = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| id.get()).collect::<Vec<_>>();
     let outgoing = cluster.outgoing.as_ref().map(ids);

@@ -12,7 +12,6 @@ use super::scan::{Batch, ScanId};
 use super::shared_event::SharedReply;
 use super::window::Unfetched;
 
-/// A client with watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ClientId {
     /// A connection of the native protocol.
@@ -40,7 +39,6 @@ pub struct Answer {
     pub id: u64,
     /// Origin of the answer, and the revision up to which the watch has reported all changes.
     pub header: Header,
-    /// The answer.
     pub reply: SharedReply,
     /// Must be dropped when the client has the answer.
     pub unfetched: Unfetched,
@@ -49,16 +47,13 @@ pub struct Answer {
 /// Takes the answers for one client. Must not block.
 pub type Outlet = Box<dyn Fn(Answer) + Send>;
 
-/// The watches of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchReport {
-    /// The watches that exist.
     pub watches: u64,
     /// The connections and streams that carry them.
     pub streams: u64,
     /// The watches that wait until their client fetches earlier events.
     pub stalled: u64,
-    /// The events that were sent.
     pub events: u64,
     /// How often an event was encoded.
     pub encodings: u64,
@@ -68,7 +63,6 @@ pub struct WatchReport {
     pub previous_pairs: u64,
 }
 
-/// A handle to the watches of a node.
 #[derive(Clone, Debug)]
 pub struct Watches {
     pub(super) messages: Sender<Message>,
@@ -78,7 +72,6 @@ pub struct Watches {
 /// What the hub and other threads tell each other without a message.
 #[derive(Debug, Default)]
 pub(super) struct Signal {
-    /// Whether there are watches.
     is_watched: AtomicBool,
     /// Whether the hub has been notified of new entries, and has not read them yet.
     is_woken: AtomicBool,
@@ -104,7 +97,6 @@ pub(super) enum Message {
     HasRoom(ClientId),
     /// The state is complete, so watches may begin.
     Open,
-    /// Entries were applied.
     Applied,
     /// The store was replaced by a snapshot.
     Replaced(Feed),
@@ -116,7 +108,6 @@ pub(super) enum Message {
     Completed(ScanId, Batch),
     /// The node may not answer from its state, or may do so again.
     RefuseAll(Option<RpcError>),
-    /// The settings of the cluster have changed.
     Settings(ClusterSettings),
     Stop,
 }
@@ -141,7 +132,6 @@ impl Watches {
         self.send(Message::Close(client));
     }
 
-    /// Returns the numbers for the metrics.
     pub fn report(&self) -> WatchReport {
         WatchReport {
             encodings: self.signal.encodings.load(Ordering::Relaxed),
@@ -218,7 +208,6 @@ impl Signal {
         *self.report.lock().unwrap_or_else(PoisonError::into_inner) = report;
     }
 
-    /// Returns the counter of encoded events.
     pub(super) fn encodings(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.encodings)
     }

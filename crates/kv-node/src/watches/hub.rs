@@ -57,7 +57,6 @@ pub(super) struct Hub {
     asked: Vec<WatchId>,
     history: HistoryJobs,
     searcher: Searcher,
-    /// The number of searches in progress.
     searches: usize,
     /// The number of changes in all routes.
     routed_changes: Arc<AtomicUsize>,
@@ -395,7 +394,6 @@ impl Hub {
         self.asked.sort_unstable();
     }
 
-    /// Ends a watch with an answer.
     fn end(&mut self, client: ClientId, id: u64, why: WatchEnd) {
         let Some(found) = self.clients.get_mut(&client) else { return };
         let Some(watch) = found.watches.remove(&id) else { return };
@@ -420,7 +418,6 @@ impl Hub {
         self.handle(Message::RefuseAll(Some(RpcError::ShuttingDown)));
     }
 
-    /// Ends all watches with this error.
     pub(super) fn end_all(&mut self, why: &RpcError) {
         let all: Vec<_> = self.watches.values().map(|watch| (watch.client, watch.id)).collect();
         for (client, id) in all {

@@ -11,7 +11,6 @@ use kv_proto::{Bytes, Span};
 /// The number of a watch. Numbers are never reused.
 pub(super) type WatchId = u64;
 
-/// The keys of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Keys {
     start: Bytes,
@@ -33,7 +32,6 @@ impl End {
     }
 }
 
-/// Returns the keys of a span.
 pub(super) fn keys(span: Span<'_>) -> Keys {
     let (start, end) = match span {
         // The smallest key after it.
@@ -66,7 +64,6 @@ impl KeyIndex {
         self.0.find(key, &mut found)
     }
 
-    /// Returns all watches.
     pub(super) fn watches(&self) -> Vec<WatchId> {
         let mut watches = Vec::new();
         self.0.for_each(&mut |node| watches.extend(&node.watches));

@@ -22,7 +22,6 @@ const MESSAGES_TOGETHER: usize = 1024;
 /// Kubernetes has its etcd do it as often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the watches of a node start with.
 pub struct WatchOptions {
     /// The header of every response, without its revision and term.
     pub identity: Header,

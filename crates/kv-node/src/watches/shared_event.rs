@@ -49,12 +49,10 @@ impl SharedEvent {
         self.once(&self.0.native, EventMetadata::new)
     }
 
-    /// Returns its encoding for gRPC.
     pub fn grpc(&self, encode: fn(&Event) -> Bytes) -> &Bytes {
         self.once(&self.0.grpc, encode)
     }
 
-    /// Returns its encoding in JSON.
     pub fn json(&self, encode: fn(&Event) -> Bytes) -> &Bytes {
         self.once(&self.0.json, encode)
     }
@@ -78,18 +76,14 @@ impl Deref for SharedEvent {
 /// A [`WatchReply`] inside a node, where watches share their events.
 #[derive(Clone, Debug)]
 pub enum SharedReply {
-    /// See [`WatchReply::Created`].
     Created,
-    /// See [`WatchReply::Events`].
     Events {
         /// The changes, in order.
         events: Vec<SharedEvent>,
         /// Whether the last revision may continue in the next response.
         continues: bool,
     },
-    /// See [`WatchReply::Progress`].
     Progress,
-    /// See [`WatchReply::Ended`].
     Ended(WatchEnd),
 }
 

@@ -14,7 +14,6 @@ const SHARED_BYTES: usize = 16 << 20;
 /// gets a mebibyte, a thousand get 16 KiB each, and there is always some left for the next one.
 const PARTS: usize = 16;
 
-/// The least window.
 const MIN_WINDOW_BYTES: usize = 4 << 10;
 
 /// The events on their way to one client.

@@ -21,7 +21,6 @@ use raft_core::{
 use raft_node::replica::{DiskNotice, LogRetention};
 use raft_storage::{MemoryLog, Room};
 
-/// The default timeout of a client.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
@@ -30,7 +29,6 @@ const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
 /// together.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(50);
 
-/// The log retention of the nodes.
 pub(crate) const KEEP: LogRetention = LogRetention { entries: 100, bytes: 1 << 20 };
 
 pub(crate) struct Cluster {
@@ -88,13 +86,11 @@ impl Cluster {
         cluster
     }
 
-    /// Connects node `id` to `other`.
     pub(crate) fn connect(&mut self, id: u64, other: u64) {
         let client_address = Some(format!("node-{other}:9080"));
         self.event(id, Event::Connected { peer: NodeId::new(other), client_address });
     }
 
-    /// Disconnects node `id` from `other`.
     pub(crate) fn disconnect(&mut self, id: u64, other: u64) {
         self.event(id, Event::Unreachable(NodeId::new(other)));
     }
@@ -141,7 +137,6 @@ impl Cluster {
         self.settle();
     }
 
-    /// Asks for the removal of a member.
     pub(crate) fn remove(&mut self, node: u64, request: u64, id: u64) {
         self.remove_later(node, request, id);
         self.turn(node);
@@ -164,7 +159,6 @@ impl Cluster {
         &self.nodes[&node].store
     }
 
-    /// Returns the clock of this node's store.
     pub(crate) fn clock(&self, node: u64) -> Clock {
         self.nodes[&node].store.clock()
     }
@@ -240,7 +234,6 @@ impl Cluster {
         }
     }
 
-    /// Returns the value in this node's store.
     pub(crate) fn value(&self, node: u64, key: &str) -> Option<Vec<u8>> {
         let range = self.nodes[&node].store.range(&Range::key(key)).unwrap();
         range.kvs.first().map(|kv| kv.value.to_vec())
@@ -293,7 +286,6 @@ impl Cluster {
         std::mem::take(&mut self.node(node).slow_writes)
     }
 
-    /// Returns the term of a node.
     pub(crate) fn term(&self, node: u64) -> u64 {
         self.nodes[&node].replica.raft().term().get()
     }
@@ -341,7 +333,6 @@ impl Cluster {
         self.settle();
     }
 
-    /// Sets whether messages with entries are lost.
     pub(crate) fn lose_entries(&mut self, are_lost: bool) {
         self.are_entries_lost = are_lost;
     }

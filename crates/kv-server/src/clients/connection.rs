@@ -112,7 +112,6 @@ enum Stage {
     HandedOver,
 }
 
-/// The result of reading a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reading {
     /// All input is read, or a limit is reached.
@@ -389,7 +388,6 @@ impl Connection {
         }
     }
 
-    /// Adds a reply to the output.
     pub(super) fn reply(&mut self, mut reply: Reply, auth: &SharedAuth) {
         if self.was_misidentified(&reply, auth) {
             // Every client retries this error immediately.
@@ -424,7 +422,6 @@ impl Connection {
             && auth.get().certified(certified).is_some_and(|it| it != reply.request_id.principal)
     }
 
-    /// Adds an answer to a watch.
     pub(super) fn answer_watch(&mut self, answer: Answer) {
         self.watch_answers.get_or_insert_default().add(answer);
     }

@@ -98,7 +98,6 @@ impl ClientCounters {
         u64::try_from(since_start).unwrap_or(u64::MAX)
     }
 
-    /// Counts the answer to a request.
     pub(super) fn answered(&self, reply: &Reply, now: Instant) {
         let arrived_at = self.started_at + Duration::from_nanos(reply.request_id.arrived_nanos);
         let took = now.saturating_duration_since(arrived_at);
@@ -135,7 +134,6 @@ impl ClientCounters {
         }
     }
 
-    /// Counts a request that has failed.
     pub(super) fn failed(&self, error: &RpcError) {
         let reason = (error.code() as usize).min(REASONS.len() - 1);
         self.failures[reason].fetch_add(1, Ordering::Relaxed);

@@ -110,7 +110,6 @@ const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
 const FIRST_CONNECTION: usize = 2;
 
-/// A handle to the threads.
 #[derive(Debug)]
 pub struct Clients {
     threads: Vec<JoinHandle<io::Result<()>>>,
@@ -147,11 +146,9 @@ struct Accepted {
 /// The progress of a stop.
 #[derive(Debug, Default)]
 struct Closing {
-    /// A drain was requested.
     drains: AtomicBool,
     /// What follows the drain, until the gateway has it.
     after_drain: Mutex<Option<AfterDrain>>,
-    /// New requests are refused.
     refuses: AtomicBool,
     /// All replies are in the queue: the thread may end after it has sent them.
     is_final: AtomicBool,
@@ -180,10 +177,6 @@ impl Drainer {
 impl Clients {
     /// Starts to serve clients on `listeners`. Requests go to `event_loop`, which may block. If the
     /// loop has ended, they are refused. `on_failure` is called if clients can no longer be served.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system refuses a resource.
     #[expect(clippy::needless_pass_by_value, reason = "each thread takes a clone")]
     pub fn start(
         mut listeners: Vec<Listener>,
@@ -282,7 +275,6 @@ impl Clients {
         self.entrance.clone().open(is_member, self.mailboxes.clone())
     }
 
-    /// Returns what the threads count.
     pub(crate) fn counters(&self) -> &Arc<ClientCounters> {
         &self.counters
     }

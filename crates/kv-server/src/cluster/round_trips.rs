@@ -14,7 +14,6 @@ use raft_node::Histogram;
 pub(crate) struct RoundTrips(Arc<Mutex<BTreeMap<u64, Arc<Histogram>>>>);
 
 impl RoundTrips {
-    /// Returns the histogram of a member.
     pub(crate) fn of(&self, id: u64) -> Arc<Histogram> {
         Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default())
     }

@@ -21,7 +21,6 @@ pub struct ClientBind<A = SocketAddr> {
 pub enum Place<A> {
     /// The address of the port.
     Tcp(A),
-    /// The path of the socket.
     Unix(PathBuf),
 }
 

@@ -24,7 +24,6 @@ const MIN_KEEP_BYTES: u64 = 64 * MIB;
 static MEMORY_BYTES: LazyLock<u64> =
     LazyLock::new(|| memory_bytes(Path::new("/")).unwrap_or(ASSUMED_BYTES));
 
-/// Returns the defaults for this process.
 pub(crate) fn memory_defaults() -> ClusterSettings {
     defaults_for(*MEMORY_BYTES)
 }

@@ -5,7 +5,6 @@ use std::str::FromStr;
 /// Where Linux has the name of this machine.
 const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 
-/// Returns the name of this machine.
 pub(crate) fn host_name() -> Result<String, String> {
     let name = std::fs::read_to_string(HOSTNAME_FILE);
     Ok(name.map_err(|error| format!("cannot read {HOSTNAME_FILE}: {error}"))?.trim().to_owned())
@@ -14,7 +13,6 @@ pub(crate) fn host_name() -> Result<String, String> {
 /// The id of a node, as a number or taken from a host name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIdFlag {
-    /// The id.
     pub id: u64,
     /// It comes from a host name. Only then does it count with `--join`, which has always ignored
     /// numbers.

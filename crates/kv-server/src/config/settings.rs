@@ -27,9 +27,7 @@ use crate::output::halt::Halt;
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they stand for independent flags")]
 pub struct Settings {
-    /// The id of this node.
     pub node_id: u64,
-    /// All members of the cluster.
     pub members: Members,
     /// The list of `--cluster`. The members come from the log or the cluster if they can.
     pub(crate) listed: Option<Members>,
@@ -65,13 +63,11 @@ pub struct Settings {
     pub(crate) announcement: Announcement,
     /// The behaviour that etcd's tools and installers expect.
     pub(crate) etcd: EtcdOptions,
-    /// The TLS of both ports.
     pub(crate) tls: TlsSettings,
     /// Other origins whose web pages may use this node.
     pub allowed_origins: Vec<String>,
     /// The number of threads that serve HTTP.
     pub(crate) client_threads: usize,
-    /// The data directory.
     pub data_dir: PathBuf,
     /// The number of revisions before the current one that can be read, if it is limited.
     pub keep_revisions: Option<u64>,
@@ -85,7 +81,6 @@ pub struct Settings {
     pub never_leads: bool,
     /// How much of the log is kept for slow nodes.
     pub log_retention: LogRetention,
-    /// The size of a log segment.
     pub log_segment_bytes: u64,
     /// The size of the file that reserves space for a full disk.
     pub log_reserve_bytes: u64,
@@ -145,7 +140,6 @@ impl Settings {
         self.tls.automatic().is_ok_and(|it| it.is_some())
     }
 
-    /// Returns the path of the state file.
     pub(crate) fn state_file(&self) -> PathBuf {
         state_file(&self.data_dir)
     }
@@ -288,13 +282,10 @@ impl Settings {
 /// The identity of a node and its cluster: the settings that are needed to create a data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberSettings {
-    /// The id of this node.
     pub(crate) node_id: u64,
     /// The address at which it listens for other nodes.
     pub(crate) bind: Address,
-    /// All members of the cluster.
     pub(crate) members: Members,
-    /// The data directory.
     pub(crate) data_dir: PathBuf,
 }
 
@@ -384,7 +375,6 @@ fn check_advertised(
     )))
 }
 
-/// Checks that the address for clients differs from a Raft address.
 fn check_overlap(client: &Address, raft: &Address) -> Result<(), SettingsError> {
     if !overlap(raft, client) {
         return Ok(());
@@ -419,7 +409,6 @@ fn resolve_all(
     all.iter().enumerate().map(check).collect()
 }
 
-/// Checks the size of a log file.
 fn check_file_size(flag: &str, size: Size) -> Result<(), SettingsError> {
     let least = raft_storage::Options::MIN_SEGMENT_BYTES;
     let most = raft_storage::Options::MAX_SEGMENT_BYTES;

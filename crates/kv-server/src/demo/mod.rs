@@ -81,10 +81,6 @@ impl Drop for Cluster {
 }
 
 /// Runs the demo until its prompt ends. Returns the exit code of `kv-cli`.
-///
-/// # Errors
-///
-/// If the nodes do not start.
 pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     if !options.node.is_empty() {
         return run_node(&options.node);

@@ -78,7 +78,6 @@ const FLAGS: &[(Fate, &str)] = &[
     (Rejected("the Host header is not checked; require TLS instead"), "host-whitelist"),
 ];
 
-/// A flag, without its dashes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
     pub(super) name: &'static str,

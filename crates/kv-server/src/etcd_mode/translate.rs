@@ -24,10 +24,8 @@ const MAX_REQUEST_BYTES: u64 = 3 << 19;
 /// The minimum of the settings for `--max-txn-ops` and `--max-concurrent-streams`. etcd has none.
 const MIN_LIMIT: u64 = 2;
 
-/// etcd's default for `--initial-cluster-token`.
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
-/// etcd's default for `--quota-backend-bytes`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// What the data directory has.

@@ -94,7 +94,6 @@ impl Reporter {
         }
     }
 
-    /// Returns the size of the log's files.
     fn log_size_bytes(&self) -> u64 {
         let files = fs::read_dir(&self.data_dir).into_iter().flatten().flatten();
         let logs = files.filter(|file| file.path().extension().is_some_and(|end| end == "log"));

@@ -53,10 +53,8 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node may take to answer, in addition to `--client-delay`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The settings of the maintenance thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Maintenance {
-    /// The id of this node.
     pub(crate) node_id: u64,
     /// The way to this node and the others.
     pub(crate) calls: NodeCalls,
@@ -98,10 +96,6 @@ pub(crate) struct MaintenanceThread {
 impl Maintenance {
     /// Starts the thread. It calls `on_change` when the known difference between the state of this
     /// node and that of others changes. `await_quorum` returns the current profiles, or fails.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system refuses a thread.
     pub(crate) fn start(
         self,
         on_change: impl Fn(Option<Difference>) + Send + 'static,

@@ -19,9 +19,7 @@ use crate::timeline::{self, Bump};
 /// The state with which a new cluster starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ClusterOrigin {
-    /// The position of the state.
     pub(super) at: StorePosition,
-    /// The digest of the state.
     pub(super) state_digest: u64,
     /// The latest known term; at least that of `at`.
     pub(super) term: u64,

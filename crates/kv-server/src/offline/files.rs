@@ -48,7 +48,6 @@ pub(super) fn move_up(partial: &Path, dir: &Path) -> Result<(), OfflineError> {
     sync(dir)
 }
 
-/// Removes the files in a directory, if it exists.
 pub(super) fn remove_files(dir: &Path) -> Result<(), OfflineError> {
     let mut items = fs::read_dir(dir).into_iter().flatten();
     let removed = items.try_for_each(|item| fs::remove_file(item?.path()));

@@ -10,10 +10,6 @@ use super::OfflineError;
 use crate::log_messages;
 
 /// Prints every record of the log in `dir`.
-///
-/// # Errors
-///
-/// If there is no log, it is damaged, or `out` cannot be written.
 pub fn inspect(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     let recovered = print(&FileDisk::existing(dir)?, out)?;
     check_damage(&recovered)

@@ -43,7 +43,6 @@ pub enum OfflineError {
     Io {
         /// The operation and its file.
         what: String,
-        /// The error of the system.
         source: io::Error,
     },
     /// The log cannot be opened.
@@ -58,11 +57,9 @@ pub enum OfflineError {
     Store(StoreError),
     /// The snapshot cannot be used.
     Snapshot {
-        /// Its file.
         file: String,
         /// The offset of the damaged piece in the file.
         offset_bytes: u64,
-        /// The problem.
         source: SnapshotError,
     },
     /// The output cannot be written.

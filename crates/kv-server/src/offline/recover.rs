@@ -133,7 +133,6 @@ struct Survivor<'a> {
     identity: LogIdentity,
     log: Log<FileDisk>,
     recovered: Recovered,
-    /// The position of the stored state.
     stored: StorePosition,
 }
 
@@ -315,7 +314,6 @@ fn set_aside(dir: &Path, number: usize) -> PathBuf {
     dir.join(format!("{SET_ASIDE}-{number}"))
 }
 
-/// Returns the number of earlier recoveries.
 fn recoveries(dir: &Path) -> usize {
     (1..usize::MAX).take_while(|number| set_aside(dir, *number).exists()).count()
 }

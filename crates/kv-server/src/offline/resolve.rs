@@ -18,10 +18,6 @@ const SET_ASIDE: &str = "before-rejoin";
 const PARTIAL: &str = "before-rejoin.partial";
 
 /// Stores the operator's decision. The node acts on it immediately, or at its next start.
-///
-/// # Errors
-///
-/// If the node is in no doubt, or its directory cannot be written.
 pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), OfflineError> {
     let dir = &options.dir;
     let (resolution, effect) = if options.rejoin {

@@ -10,10 +10,6 @@ use kv_store::snapshot::{SnapshotError, Summary, Verifier, read_piece};
 use super::OfflineError;
 
 /// Checks the snapshot in `file`, and prints a summary.
-///
-/// # Errors
-///
-/// If the file cannot be read, is damaged, or is incomplete.
 pub fn verify(file: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     let (summary, size_bytes) = check(file)?;
     writeln!(out, "{} is intact, {size_bytes} bytes: {}", file.display(), describe(&summary))?;

@@ -33,10 +33,6 @@ static STDOUT: OnceLock<Background> = OnceLock::new();
 static STDERR: OnceLock<Background> = OnceLock::new();
 
 /// Starts the threads that write standard output and standard error.
-///
-/// # Errors
-///
-/// If the operating system refuses a thread.
 pub fn start() -> io::Result<()> {
     let started = Background::start("stdout", io::stdout())?;
     STDOUT.get_or_init(|| started);

@@ -34,7 +34,6 @@ use crate::config::{NODE_HOST, TLS_DIR, automatic_files};
 /// Neither a TLS record nor a Raft handshake begins with its first two bytes.
 pub(super) const GREETING: [u8; 8] = *b"KVJOIN1\n";
 
-/// The time for each step.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum size of a message from a side that has not proved anything yet.

@@ -18,7 +18,6 @@ use crate::config::{CREDENTIALS_DIR, TLS_DIR, automatic_files as names};
 pub(super) struct Facts {
     /// The names under which clients reach this node.
     pub(super) hosts: BTreeSet<String>,
-    /// The number of the user `root`.
     pub(super) root_id: Option<u32>,
     /// The client addresses of the members.
     pub(super) endpoints: Vec<String>,

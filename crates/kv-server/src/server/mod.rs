@@ -52,7 +52,6 @@ use crate::timeline::Recorder;
 /// Further requests for reports are rejected as busy.
 const MAX_PENDING_REPORTS: usize = 64;
 
-/// A running node.
 #[derive(Debug)]
 pub struct Server {
     engine: Engine<KvBackend>,
@@ -112,10 +111,6 @@ impl Server {
 
     /// Like [`start`](Self::start), for a node that has [found its place](crate::arrive). Its ports
     /// respond until the node does.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`start`](Self::start).
     pub fn start_arrived(
         Arrived { settings, lobby, raft_port }: Arrived,
     ) -> Result<Self, StartError> {
@@ -247,10 +242,6 @@ impl Server {
     }
 
     /// Tells a service manager when the node has caught up.
-    ///
-    /// # Errors
-    ///
-    /// If the system refuses a thread.
     pub fn notify_when_ready(&self) -> io::Result<()> {
         notify::when_ready(self.engine.events().clone())
     }

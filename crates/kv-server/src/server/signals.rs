@@ -34,7 +34,6 @@ const FAILURE: i32 = 1;
 /// The options that can change while the node runs, besides the settings of the cluster.
 const CHANGEABLE: [&str; 1] = ["verbose"];
 
-/// The thread that waits for signals.
 #[derive(Debug)]
 pub struct SignalThread {
     handle: Handle,
@@ -44,10 +43,6 @@ pub struct SignalThread {
 
 impl SignalThread {
     /// Starts the thread. `configuration` is the one with which the node starts.
-    ///
-    /// # Errors
-    ///
-    /// If the operating system refuses a resource.
     pub fn start(configuration: Configuration) -> io::Result<Self> {
         // Both are asked before the first signal is caught, which would change the answers.
         let stops_without_terminal = has_terminal() && !ignores_hangup();
@@ -167,7 +162,6 @@ impl Watcher {
     }
 }
 
-/// Returns true if the process has a terminal that is open.
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }

@@ -25,7 +25,6 @@ use super::contact::View;
 use crate::clients::REQUIRES_TLS;
 use crate::config::Settings;
 
-/// The outcome of an attempt to join.
 pub(super) enum Joined {
     /// The cluster has recorded the node with this id, among these members.
     Added(u64, Members),

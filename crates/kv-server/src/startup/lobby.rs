@@ -71,10 +71,6 @@ struct Notice {
 
 impl Lobby {
     /// Binds the addresses of `--metrics-bind`, and serves probes on them.
-    ///
-    /// # Errors
-    ///
-    /// If a port is taken, or the system refuses a thread.
     pub fn open(probes: &[SocketAddr]) -> Result<Self, StartError> {
         let probes = probes.iter().map(|address| Ok((*address, listen_to_probes(*address)?)));
         let probes = probes.collect::<Result<Vec<_>, StartError>>()?;

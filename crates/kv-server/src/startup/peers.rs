@@ -20,7 +20,6 @@ pub(crate) fn directory(settings: &Settings, log: &Log<FileDisk>) -> Directory {
     Directory { id, path, rejoins: false }
 }
 
-/// Returns the network settings of this node.
 pub(crate) fn network_config(
     settings: &Settings,
     cluster_id: u64,

@@ -38,7 +38,6 @@ pub(crate) struct Recovery {
     pub(crate) own_address: OwnAddress,
 }
 
-/// Returns the options for the store in the state file.
 pub(crate) fn store_options(settings: &Settings) -> kv_store::Options {
     let limited = |retention: Retention| {
         let revisions = settings.keep_revisions.unwrap_or(retention.revisions);

@@ -84,7 +84,6 @@ pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
     Ok(Arrived { settings, lobby, raft_port })
 }
 
-/// A start in progress.
 struct Start<'a> {
     settings: Settings,
     intent: Intent,

@@ -28,35 +28,27 @@ pub enum StartError {
     ClientPort {
         /// Its address, or its path.
         address: String,
-        /// The error of the system.
         source: io::Error,
     },
     /// The port of `--metrics-bind` cannot be opened.
     MetricsPort {
-        /// Its address.
         address: SocketAddr,
-        /// The error of the system.
         source: io::Error,
     },
     /// A certificate of `--auto-tls` or `--secure` cannot be used, for this reason.
     Certificate(String),
     /// The data directory cannot be used.
     Open(OpenError),
-    /// The log is damaged.
     Damaged {
-        /// The location and kind of the damage.
         damage: Damage,
-        /// The data directory.
         dir: String,
     },
     /// A recovery of the data directory was interrupted.
     UnfinishedRecovery {
-        /// The data directory.
         dir: String,
     },
     /// A restore into the data directory was interrupted.
     UnfinishedRestore {
-        /// The data directory.
         dir: String,
     },
     /// The damaged log could not be repaired.
@@ -65,9 +57,7 @@ pub enum StartError {
     Store(StoreError),
     /// The state file is damaged, and the log no longer has the entries to create it again.
     StateDamaged {
-        /// The state file.
         file: PathBuf,
-        /// The damage.
         what: String,
         /// The log begins after this index.
         log_start: u64,
@@ -81,7 +71,6 @@ pub enum StartError {
     },
     /// The directory has this state file, but no log.
     LogMissing {
-        /// The state file.
         file: PathBuf,
     },
     /// With `--rejoin`, the node does not wait for this any longer.
@@ -90,9 +79,7 @@ pub enum StartError {
     Rejoin(RejoinError),
     /// A member did not name the others to a node that rejoins.
     NoMemberList {
-        /// Its address.
         contact: Address,
-        /// The error.
         why: String,
     },
     /// Another reason: a sentence with the remedy.

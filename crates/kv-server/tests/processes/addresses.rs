@@ -6,7 +6,6 @@ use crate::snapshots::{assert_there, put_many, wait_until_equal};
 /// The number of acknowledged writes before the first change.
 const WRITES: u32 = 50;
 
-/// Returns the id of a node's cluster.
 fn cluster_id(cluster: &Cluster, id: usize) -> u64 {
     cluster.client().status(&cluster.client_address(id)).unwrap().header.cluster_id
 }

@@ -6,7 +6,6 @@ use kv_proto::{Compact, Delete, Operation, Put, Range, Revision, Setting, Transa
 use crate::http::metrics;
 use crate::node::{Cluster, wait_for};
 
-/// Reads `key` at a revision.
 fn read_at(client: &mut Client, key: &[u8], revision: u64) -> Result<Option<Vec<u8>>, Error> {
     let mut range = Range::key(key);
     range.options.revision = Some(Revision::new(revision));

@@ -13,7 +13,6 @@ const WRITES: u32 = 200;
 
 const SECTOR_BYTES: usize = 512;
 
-/// The damage to a sector.
 #[derive(Clone, Copy, Debug)]
 enum Damage {
     /// A bit of this byte is flipped.

@@ -37,7 +37,6 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster of this size.
     pub(crate) fn start(size: usize) -> Self {
         Self::start_with(size, &[])
     }
@@ -81,7 +80,6 @@ impl Cluster {
         self.raft_ports[id - 1] = port;
     }
 
-    /// Returns the folder of this cluster.
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -92,19 +90,16 @@ impl Cluster {
         self.raft_ports.iter().map(address).collect::<Vec<_>>().join(",")
     }
 
-    /// Restarts node `id` with its existing data.
     pub(crate) fn restart(&mut self, id: usize) {
         self.restart_with(id, &[]);
     }
 
-    /// Restarts node `id` with additional flags.
     pub(crate) fn restart_with(&mut self, id: usize, flags: &[&str]) {
         let mut command = self.command(id);
         command.args(flags);
         self.restart_as(id, command);
     }
 
-    /// Restarts node `id` with this command.
     pub(crate) fn restart_as(&mut self, id: usize, mut command: Command) {
         let (child, _) = ready(command.stdout(Stdio::piped()));
         self.nodes[id - 1] = Some(child);
@@ -132,7 +127,6 @@ impl Cluster {
         self.folder.path().join(format!("{id}.stderr"))
     }
 
-    /// Returns the command that starts node `id`.
     pub(crate) fn command(&self, id: usize) -> Command {
         self.complete(id, server())
     }
@@ -163,7 +157,6 @@ impl Cluster {
         command
     }
 
-    /// Returns the data directory of node `id`.
     pub(crate) fn data(&self, id: usize) -> PathBuf {
         self.folder.path().join(id.to_string())
     }
@@ -181,7 +174,6 @@ impl Cluster {
         self.client_with_timeout(TIMEOUT)
     }
 
-    /// Returns a client with this timeout.
     pub(crate) fn client_with_timeout(&self, timeout: Duration) -> Client {
         let addresses = (1..=self.nodes.len()).map(|id| self.client_address(id));
         let options = Options { timeout };
@@ -213,7 +205,6 @@ impl Cluster {
         child.wait().unwrap();
     }
 
-    /// Returns the process id of node `id`.
     pub(crate) fn pid(&self, id: usize) -> u32 {
         self.nodes[id - 1].as_ref().expect("it runs").id()
     }

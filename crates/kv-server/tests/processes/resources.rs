@@ -66,7 +66,6 @@ fn answers_that_are_not_read_use_little_memory() {
     assert!(terminate(&mut child, "-TERM").success());
 }
 
-/// Returns the peak memory of a process.
 pub(crate) fn peak_memory_bytes(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();

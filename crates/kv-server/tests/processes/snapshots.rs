@@ -284,7 +284,6 @@ fn a_snapshot_arrives_despite_crashes_of_its_receiver_and_sender() {
     assert!(!is_receiving(&cluster, behind), "nothing is left over");
 }
 
-/// Returns the number of the last log file of this node.
 fn last_log_file(cluster: &Cluster, id: usize) -> u32 {
     let names = fs::read_dir(cluster.data(id)).unwrap();
     let number = |name: &str| name.strip_suffix(".log")?.parse().ok();

@@ -22,7 +22,6 @@ const KEYS: u8 = 6;
 /// The leases of the clients have the ids from 1 to this one.
 pub(super) const LEASES: u64 = 3;
 
-/// A request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
     /// A write without an identity.
@@ -33,7 +32,6 @@ pub(super) enum What {
     Outcome(Identified),
     /// Discards old revisions.
     Compact(Compact),
-    /// Renews a lease.
     Renew(LeaseId),
     /// Lets minutes pass at once, which would take long to simulate. No real client can ask this.
     SkipTime {
@@ -44,7 +42,6 @@ pub(super) enum What {
         id: u64,
         replaces: Option<u64>,
     },
-    /// Removes a member.
     RemoveMember {
         id: u64,
     },
@@ -59,11 +56,9 @@ pub(super) enum What {
         key: u8,
         seen: Revision,
     },
-    /// Lists the leases.
     Leases,
     /// Asks for the time of the store.
     Time,
-    /// Asks for the status of the node.
     Status,
     /// Asks for earlier digests of its state.
     Digests,
@@ -110,7 +105,6 @@ pub(super) struct Identified {
 }
 
 impl What {
-    /// Whether it changes the members.
     pub(super) fn changes_members(self) -> bool {
         matches!(self, Self::AddMember { .. } | Self::RemoveMember { .. })
     }

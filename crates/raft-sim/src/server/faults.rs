@@ -11,7 +11,6 @@ use crate::network::Links;
 use crate::rng::Rng;
 use crate::violation::Checked;
 
-/// A kind of trouble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerFault {
     /// Links are cut: those of one node, in one direction or both, or between two halves.
@@ -31,7 +30,6 @@ pub enum ServerFault {
 }
 
 impl ServerFault {
-    /// Every kind.
     pub const ALL: [Self; 7] = [
         Self::Cuts,
         Self::Crashes,

@@ -103,7 +103,6 @@ pub struct Report {
     pub trace: Vec<String>,
 }
 
-/// Runs a plan.
 pub fn run(plan: &Plan, is_traced: bool) -> Report {
     Mistake::select(plan.mistake);
     let mut world = World::new(plan, is_traced);

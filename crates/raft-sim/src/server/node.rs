@@ -49,7 +49,6 @@ pub(super) enum End {
     Stop,
 }
 
-/// A node.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Node {
@@ -69,7 +68,6 @@ pub(super) struct Node {
     pub(super) was_small: bool,
 }
 
-/// A process.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they belong to its parts, one or two to each")]
 pub(super) struct Process {

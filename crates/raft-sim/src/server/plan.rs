@@ -30,7 +30,6 @@ pub struct Plan {
     pub fault_kinds: Vec<ServerFault>,
     /// What befalls single messages.
     pub faults: Faults,
-    /// How the network behaves.
     pub network: NetworkTraits,
     /// The mean time between two troubles.
     pub gap: Duration,
@@ -106,7 +105,6 @@ pub struct Sizes {
 const RESERVE: usize = 128 << 10;
 
 impl Plan {
-    /// What this seed draws.
     pub fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed, "plan");
         let nodes = rng.pick(&[1, 3, 3, 3, 3, 5]);

@@ -164,7 +164,6 @@ impl World {
         self.nodes[at].process.as_mut()
     }
 
-    /// The process of a node does a step.
     pub(super) fn step(&mut self, at: usize, step: Step) -> Checked {
         if let Some(pause) = self.process(at).and_then(|process| process.pause.as_mut()) {
             pause.steps.push(step);

@@ -29,7 +29,6 @@ use crate::violation::{Checked, check};
 /// The number of watchers. Two at a time are one client, and share its window on a node.
 pub(super) const WATCHERS: usize = 4;
 
-/// All watchers.
 #[derive(Debug)]
 pub(super) struct Watchers {
     rng: Rng,

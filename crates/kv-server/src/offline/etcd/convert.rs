@@ -95,7 +95,6 @@ impl From<ReadError> for OfflineError {
     }
 }
 
-/// The state of the new cluster.
 struct State {
     store: Store,
 }

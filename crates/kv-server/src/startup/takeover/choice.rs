@@ -22,7 +22,6 @@ pub(super) enum Found {
     Nothing(String),
 }
 
-/// The next step of a member.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Get the state from the cluster of this node.

@@ -24,7 +24,6 @@ pub(crate) struct Client {
     address: String,
 }
 
-/// The status of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     /// The code of gRPC.
@@ -42,7 +41,6 @@ impl fmt::Display for Failure {
 impl std::error::Error for Failure {}
 
 impl Client {
-    /// Connects to `HOST:PORT`.
     pub(crate) fn connect(address: &str) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let connected = async {
@@ -147,7 +145,6 @@ enum Answers {
 }
 
 impl Stream<'_> {
-    /// Sends a request.
     pub(crate) fn send(&mut self, request: &impl Message) {
         self.send_bytes(encode(request));
     }

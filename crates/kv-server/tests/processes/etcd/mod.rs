@@ -88,7 +88,6 @@ fn range(key: &'static str, range_end: &'static str) -> RangeRequest {
     RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() }
 }
 
-/// Returns the keys of an answer.
 fn keys(response: &RangeResponse) -> Vec<&str> {
     response.kvs.iter().map(|pair| std::str::from_utf8(&pair.key).unwrap()).collect()
 }

@@ -76,7 +76,6 @@ fn changes(reply: &OperationReply) -> bool {
 #[derive(Default)]
 struct Model {
     keys: Keys,
-    /// The last complete revision.
     revision: Revision,
     history: BTreeMap<Revision, Keys>,
     changes: Vec<Change>,

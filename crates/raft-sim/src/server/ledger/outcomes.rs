@@ -17,7 +17,6 @@ use crate::violation::{Checked, check};
 /// How long an outcome must be kept after its `until`.
 pub(in crate::server) const KEPT_MILLIS: u64 = 600_000;
 
-/// The true outcomes of all writes.
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
     /// The first answer about each identity, by client and number.
