@@ -76,11 +76,11 @@ impl ResponseMemory {
         self.0.limit_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn set_limit(&self, bytes: u64) {
+    pub(crate) fn set_limit(&self, bytes: u64) {
         self.0.limit_bytes.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     }
 
-    pub fn set_waiting(&self, has_waiting_reads: bool) {
+    pub(crate) fn set_waiting(&self, has_waiting_reads: bool) {
         self.0.has_waiting_reads.store(has_waiting_reads, Ordering::Relaxed);
     }
 

@@ -77,7 +77,6 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "kv-store",
             "kv-client",
             "etcd-file",
-            "kv-doctor",
             "kv-console",
             "kv-gateway",
             "kv-node",

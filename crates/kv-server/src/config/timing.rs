@@ -43,7 +43,7 @@ pub struct Timing {
 
 impl TimingMode {
     /// Returns the values of this preset.
-    pub fn timing(self) -> Timing {
+    pub(crate) fn timing(self) -> Timing {
         let millis = Duration::from_millis;
         let (event_loop, heartbeat, min, max) = match self {
             Self::Fast => (10, 50, 150, 300),
@@ -68,7 +68,7 @@ impl Timing {
     /// # Errors
     ///
     /// The broken bound, with its values and their flags.
-    pub fn validate(&self) -> Result<(), TimingError> {
+    pub(crate) fn validate(&self) -> Result<(), TimingError> {
         let mut config = Config::new(NodeId::new(1));
         self.apply_to(&mut config);
         config.validate().map_err(TimingError::Bound)?;
@@ -87,12 +87,12 @@ impl Timing {
     /// Returns the longest round trip between two nodes for which these timings are suitable. A
     /// candidate needs two round trips, and some time for disks, before the election timeout of
     /// another node.
-    pub fn longest_round_trip(&self) -> Duration {
+    pub(crate) fn longest_round_trip(&self) -> Duration {
         self.election_timeout_min / ROUND_TRIPS_PER_ELECTION
     }
 
     /// Returns flags that are suitable for this round trip.
-    pub fn flags_for(round_trip: Duration) -> String {
+    pub(crate) fn flags_for(round_trip: Duration) -> String {
         let heartbeat = round_trip.as_millis().max(1);
         let (min, max) = (10 * heartbeat, 20 * heartbeat);
         format!(
@@ -102,7 +102,7 @@ impl Timing {
     }
 
     /// Copies the values that raft-core needs.
-    pub fn apply_to(&self, config: &mut Config) {
+    pub(crate) fn apply_to(&self, config: &mut Config) {
         config.heartbeat_interval = self.heartbeat_interval;
         config.election_timeout_min = self.election_timeout_min;
         config.election_timeout_max = self.election_timeout_max;

@@ -44,7 +44,7 @@ pub fn start(format: LogFormat, is_verbose: bool, target: Target) {
 }
 
 /// Sets how much is logged from now on. Has no effect if `RUST_LOG` is set.
-pub fn set_verbose(is_verbose: bool) {
+pub(crate) fn set_verbose(is_verbose: bool) {
     if std::env::var_os("RUST_LOG").is_none() {
         log::set_max_level(if is_verbose { LevelFilter::Debug } else { LevelFilter::Info });
     }

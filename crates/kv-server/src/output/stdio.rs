@@ -52,7 +52,7 @@ pub fn print_error(what: &dyn Display) {
 }
 
 /// As [`print_error`], for news that is no error.
-pub fn print_note(what: &dyn Display) {
+pub(crate) fn print_note(what: &dyn Display) {
     write(&STDERR, io::stderr(), logging::line(Level::Info, what));
 }
 
