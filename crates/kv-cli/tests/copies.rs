@@ -8,12 +8,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::local::Local;
-use crate::runs::{Run, kv_cli, parsed};
-
-fn fed(server: &Local, arguments: &[&str], input: &str) -> Run {
-    let flags = ["--endpoints", &server.address, "--timeout", "20s"];
-    kv_cli(&[&flags, arguments].concat(), input.as_bytes())
-}
+use crate::runs::{Run, fed, parsed};
 
 /// Runs a command that must succeed.
 fn run(server: &Local, arguments: &[&str]) -> Run {

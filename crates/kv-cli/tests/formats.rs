@@ -6,7 +6,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::local::Local;
-use crate::runs::{Run, kv_cli, parsed};
+use crate::runs::{parsed, run};
 
 /// Would clear a terminal in two ways, and turn the rest of the line around.
 const CONTROLS: &str = "k\x1b[2J\u{9b}2J\u{202e}\r\x7f";
@@ -40,10 +40,6 @@ const COMMANDS: [(&str, bool); 26] = [
     ("config set keep-time unlimited", false),
     ("config get keep-size", false),
 ];
-
-fn run(server: &Local, arguments: &[&str]) -> Run {
-    kv_cli(&[&["--endpoints", &server.address, "--timeout", "20s"], arguments].concat(), b"")
-}
 
 #[test]
 fn commands_print_every_format_and_no_control_characters() {

@@ -7,14 +7,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::local::Local;
-use crate::runs::{Run, kv_cli, parsed};
+use crate::runs::{Run, fed, kv_cli, parsed};
 
 const SAMPLES: &str = "tests/input/import";
-
-fn fed(server: &Local, arguments: &[&str], input: &str) -> Run {
-    let flags = ["--endpoints", &server.address, "--timeout", "20s"];
-    kv_cli(&[&flags, arguments].concat(), input.as_bytes())
-}
 
 /// A dry run, which needs no cluster.
 fn dry(arguments: &[&str], input: impl AsRef<[u8]>) -> Run {

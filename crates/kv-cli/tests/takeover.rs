@@ -11,15 +11,11 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::local::Local;
-use crate::runs::{Run, kv_cli, parsed};
+use crate::runs::{kv_cli, parsed, run};
 
 /// Saved with `etcdctl snapshot save`.
 const SNAPSHOT: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-file/tests/data/etcd-3.4.23.db");
-
-fn run(server: &Local, arguments: &[&str]) -> Run {
-    kv_cli(&[&["--endpoints", &server.address, "--timeout", "20s"], arguments].concat(), b"")
-}
 
 fn pairs(server: &Local) -> Value {
     parsed(&run(server, &["-o", "json", "list", "--values"]))["kvs"].clone()

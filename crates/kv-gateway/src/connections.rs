@@ -83,7 +83,7 @@ impl Drop for Counted {
 /// The connections that wait for a [`Gateway`](crate::Gateway).
 #[derive(Debug)]
 pub struct Inboxes {
-    pub(crate) inboxes: Vec<Inbox>,
+    pub(crate) by_thread: Vec<Inbox>,
     pub(crate) relayed: UnboundedReceiver<Relayed>,
     pub(crate) connections: Connections,
 }
@@ -96,10 +96,11 @@ pub fn connections(threads: usize) -> (Connections, Inboxes) {
         let mailbox = Mailbox { events: sender, answers: responder, open: Arc::default() };
         (mailbox, Inbox { events, answers })
     };
-    let (mailboxes, inboxes): (Vec<_>, _) = (0..threads.clamp(1, MAX_THREADS)).map(queues).unzip();
+    let (mailboxes, by_thread): (Vec<_>, _) =
+        (0..threads.clamp(1, MAX_THREADS)).map(queues).unzip();
     let ((relay, relayed), memory) = (Relay::new(), ResponseMemory::default());
     let connections = Connections { threads: mailboxes.into(), relay, memory };
-    (connections.clone(), Inboxes { inboxes, relayed, connections })
+    (connections.clone(), Inboxes { by_thread, relayed, connections })
 }
 
 impl Mailbox {

@@ -132,6 +132,26 @@ pub trait Node: Send + Sync + 'static {
     }
 }
 
+/// Completes a [`Node`] whose test only sends requests. The trait has no such defaults, so that a
+/// real node cannot omit its admission.
+#[cfg(test)]
+macro_rules! stub_other_methods {
+    () => {
+        fn report(&self, _: Caller, _: Answer<Report>) {}
+        fn confirm_read(&self, _: Caller, _: Answer<()>) {}
+
+        fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
+            Ok(())
+        }
+
+        fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
+            Ok(())
+        }
+    };
+}
+#[cfg(test)]
+pub(crate) use stub_other_methods;
+
 /// Keys of a lease in order, and whether there are more.
 pub type LeaseKeys = (Vec<Bytes>, bool);
 

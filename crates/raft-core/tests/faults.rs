@@ -4,20 +4,12 @@
 use std::time::Duration;
 
 use raft_core::{
-    Body, Boot, ClusterConfig, Config, Entries, HardState, Index, Input, LogRead, Message, Outcome,
+    Body, Boot, ClusterConfig, Config, Entries, HardState, Index, Input, LogRead, Outcome,
     PeerState, PersistId, Position, Raft, ReadMode, ReadPurpose, Rejection, RoleKind, Term, Ticket,
     Time,
 };
 
-use crate::cluster::{Cluster, Disk, hard_state, log_of_terms, n, show};
-
-fn at(term: u64, index: u64) -> Position {
-    Position::new(Term::new(term), Index::new(index))
-}
-
-fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
-    Message { from: n(from), to: n(to), term: Term::new(term), body }
-}
+use crate::cluster::{Cluster, Disk, at, hard_state, log_of_terms, message, n, show};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -5,22 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_core::{
-    Body, ClusterConfig, Config, ConfigChange, Entries, Entry, Index, Message, NodeId, Payload,
-    Position, Rejection, RoleKind, Term,
+    Body, ClusterConfig, Config, ConfigChange, Entries, Entry, Index, NodeId, Payload, Position,
+    Rejection, RoleKind, Term,
 };
 
-use crate::cluster::{Cluster, Disk, disk_with, ids, joint, n, replace, show, voters};
+use crate::cluster::{Cluster, Disk, at, disk_with, ids, joint, message, n, replace, show, voters};
 
 const SECOND: Duration = Duration::from_secs(1);
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
-
-fn at(term: u64, index: u64) -> Position {
-    Position::new(Term::new(term), Index::new(index))
-}
-
-fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
-    Message { from: n(from), to: n(to), term: Term::new(term), body }
-}
 
 /// Two leaders of different terms each make a one-voter change to the configuration that both
 /// know. Their majorities do not overlap, unless the second must first commit something of its own

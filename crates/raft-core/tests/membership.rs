@@ -3,22 +3,11 @@
 
 use std::time::Duration;
 
-use raft_core::{
-    Body, ClusterConfig, Config, ConfigChange, Index, Message, Outcome, Position, Rejection,
-    RoleKind, Term,
-};
+use raft_core::{Body, ClusterConfig, Config, ConfigChange, Outcome, Rejection, RoleKind, Term};
 
-use crate::cluster::{Cluster, disk_with, ids, joint, n, replace, voters};
+use crate::cluster::{Cluster, at, disk_with, ids, joint, message, n, replace, voters};
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn at(term: u64, index: u64) -> Position {
-    Position::new(Term::new(term), Index::new(index))
-}
-
-fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
-    Message { from: n(from), to: n(to), term: Term::new(term), body }
-}
 
 // 4.1 Safety
 

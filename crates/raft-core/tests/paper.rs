@@ -6,18 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{
-    Action, Body, ClusterConfig, Config, Entries, Entry, HardState, Index, Input, Message, Outcome,
-    Payload, Position, Raft, ReadMode, Rejection, RoleKind, Snapshot, Term, Time,
+    Action, Body, ClusterConfig, Config, Entries, Entry, HardState, Index, Input, Outcome, Payload,
+    Position, Raft, ReadMode, Rejection, RoleKind, Snapshot, Term, Time,
 };
 
-use crate::cluster::{Cluster, Disk, hard_state, log_of_terms, n, show};
+use crate::cluster::{Cluster, Disk, at, hard_state, log_of_terms, message, n, show};
 
 const HEARTBEAT: Duration = Duration::from_millis(50);
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
-
-fn at(term: u64, index: u64) -> Position {
-    Position::new(Term::new(term), Index::new(index))
-}
 
 /// A cluster whose disks hold logs of these terms, and whose nodes are in the term after them.
 fn with_logs(logs: &[&[u64]], term: u64) -> Cluster {
@@ -28,10 +24,6 @@ fn with_logs(logs: &[&[u64]], term: u64) -> Cluster {
     let mut cluster = Cluster::with_disks(logs.len() as u64, |_| {}, disk);
     cluster.settle();
     cluster
-}
-
-fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
-    Message { from: n(from), to: n(to), term: Term::new(term), body }
 }
 
 /// Every message that a leader or a candidate or anybody else may send, with nothing in it.

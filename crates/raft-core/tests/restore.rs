@@ -11,11 +11,7 @@ use raft_core::{
     Time,
 };
 
-use crate::cluster::{Cluster, n};
-
-fn at(term: u64, index: u64) -> Position {
-    Position::new(Term::new(term), Index::new(index))
-}
+use crate::cluster::{Cluster, at, n};
 
 /// A log of ten entries of terms 1 and 3, of which four are applied.
 fn boot() -> Boot {

@@ -9,7 +9,7 @@ use raft_core::{
     ReadMode, Snapshot, Term, Ticket, Time,
 };
 
-use crate::cluster::{Cluster, Disk, hard_state, n};
+use crate::cluster::{Cluster, Disk, at, hard_state, n};
 
 const A_WHILE: Duration = Duration::from_secs(2);
 
@@ -243,10 +243,6 @@ fn a_mark_that_an_earlier_release_left_behind_is_removed() {
     let stored = cluster.nodes[&n(1)].disk.durable.hard_state;
     assert!(stored.boots > left.boots && stored.starts() == 8);
     assert!(!HardState { recovering: true, ..stored }.is_rolled_back());
-}
-
-fn at(term: u64, index: u64) -> Position {
-    Position::new(Term::new(term), Index::new(index))
 }
 
 fn members() -> ClusterConfig {

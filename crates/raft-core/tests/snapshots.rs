@@ -123,24 +123,30 @@ fn nothing_moves_while_a_snapshot_is_installed() {
     assert_eq!((after.commit, after.last, after.installing), (before.commit, before.last, None));
 }
 
+/// Three nodes led by n1, which was asked to send n3 a snapshot.
+fn with_a_snapshot_requested() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(n(1));
+    cluster.crash(n(3), 0);
+    cluster.propose(n(1), &["a", "b", "c"]);
+    cluster.settle();
+    cluster.compact(n(1), 0);
+    cluster.restart(n(3));
+    cluster.persist(n(3), usize::MAX);
+    cluster.advance(HEARTBEAT);
+    for kind in ["Heartbeat", "HeartbeatReply", "Append", "AppendRejected"] {
+        cluster.deliver_kind(kind);
+    }
+    assert_eq!(cluster.transfers(), [(n(1), n(3), false)]);
+    cluster
+}
+
 /// A driver that says that a snapshot arrived which the leader's log does not know of is not
 /// believed: the follower is asked again.
 #[test]
 fn a_snapshot_of_another_log_counts_as_not_arrived() {
     for strange in [at(99), Position::new(Term::new(7), Index::new(4)), at(1)] {
-        let mut cluster = Cluster::new(3);
-        cluster.elect(n(1));
-        cluster.crash(n(3), 0);
-        cluster.propose(n(1), &["a", "b", "c"]);
-        cluster.settle();
-        cluster.compact(n(1), 0);
-        cluster.restart(n(3));
-        cluster.persist(n(3), usize::MAX);
-        cluster.advance(HEARTBEAT);
-        for kind in ["Heartbeat", "HeartbeatReply", "Append", "AppendRejected"] {
-            cluster.deliver_kind(kind);
-        }
-        assert_eq!(cluster.transfers(), [(n(1), n(3), false)]);
+        let mut cluster = with_a_snapshot_requested();
         cluster.step(n(1), Input::SnapshotSent { to: n(3), arrived: Some(strange) });
         let status = cluster.status(n(1));
         let peer = status.peers.iter().find(|peer| peer.id == n(3)).expect("a member");
@@ -201,22 +207,9 @@ fn a_snapshot_may_take_the_place_of_the_apply_that_was_promised() {
     assert!(cluster.status(n(1)).handed_out >= promised.index, "no Apply will carry it");
 }
 
-/// Three nodes led by n1, which was asked to send n3 a snapshot. Nobody ever says what became of
-/// it: the network was shut down.
+/// Nobody ever says what became of the snapshot for n3: the network was shut down.
 fn with_a_snapshot_nobody_speaks_of() -> Cluster {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(n(1));
-    cluster.crash(n(3), 0);
-    cluster.propose(n(1), &["a", "b", "c"]);
-    cluster.settle();
-    cluster.compact(n(1), 0);
-    cluster.restart(n(3));
-    cluster.persist(n(3), usize::MAX);
-    cluster.advance(HEARTBEAT);
-    for kind in ["Heartbeat", "HeartbeatReply", "Append", "AppendRejected"] {
-        cluster.deliver_kind(kind);
-    }
-    assert_eq!(cluster.transfers(), [(n(1), n(3), false)]);
+    let mut cluster = with_a_snapshot_requested();
     cluster.nodes.get_mut(&n(1)).expect("it is up").transfers.clear();
     cluster.propose(n(1), &["d"]);
     cluster.settle();

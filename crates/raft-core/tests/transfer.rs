@@ -3,23 +3,13 @@
 
 use std::time::Duration;
 
-use raft_core::{
-    Body, Config, ConfigChange, Index, Message, Outcome, Position, Rejection, RoleKind, Term,
-};
+use raft_core::{Body, Config, ConfigChange, Index, Message, Outcome, Rejection, RoleKind, Term};
 
-use crate::cluster::{Cluster, ids, n, show};
+use crate::cluster::{Cluster, at, ids, message, n, show};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HEARTBEAT: Duration = Duration::from_millis(50);
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
-
-fn at(term: u64, index: u64) -> Position {
-    Position::new(Term::new(term), Index::new(index))
-}
-
-fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
-    Message { from: n(from), to: n(to), term: Term::new(term), body }
-}
 
 fn failed(leader: u64) -> Rejection {
     Rejection::TransferFailed { leader: Some(n(leader)) }

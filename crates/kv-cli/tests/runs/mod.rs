@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::fake::Fake;
+use crate::local::Local;
 
 /// Result of a run.
 #[derive(Debug)]
@@ -37,6 +38,16 @@ pub(crate) fn kv_cli(arguments: &[&str], input: &[u8]) -> Run {
 pub(crate) fn at(server: &Fake, arguments: &[&str]) -> Run {
     let endpoints = ["--endpoints", &server.address, "--timeout", "20s"];
     kv_cli(&[&endpoints, arguments].concat(), b"")
+}
+
+/// Runs one command against a real server, with this standard input.
+pub(crate) fn fed(server: &Local, arguments: &[&str], input: &str) -> Run {
+    let flags = ["--endpoints", &server.address, "--timeout", "20s"];
+    kv_cli(&[&flags, arguments].concat(), input.as_bytes())
+}
+
+pub(crate) fn run(server: &Local, arguments: &[&str]) -> Run {
+    fed(server, arguments, "")
 }
 
 pub(crate) fn parsed(run: &Run) -> Value {

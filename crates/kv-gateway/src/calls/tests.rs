@@ -11,6 +11,7 @@ use kv_proto::{
 };
 
 use super::*;
+use crate::node::stub_other_methods;
 use crate::{Answer, Connections, MemberConnection, Report, WatchCall};
 
 /// A node that fails with these errors in turn, and from then on with the last one.
@@ -25,16 +26,7 @@ impl Node for Failing {
     }
 
     fn submit(&self, _: Vec<()>) {}
-    fn report(&self, _: Caller, _: Answer<Report>) {}
-    fn confirm_read(&self, _: Caller, _: Answer<()>) {}
-
-    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
-        Ok(())
-    }
-
-    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
-        Ok(())
-    }
+    stub_other_methods!();
 }
 
 #[tokio::test]
@@ -107,16 +99,7 @@ impl Node for Follower {
         self.0.answer(responses, ());
     }
 
-    fn report(&self, _: Caller, _: Answer<Report>) {}
-    fn confirm_read(&self, _: Caller, _: Answer<()>) {}
-
-    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
-        Ok(())
-    }
-
-    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
-        Ok(())
-    }
+    stub_other_methods!();
 }
 
 /// Carries out a write at a [`Follower`]. No attempt times out before the test does.
@@ -126,7 +109,7 @@ async fn write_at_follower(led: Led, write: &Write<'_>) -> Result<RpcReply, RpcE
     tokio::select! {
         done = calls.write(write) => done.map(|(_, reply)| reply),
         () = calls.dispatcher().submit() => unreachable!(),
-        () = calls.dispatcher().deliver(arrivals.inboxes.remove(0).answers) => unreachable!(),
+        () = calls.dispatcher().deliver(arrivals.by_thread.remove(0).answers) => unreachable!(),
         () = sleep(Duration::from_secs(30)) => panic!("the write has no answer"),
     }
 }
@@ -155,12 +138,8 @@ fn start_leader(
     address
 }
 
-#[tokio::test]
-async fn a_renewal_leaves_a_silent_leader_and_is_repeated_until_it_has_an_answer() {
-    let renewed = || RpcReply::Lease(LeaseReply::Renewed { ttl_millis: Vec::new() });
-    let timed_out = RpcError::Timeout { waited_millis: 1, outcome: Outcome::Unknown };
-    let mut errors = vec![RpcError::LeadershipLost, timed_out, RpcError::LeadershipLost];
-    let next = start_leader(move |_| Some(errors.pop().map_or_else(|| Ok(renewed()), Err)));
+/// Starts a leader that never responds. Its first request makes the one at `next` its successor.
+fn led_by_silent_leader(next: String) -> Led {
     let led = Led::default();
     let elected = Arc::clone(&led);
     let silent = start_leader(move |_| {
@@ -168,6 +147,16 @@ async fn a_renewal_leaves_a_silent_leader_and_is_repeated_until_it_has_an_answer
         None
     });
     *led.lock().unwrap() = (2, silent);
+    led
+}
+
+#[tokio::test]
+async fn a_renewal_leaves_a_silent_leader_and_is_repeated_until_it_has_an_answer() {
+    let renewed = || RpcReply::Lease(LeaseReply::Renewed { ttl_millis: Vec::new() });
+    let timed_out = RpcError::Timeout { waited_millis: 1, outcome: Outcome::Unknown };
+    let mut errors = vec![RpcError::LeadershipLost, timed_out, RpcError::LeadershipLost];
+    let next = start_leader(move |_| Some(errors.pop().map_or_else(|| Ok(renewed()), Err)));
+    let led = led_by_silent_leader(next);
     let renew = Write::Lease(LeaseCommand::Renew { ids: Vec::new() });
     assert_eq!(write_at_follower(led, &renew).await, Ok(renewed()));
 }
@@ -180,13 +169,7 @@ async fn no_write_waits_for_a_silent_leader_once_its_successor_is_known() {
     for (command, right) in [(put, Ok(stored())), (without_identity, Err(RpcError::LeadershipLost))]
     {
         let next = start_leader(move |_| Some(Ok(stored())));
-        let led = Led::default();
-        let elected = Arc::clone(&led);
-        let silent = start_leader(move |_| {
-            *elected.lock().unwrap() = (3, next.clone());
-            None
-        });
-        *led.lock().unwrap() = (2, silent);
+        let led = led_by_silent_leader(next);
         assert_eq!(write_at_follower(led, &Write::Command(command)).await, right);
     }
 }
@@ -242,16 +225,7 @@ impl Node for Shaky {
         self.0.answer(responses, ());
     }
 
-    fn report(&self, _: Caller, _: Answer<Report>) {}
-    fn confirm_read(&self, _: Caller, _: Answer<()>) {}
-
-    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
-        Ok(())
-    }
-
-    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
-        Ok(())
-    }
+    stub_other_methods!();
 }
 
 #[tokio::test]
@@ -275,7 +249,7 @@ async fn a_write_keeps_the_id_of_its_first_attempt_until_it_ends_or_is_cancelled
     tokio::select! {
         () = test => {}
         () = calls.dispatcher().submit() => unreachable!(),
-        () = calls.dispatcher().deliver(arrivals.inboxes.remove(2).answers) => unreachable!(),
+        () = calls.dispatcher().deliver(arrivals.by_thread.remove(2).answers) => unreachable!(),
     }
     assert_eq!(*node.1.lock().unwrap(), [1, 1, 2]);
     assert!(!calls.state().write_ids.has_pending());

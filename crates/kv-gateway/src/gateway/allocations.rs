@@ -19,6 +19,7 @@ use super::*;
 use crate::etcd::messages::{
     Compare, PutRequest, RangeRequest, RequestOp, RequestOpRequest, TxnRequest,
 };
+use crate::node::stub_other_methods;
 use crate::{Answer, Report, WatchCall};
 
 const WARM_UP: u32 = 100;
@@ -58,16 +59,7 @@ impl Node for Leader {
         opt_out(|| self.0.answer(responses, ()));
     }
 
-    fn report(&self, _: Caller, _: Answer<Report>) {}
-    fn confirm_read(&self, _: Caller, _: Answer<()>) {}
-
-    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
-        Ok(())
-    }
-
-    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
-        Ok(())
-    }
+    stub_other_methods!();
 }
 
 /// Sends the request with this number, and waits for its success.
@@ -76,7 +68,7 @@ type Client = Box<dyn Fn(&mut TcpStream, u32) + Send>;
 /// Returns the allocations and their bytes for one request.
 fn count(version: HttpVersion, request: Client) -> [u64; 2] {
     let (connections, mut arrivals) = crate::connections(1);
-    let Inbox { events, answers } = arrivals.inboxes.remove(0);
+    let Inbox { events, answers } = arrivals.by_thread.remove(0);
     let head_timeout = Duration::from_mins(1);
     let settings = Settings {
         names: Vec::new(),

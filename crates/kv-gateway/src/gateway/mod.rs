@@ -58,7 +58,7 @@ pub struct Gateway {
 impl Gateway {
     /// Starts the threads, which serve `arrivals` with the answers of `node`.
     pub fn start(queues: Inboxes, node: impl Node, settings: Settings) -> io::Result<Self> {
-        let Inboxes { inboxes, relayed, connections } = queues;
+        let Inboxes { by_thread, relayed, connections } = queues;
         let (head_timeout, mut relayed) = (settings.head_timeout, Some(relayed));
         let (routes, memory) = (Routes::new(Arc::new(node), settings), Memory::default());
         let start = |(thread, Inbox { events, answers })| {
@@ -71,7 +71,7 @@ impl Gateway {
             let run = move || runtime.block_on(serve(events, head_timeout, &routes, &memory));
             std::thread::Builder::new().name(format!("gateway-{thread}")).spawn(run)
         };
-        let threads: io::Result<_> = inboxes.into_iter().enumerate().map(start).collect();
+        let threads: io::Result<_> = by_thread.into_iter().enumerate().map(start).collect();
         Ok(Self { threads: threads.inspect_err(|_| connections.stop())?, connections })
     }
 

@@ -4,16 +4,11 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_client::{Backup, BackupOptions, Client, Connection, Deadline, Options};
+use kv_client::{Backup, BackupOptions, Client, Connection, Deadline};
 use kv_proto::{BackupRequest, Consistency, Rpc, RpcResponse};
 use kv_store::snapshot::{Summary, Verifier};
 
 use crate::node::{Cluster, TIMEOUT};
-
-/// Returns a client that only knows node `id`.
-fn client_of(cluster: &Cluster, id: usize) -> Client {
-    Client::new([cluster.client_address(id)], Options { timeout: TIMEOUT }).unwrap()
-}
 
 fn begin(client: &Client) -> Backup {
     client.backup(BackupOptions::default()).unwrap()
@@ -45,7 +40,7 @@ fn a_backup_from_any_node_has_every_write_that_was_acknowledged_before() {
     for round in 0..3_u64 {
         for id in 1..=3 {
             let revision = writer.put(b"round", &round.to_le_bytes()).unwrap().header.revision;
-            let summary = fetch(begin(&client_of(&cluster, id)));
+            let summary = fetch(begin(&cluster.client_of(id)));
             assert!(summary.revision >= revision.get(), "node {id}: {summary:?}");
         }
     }
@@ -66,7 +61,7 @@ fn a_backup_is_of_one_moment_while_writes_go_on() {
             }
             count
         });
-        let reader = client_of(&cluster, 1);
+        let reader = cluster.client_of(1);
         let summaries: Vec<Summary> = (0..5).map(|_| fetch(begin(&reader))).collect();
         is_over.store(true, Ordering::Relaxed);
         (under_load.join().unwrap(), summaries)
@@ -108,7 +103,7 @@ fn processor_time_of_backups(pid: u32) -> Duration {
 fn all_backups_together_use_at_most_half_of_a_processor() {
     let cluster = Cluster::start(1);
     fill(&mut cluster.client(), 2_000);
-    let client = client_of(&cluster, 1);
+    let client = cluster.client_of(1);
     let (before, began) = (processor_time_of_backups(cluster.pid(1)), Instant::now());
     let worked = || processor_time_of_backups(cluster.pid(1)).saturating_sub(before);
     let is_enough = || worked() > Duration::from_millis(300);
@@ -131,7 +126,7 @@ fn all_backups_together_use_at_most_half_of_a_processor() {
 fn an_isolated_node_is_only_backed_up_with_stale_consistency() {
     let mut cluster = Cluster::start(3);
     let revision = cluster.client().put(b"a", b"1").unwrap().header.revision;
-    let survivor = client_of(&cluster, 1);
+    let survivor = cluster.client_of(1);
     fetch(begin(&survivor));
     cluster.kill(2);
     cluster.kill(3);

@@ -3,10 +3,9 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use kv_client::{Client, Options};
 use kv_proto::{Consistency, MemberCommand, Range};
 
-use crate::node::{Cluster, TIMEOUT, free_ports, refused, run, server, wait_for};
+use crate::node::{Cluster, free_ports, refused, run, server, wait_for};
 
 /// Returns the command of the machine `at`, without the flags that say which member it is.
 fn machine(cluster: &Cluster, at: usize) -> Command {
@@ -32,12 +31,8 @@ fn joiner(cluster: &Cluster, at: usize, flags: &[&str]) -> Command {
     command
 }
 
-fn client_of(cluster: &Cluster, at: usize) -> Client {
-    Client::new([cluster.client_address(at)], Options { timeout: TIMEOUT }).unwrap()
-}
-
 fn wait_for_voters(cluster: &Cluster, voters: &[u64]) {
-    let mut client = client_of(cluster, 1);
+    let mut client = cluster.client_of(1);
     wait_for("the voters", || (client.membership().ok()?.reply.voters == voters).then_some(()));
 }
 
@@ -46,7 +41,7 @@ fn assert_follows(cluster: &Cluster, at: usize) {
     let revision = cluster.client().put(b"key", b"value").unwrap().header.revision;
     let mut range = Range::key(b"key");
     range.options.consistency = Consistency::Stale;
-    let mut client = client_of(cluster, at);
+    let mut client = cluster.client_of(at);
     wait_for("the write", || {
         (client.range(&range).ok()?.header.revision >= revision).then_some(())
     });
@@ -149,7 +144,7 @@ fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
     }
     assert_follows(&cluster, 1);
     wait_for("the new address to be recorded", || {
-        let records = client_of(&cluster, 1).membership().ok()?.reply.records.0;
+        let records = cluster.client_of(1).membership().ok()?.reply.records.0;
         (records.get(&1)?.raft_address == cluster.raft_address(1)).then_some(())
     });
 
@@ -157,7 +152,7 @@ fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
     let (_, out, err) = run(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data(1)));
     assert!(out.contains(&format!("--bind {} ", cluster.raft_address(1))), "{out}{err}");
     cluster.restart_as(1, machine(&cluster, 1));
-    assert!(client_of(&cluster, 1).get(b"key").unwrap().reply.is_some());
+    assert!(cluster.client_of(1).get(b"key").unwrap().reply.is_some());
 }
 
 #[test]
@@ -171,7 +166,7 @@ fn a_removed_node_stops_although_only_one_other_node_can_tell_it() {
     cluster.stop(3);
     remove(&cluster, 3, &[1, 2]);
     wait_for("node 2 to know it", || {
-        (client_of(&cluster, 2).membership().ok()?.reply.voters == [1, 2]).then_some(())
+        (cluster.client_of(2).membership().ok()?.reply.voters == [1, 2]).then_some(())
     });
     cluster.kill(1);
     let (_, said) = refused(&mut machine(&cluster, 3));

@@ -8,7 +8,7 @@ use kv_proto::Outcome;
 
 use crate::node::{Cluster, TIMEOUT, wait_for};
 
-fn key(number: u32) -> Vec<u8> {
+pub(crate) fn key(number: u32) -> Vec<u8> {
     format!("key-{number:05}").into_bytes()
 }
 

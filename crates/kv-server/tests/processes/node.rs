@@ -174,6 +174,11 @@ impl Cluster {
         self.client_with_timeout(TIMEOUT)
     }
 
+    /// Returns a client that only knows node `id`.
+    pub(crate) fn client_of(&self, id: usize) -> Client {
+        Client::new([self.client_address(id)], Options { timeout: TIMEOUT }).unwrap()
+    }
+
     pub(crate) fn client_with_timeout(&self, timeout: Duration) -> Client {
         let addresses = (1..=self.nodes.len()).map(|id| self.client_address(id));
         let options = Options { timeout };

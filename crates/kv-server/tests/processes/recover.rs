@@ -22,11 +22,6 @@ fn start(said: &str, client_address: &str) -> Child {
     ready(server().args(words).args(["--client-bind", client_address])).0
 }
 
-/// Returns a client of node 3.
-fn client_of(cluster: &Cluster) -> Client {
-    Client::new([cluster.client_address(3)], Options { timeout: TIMEOUT }).unwrap()
-}
-
 /// Returns a cluster that has lost two of three nodes. The third has every acknowledged write.
 fn survivor() -> Cluster {
     let mut cluster = Cluster::start(3);
@@ -57,7 +52,7 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     assert!(!dir.join("peers").exists(), "the new cluster has met nobody");
 
     let mut child = start(&out, &cluster.client_address(3));
-    let mut client = client_of(&cluster);
+    let mut client = cluster.client_of(3);
     let found = client.get(b"last").unwrap().reply.map(|kv| kv.value.to_vec());
     assert_eq!(found.as_deref(), Some(b"acknowledged by node 3".as_slice()));
     let first = client.put(b"new", b"life").unwrap().header.revision;
@@ -69,7 +64,7 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     assert!(dir.join("before-recovery-2").join("meta").exists());
     let mut child = start(&out, &cluster.client_address(3));
     // The client from before refuses another cluster at the same address.
-    let mut client = client_of(&cluster);
+    let mut client = cluster.client_of(3);
     let found = client.get(b"new").unwrap();
     assert!(found.reply.is_some());
     // No revision exists in both clusters after the recovery.
@@ -83,7 +78,7 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     let mut child = start(&out, &cluster.client_address(3));
-    let third = client_of(&cluster).put(b"new", b"once more").unwrap().header.revision;
+    let third = cluster.client_of(3).put(b"new", b"once more").unwrap().header.revision;
     assert_eq!(third.get(), second.get() + 1001);
     terminate(&mut child, "-TERM");
 }
@@ -122,7 +117,7 @@ fn the_intact_part_of_a_damaged_survivor_is_recovered() {
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     assert!(out.contains("after the damage is lost") && out.contains("00000001.log"), "{out}");
     let mut child = start(&out, &cluster.client_address(3));
-    client_of(&cluster).put(b"new", b"life").unwrap();
+    cluster.client_of(3).put(b"new", b"life").unwrap();
     terminate(&mut child, "-TERM");
 }
 

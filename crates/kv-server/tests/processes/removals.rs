@@ -1,12 +1,12 @@
 //! A removal is reported when it is final, or it is rejected with its reason.
 
-use kv_client::{Client, Error, Options};
+use kv_client::Error;
 use kv_gateway::etcd::messages::{MemberRemoveRequest, MemberRemoveResponse};
 use kv_proto::{MemberCommand, Outcome};
 
 use crate::cli::{command, kv_cli};
 use crate::etcd::client::{Client as EtcdClient, Failure};
-use crate::node::{Cluster, TIMEOUT, run, wait_for};
+use crate::node::{Cluster, run, wait_for};
 
 /// An election on a busy machine would leave the outcome of a removal unknown.
 const PATIENT: [&str; 2] = ["--election-timeout-min=2s", "--election-timeout-max=3s"];
@@ -16,12 +16,8 @@ fn lead(cluster: &Cluster, id: u64) {
     wait_for("the transfer", || cluster.client().transfer_leadership(Some(id)).ok());
 }
 
-fn client_of(cluster: &Cluster, id: usize) -> Client {
-    Client::new([cluster.client_address(id)], Options { timeout: TIMEOUT }).unwrap()
-}
-
 fn remove(cluster: &Cluster, through: usize, id: u64) -> Result<(), Error> {
-    client_of(cluster, through).change_members(MemberCommand::Remove { id }).map(drop)
+    cluster.client_of(through).change_members(MemberCommand::Remove { id }).map(drop)
 }
 
 fn remove_as_etcd(cluster: &Cluster, through: usize, id: u64) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_client::{Client, Error, Options};
 use kv_proto::{Range, Revision, Role};
 
-use crate::crashes::put_surely;
+use crate::crashes::{key, put_surely};
 use crate::node::{Cluster, refused, wait_for};
 
 /// Flags for a short log in small files.
@@ -36,10 +36,6 @@ pub(crate) fn incompressible(number: u32, length: usize) -> Vec<u8> {
     }
     bytes.truncate(length);
     bytes
-}
-
-fn key(number: u32) -> Vec<u8> {
-    format!("key-{number:05}").into_bytes()
 }
 
 /// Writes `first..last`, all of which must be acknowledged.

@@ -74,6 +74,14 @@ pub(crate) fn n(id: u64) -> NodeId {
     NodeId::new(id)
 }
 
+pub(crate) fn at(term: u64, index: u64) -> Position {
+    Position::new(Term::new(term), Index::new(index))
+}
+
+pub(crate) fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
+    Message { from: n(from), to: n(to), term: Term::new(term), body }
+}
+
 /// Making clusters.
 impl Cluster {
     /// Nodes 1 to `size`, all started on empty disks.
