@@ -26,7 +26,9 @@ pub(super) fn explore(campaign: &Campaign) -> bool {
     show(&figures(&summary, campaign.jobs));
     let Some((seed, violation)) = summary.failure else {
         let unreached = summary.unreached();
-        unreached.iter().for_each(|path| show(&format!("never reached: {path}")));
+        for path in &unreached {
+            show(&format!("never reached: {path}"));
+        }
         return unreached.is_empty() || summary.runs < ENOUGH_SEEDS;
     };
     show(&format!("\nseed {seed} breaks a rule: {violation}\n\nall of it:"));

@@ -83,8 +83,11 @@ impl Passwords {
 
     /// Queues a job. Returns its response if the queue is full.
     pub fn push(&mut self, job: PasswordJob) -> Option<Reply> {
-        let name = if let PasswordWork::Login { user, .. } = &job.work { user } else { "" };
-        let rejected = self.queue.push(job.address().map(source), &name.to_owned(), job).err()?;
+        let name = match &job.work {
+            PasswordWork::Login { user, .. } => user.clone(),
+            PasswordWork::Hash(_) => String::new(),
+        };
+        let rejected = self.queue.push(job.address().map(source), &name, job).err()?;
         Some(Reply::failed(rejected.request_id, RpcError::Busy))
     }
 
