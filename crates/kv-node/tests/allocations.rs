@@ -34,7 +34,7 @@ const PUTS: u64 = 1024;
 /// 16.
 ///
 /// They are: a batch of requests and each command; the proposed batch, and the requests that wait
-/// for it; the metadata of a record; the answers of a batch. On a follower: the parts of the
+/// for it; the metadata of a record; the responses of a batch. On a follower: the parts of the
 /// message, and again each command.
 const STAGES: [(&str, u64, u64); 9] = [
     ("leader: request", 2064, 1232),
@@ -76,7 +76,7 @@ fn the_allocations_of_a_put_stay_within_their_limits() {
 /// Three nodes; the first one leads.
 struct Cluster {
     nodes: [Node; 3],
-    /// Frames under way, with their receivers.
+    /// Frames in transit, with their receivers.
     network: VecDeque<(usize, Vec<u8>)>,
     /// The memory of received frames, which is reused as in a connection.
     read: Vec<Vec<u8>>,
@@ -228,7 +228,7 @@ impl Cluster {
         }
     }
 
-    /// Applies entries and collects the answers, like the apply thread.
+    /// Applies entries and collects the responses, like the apply thread.
     fn apply(
         &mut self,
         at: usize,
@@ -250,7 +250,7 @@ impl Cluster {
         replies
     }
 
-    /// Sends the answers, like the thread that serves clients.
+    /// Sends the responses, like the thread that serves clients.
     fn answer(&mut self, replies: Vec<Reply>) {
         for Reply { request_id, result } in replies {
             let (header, reply) = result.expect("every put is done");

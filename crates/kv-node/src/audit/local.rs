@@ -116,7 +116,7 @@ impl AuditLog {
             Query::Backup(_) => ("backup", None),
             Query::Auth(_) => ("auth", None),
             Query::Status(_) | Query::Health(_) => ("status", None),
-            // `kv-cli status` asks for every user, and does without the answer.
+            // `kv-cli status` asks for every user, and does without the response.
             Query::Digests(_) => return,
             _ => ("administration", None),
         };

@@ -130,7 +130,7 @@ impl Passwords {
     }
 
     /// Runs only when the throttle allows it. If a remembered password were accepted sooner, the
-    /// lack of a quick answer would reveal a wrong guess at no cost.
+    /// lack of a quick response would reveal a wrong guess at no cost.
     fn check(&mut self, auth: &Auth, user: &str, password: &str) -> Option<Principal> {
         let known = auth.user(user).and_then(|(principal, hash)| Some((principal, hash?.expose())));
         let (principal, hash) = known.unwrap_or((Principal::Invalid, DECOY));

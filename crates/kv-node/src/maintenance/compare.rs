@@ -91,7 +91,7 @@ mod tests {
     }
 
     /// A node whose state was replaced must become free of suspicion, and so must the nodes that
-    /// had found the difference. A missing answer proves nothing.
+    /// had found the difference. A missing response proves nothing.
     #[test]
     fn a_difference_stays_known_until_the_states_are_equal_again() {
         let one = Some(differs_from(&[3], false));

@@ -1,4 +1,4 @@
-//! Answers without a result: refusals, redirects to the leader, timeouts, and the status of the
+//! Responses without a result: rejections, redirects to the leader, timeouts, and the status of the
 //! node.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use raft_node::{RequestError, replica};
 
 use super::MemberAddresses;
 
-/// Returns the answer of node `own` to a request that has failed.
+/// Returns the response of node `own` to a request that has failed.
 pub(super) fn explain(own: NodeId, addresses: &MemberAddresses, why: RequestError) -> RpcError {
     match why {
         RequestError::Rejected(why) => rejected(addresses, why),
@@ -28,7 +28,7 @@ pub(super) fn explain(own: NodeId, addresses: &MemberAddresses, why: RequestErro
     }
 }
 
-/// Returns the answer to a read that has failed after consensus: it has timed out.
+/// Returns the response to a read that has failed after consensus: it has timed out.
 pub fn read_error(why: &RequestError) -> RpcError {
     let waited = match why {
         RequestError::TimedOut { waited, .. } => *waited,
@@ -37,7 +37,7 @@ pub fn read_error(why: &RequestError) -> RpcError {
     timed_out(waited, Outcome::NotApplied)
 }
 
-/// Returns the answer to a request that the core has refused.
+/// Returns the response to a request that the core has rejected.
 fn rejected(addresses: &MemberAddresses, why: Rejection) -> RpcError {
     match why {
         // The client should try again: another node will probably lead soon.

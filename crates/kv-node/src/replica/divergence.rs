@@ -44,7 +44,7 @@ impl Divergence {
         self.difference.as_ref().filter(|it| it.is_outvoted).map(|it| it.index)
     }
 
-    /// Refuses an operation that needs a correct state. A backup of the local state is
+    /// Rejects an operation that needs a correct state. A backup of the local state is
     /// allowed, so that a corrupt state can be examined.
     pub(crate) fn check(&self, call: &Call) -> Result<(), RpcError> {
         let Some(index) = self.corrupt_at() else { return Ok(()) };

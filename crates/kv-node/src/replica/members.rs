@@ -1,10 +1,10 @@
-//! Changes of the members: what the leader does next, and what it refuses.
+//! Changes of the members: what the leader does next, and what it rejects.
 //!
 //! The store [records](MemberRecords) what is wanted of each member that was added or removed. The
 //! leader compares this with the configuration, and takes one step at a time:
 //!
 //! 1. A new member follows as a learner first. It gets a vote when it has caught up: `raft-core`
-//!    refuses that earlier.
+//!    rejects that earlier.
 //! 2. A member that replaces another one takes over its vote in one step, so there is never one
 //!    voter less, nor one more.
 //!    If another node has taken that place first, the replacement was given up, and is removed.
@@ -28,7 +28,7 @@ use raft_node::replica::{NodeStatus, check_majority_without, replacement};
 
 use crate::members::Members;
 
-/// The time between two attempts to take a step. An earlier one may be under way, or a new member
+/// The time between two attempts to take a step. An earlier one may be in progress, or a new member
 /// may be behind.
 const PAUSE: Duration = Duration::from_millis(100);
 

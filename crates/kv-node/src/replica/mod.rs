@@ -1,11 +1,11 @@
-//! The store's part in the event loop of its node, without I/O: which requests a node refuses, how
+//! The store's part in the event loop of its node, without I/O: which requests a node rejects, how
 //! it words a failure, and what a leader proposes by itself.
 //!
 //! [`raft_node::replica`] has the replica, its events and its effects. A simulator runs all of it
 //! on simulated clocks, disks and networks.
 //!
 //! Reading order: this file connects the parts; `request` has the requests; `answers` has the
-//! answers that are not results; `divergence` restricts a node with a corrupt state;
+//! responses that are not results; `divergence` restricts a node with a corrupt state;
 //! `cluster_commands` raises the feature level; `members` changes the members, and
 //! `member_addresses` knows where they are; `ticks` counts the time that ends leases, and
 //! `lease_commands` completes their grants; `full_disk` says which commands a full disk accepts.

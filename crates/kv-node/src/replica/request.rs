@@ -23,7 +23,7 @@ pub struct RequestId {
     /// The number of the connection. It is never reused.
     pub connection: u64,
     pub request: u64,
-    /// The most memory that the answer can take, in bytes. It is reserved until the answer is sent.
+    /// The most memory that the response can take, in bytes. It stays reserved until it is sent.
     pub most_reply_bytes: usize,
     /// When it arrived, in nanoseconds since the start of the thread that serves clients.
     pub arrived_nanos: u64,

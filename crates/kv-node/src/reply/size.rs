@@ -7,16 +7,16 @@ use kv_proto::{
     Range, Rpc, RpcReply, RpcResult, Transaction, TransactionReply, Write,
 };
 
-/// The size of an answer without its keys and values: an estimate, rather too high.
+/// The size of a response without its keys and values: an estimate, rather too high.
 const REPLY_BYTES: usize = 256;
 
 /// The same for each pair in it.
 const PAIR_BYTES: usize = 128;
 
-/// The largest answer that the store keeps for copies of a write, with its pairs.
+/// The largest response that the store keeps for copies of a write, with its pairs.
 const KEPT_ANSWER_BYTES: usize = 8 << 10;
 
-/// Returns the memory of an answer that is not encoded, as if it shared no value with others.
+/// Returns the memory of a response that is not encoded, as if it shared no value with others.
 pub fn reply_bytes(result: &RpcResult) -> usize {
     let all = |pairs: &[KeyValue]| pairs.iter().map(pair_bytes).sum();
     let content = match result {
@@ -99,7 +99,7 @@ pub(crate) fn of_call(call: &Rpc<'_>, limits: &Limits) -> usize {
         }
 }
 
-/// The largest possible memory of the pairs in an answer.
+/// The largest possible memory of the pairs in a response.
 struct Most<'a>(&'a Limits);
 
 impl Most<'_> {

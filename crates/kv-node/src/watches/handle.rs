@@ -23,7 +23,7 @@ pub enum ClientId {
 /// What a client wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchCall {
-    /// Begins a watch. The first answer is [`SharedReply::Created`], unless the watch is refused;
+    /// Begins a watch. The first reply is [`SharedReply::Created`], unless the watch is rejected;
     /// the last one is [`SharedReply::Ended`]. It ends if the principal loses the right to it.
     Create(Watch, Principal),
     /// Asks for [`SharedReply::Progress`].
@@ -32,19 +32,19 @@ pub enum WatchCall {
     Cancel,
 }
 
-/// One answer to a watch.
+/// One reply to a watch.
 #[derive(Debug)]
 pub struct Answer {
     /// The client's number for the watch.
     pub id: u64,
-    /// Origin of the answer, and the revision up to which the watch has reported all changes.
+    /// Origin of the reply, and the revision up to which the watch has reported all changes.
     pub header: Header,
     pub reply: SharedReply,
-    /// Must be dropped when the client has the answer.
+    /// Must be dropped when the client has the reply.
     pub unfetched: Unfetched,
 }
 
-/// Takes the answers for one client. Must not block.
+/// Takes the replies for one client. Must not block.
 pub type Outlet = Box<dyn Fn(Answer) + Send>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,7 +93,7 @@ pub(super) enum Message {
     },
     /// The client has left.
     Close(ClientId),
-    /// The client has fetched answers and has room for more.
+    /// The client has fetched replies and has room for more.
     HasRoom(ClientId),
     /// The state is complete, so watches may begin.
     Open,
@@ -113,12 +113,12 @@ pub(super) enum Message {
 }
 
 impl Watches {
-    /// Returns a handle that refuses every watch, for a store without a file.
+    /// Returns a handle that rejects every watch, for a store without a file.
     pub fn none() -> Self {
         Self { messages: unbounded().0, signal: Arc::default() }
     }
 
-    /// Carries out a call about the watch that has the number `id` at this client. Answers go to
+    /// Carries out a call about the watch that has the number `id` at this client. Replies go to
     /// `outlet`, or to that of an earlier call of the same client.
     pub fn call(&self, client: ClientId, id: u64, call: WatchCall, outlet: Outlet) {
         let message = Message::Call { client, id, call, outlet };
@@ -127,7 +127,7 @@ impl Watches {
         }
     }
 
-    /// Ends all watches of a client, without an answer.
+    /// Ends all watches of a client, without a reply.
     pub fn close(&self, client: ClientId) {
         self.send(Message::Close(client));
     }
@@ -164,7 +164,7 @@ impl Watches {
         self.send(Message::Settings(settings));
     }
 
-    /// Ends all watches with this error, and refuses new ones. `None` allows them again.
+    /// Ends all watches with this error, and rejects new ones. `None` allows them again.
     pub fn refuse_all(&self, why: Option<RpcError>) {
         self.send(Message::RefuseAll(why));
     }

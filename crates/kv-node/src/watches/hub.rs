@@ -30,17 +30,17 @@ pub(super) const STEP_BYTES: usize = 256 << 10;
 /// A watch joins a scan that is at most this many changes behind it, instead of beginning one.
 const SHARED_CHANGES: u64 = 50_000;
 
-/// An answer has no further revision beyond this size.
+/// A reply has no further revision beyond this size.
 const ANSWER_BYTES: usize = 64 << 10;
 
-/// An answer has no further event beyond this size.
+/// A reply has no further event beyond this size.
 const MAX_REVISION_BYTES: usize = 1 << 20;
 
 /// The state of all watches. A thread passes messages to it, and calls
 /// [`advance`](Self::advance).
 pub(super) struct Hub {
     feed: Feed,
-    /// The header of every answer, without its revision and term.
+    /// The header of every reply, without its revision and term.
     identity: Header,
     signal: Arc<Signal>,
     clients: HashMap<ClientId, Client>,
@@ -346,7 +346,7 @@ impl Hub {
         let watch = self.clients.get(&client).and_then(|client| client.watches.get(&id));
         let Some(id) = watch else { return };
         let Some(watch) = self.watches.get_mut(id) else { return };
-        // A client that asks again before the answer gets one answer.
+        // A client that asks again before the reply gets one reply.
         if watch.asked.replace(current).is_none() {
             self.asked.push(*id);
         }
@@ -721,7 +721,7 @@ impl Hub {
     }
 }
 
-/// The size of an answer without events.
+/// The size of a reply without events.
 const PROGRESS_BYTES: usize = 64;
 
 /// Checks the limits of a new watch.
@@ -745,7 +745,7 @@ fn may_create(
     Ok(())
 }
 
-/// Takes the events of the next answer. Returns them with their size. A revision is divided only if
+/// Takes the events of the next reply. Returns them with their size. A revision is divided only if
 /// it is large.
 fn next_events<'a>(
     found: &mut Peekable<impl Iterator<Item = &'a Found>>,
@@ -766,7 +766,7 @@ fn next_events<'a>(
 }
 
 impl Client {
-    /// Sends an answer. Its events take `bytes`; answers without any are few.
+    /// Sends a reply. Its events take `bytes`; replies without any are few.
     fn send(&self, id: u64, header: Header, reply: SharedReply, bytes: usize) {
         let unfetched = if bytes > 0 { self.window.add(bytes) } else { Unfetched::none() };
         (self.outlet)(Answer { id, header, reply, unfetched });

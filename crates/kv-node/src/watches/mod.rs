@@ -1,7 +1,7 @@
 //! Watches: one thread reports the changes of the store to all clients that watch them.
 //!
 //! ```text
-//!   apply thread -- "entries are applied" --> Hub -- answers --> clients, gateway
+//!   apply thread -- "entries are applied" --> Hub -- replies --> clients, gateway
 //!        ^                                   |  ^
 //!        `-- which changes have these keys? -+  | what is not in memory,
 //!                                            v  | read from the state file

@@ -42,13 +42,13 @@ impl Window {
         Self { client, unfetched_bytes, all_bytes, is_awaited, messages }
     }
 
-    /// Returns the current size of the window. An answer may exceed it.
+    /// Returns the current size of the window. A reply may exceed it.
     pub(super) fn size_bytes(&self) -> usize {
         let free_bytes = SHARED_BYTES.saturating_sub(self.all_bytes.load(Ordering::Relaxed));
         MIN_WINDOW_BYTES.max(free_bytes / PARTS)
     }
 
-    /// Returns whether another answer may be sent. If not, [`Message::HasRoom`] comes later.
+    /// Returns whether another reply may be sent. If not, [`Message::HasRoom`] comes later.
     pub(super) fn has_room(&self) -> bool {
         let has_room = || self.unfetched_bytes.load(Ordering::SeqCst) < self.size_bytes();
         if has_room() {
@@ -59,7 +59,7 @@ impl Window {
         has_room()
     }
 
-    /// Counts an answer of this size.
+    /// Counts a reply of this size.
     pub(super) fn add(self: &Arc<Self>, bytes: usize) -> Unfetched {
         self.unfetched_bytes.fetch_add(bytes, Ordering::SeqCst);
         self.all_bytes.fetch_add(bytes, Ordering::Relaxed);

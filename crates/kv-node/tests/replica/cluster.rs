@@ -34,7 +34,7 @@ pub(crate) const KEEP: LogRetention = LogRetention { entries: 100, bytes: 1 << 2
 pub(crate) struct Cluster {
     now: Time,
     nodes: BTreeMap<u64, Node>,
-    /// Messages under way, in the order of sending.
+    /// Messages in transit, in the order of sending.
     network: VecDeque<Message>,
     cut_off: BTreeSet<u64>,
     are_entries_lost: bool,
@@ -126,7 +126,7 @@ impl Cluster {
         self.nodes[&node].cut.map(Index::get)
     }
 
-    /// Changes leases for a client that ignores the answer, without ending the iteration.
+    /// Changes leases for a client that ignores the response, without ending the iteration.
     pub(crate) fn change_leases_later(&mut self, node: u64, request: u64, command: LeaseCommand) {
         self.request(node, request, TIMEOUT, Call::Write(enclose(&Write::Lease(command)).into()));
     }
@@ -149,7 +149,7 @@ impl Cluster {
         self.request(node, request, TIMEOUT, Call::Write(command.into()));
     }
 
-    /// Traces a put for a client that ignores the answer, without ending the iteration.
+    /// Traces a put for a client that ignores the response, without ending the iteration.
     pub(crate) fn trace_later(&mut self, node: u64, request: u64) {
         let call = Call::Trace(encode("traced", ""), Query::Trace(Index::ZERO, Vec::new()));
         self.request(node, request, TIMEOUT, call);
@@ -216,7 +216,7 @@ impl Cluster {
         self.event(node, Event::Requests(vec![Request { waiter: request_id, timeout, call }]));
     }
 
-    /// Returns the answer to a request, which must exist.
+    /// Returns the response to a request, which must exist.
     pub(crate) fn answer(&self, node: u64, request: u64) -> Result<Answer, RpcError> {
         let answer = self.nodes[&node].answers.get(&request);
         answer.unwrap_or_else(|| panic!("request {request} was not answered")).clone()

@@ -125,7 +125,7 @@ fn a_follower_without_space_for_its_state_file_accepts_commands_up_to_its_budget
     assert_eq!(number(&cluster, 2), Some(40));
 }
 
-/// If such a node refused all commands, it could be too far behind later: when the disks of the
+/// If such a node rejected all commands, it could be too far behind later: when the disks of the
 /// others are full as well and their leader fails, the next leader needs this node for a majority
 /// to serve reads.
 #[test]
@@ -199,7 +199,7 @@ fn a_few_commands_of_an_earlier_term_are_accepted_so_that_a_new_leader_serves_re
 
 /// A node with a full disk is seven large commands behind when the leader fails, and the next
 /// leader sends them. The disk is also slow, so unacknowledged commands are sent again. If each
-/// repetition used up budget, the node would refuse the remaining ones, and the new leader could
+/// repetition used up budget, the node would reject the remaining ones, and the new leader could
 /// serve no reads.
 #[test]
 fn repeated_commands_do_not_use_up_the_budget_again() {
@@ -224,7 +224,7 @@ fn repeated_commands_do_not_use_up_the_budget_again() {
 }
 
 /// A leader may accept a command before its first entry has reached the others, and then send both
-/// in one message. If nodes with little space refused the whole message, the leader could not
+/// in one message. If nodes with little space rejected the whole message, the leader could not
 /// commit an entry of its own term, and could serve no reads.
 #[test]
 fn nodes_with_little_space_accept_the_first_entry_of_a_leader_before_a_refused_command() {

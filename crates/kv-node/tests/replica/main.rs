@@ -167,7 +167,7 @@ fn a_stopping_node_finishes_requests_under_way_and_refuses_new_ones() {
     assert!(cluster.has_stopped(1));
 }
 
-/// Without other nodes, the write cannot be committed. It still gets an answer, with an unknown
+/// Without other nodes, the write cannot be committed. It still gets a response, with an unknown
 /// outcome.
 #[test]
 fn a_stopping_node_answers_all_requests_after_a_time_limit() {

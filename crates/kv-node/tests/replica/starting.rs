@@ -90,7 +90,7 @@ fn a_node_that_has_lost_its_majority_does_not_campaign() {
     assert_eq!(cluster.role(3), RoleKind::Follower, "its turn is over");
 }
 
-/// The node campaigns before it gets the leader's heartbeat, and the others refuse their votes.
+/// The node campaigns before it gets the leader's heartbeat, and the others deny their votes.
 #[test]
 fn a_node_that_starts_in_a_cluster_with_a_leader_does_not_disturb_it() {
     for node in [1, 3] {
