@@ -30,18 +30,10 @@ pub trait Node: Send + Sync + 'static {
     /// A request that the node has admitted.
     type Request: Send;
 
-    /// Admits a request, like that of a native client.
-    ///
-    /// # Errors
-    ///
-    /// The response to the request, if it is rejected.
+    /// Admits a request, like that of a native client. An error is the response to the request.
     fn admit(&self, caller: Caller, request: RpcRequest<'_>) -> Result<Self::Request, RpcError>;
 
     /// Admits an action that the gateway executes by itself.
-    ///
-    /// # Errors
-    ///
-    /// See [`admit`](Self::admit).
     fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError>;
 
     /// Tells the audit log about an operation that the gateway has executed or denied by itself.
@@ -57,10 +49,6 @@ pub trait Node: Send + Sync + 'static {
     fn submit(&self, requests: Vec<Self::Request>);
 
     /// Creates, queries or cancels the watches of a stream.
-    ///
-    /// # Errors
-    ///
-    /// See [`admit`](Self::admit).
     fn watch(&self, caller: Caller, stream: u64, call: WatchCall) -> Result<(), RpcError>;
 
     /// Returns the node's metrics. The request must pass through the same threads as any other, so
