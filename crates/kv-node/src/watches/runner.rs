@@ -92,7 +92,7 @@ impl WatchRunner {
     }
 
     /// Handles the messages, and reports the next changes. Returns false once the watches have
-    /// [ended](Watches::end_all). After an error the node must stop; until then, steps reject calls.
+    /// [ended](Watches::end_all). After an error the node must stop; until then, it rejects calls.
     pub fn step(&mut self, now: Time) -> Result<bool, StoreError> {
         let Self { hub, gate, inbox, first, .. } = self;
         for message in first.take().into_iter().chain(inbox.try_iter().take(MESSAGES_TOGETHER)) {

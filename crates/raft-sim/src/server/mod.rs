@@ -1,9 +1,9 @@
 //! Whole clusters of servers on one thread from one seed: what a client of the real server is told.
 //!
 //! Each node is the real `kv-node`, entered through [`admit`](kv_node::admission::admit), with the
-//! real log ([`LogWork`](raft_storage::LogWork)) and the real store on one simulated disk, which can
-//! be full. What a server has threads and sockets for is a step or a message here. Thresholds are
-//! so small that a few keys reach every path; [`campaign::PATHS`] lists them.
+//! real log ([`LogWork`](raft_storage::LogWork)) and the real store on one simulated disk, which
+//! can be full. What a server has threads and sockets for is a step or a message here. Thresholds
+//! are so small that a few keys reach every path; [`campaign::PATHS`] lists them.
 //!
 //! ```text
 //! cargo xtask sim --server                 two hundred seeds, until one breaks a rule
@@ -44,8 +44,8 @@
 //! `applying` schedule their parts, which get their time and queues from `host`; `snapshots` is how
 //! they send each other their state. `clients` send the requests of `asked` and `read` through the
 //! `entrance`, as `workload`, `sessions` and `users` choose them; `operator` changes the members;
-//! `verdicts`, `ledger` and `recovery` judge; `faults` is what goes wrong, and [`Mistake`] what could
-//! be done wrong. [`campaign`] runs many seeds.
+//! `verdicts`, `ledger` and `recovery` judge; `faults` is what goes wrong, and [`Mistake`] what
+//! could be done wrong. [`campaign`] runs many seeds.
 //!
 //! What it does not do: sockets, backups, the files of the audit log, and the threads themselves.
 //! The writer of a store has a thread,

@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// Wakes a thread `after` this time, and about `lateness` later, unless it wakes by then anyway.
+    /// Wakes a thread `after` this time, and about `lateness` later, unless it wakes by then.
     pub(super) fn set_alarm(
         &mut self,
         at: usize,

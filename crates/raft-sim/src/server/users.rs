@@ -138,7 +138,7 @@ impl World {
         Ok(Some((client(user, principal), Some((user, token.password)))))
     }
 
-    /// Returns a user as if it had logged in a moment ago, for requests that must not wait for that.
+    /// Returns a user as if it had just logged in, for requests that must not wait for that.
     pub(super) fn logged_in(&self, user: u8) -> (Caller, Sender) {
         let known = self.ledger.copy().auth().user(NAMES[usize::from(user)]);
         let password = self.ledger.rights().passwords(user).next();
