@@ -8,7 +8,7 @@
 //! ```
 //!
 //! No `match` over an operation here has a wildcard, so a new operation does not compile until it
-//! has an [`Access`] and a route.
+//! has an `Access` and a route.
 //!
 //! Admission gives each request its [`Principal`], and decides what the request alone can tell.
 //! Leadership and the feature level are checked in `replica`. A user's rights are decided finally

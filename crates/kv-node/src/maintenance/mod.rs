@@ -1,4 +1,4 @@
-//! What a node does without a request: [`Upkeep`] asks for compactions and alarms, and [`compare`]
+//! What a node does without a request: `Upkeep` asks for compactions and alarms, and [`compare`]
 //! judges the state digests that the nodes exchange (`digest_history`).
 
 mod compare;

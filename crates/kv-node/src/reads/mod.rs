@@ -1,4 +1,4 @@
-//! [`Reads`]: executes the reads of keys for all protocols, as memory for their responses permits.
+//! `Reads`: executes the reads of keys for all protocols, as memory for their responses permits.
 //!
 //! The keys are in memory, so the size of a response is known before its values are loaded. That
 //! makes this the one place that enforces `max-answer-memory`. A response takes memory first *in

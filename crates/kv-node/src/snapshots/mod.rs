@@ -1,4 +1,4 @@
-//! Snapshots of the store: [`offer`] makes one for another node, and [`Received`] verifies one that
+//! Snapshots of the store: `offer` makes one for another node, and [`Received`] verifies one that
 //! has arrived. `raft_node` decides when, and carries them.
 
 mod members;

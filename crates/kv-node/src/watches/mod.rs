@@ -12,15 +12,15 @@
 //! latest in memory, and the others in its file. So every client gets them from there, at its own
 //! speed:
 //!
-//! * A [`Scan`](scan::Scan) reads the changes once for many watches, and finds the watches of each
+//! * A `Scan` reads the changes once for many watches, and finds the watches of each
 //!   key in a tree. Watches that have reported everything belong to a *live* scan.
-//! * A scan that is far behind follows a [`Route`](route::Route), which skips the changes of other
+//! * A scan that is far behind follows a `Route`, which skips the changes of other
 //!   keys.
-//! * A client that does not take its events has a small [`Window`](window::Window) of them in
+//! * A client that does not take its events has a small `Window` of them in
 //!   memory. Beyond it the hub only remembers the position of each watch, and begins another scan
 //!   there when the client has room again.
 //! * All scans share their latest events, with previous pairs and encodings, through the
-//!   [`EventCache`](event_cache::EventCache).
+//!   `EventCache`.
 //! * Everything that needs the disk is done by the history readers, and only the scan that needs it
 //!   waits. Watches with previous pairs have a live scan of their own for this reason.
 //!

@@ -25,7 +25,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub struct WatchOptions {
     /// The header of every response, without its revision and term.
     pub identity: Header,
-    /// Unless the state is complete, watches wait for [`Watches::open`].
+    /// Unless the state is complete, watches wait for `Watches::open`.
     pub is_complete: bool,
     pub settings: ClusterSettings,
     pub searcher: Searcher,

@@ -65,7 +65,9 @@ impl Readers for SimReaders {
 
     fn finish(&mut self) {
         let jobs = std::mem::take(&mut *lock(&self.0.reads));
-        jobs.into_iter().for_each(|job| self.0.run(job));
+        for job in jobs {
+            self.0.run(job);
+        }
     }
 }
 
