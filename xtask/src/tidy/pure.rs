@@ -44,6 +44,8 @@ pub(crate) fn check(path: &str, source: &str) -> Vec<Finding> {
     let code = mask(source);
     let lines = (1..).zip(code.lines()).filter(|(line, _)| !outline.is_test(*line));
     let impure = lines.filter_map(|(line, text)| {
+        let list = text.strip_prefix("use std::{").map(|list| list.replace(", ", " std::"));
+        let text = &list.map_or_else(|| text.to_owned(), |list| format!("std::{list}"));
         let name = IMPURE.iter().find(|name| has_word(text, name) && !allowed.contains(name))?;
         let what = format!("`{name}` in code that must be pure: pass its result in as an input");
         Some(Finding::new(path, line, what))
@@ -68,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_node_may_have_hash_tables_but_no_socket_or_thread() {
-        let source = "use std::collections::HashMap;\nuse std::net::TcpStream;\nuse std::thread;\n";
+        let source = "use std::collections::HashMap;\nuse std::net;\nuse std::{mem, thread};\n";
         assert_eq!(check("crates/kv-node/src/watches/hub.rs", source).len(), 2);
         assert_eq!(check("crates/kv-node/src/replica/mod.rs", source).len(), 3);
     }

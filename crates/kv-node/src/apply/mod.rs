@@ -182,10 +182,10 @@ impl<H: Host> Applier<H> {
         if self.completeness.is_replayed(self.applied()) {
             self.finish_state();
         }
-        self.notices.report_progress(self.state.store());
-        self.note_revision(now);
         // Before the responses, so that the alarm precedes the next write of the same client.
         self.report_quota(false);
+        self.notices.report_progress(self.state.store());
+        self.note_revision(now);
         self.reads.send(std::mem::take(&mut self.batch));
         self.wake_watches();
         self.work(now)
@@ -319,6 +319,8 @@ impl<H: Host> Applier<H> {
         self.shared.memory.set_limit(value(Setting::MaxAnswerMemory));
         let (entries, bytes) = (value(Setting::LogKeepEntries), value(Setting::LogKeepSize));
         self.notices.send(Notice::LogRetention(LogRetention { entries, bytes }));
+        // A follower keeps the last report until it leads, and it may be about other limits.
+        self.notices.send(Notice::ExcessHistory(None));
         self.host.follow_settings(&values);
         self.watches.follow(values);
     }
@@ -382,7 +384,7 @@ impl<H: Host> Applier<H> {
             self.report_quota(true);
             self.state.store_mut().sweep_compacted();
             if let Some(oldest) = self.upkeep.due_compaction(now, self.state.store()) {
-                self.notices.send(Notice::ExcessHistory(oldest));
+                self.notices.send(Notice::ExcessHistory(Some(oldest)));
             }
             // A leader change may have lost the last one.
             if self.lacks_token_key() {

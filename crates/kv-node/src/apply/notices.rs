@@ -44,7 +44,8 @@ impl Notices {
         have_changed
     }
 
-    /// Reports a new term, and the store's clock. Must follow the report of the members.
+    /// Reports a new term, and the store's clock. Must follow the reports of what the state calls
+    /// for, because a leader acts on them from then on.
     pub(super) fn report_progress(&mut self, store: &Store) {
         let (term, clock) = (store.position().term, store.clock());
         if std::mem::replace(&mut self.term, term) != term {

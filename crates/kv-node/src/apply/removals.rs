@@ -86,6 +86,12 @@ impl Removals {
     }
 }
 
+impl Drop for Removals {
+    fn drop(&mut self) {
+        self.give_up();
+    }
+}
+
 /// Returns true if the removal of this node is recorded, and it has left the configuration.
 pub(crate) fn has_left(id: u64, membership: &Membership) -> bool {
     membership.records.is_removed(id) && !is_configured(id, membership)

@@ -92,6 +92,11 @@ impl MemberChanges {
         self.applied_term >= term.get()
     }
 
+    /// Returns true if the state includes everything of the terms before the current one.
+    pub(super) fn is_current(&self) -> bool {
+        self.has_applied(self.term)
+    }
+
     /// Returns the next step of the leader `own`, if one is due now.
     pub(super) fn due(
         &mut self,
@@ -104,7 +109,7 @@ impl MemberChanges {
             return None;
         }
         // The log may hold a removal from an earlier term.
-        if !self.has_applied(self.term) {
+        if !self.is_current() {
             return None;
         }
         if records.is_removed(own.get()) {

@@ -110,8 +110,8 @@ pub enum Notice {
     AppliedTerm(u64),
     /// The clock of the store after the last applied entry.
     Clock(Clock),
-    /// There is too much history before this revision. The leader compacts it.
-    ExcessHistory(Revision),
+    /// The revision before which there is too much history, if any. The leader compacts it.
+    ExcessHistory(Option<Revision>),
     /// A random key while the cluster has none to sign tokens with. The leader proposes it.
     TokenKey(Option<Secret>),
     /// The change of the alarms that the quota calls for, if any. The leader proposes it.
@@ -204,6 +204,10 @@ impl KvApplication {
             let command = members::replaced(&self.records, members)?;
             commands.may_repeat(now).then_some(command)
         });
+        // What the state calls for may have been overruled by an entry that is not applied yet.
+        if command.is_none() && !self.changes.is_current() {
+            return None;
+        }
         let key =
             || Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(self.token_key.take()?)));
         let alarm = || self.alarm.take().map(ClusterCommand::Alarm);
@@ -442,7 +446,7 @@ impl Application for KvApplication {
             }
             Notice::AppliedTerm(term) => self.changes.learn_applied_term(term),
             Notice::Clock(clock) => self.ticks.learn(clock),
-            Notice::ExcessHistory(oldest) => self.excess = Some(oldest),
+            Notice::ExcessHistory(oldest) => self.excess = oldest,
             Notice::TokenKey(key) => self.token_key = key,
             Notice::Alarm(command) => self.alarm = command,
             Notice::LogRetention(retention) => self.log_retention = Some(retention),

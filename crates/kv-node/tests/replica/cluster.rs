@@ -402,7 +402,8 @@ impl Cluster {
                 Effect::Apply(work) => {
                     let before = node.store.clock();
                     node.apply(work);
-                    let clock = node.store.clock();
+                    let (clock, term) = (node.store.clock(), node.store.position().term);
+                    self.event(id, Event::Notice(Notice::AppliedTerm(term)));
                     if clock != before {
                         self.event(id, Event::Notice(Notice::Clock(clock)));
                     }

@@ -98,7 +98,7 @@ fn a_leader_with_a_full_disk_still_compacts_and_clears_alarms_by_itself() {
     cluster.turn(1);
     set_all(&mut cluster, Room::Scarce);
     let revision = cluster.store(1).revision();
-    cluster.event(1, Event::Notice(Notice::ExcessHistory(revision)));
+    cluster.event(1, Event::Notice(Notice::ExcessHistory(Some(revision))));
     cluster.event(1, Event::Notice(Notice::Alarm(Some(AlarmCommand::Disarm { kind, member }))));
     cluster.pass(MOMENT);
     assert_eq!(cluster.store(2).compacted_revision(), revision);

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use kv_proto::FEATURE_LEVEL;
 use kv_proto::write_id::MAX_VALID_MILLIS;
+use kv_proto::{FEATURE_LEVEL, Setting};
 
 use super::asked::What;
 use super::clients::Fate;
@@ -39,17 +39,18 @@ impl World {
             let auth = world.ledger.copy().auth();
             !auth.is_enabled() || auth.token_key().is_some()
         })?;
-        let (sizes, revision) = (&self.plan.sizes, self.ledger.copy().revision().get());
-        let kept = if sizes.keep_time.is_zero() { sizes.revisions } else { 0 };
+        let revision = self.ledger.copy().revision().get();
+        let [revisions, time, quota] = [Setting::KeepRevisions, Setting::KeepTime, Setting::Quota]
+            .map(|setting| self.ledger.setting(setting));
+        let kept = if time == 0 { revisions } else { 0 };
         self.wait_for("old revisions are compacted", MINUTE, |world| {
             world.ledger.copy().compacted_revision().get().max(1) + kept >= revision
         })?;
-        let quota = self.plan.sizes.quota_bytes;
         self.wait_for("the alarm is raised above the quota, and only there", MINUTE, |world| {
             let leader = world.leader().and_then(|at| world.nodes[at].process.as_ref());
             leader.map(|it| it.applier.store()).is_some_and(|store| match store.size_in_use() {
                 size if store.alarms().is_empty() => size <= quota,
-                size => size > quota / 10 * 9,
+                size => size > quota / 10 * 9 || world.plan.policy.keeps_alarms,
             })
         })
     }

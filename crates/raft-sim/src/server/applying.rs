@@ -104,14 +104,16 @@ impl World {
     pub(super) fn work_off(&mut self, at: usize) -> Result<Vec<Event>, Refusal> {
         let mut events = Vec::new();
         while let Some(process) = self.nodes[at].process.as_mut() {
-            let Some(work) = process.works.pop_front() else {
+            let work = process.works.pop_front();
+            // A real queue may also run dry at any moment.
+            if work.is_none() || process.applier.must_flush() || self.rng.chance(100) {
                 let store = process.applier.store();
                 self.ledger.check_digest(at, store.digest()).map_err(Refusal::Broken)?;
                 let changed = process.reports.changed_version(version(store));
                 events.extend(process.events.try_iter().chain(changed.map(Event::ClusterChanged)));
                 process.applier.flush()?;
-                break;
-            };
+            }
+            let Some(work) = work else { break };
             match work {
                 ApplyWork::Entries { entries, waiters } => {
                     let noted = self.ledger.note(at, &entries, self.now, &mut self.tally);

@@ -6,7 +6,7 @@ use kv_proto::auth::{AuthCall, Credentials};
 use kv_proto::{
     Caller, ClusterCommand, Command, Compact, Compare, Consistency, Delete, LeaseChange,
     LeaseCommand, LeaseId, LeaseQuery, Limits, MemberCommand, NewMember, Operator, Put, Revision,
-    Rpc, RpcRequest, Target, Transaction, Write, WriteId,
+    Rpc, RpcRequest, Setting, Target, Transaction, Write, WriteId,
 };
 use kv_store::Auth;
 use raft_core::NodeId;
@@ -46,6 +46,7 @@ pub(super) enum What {
         id: u64,
     },
     Users(UserChange),
+    Set(Setting, u64),
     Login {
         user: u8,
         password: Password,
@@ -178,6 +179,9 @@ impl What {
                 of_cluster(&ClusterCommand::Members(MemberCommand::Remove { id }))
             }
             Self::Users(change) => of_cluster(&ClusterCommand::Auth(change.command())),
+            Self::Set(setting, value) => of_cluster(&ClusterCommand::Settings(
+                [(setting, Some(value))].into_iter().collect(),
+            )),
             Self::Login { user, password } => {
                 let (user, password) =
                     (NAMES[usize::from(user)].into(), password.to_string().into());

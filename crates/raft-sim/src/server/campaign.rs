@@ -11,7 +11,7 @@ use crate::violation::Violation;
 pub const ENOUGH_SEEDS: u64 = 150;
 
 /// What a campaign has to reach: a simulation that does not get there proves nothing.
-pub const PATHS: [&str; 71] = [
+pub const PATHS: [&str; 72] = [
     "alarms cleared",
     "alarms raised",
     "answers not waited for",
@@ -63,6 +63,7 @@ pub const PATHS: [&str; 71] = [
     "requests not permitted",
     "searches for watches",
     "servers stopped",
+    "settings changed",
     "slow disks noticed",
     "snapshots installed",
     "snapshots sent",

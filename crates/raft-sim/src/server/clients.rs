@@ -13,7 +13,7 @@ use super::asked::What;
 use super::driver_mutations::DriverMutation;
 use super::entrance::{CONNECTION, Relayed};
 use super::plan::Plan;
-use super::read::Read;
+use super::read::{Read, Selection};
 use super::schedule::ScheduledEvent;
 use super::users::Sender;
 use super::world::World;
@@ -44,6 +44,9 @@ pub(super) struct Asked {
     pub(super) sender: Sender,
     /// The number of the users' state when it was sent.
     pub(super) rights: usize,
+    /// The revision of its node then, and the cluster's feature level.
+    pub(super) base: Revision,
+    pub(super) level: u32,
     /// Whose next request waits for it, if anybody's does.
     client: Option<usize>,
     /// The process that has it.
@@ -130,7 +133,7 @@ impl World {
         self.clients.asked[number].pinned_since = pinned_since;
         self.later(timeout + GRACE, ScheduledEvent::ClientTimeout(number));
         // Only the node that has served a page keeps the rest of its list.
-        let is_forwarded = !matches!(what, What::Read(_))
+        let is_forwarded = !matches!(what, What::Read(Read { selection: Selection::Page(_), .. }))
             && self.clients.rng.chance(self.plan.workload.forwarded_per_mille);
         self.send_as(at, caller, number, is_forwarded)
     }
@@ -187,6 +190,8 @@ impl World {
             user,
             sender,
             rights: self.ledger.rights().number(),
+            base: self.revision_of(at),
+            level: self.ledger.copy().cluster().feature_level,
             client: None,
             at,
             start: self.nodes[at].starts,
@@ -199,6 +204,10 @@ impl World {
         });
         self.note(|| format!("#{number} asks node {} for {what:?} as {sender:?}", at + 1));
         number
+    }
+
+    pub(super) fn revision_of(&self, at: usize) -> Revision {
+        self.nodes[at].process.as_ref().map_or(Revision::ZERO, |it| it.applier.store().revision())
     }
 
     fn send_as(&mut self, at: usize, caller: Caller, number: usize, is_forwarded: bool) -> Checked {
@@ -272,7 +281,7 @@ impl World {
             (_, Err(error), _) if error.needs_login() => self.users.log_out(asked.user),
             (What::Login { user, password }, Ok(RpcReply::Admin(reply)), _) => {
                 if let AdminReply::Auth(AuthReply::LoggedIn { token, .. }) = *reply {
-                    self.users.log_in(user, password, token, self.now);
+                    self.users.log_in(asked, (user, password), token, self.now);
                 }
             }
             (What::Time, Ok(RpcReply::Time(time)), Some(client)) => {

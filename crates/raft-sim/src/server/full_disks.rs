@@ -70,6 +70,7 @@ mod tests {
         let mut plan = Plan { nodes: 3, spares: 0, left_full: 3, ..Plan::draw(0) };
         plan.faults = Faults::NONE;
         plan.levels.clear();
+        plan.changes_settings = false;
         plan.sizes.quota_bytes = u64::MAX;
         plan.sizes.segment_bytes = 16 << 10;
         plan.sizes.limits.max_uncommitted_bytes = 512 << 10;

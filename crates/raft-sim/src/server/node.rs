@@ -9,7 +9,6 @@ use kv_node::admission::searcher;
 use kv_node::apply::{Applier, Completeness, Parts, version};
 use kv_node::auth::Passwords;
 use kv_node::clock::Clock;
-use kv_node::maintenance::Policy;
 use kv_node::members::Members;
 use kv_node::memory::{Charge, ResponseMemory};
 use kv_node::peers::Peers;
@@ -306,7 +305,7 @@ impl Node {
             identity,
             bootstrap_members: bootstrap_members(plan, self.id),
             completeness,
-            policy: Policy::default(),
+            policy: plan.policy,
             thresholds: plan.sizes.thresholds,
             shared: shared.clone(),
             watches: hub.watches().clone(),

@@ -1,11 +1,12 @@
-//! The operator, who changes the members: new nodes join, take over the votes of others, and leave.
+//! The operator, who changes settings and members: new nodes join, take over the votes of others,
+//! and leave.
 //!
 //! He asks the leader for one change after the other, and does not wait for any of them to be
 //! finished: that is up to the leaders. What was recorded decides which nodes run.
 
 use std::time::Duration;
 
-use kv_proto::Wanted;
+use kv_proto::{Setting, Wanted};
 
 use super::asked::What;
 use super::node::End;
@@ -32,6 +33,20 @@ impl World {
             self.nodes[at].is_used = true;
             self.start(at)?;
         }
+        self.ask_of(leader, what, TIMEOUT).map(drop)
+    }
+
+    /// Asks the leader to change a limit, and comes back after a while.
+    pub(super) fn configure(&mut self) -> Checked {
+        let pause = self.operator.around(Duration::from_secs(2));
+        self.later(pause, ScheduledEvent::Configure);
+        let Some(leader) = self.leader().filter(|_| self.recovery.is_none()) else { return Ok(()) };
+        let (setting, values) = self.operator.pick(&[
+            (Setting::KeepRevisions, [5, 10_000]),
+            (Setting::KeepTime, [2000, 0]),
+            (Setting::Quota, [8 << 10, 1 << 40]),
+        ]);
+        let what = What::Set(setting, self.operator.pick(&values));
         self.ask_of(leader, what, TIMEOUT).map(drop)
     }
 

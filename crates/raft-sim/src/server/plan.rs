@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kv_node::apply::Thresholds;
+use kv_node::maintenance::Policy;
 use kv_node::reads::ReadLimits;
 use kv_proto::{ClusterSettings, FEATURE_LEVEL, Setting};
 use raft_core::Limits;
@@ -44,6 +45,9 @@ pub struct Plan {
     pub has_long_silence: bool,
     /// Whether an administrator adds users, and keeps changing their rights.
     pub has_users: bool,
+    /// Whether an operator keeps changing the limits of the history and the quota.
+    pub changes_settings: bool,
+    pub policy: Policy,
     /// The feature level of the release that each founder begins with.
     pub levels: Vec<u32>,
     /// The mean time of a slice of background work. Long ones let sweeps and reads meet faults.
@@ -141,6 +145,11 @@ impl Plan {
             has_users: rng.chance(400),
             levels,
             slice_time: Duration::from_micros(rng.pick(&[300, 5_000, 40_000])),
+            changes_settings: rng.chance(300),
+            policy: Policy {
+                keeps_alarms: rng.chance(200),
+                compaction_interval: Duration::from_secs(rng.pick(&[0, 0, 3])),
+            },
             mistake: None,
         };
         // At level 0, each replica compacts by number at its own pace, so none is like the ledger.

@@ -21,6 +21,8 @@ pub(super) enum ScheduledEvent {
     Piece(u64),
     /// The operator changes the members.
     Operate,
+    /// The operator changes a setting.
+    Configure,
     /// The administrator changes the users.
     Administer,
     /// The next node gets the current release.

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use kv_proto::auth::{AuthCommand, Permission, ROOT, Right, Secret};
-use kv_proto::{Caller, Principal};
+use kv_proto::{Caller, Principal, Revision};
 use raft_core::Time;
 
 use super::asked::What;
+use super::clients::Asked;
 use super::entrance::client;
 use super::plan::Plan;
 use super::schedule::ScheduledEvent;
@@ -56,6 +57,8 @@ struct Token {
     password: Password,
     /// When it was issued, or last accepted by any node.
     used_at: Time,
+    /// The time of the request for it, and the revision of its node then.
+    asked: (Time, Revision),
 }
 
 impl Users {
@@ -67,8 +70,15 @@ impl Users {
         self.rng.pick(&[0, 1, 2])
     }
 
-    pub(super) fn log_in(&mut self, user: u8, password: Password, secret: Secret, now: Time) {
-        self.tokens[usize::from(user)] = Some(Token { secret, password, used_at: now });
+    pub(super) fn log_in(
+        &mut self,
+        asked: &Asked,
+        (user, password): (u8, Password),
+        secret: Secret,
+        now: Time,
+    ) {
+        let asked = (asked.since, asked.base);
+        self.tokens[usize::from(user)] = Some(Token { secret, password, used_at: now, asked });
     }
 
     pub(super) fn log_out(&mut self, user: u8) {
@@ -125,13 +135,17 @@ impl World {
         let Some(principal) = process.shared.identify(token.secret.expose().as_bytes()) else {
             return Ok(None);
         };
+        // Tokens count whole milliseconds.
+        let (ttl, rounding) = (self.plan.sizes.token_ttl, Duration::from_millis(1));
         if principal == Principal::Invalid {
+            let is_void = self.now.since(token.asked.0) + rounding >= ttl
+                || self.ledger.rights().from(token.asked.1).any(|it| !it.is_enabled);
+            check(is_void, "a new token is accepted", || format!("not by node {}", at + 1))?;
             self.tally.reach("tokens rejected");
             return Ok(Some((client(user, principal), None)));
         }
-        // Tokens count whole milliseconds.
-        let (idle, ttl) = (self.now.since(token.used_at), self.plan.sizes.token_ttl);
-        check(idle <= ttl + Duration::from_millis(1), "an unused token expires", || {
+        let idle = self.now.since(token.used_at);
+        check(idle <= ttl + rounding, "an unused token expires", || {
             format!("node {} accepts one after {idle:?}", at + 1)
         })?;
         token.used_at = self.now;

@@ -1,7 +1,7 @@
 //! What every response is held to: it is of a kind that was promised, and it is true.
 
 use kv_proto::auth::AuthError;
-use kv_proto::{Consistency, Outcome, RpcError, RpcReply};
+use kv_proto::{Consistency, FEATURE_LEVEL, Outcome, RpcError, RpcReply};
 use kv_store::Applied;
 use raft_core::NodeId;
 
@@ -51,10 +51,11 @@ impl World {
             (What::Status, Ok(RpcReply::Status(_))) | (What::Time, Ok(RpcReply::Time(_))) => {
                 return Ok(());
             }
-            // What the token is good for is judged when it is used.
-            (What::Login { .. }, Ok(RpcReply::Admin(_))) => {
+            (What::Login { user, password }, Ok(RpcReply::Admin(_))) => {
                 self.tally.reach("logins");
-                return Ok(());
+                let mut states = self.ledger.rights().from(asked.base).filter(|it| it.is_enabled);
+                let is_right = states.any(|it| it.permit(Some((user, password)), Needs::Login));
+                return check(is_right, "only the right password logs in", detail);
             }
             (What::Digests, Ok(RpcReply::Digests(digests))) => {
                 let mut all = digests.checkpoints.iter().chain([&digests.applied]);
@@ -108,16 +109,29 @@ impl World {
     }
 
     fn check_denial(&mut self, asked: &Asked, error: &RpcError) -> Checked {
-        // Rights are not all that decides about leases, and about the IDs of writes.
-        let (Some(needs @ Needs::Keys { .. }), RpcError::NotPermitted, None, false) =
-            (Needs::of(asked.what), error, asked.what.owner(), asked.what.is_local())
-        else {
-            return Ok(());
+        let rights = self.ledger.rights();
+        let is_true = match (asked.what, Needs::of(asked.what), error) {
+            (What::Login { user, password }, _, RpcError::Auth(_)) => {
+                let sender = Some((user, password));
+                rights.from(asked.base).any(|it| !it.is_enabled || !it.permit(sender, Needs::Login))
+            }
+            _ if !error.is_denial() => return Ok(()),
+            // Rights are not all that decides about leases, and about the IDs of writes.
+            (what, Some(needs), RpcError::NotPermitted)
+                if what.owner().is_some() || matches!(needs, Needs::Login) =>
+            {
+                rights.from(asked.base).any(|it| it.is_enabled)
+            }
+            (what, Some(needs), _) if what.is_local() => {
+                rights.from(asked.base).any(|it| !it.permit(asked.sender, needs))
+            }
+            (_, Some(needs), _) => {
+                self.tally.reach("requests not permitted");
+                rights.since(asked.rights).any(|it| !it.permit(asked.sender, needs))
+            }
+            (_, None, _) => rights.from(asked.base).any(|it| it.is_enabled),
         };
-        self.tally.reach("requests not permitted");
-        let is_true =
-            self.ledger.rights().since(asked.rights).any(|it| !it.permit(asked.sender, needs));
-        check(is_true, "nobody is denied who has the right", || format!("{asked:?}"))
+        check(is_true, "nobody is denied who has the right", || format!("{asked:?}: {error:?}"))
     }
 
     /// A read keeps its revision from one slice or page to the next, unless a snapshot replaces the
@@ -144,10 +158,9 @@ impl World {
         let deposed = self.process(asked.at).map_or(0, |it| it.deposed_at) >= asked.invoked;
         let stops = self.process(asked.at).is_some_and(|it| it.is_stopping);
         let is_late = self.now.since(asked.since) >= asked.timeout;
-        let has_users = self.ledger.rights().number() > 0;
         let fate = match error {
             RpcError::NotLeader { .. } | RpcError::NoLeader | RpcError::Busy => Some(Fate::Refused),
-            RpcError::LevelMissing(_) => {
+            RpcError::LevelMissing(_) if asked.level < FEATURE_LEVEL => {
                 self.tally.reach("writes rejected for their feature level");
                 Some(Fate::Refused)
             }
@@ -161,7 +174,7 @@ impl World {
                 self.tally.reach("writes overwritten");
                 Some(Fate::Refused)
             }
-            _ if error.is_denial() && has_users => Some(Fate::Refused),
+            _ if error.is_denial() => Some(Fate::Refused),
             RpcError::Auth(AuthError::LoginFailed | AuthError::NotEnabled) => {
                 self.tally.reach("logins failed");
                 matches!(what, What::Login { .. }).then_some(Fate::Refused)

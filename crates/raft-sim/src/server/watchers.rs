@@ -46,6 +46,8 @@ struct Watcher {
     start: u64,
     caller: Caller,
     sender: users::Sender,
+    /// The revision of its node when it began.
+    base: Revision,
     /// Its `from` is the first revision that is not reported completely.
     watch: Watch,
     /// The number of events that have arrived from there on.
@@ -148,9 +150,19 @@ impl World {
         let Some((caller, sender)) = self.identify(at, user)? else { return Ok(()) };
         self.note(|| format!("watch {id} asks node {} for {watch:?} as {sender:?}", at + 1));
         let (start, call) = (self.nodes[at].starts, Rpc::Watch(watch.clone()));
-        let (received, reported, unfetched) = Default::default();
-        self.watchers.all[place] =
-            Some(Watcher { id, at, start, caller, sender, watch, received, reported, unfetched });
+        let ((received, reported, unfetched), base) = (Default::default(), self.revision_of(at));
+        self.watchers.all[place] = Some(Watcher {
+            id,
+            at,
+            start,
+            caller,
+            sender,
+            base,
+            watch,
+            received,
+            reported,
+            unfetched,
+        });
         self.call_hub(place, call);
         Ok(())
     }
@@ -170,6 +182,15 @@ impl World {
 }
 
 impl Watcher {
+    fn needs(&self) -> Needs {
+        let read = match *self.watch.range_end {
+            [] => self.watch.key[0],
+            [0] => ALL_KEYS,
+            [end, ..] => end - 1,
+        };
+        Needs::Keys { read, write: None }
+    }
+
     /// Returns the events that have happened, and have not arrived yet.
     fn missing<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a Event> {
         let options = self.watch.options;
@@ -195,7 +216,13 @@ impl Watcher {
             let may_fail = match RpcError::from(error.clone()) {
                 // The node has not caught up with its cluster in time.
                 RpcError::Timeout { .. } => is_first,
-                error => error.is_denial() && ledger.rights().number() > 0,
+                error => {
+                    error.is_denial()
+                        && ledger
+                            .rights()
+                            .from(self.base)
+                            .any(|it| !it.permit(self.sender, self.needs()))
+                }
             };
             if !is_first {
                 tally.reach("watches ended by a revocation");
@@ -239,13 +266,8 @@ impl Watcher {
 
     fn check_events(&self, events: &[Event], ledger: &Ledger) -> Checked {
         if let Some(last) = events.last() {
-            let read = match *self.watch.range_end {
-                [] => self.watch.key[0],
-                [0] => ALL_KEYS,
-                [end, ..] => end - 1,
-            };
             let mut later = ledger.rights().during(last.kv.mod_revision, ledger.copy().revision());
-            let may = later.any(|it| it.permit(self.sender, Needs::Keys { read, write: None }));
+            let may = later.any(|it| it.permit(self.sender, self.needs()));
             check(may, "nobody watches without the right", || format!("watch {}", self.id))?;
         }
         let mut missing = self.missing(ledger).cloned();

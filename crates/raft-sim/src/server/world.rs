@@ -107,6 +107,9 @@ impl World {
         if self.plan.spares > 0 {
             self.later(self.plan.gap, ScheduledEvent::Operate);
         }
+        if self.plan.changes_settings {
+            self.configure()?;
+        }
         if self.plan.has_users {
             self.administer()?;
         }
@@ -152,6 +155,7 @@ impl World {
             ScheduledEvent::ClientTimeout(number) => self.time_out(number),
             ScheduledEvent::Piece(transfer) => self.piece(transfer)?,
             ScheduledEvent::Operate => self.operate()?,
+            ScheduledEvent::Configure => self.configure()?,
             ScheduledEvent::Administer => self.administer()?,
             ScheduledEvent::Upgrade => self.upgrade_next()?,
             ScheduledEvent::Strike => self.strike()?,

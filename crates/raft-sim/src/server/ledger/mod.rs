@@ -11,11 +11,12 @@ mod requests;
 mod rights;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kv_node::snapshots::{read_members, write_members};
 use kv_proto::{
-    Compact, FEATURE_LEVEL, Limits, LogCommand, MemberRecord, MemberRecords, Principal, Revision,
-    RpcReply, Wanted, Write,
+    ClusterSettings, Compact, FEATURE_LEVEL, Limits, LogCommand, MemberRecord, MemberRecords,
+    Principal, Revision, RpcReply, Setting, Wanted, Write,
 };
 use kv_store::{Applied, Position, Retention, Store};
 use raft_core::{ClusterConfig, Command, Entries, Entry, NodeId, Payload, Time};
@@ -47,7 +48,9 @@ pub(super) struct Ledger {
     leases: Leases,
     outcomes: Outcomes,
     rights: RightsHistory,
-    sizes: Sizes,
+    flags: ClusterSettings,
+    /// The settings that were in force in the term of the last entry, the current ones last.
+    settings: Vec<ClusterSettings>,
     /// A new feature level that was not checked yet, and whether it came with the first command.
     rise: Option<(u32, bool)>,
     /// Who led in which term.
@@ -66,7 +69,8 @@ impl Ledger {
             leases: Leases::default(),
             outcomes: Outcomes::default(),
             rights: RightsHistory::default(),
-            sizes: sizes.clone(),
+            flags: sizes.flags(),
+            settings: vec![sizes.flags()],
             rise: None,
             leaders: BTreeMap::new(),
         }
@@ -100,6 +104,9 @@ impl Ledger {
             format!("node {} applies {}, and {due} comes next", node + 1, entry.at)
         })?;
         let at = Position { term: entry.at.term.get(), index: due };
+        if at.term != self.copy.position().term {
+            self.settings.drain(..self.settings.len() - 1);
+        }
         if let Payload::Command(command) = &entry.payload {
             self.apply(at, command, now, tally)?;
         } else if let Payload::Config(members) = &entry.payload {
@@ -148,6 +155,10 @@ impl Ledger {
         if let (What::Users(change), Ok(RpcReply::Applied)) = (what, &answer.result) {
             self.rights.push(revision, change);
         }
+        if let (What::Set(..), Ok(_)) = (what, &answer.result) {
+            tally.reach("settings changed");
+            self.settings.push(self.copy.settings().or(&self.flags));
+        }
         if is_denied {
             // It is not the outcome of a write with an identity.
             tally.reach("writes denied when they were applied");
@@ -185,9 +196,12 @@ impl Ledger {
         else {
             return Ok(());
         };
-        let Sizes { revisions, keep_time, .. } = self.sizes;
-        let are_too_many = oldest.get() + revisions <= self.copy.revision().get();
-        let is_old = !keep_time.is_zero() && self.history.age(oldest, now) >= keep_time;
+        let limits = |setting| self.settings.iter().filter_map(move |it| it.get(setting));
+        let (behind, age) =
+            (self.copy.revision().get() - oldest.get(), self.history.age(oldest, now));
+        let are_too_many = limits(Setting::KeepRevisions).any(|kept| behind >= kept);
+        let is_old =
+            limits(Setting::KeepTime).any(|kept| kept > 0 && age >= Duration::from_millis(kept));
         tally.reach(if are_too_many { "compactions by number" } else { "compactions by age" });
         check(are_too_many || is_old, "history is kept as long as the settings say", || {
             format!("the leader compacts to {oldest} at {}", self.copy.revision())
@@ -204,6 +218,11 @@ impl Ledger {
         check(is_permitted, "nobody writes without the right", || {
             format!("{what:?} of {senders:?} takes effect with {rights:?}")
         })
+    }
+
+    /// Returns the value of a setting after the last applied entry.
+    pub(super) fn setting(&self, setting: Setting) -> u64 {
+        self.settings[self.settings.len() - 1].limit(setting)
     }
 
     pub(super) fn take_rise(&mut self) -> Option<(u32, bool)> {

@@ -4,7 +4,8 @@
 //! 2. A read shows only a state in which its sender was permitted. Unless it is stale, that holds
 //!    at some moment after it was sent.
 //! 3. A watch gets no event that was created after its sender had lost the right for good.
-//! 4. "Not permitted" is true at some moment after the request was sent, also at a node that lags.
+//! 4. A denial is true at some moment after the request was sent, also at a node that lags. For a
+//!    stale read, a login or a watch, that may be a moment which its node had not left behind.
 
 use kv_proto::auth::Right;
 use kv_proto::{LeaseChange, Revision};
@@ -99,6 +100,11 @@ impl RightsHistory {
         self.0[start..].iter().take_while(move |(began, _)| *began <= last).map(|(_, it)| it)
     }
 
+    /// Returns the states that a node can have, from when it had this revision.
+    pub(in crate::server) fn from(&self, revision: Revision) -> impl Iterator<Item = &Rights> {
+        self.during(revision, Revision::new(u64::MAX))
+    }
+
     /// Returns the passwords that a user has had, the latest first.
     pub(in crate::server) fn passwords(&self, user: u8) -> impl Iterator<Item = Password> {
         let all = self.0.iter().rev().filter_map(move |it| it.1.users[usize::from(user)].password);
@@ -170,6 +176,7 @@ impl Needs {
             | What::AddMember { .. }
             | What::RemoveMember { .. }
             | What::Users(_)
+            | What::Set(..)
             | What::Digests => Self::Root,
             What::SkipTime { .. } | What::Login { .. } => return None,
         })
