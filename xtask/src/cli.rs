@@ -23,7 +23,6 @@ impl Cli {
         Self(vec![program.into()])
     }
 
-    /// Returns it with one more option.
     pub(crate) fn with(&self, flag: &str, value: impl Into<OsString>) -> Self {
         Self([&self.0[..], &[flag.into(), value.into()]].concat())
     }

@@ -27,7 +27,6 @@ const MAX_LINE_BYTES: u64 = 64 << 10;
 #[derive(Clone, Debug)]
 pub struct NodeSpec {
     pub program: PathBuf,
-    /// The node's id and addresses.
     pub member: Member,
     pub members: Members,
     /// Whether the node gets them as `--cluster`. The members of a secure cluster join one by one.
@@ -83,9 +82,7 @@ pub type LineSink = Arc<dyn Fn(&str) + Send + Sync>;
 /// Destination of a node's output, both streams together.
 #[derive(Clone)]
 pub enum Output {
-    /// Appends to this file.
     File(PathBuf),
-    /// Calls this function for each line.
     Lines(LineSink),
 }
 
@@ -131,7 +128,6 @@ impl Node {
         Ok(Self { member: spec.member, child, readers })
     }
 
-    /// Returns the node's id and addresses.
     pub fn member(&self) -> Member {
         self.member
     }

@@ -25,12 +25,9 @@ pub enum Profile {
     Test,
 }
 
-/// The programs that a cluster needs.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// `kv-server`.
     pub server: PathBuf,
-    /// `kv-cli`.
     pub cli: PathBuf,
 }
 

@@ -36,7 +36,6 @@ pub struct Role {
     pub permissions: Vec<Permission>,
 }
 
-/// A right to some keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permission {
     /// 0 to read, 1 to write, 2 for both.

@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 
-/// A member of an etcd cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: u64,

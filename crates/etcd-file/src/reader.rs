@@ -19,11 +19,9 @@ const PAGE_SIZES: std::ops::RangeInclusive<u32> = 512..=64 << 10;
 /// The most levels of a tree. With pages of 512 bytes, this is enough for any file.
 const MAX_LEVELS: usize = 32;
 
-/// Why a file cannot be read.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The file cannot be read.
     Io(io::Error),
     /// The file is no database of etcd, or it is damaged.
     Damaged(&'static str),

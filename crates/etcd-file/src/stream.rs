@@ -41,7 +41,6 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Goes through the content once.
     pub fn of(content: &dyn Content) -> io::Result<Self> {
         Pass::run(content, vec![0; FIRST_PAGES_BYTES], io::sink())
     }

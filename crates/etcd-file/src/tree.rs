@@ -10,11 +10,9 @@ use crate::page::{Element, HEADER_BYTES, PAGE_BYTES, PageBuilder};
 /// The largest bucket that is stored within the page that names it.
 const MAX_INLINE_BYTES: usize = PAGE_BYTES / 4;
 
-/// Writes pages one after the other.
 #[derive(Debug)]
 pub(crate) struct Pages<W> {
     pub(crate) out: W,
-    /// The number of the next page.
     pub(crate) next: u64,
 }
 

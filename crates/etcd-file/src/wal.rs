@@ -10,7 +10,6 @@ use std::path::Path;
 use crate::reader::ReadError;
 use crate::record::{bytes, for_each_field, number};
 
-/// The types of records.
 const METADATA: u64 = 1;
 const ENTRY: u64 = 2;
 const STATE: u64 = 3;
@@ -21,7 +20,6 @@ const SNAPSHOT: u64 = 5;
 /// header, reads, logins, alarms, lease checkpoints and the cluster's version.
 const HARMLESS_FIELDS: [u64; 12] = [1, 3, 10, 11, 100, 1012, 1013, 1102, 1106, 1107, 1202, 1300];
 
-/// A summary of the directory `member/wal`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalSummary {
     pub member_id: u64,

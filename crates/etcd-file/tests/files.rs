@@ -11,7 +11,6 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
 
-/// A version that owns its bytes.
 #[derive(Clone, Debug, PartialEq)]
 struct Owned {
     revision: u64,

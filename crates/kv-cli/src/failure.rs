@@ -7,10 +7,8 @@ use kv_client::kv_proto::{ExitCode, RpcError};
 
 use crate::escape;
 
-/// Reason why a command failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The key does not exist.
     NotFound,
     /// The command is invalid. Contains the problem and the remedy.
     Usage(String),
@@ -36,15 +34,12 @@ pub(crate) enum Failure {
     Lost,
     /// The cluster works, but something should be mended. Contains a summary.
     Unhealthy(String),
-    /// A signal ended the command early.
     Interrupted,
     /// The store to take over cannot be read, or does not fit. Contains the reason and the remedy.
     Source(String),
     /// A backup was not saved. Contains the reason and the remedy. No partial file is left.
     Save(String),
-    /// Standard input could not be read.
     Input(io::Error),
-    /// Standard output could not be written.
     Output(io::Error),
 }
 

@@ -85,7 +85,6 @@ pub(crate) fn is_pending() -> bool {
     PENDING.load(Ordering::Relaxed) != 0
 }
 
-/// Removes and returns the deferred signal.
 pub(crate) fn take() -> Option<i32> {
     i32::try_from(PENDING.swap(0, Ordering::SeqCst)).ok().filter(|signal| *signal != 0)
 }

@@ -22,7 +22,6 @@ impl Node {
         Self { server: Local::start(), folder: TempDir::new().expect("a directory") }
     }
 
-    /// Runs a command to its end.
     pub(crate) fn run(&self, arguments: &[&str]) -> Run {
         self.run_with(arguments, b"")
     }
@@ -34,7 +33,6 @@ impl Node {
         )
     }
 
-    /// Starts a command that goes on.
     pub(crate) fn spawn(&self, arguments: &[&str]) -> Running {
         self.spawn_under("env", arguments)
     }
@@ -113,7 +111,6 @@ impl Running {
         self.child.wait().expect("it has exited").code()
     }
 
-    /// Waits for the next line.
     pub(crate) fn line(&mut self) -> String {
         let mut line = String::new();
         self.lines.read_line(&mut line).expect("it is text");

@@ -19,14 +19,12 @@ use crate::fake::Fake;
 /// Time limit for every step.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A user at the prompt.
 pub(crate) struct Person {
     keyboard: File,
     screen: Receiver<Vec<u8>>,
     /// Output that [`sees`](Self::sees) has not consumed yet.
     unseen: Vec<u8>,
     program: Child,
-    /// Directory of the history.
     _state: TempDir,
 }
 

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 pub(crate) type Result<T = Value> = std::result::Result<T, Failure>;
 
-/// Why a call has failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// This node has no such call.

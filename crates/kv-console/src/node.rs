@@ -19,7 +19,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
 /// The node that serves the console, for the caller of one call.
 pub trait Node: Sync {
-    /// Returns whose rights the call has.
     fn principal(&self) -> Principal;
 
     /// Makes one attempt at a request of the caller, through the node's admission.

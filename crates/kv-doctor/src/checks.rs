@@ -40,7 +40,6 @@ const PORTS: [(&str, &str); 2] = [
 #[derive(Debug, Default)]
 pub struct Details {
     pub id: u64,
-    /// The limits in its handshake.
     pub limits: Option<Limits>,
     pub metrics: Option<Metrics>,
     /// How its clock differed from that of this machine when the metrics arrived.
@@ -83,7 +82,6 @@ pub fn awaited_members(cluster: &ClusterStatus, id: u64, metrics: &Metrics) -> V
     cluster.nodes.iter().map(|row| row.member.id).filter(is_awaited).map(finding).collect()
 }
 
-/// Runs the checks of this file.
 fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !can_serve {

@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 
-/// A problem and its remedy.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The node that has it. `None` for the whole cluster.
@@ -10,7 +9,6 @@ pub struct Finding {
     pub node: Option<u64>,
     /// One sentence with the value that is wrong.
     pub problem: String,
-    /// One sentence with the way out.
     pub remedy: String,
     /// Writes are rejected, or may go to the wrong cluster.
     #[serde(skip)]

@@ -14,14 +14,12 @@ pub struct Metrics {
 /// The difference between two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offset {
-    /// How far they are apart.
     pub difference: Duration,
     /// Whether the clock of the node is ahead of the other one.
     pub is_ahead: bool,
 }
 
 impl Metrics {
-    /// Reads a whole HTTP response.
     pub fn parse(answer: &str) -> Self {
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
         let date = head.lines().find_map(|line| {

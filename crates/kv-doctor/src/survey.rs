@@ -16,7 +16,6 @@ pub(crate) const WAITING_REMEDY: &str =
 
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// Where it was asked.
     pub address: String,
     pub cluster_id: u64,
     pub status: NodeStatus,

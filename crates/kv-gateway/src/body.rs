@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 use hyper::body::{Bytes, Frame, SizeHint};
 use tokio::sync::mpsc::Receiver;
 
-/// The content of an answer.
 #[derive(Debug)]
 pub(crate) enum Body {
     Whole(Bytes),
@@ -20,7 +19,6 @@ pub(crate) enum Body {
     Parts(std::vec::IntoIter<Bytes>, Receiver<Box<Streamed>>),
 }
 
-/// An item of a [`Body::Stream`].
 #[derive(Debug)]
 pub(crate) enum Streamed {
     Frame(Frame<Bytes>),

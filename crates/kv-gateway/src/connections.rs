@@ -18,7 +18,6 @@ use crate::relay::{Relay, Relayed};
 /// The version of HTTP that a client speaks, as the first bytes of its connection say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpVersion {
-    /// HTTP/1.0 or HTTP/1.1.
     Http1,
     /// HTTP/2, without an upgrade from HTTP/1.1.
     Http2,
@@ -59,7 +58,6 @@ pub(crate) enum Event {
     Stop,
 }
 
-/// A connection that was handed over.
 #[derive(Debug)]
 pub(crate) struct Accepted {
     pub(crate) stream: Arc<dyn Transport>,

@@ -51,7 +51,6 @@ struct State<R> {
     free_slots: Vec<usize>,
     /// The number of all requests so far. It makes IDs unique.
     count: u64,
-    /// The next batch.
     queued: Vec<R>,
 }
 
@@ -153,7 +152,6 @@ impl<N: Node> Dispatcher<N> {
         }
     }
 
-    /// Dispatches responses to waiting callers.
     pub(crate) async fn deliver(&self, mut batches: UnboundedReceiver<Responses>) {
         let _closer = Closer(self);
         while let Some(Responses { responses, held }) = batches.recv().await {

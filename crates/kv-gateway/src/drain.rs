@@ -35,7 +35,6 @@ impl Drain {
         *self.0.borrow()
     }
 
-    /// Waits until the drain has begun.
     pub(crate) async fn begun(&self) {
         // It cannot fail: `self` is a sender.
         let _ = self.0.subscribe().wait_for(|has_begun| *has_begun).await;
@@ -45,7 +44,6 @@ impl Drain {
         Hold(self.0.subscribe())
     }
 
-    /// Waits until no [`Hold`] is left.
     pub(crate) async fn finished(&self) {
         self.0.closed().await;
     }

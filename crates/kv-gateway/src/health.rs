@@ -38,7 +38,6 @@ impl Parameters<'_> {
     }
 }
 
-/// Answers `/health`.
 pub(crate) async fn health<N: Node>(
     node: &Questions<N>,
     parameters: Parameters<'_>,

@@ -52,7 +52,6 @@ struct Link {
     queue: Option<Queue>,
 }
 
-/// The way to one connection.
 #[derive(Clone, Debug)]
 struct Queue {
     requests: Sender<Asked>,
@@ -134,7 +133,6 @@ impl Leader {
     }
 }
 
-/// Serves one connection to the leader.
 async fn serve(
     node: Arc<impl Node>,
     leader: Target,

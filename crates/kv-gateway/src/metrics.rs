@@ -29,7 +29,6 @@ use crate::report::{
 
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 
-/// Returns the whole page.
 pub(crate) fn encode(report: Report, process: Process, meters: Arc<Meters>) -> String {
     text_of(Numbers { report, process, meters })
 }

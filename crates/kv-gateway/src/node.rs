@@ -158,7 +158,6 @@ pub type Audited<'a> = (&'static str, Option<&'a [u8]>);
 /// What a request identifies its sender with.
 #[derive(Clone, Copy)]
 pub enum Credential<'a> {
-    /// A token from a login.
     Token(&'a [u8]),
     /// The user in a verified client certificate.
     Certificate(&'a CertifiedUser),
@@ -216,7 +215,6 @@ pub(crate) struct Questions<N> {
     timeout: Duration,
 }
 
-/// Why there is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoAnswer {
     TimedOut,

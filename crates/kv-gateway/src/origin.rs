@@ -29,7 +29,6 @@ pub(crate) enum Refusal {
     Stranger,
 }
 
-/// The origins whose pages are served.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Origins {
     /// The names of the node, besides `localhost` and IP addresses.

@@ -62,7 +62,6 @@ impl Relay {
     }
 }
 
-/// Executes the requests of all relays.
 pub(crate) async fn serve<N: Node>(mut requests: UnboundedReceiver<Relayed>, calls: Calls<N>) {
     while let Some(Relayed { caller, body, timeout, respond, memory }) = requests.recv().await {
         let calls = calls.for_caller(caller);

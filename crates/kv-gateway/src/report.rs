@@ -43,7 +43,6 @@ impl Report {
     }
 }
 
-/// The protection of a port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PortReport {
     /// `client` or `raft`.
@@ -63,9 +62,7 @@ pub struct PortReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftReport {
     pub is_leader: bool,
-    /// The node does not vote.
     pub is_learner: bool,
-    /// The leader, if one is known.
     pub leader: Option<u64>,
     pub term: u64,
     pub last_index: u64,
@@ -94,7 +91,6 @@ pub struct RaftReport {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PeerReport {
     pub id: u64,
-    /// It does not vote.
     pub is_learner: bool,
     /// This node can send to it.
     pub is_connected: bool,
@@ -111,7 +107,6 @@ pub struct PeerReport {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogReport {
     pub size_bytes: u64,
-    /// Bytes of entries that were written.
     pub written_bytes: u64,
     /// How long it took to make a batch durable.
     pub syncs: Durations,
@@ -124,7 +119,6 @@ pub struct StoreReport {
     pub deletes: u64,
     /// The older versions that can still be read, or are not removed yet.
     pub old_versions: u64,
-    /// The size of these versions.
     pub history_bytes: u64,
     /// The memory for finding them, which `keep-memory` limits.
     pub history_memory_bytes: u64,
@@ -133,7 +127,6 @@ pub struct StoreReport {
     pub revision: u64,
     /// The oldest revision that can be read.
     pub compacted_revision: u64,
-    /// The size of its file.
     pub size_bytes: u64,
     /// The size of the versions that can be read, which is what the quota limits.
     pub in_use_bytes: u64,
@@ -160,9 +153,7 @@ pub struct LeaseReport {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientReport {
-    /// Open connections with the native protocol.
     pub connections: u64,
-    /// Open connections with HTTP.
     pub http_connections: u64,
     /// The most connections of both kinds together.
     pub max_connections: u64,
@@ -172,7 +163,6 @@ pub struct ClientReport {
     pub rejected_handshakes: u64,
     /// Bytes received from clients with the native protocol.
     pub received_bytes: u64,
-    /// Bytes sent to them.
     pub sent_bytes: u64,
     /// The successful requests, with any protocol.
     pub requests: Vec<RequestReport>,
@@ -180,7 +170,6 @@ pub struct ClientReport {
     pub failures: Vec<(&'static str, u64)>,
 }
 
-/// The successful requests of one kind.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RequestReport {
     pub operation: &'static str,

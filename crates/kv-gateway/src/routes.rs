@@ -84,7 +84,6 @@ impl<N: Node> Routes<N> {
         Self { etcd: Arc::new(self.etcd.for_thread(thread)), ..self.for_caller(Caller::Local) }
     }
 
-    /// Returns the routes of one connection.
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
         let etcd = Arc::new(self.etcd.for_caller(caller));
         Self { etcd, origins: Arc::clone(&self.origins), certified: None, ..*self }

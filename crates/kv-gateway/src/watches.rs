@@ -21,7 +21,6 @@ pub enum WatchCall {
         id: u64,
         /// The keys, and which of their changes are reported.
         watch: Watch,
-        /// Takes the answers.
         answers: WatchSender,
     },
     /// Asks for [`SharedReply::Progress`] as soon as the watch with this number has reported

@@ -55,7 +55,6 @@ impl Node for Fake {
     }
 }
 
-/// A gateway with its port.
 pub(crate) struct Served {
     gateway: Gateway,
     pub(crate) connections: Connections,

@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use kv_proto::{Revision, TIMELINE_LEVEL};
 use kv_store::{ClusterState, Timeline};
 
-/// How a cluster was founded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Founding {
     /// With this timeline, before its first response.

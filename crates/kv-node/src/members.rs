@@ -41,7 +41,6 @@ impl FromIterator<(u64, Address)> for Members {
 }
 
 impl Members {
-    /// Creates a cluster with one member.
     pub fn single(id: u64, address: Address) -> Self {
         Self { addresses: BTreeMap::from([(id, address)]), id: None }
     }

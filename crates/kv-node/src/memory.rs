@@ -57,7 +57,6 @@ impl ResponseMemory {
         Charge { memory: self.clone(), bytes }
     }
 
-    /// Returns the sum of all charges.
     pub fn used_bytes(&self) -> usize {
         self.0.used_bytes.load(Ordering::Relaxed)
     }

@@ -50,7 +50,6 @@ pub(crate) struct CacheSizes {
     pub(crate) recent: usize,
     /// Values that were read from the state file.
     pub(crate) read: usize,
-    /// Events that watches have reported.
     pub(crate) events: usize,
 }
 

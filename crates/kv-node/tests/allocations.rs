@@ -76,7 +76,6 @@ fn the_allocations_of_a_put_stay_within_their_limits() {
 /// Three nodes; the first one leads.
 struct Cluster {
     nodes: [Node; 3],
-    /// Frames in transit, with their receivers.
     network: VecDeque<(usize, Vec<u8>)>,
     /// The memory of received frames, which is reused as in a connection.
     read: Vec<Vec<u8>>,
@@ -211,7 +210,6 @@ impl Cluster {
         Event::Persisted(write.id)
     }
 
-    /// Delivers messages until none is left.
     fn settle(&mut self) {
         while let Some((to, frame)) = self.network.pop_front() {
             let packet = self.count(to, "message in", |cluster| {

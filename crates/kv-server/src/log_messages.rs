@@ -14,7 +14,6 @@ pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
-/// Returns a count of log entries.
 pub(crate) fn entries(count: u64) -> String {
     counted(count, "entry", "entries")
 }
@@ -100,7 +99,6 @@ fn other_cluster(own: NodeId, peer: NodeId, dir: &Path) -> String {
     )
 }
 
-/// Returns a member with its address.
 fn located(id: NodeId, members: &Members) -> String {
     match members.address(id.get()) {
         Some(address) => format!("{id} at {address}"),

@@ -74,7 +74,6 @@ impl ChangeSearch {
         self.steps < limit
     }
 
-    /// Returns whether all changes are found.
     pub fn is_complete(&self) -> bool {
         self.ranges.is_empty()
     }

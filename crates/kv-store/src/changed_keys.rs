@@ -15,7 +15,6 @@ const KEPT: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangedKey {
     pub revision: Revision,
-    /// False for a deletion.
     pub is_put: bool,
     /// The key, or the lowest of the deleted keys.
     pub key: Vec<u8>,

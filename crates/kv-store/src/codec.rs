@@ -14,7 +14,6 @@ pub(crate) fn put_number(number: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns how many bytes [`put_number`] appends.
 pub(crate) fn number_bytes(number: u64) -> u64 {
     u64::from(number.max(1).ilog2() / 7 + 1)
 }
@@ -68,7 +67,6 @@ impl<'a> Cursor<'a> {
         u32::try_from(self.number()?).ok()
     }
 
-    /// Reads what [`put_bytes`] wrote.
     pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
         let count = usize::try_from(self.number()?).ok()?;
         self.take(count)

@@ -18,15 +18,20 @@ pub enum StoreError {
     /// The operating system refused to read or write.
     System {
         file: PathBuf,
-        /// The error of the operating system.
         source: Arc<io::Error>,
     },
     /// The file does not have the content that was written to it.
-    Damaged { file: PathBuf, what: String },
+    Damaged {
+        file: PathBuf,
+        what: String,
+    },
     /// A file was removed while the store had it open.
-    Removed { file: PathBuf },
-    /// Another process has the store open.
-    InUse { dir: PathBuf },
+    Removed {
+        file: PathBuf,
+    },
+    InUse {
+        dir: PathBuf,
+    },
     /// The disk is too small to [convert](crate::released::convert) the state of an earlier
     /// release.
     NoRoomToConvert {

@@ -26,7 +26,6 @@ const SINGLE_READ_BYTES: usize = 1 << 10;
 #[derive(Clone, Debug)]
 pub struct Feed(Arc<Sources>, SharedAuth);
 
-/// A place between two changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FeedPosition {
     /// The number of the next change. Every replica gives a change the same number.
@@ -36,7 +35,6 @@ pub struct FeedPosition {
     pub revision: Revision,
 }
 
-/// Why changes cannot be read.
 #[derive(Clone, Debug)]
 pub enum FeedError {
     /// They were discarded. This is the oldest revision that can be read from.
@@ -66,7 +64,6 @@ pub struct Change<'a> {
     record: Record<'a>,
 }
 
-/// Reads the pairs before changes.
 #[derive(Debug)]
 pub struct PreviousPairs {
     feed: Feed,
@@ -75,7 +72,6 @@ pub struct PreviousPairs {
     file: Option<Reader>,
 }
 
-/// The pair before a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Previous {
     /// The pair. `None` if the key did not exist, or if the pair is compacted.
@@ -94,7 +90,6 @@ impl Feed {
         self.1.get()
     }
 
-    /// Returns the position after all changes.
     pub fn end(&self) -> FeedPosition {
         self.with_lineage(|_, applied| end(applied))
     }
@@ -252,7 +247,6 @@ fn end(applied: &Checkpoint) -> FeedPosition {
 }
 
 impl Changes {
-    /// Returns the position after them.
     pub fn end(&self) -> FeedPosition {
         self.end
     }

@@ -83,12 +83,10 @@ pub struct Store {
     pub(crate) tables: Tables,
     /// The decoded users and roles.
     pub(crate) auth: Arc<Auth>,
-    /// The same for the feed.
     pub(crate) shared_auth: SharedAuth,
     /// The clock and the leases. [`change_table`](Self::change_table) changes them.
     pub(crate) timed: TimedTables,
     journal: Journal,
-    /// The decoded table of the cluster.
     pub(crate) cluster: ClusterState,
     pub(crate) alarms: Alarms,
     pub(crate) member_records: Arc<MemberRecords>,
@@ -291,7 +289,6 @@ impl Store {
         Ok(store)
     }
 
-    /// Finds the lease of every key.
     fn find_leased_keys(&self) -> LeasedKeys {
         let all = self.index.live(Span::From(b""));
         all.filter_map(|found| Some((found.live.lease?, found.key.into()))).collect()

@@ -18,7 +18,6 @@ use proptest::prelude::*;
 use crate::support::{self, enclose, encode, entry};
 use crate::transactions::{self, Txn};
 
-/// Everything that ever happened.
 #[derive(Default)]
 pub(crate) struct Model {
     /// A key, the revision that changed it, and what it was from then on.
@@ -138,7 +137,6 @@ impl Model {
         self.query(range, Filters::default(), compacted)
     }
 
-    /// Whether this revision can be read.
     pub(crate) fn check_revision(
         &self,
         asked: Revision,
@@ -247,7 +245,6 @@ pub(crate) fn range_end() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![Just(Vec::new()), key()]
 }
 
-/// The ids of leases.
 pub(crate) const LEASES: std::ops::Range<u64> = 1..4;
 
 pub(crate) fn lease_id() -> impl Strategy<Value = LeaseId> {

@@ -16,7 +16,6 @@ use crate::rights::{HASH, add, by, encoded};
 use crate::support::sim_disk::Dice;
 use crate::support::{enclose, entry};
 
-/// A store and its log.
 struct Cluster {
     store: Store,
     log: Vec<Vec<u8>>,

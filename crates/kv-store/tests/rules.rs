@@ -211,7 +211,6 @@ fn rule_09_a_limit_of_zero_is_an_error_that_says_what_to_do() {
     assert!(error.to_string().contains("count"), "{error}");
 }
 
-/// Returns the keys in this order.
 fn ordered(fed: &Fed, sort_by: SortBy, direction: Direction) -> String {
     let mut all = range("\0", "\0");
     all.options.sort_by = sort_by;

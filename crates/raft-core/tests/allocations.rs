@@ -14,7 +14,6 @@ static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// Three nodes whose network and disks take no time. The first one leads.
 struct Cluster {
     nodes: [Raft; 3],
-    /// What each of them wants done.
     actions: [Vec<Action>; 3],
     applied: usize,
 }

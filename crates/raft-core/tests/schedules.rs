@@ -86,7 +86,6 @@ enum Happening {
     Campaign {
         node: u8,
     },
-    /// The state machine becomes durable.
     Save {
         node: u8,
     },

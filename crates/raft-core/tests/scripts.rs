@@ -54,7 +54,6 @@ enum Command {
         #[arg(key)]
         vote: Option<u64>,
     },
-    /// Starts these nodes, or all.
     Start {
         #[arg(optional)]
         nodes: Vec<Node>,
@@ -138,7 +137,6 @@ enum Command {
     },
     /// What was taken aside arrives.
     Release,
-    /// What is under way.
     Network,
     /// The disks of these nodes, or of all, finish their writes, or the first `count` of them.
     Persist {
@@ -176,7 +174,6 @@ enum Command {
         #[arg(key, optional)]
         learners: String,
     },
-    /// Hands leadership over.
     Transfer {
         node: Node,
         to: Node,
@@ -258,7 +255,6 @@ impl FromStr for At {
     }
 }
 
-/// Which messages a command means.
 struct Filter<'a> {
     from: Option<Node>,
     to: Option<Node>,
@@ -562,7 +558,6 @@ fn network(cluster: &Cluster) -> String {
     messages.map(|message| show::message(message) + "\n").collect()
 }
 
-/// One test for each story.
 macro_rules! stories {
     ($($name:ident)*) => {
         $(#[test]

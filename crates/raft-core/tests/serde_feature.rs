@@ -33,7 +33,6 @@ fn joint() -> ClusterConfig {
     ClusterConfig { voters: ids([1, 2]), outgoing: Some(ids([1, 2, 3])), learners: ids([4]) }
 }
 
-/// One entry of every kind.
 fn entries() -> Entries {
     let payloads =
         [Payload::Noop, Payload::Command([0, 255].into()), Payload::Config(Arc::new(joint()))];

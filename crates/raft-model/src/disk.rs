@@ -80,7 +80,6 @@ impl Stored {
 }
 
 impl Disk {
-    /// Nothing was ever written to it.
     pub(crate) fn empty() -> Self {
         let stored = Stored::default();
         Self {
@@ -104,7 +103,6 @@ impl Disk {
         self.durable.holds(at) || self.lost.contains(&at)
     }
 
-    /// Whether writes are under way.
     pub(crate) fn is_busy(&self) -> bool {
         !self.pending.is_empty()
     }

@@ -27,7 +27,6 @@ const MAX_QUESTIONS: u64 = 2;
 /// Which part of a question's name counts the questions since the start.
 const QUESTION_MASK: u64 = (1 << 44) - 1;
 
-/// A transition under way.
 pub(crate) struct Drive<'a> {
     model: &'a ClusterModel,
     state: State,

@@ -31,7 +31,6 @@ impl Default for Limits {
 pub struct Report {
     /// How many states were met, each as often as an action led to it.
     pub states: usize,
-    /// How many of them are different.
     pub unique_states: usize,
     /// How many actions the longest way had that was gone.
     pub depth: usize,
@@ -44,7 +43,6 @@ pub struct Report {
     pub counterexample: Option<(Rule, String)>,
 }
 
-/// Goes through the states of `model`.
 pub fn explore(mut model: ClusterModel, limits: Limits) -> Report {
     let start = Instant::now();
     // The checker's own time limit is for those that wait for work, and a single thread never does.

@@ -30,7 +30,6 @@ pub struct ClusterModel {
     origin: Vec<u64>,
 }
 
-/// One thing that can happen next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The node has heard of no leader for long.

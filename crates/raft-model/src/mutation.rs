@@ -24,7 +24,6 @@ impl DriverMutation {
         Self::KeepsReplacedEntries,
     ];
 
-    /// Its name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::AnswersBeforeTheSync => "answers-before-the-sync",

@@ -44,7 +44,6 @@ impl Network {
         self.messages.iter().map(|(_, message)| message)
     }
 
-    /// Forgets what can never matter again.
     pub(crate) fn forget_spent(&mut self, is_spent: impl Fn(&Message) -> bool) {
         self.messages.retain(|(_, message)| !is_spent(message));
     }

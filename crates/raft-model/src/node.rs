@@ -22,7 +22,6 @@ pub(crate) struct Node {
     pub(crate) fingerprint: u64,
     pub(crate) raft: Raft,
     pub(crate) disk: Disk,
-    /// What `raft` says of itself.
     pub(crate) status: Status,
 }
 

@@ -1,6 +1,5 @@
 //! What must hold, and who says whether it does.
 
-/// A rule, named by what holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rule {
     /// [`raft_core::invariants`] hold from each state of a node to the next.
@@ -65,7 +64,6 @@ impl Rule {
         )
     }
 
-    /// What holds.
     pub const fn name(self) -> &'static str {
         match self {
             Self::OwnInvariants => "every node keeps its own rules",

@@ -18,9 +18,7 @@ pub struct Budget {
     /// Restarts on an older copy of the disk, which lacks entries, terms and the vote. The node
     /// takes part in nothing until a leader has shown it the loss.
     pub rollbacks: u8,
-    /// Messages that arrive twice.
     pub repeats: u8,
-    /// Heartbeats that fall due.
     pub heartbeats: u8,
     /// Leaders that have not heard of a quorum for long, and step down.
     pub step_downs: u8,
@@ -28,7 +26,6 @@ pub struct Budget {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// With empty disks.
     Empty,
     /// `n1` leads term 1, and its first entry is committed on all bootstrap members, who know it.
     Led,
@@ -132,7 +129,6 @@ impl Scenario {
         all.into_iter().chain(Self::changing(&replication)).collect()
     }
 
-    /// Three nodes with empty disks.
     fn elections() -> Self {
         Self {
             name: "elections",
@@ -159,7 +155,6 @@ impl Scenario {
         }
     }
 
-    /// Those whose members change.
     fn changing(basis: &Self) -> [Self; 6] {
         let [leader, other, third, fourth] = [1, 2, 3, 4].map(NodeId::new);
         let of_two = Self { founders: 2, alike: 0..0, ..basis.clone() };

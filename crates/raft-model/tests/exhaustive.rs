@@ -7,7 +7,6 @@ fn scenario(name: &str) -> Scenario {
     Scenario::named(name).expect("a scenario of this name")
 }
 
-/// The same, with nobody losing power.
 fn without_crashes(mut scenario: Scenario) -> Scenario {
     scenario.budget.crashes = 0;
     scenario

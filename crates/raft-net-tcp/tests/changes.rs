@@ -143,7 +143,6 @@ fn a_host_name_is_looked_up_for_a_peer_that_is_added() {
     one.wait_connected(id(2));
 }
 
-/// Returns the index of an append.
 fn index_of(message: &Message) -> u64 {
     match &message.body {
         Body::Append { prev, .. } => prev.index.get() + 1,

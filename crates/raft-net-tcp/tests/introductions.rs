@@ -18,7 +18,6 @@ use crate::common::{
 const OURS: u64 = 0x71;
 const THEIRS: u64 = 0x72;
 
-/// Starts a node with this introduction.
 fn start(listener: TcpListener, config: Config, introduction: Introduction) -> Node {
     let (tell, events) = channel();
     let node = config.node_id;

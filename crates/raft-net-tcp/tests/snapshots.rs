@@ -278,7 +278,6 @@ fn after_an_interruption_the_sender_continues_where_the_receiver_asks() {
     assert!(asked.load(Ordering::Relaxed) <= 4 + 8, "pieces that had arrived are read again");
 }
 
-/// Returns a frame with this body.
 fn frame(body: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
     write_frame(&mut frame, &(), &[body]).expect("a small frame");

@@ -89,7 +89,6 @@ fn a_seed_is_all_that_a_run_depends_on() {
     }
 }
 
-/// Reads a clock.
 struct Timed(Instant, u128);
 
 impl StateMachine for Timed {

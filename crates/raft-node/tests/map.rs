@@ -16,7 +16,6 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 /// How often a request is repeated: for more than a minute.
 const ATTEMPTS: usize = 60;
 
-/// A process of the example.
 struct Process {
     child: Child,
     answers: Lines<BufReader<ChildStdout>>,
@@ -39,7 +38,6 @@ impl Process {
         writeln!(input, "{line}").expect("it runs");
     }
 
-    /// Returns the answer to a line.
     fn ask(&mut self, line: &str) -> String {
         self.send(line);
         self.answers.next().expect("it runs").expect("it is text")

@@ -24,16 +24,13 @@ pub(crate) struct Asked {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
-    /// What this key holds.
     Read(u8),
     Write(Command),
     /// Other members: the [`ConfigChange`](raft_core::ConfigChange) is in the operator's book.
     Change,
-    /// That this node leads.
     Transfer(NodeId),
 }
 
-/// Who asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asker {
     /// This client, who waits.
@@ -48,10 +45,8 @@ pub(crate) enum Asker {
     Probe,
 }
 
-/// What became of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// Nothing yet.
     Open,
     /// It is a committed write that is yet to be applied where it was asked.
     Committed(Position),

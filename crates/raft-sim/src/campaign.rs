@@ -12,12 +12,9 @@ use crate::run::run;
 use crate::scenario::{Overrides, Scenario};
 use crate::violation::Violation;
 
-/// Which seeds to run.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// The first one.
     pub from: u64,
-    /// How many at most.
     pub seeds: u64,
     /// No run begins after so long.
     pub time: Duration,
@@ -30,7 +27,6 @@ pub struct Campaign {
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     pub runs: u64,
-    /// How many events happened in them.
     pub steps: u64,
     pub coverage: Coverage,
     /// The lowest seed that broke a rule. No more runs are begun once there is one.

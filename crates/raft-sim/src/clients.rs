@@ -21,7 +21,6 @@ use crate::violation::{Checked, Violation, check};
 const MISLED: u64 = 150;
 const MISLED_OFTEN: u64 = 500;
 
-/// Everything that was ever asked.
 #[derive(Debug)]
 pub(crate) struct Clients {
     rng: Rng,
@@ -59,7 +58,6 @@ impl Clients {
         self.waiting.len()
     }
 
-    /// How many operations there were.
     pub(crate) fn asked(&self) -> usize {
         self.asked.len()
     }
@@ -68,7 +66,6 @@ impl Clients {
         self.asked[operation].fate
     }
 
-    /// Which node was asked.
     pub(crate) fn asked_of(&self, operation: usize) -> NodeId {
         self.asked[operation].node
     }

@@ -5,7 +5,6 @@ use std::fmt;
 
 macro_rules! marks {
     ($($mark:ident => $name:literal,)*) => {
-        /// Something worth reaching.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Mark { $(#[doc = $name] $mark,)* }
 
@@ -123,7 +122,6 @@ marks! {
     HistoryChecked => "histories found linearizable",
 }
 
-/// How often each [`Mark`] was reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage([u64; Mark::ALL.len()]);
 
@@ -138,17 +136,14 @@ impl Coverage {
         self.0[mark as usize] += 1;
     }
 
-    /// How often this mark was reached.
     pub const fn count(&self, mark: Mark) -> u64 {
         self.0[mark as usize]
     }
 
-    /// Adds what another run reached.
     pub fn add(&mut self, other: &Self) {
         self.0.iter_mut().zip(&other.0).for_each(|(sum, count)| *sum += count);
     }
 
-    /// The marks that were not reached.
     pub fn missing(&self) -> impl Iterator<Item = Mark> + '_ {
         Mark::ALL.iter().copied().filter(|mark| self.count(*mark) == 0)
     }

@@ -21,7 +21,6 @@ const HARD_STATE_COPY_SECTORS: [usize; 2] = [0, 8];
 /// How often the damage hits where entries were replaced, if any were, in a thousand times.
 const REPLACING_PER_MILLE: u64 = 250;
 
-/// What happens to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
     /// One bit of a segment is another one.
@@ -32,7 +31,6 @@ pub(crate) enum Damage {
     /// Sectors are zeros again, of which later ones prove that they had been written.
     ZeroedSectors,
     LostSegment,
-    /// A segment ends too early.
     ShortSegment,
     /// The witness, whose half is changed or which is gone.
     BadHardStateCopy,

@@ -11,7 +11,6 @@ use crate::rng::Rng;
 
 const META_FILE: &str = raft_storage::META_FILE;
 
-/// Damage that no repair undoes.
 #[derive(Debug)]
 pub(crate) enum FatalDamage {
     /// The `meta` file is changed, too short or gone. There is a copy, which people put back when

@@ -9,9 +9,7 @@ use std::str::FromStr;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     Loss,
-    /// Messages arrive twice.
     Duplication,
-    /// Messages overtake each other.
     Reordering,
     /// Some messages take longer than an election.
     Delays,
@@ -27,7 +25,6 @@ pub enum Fault {
     Kills,
     /// A process is stopped and goes on later, with all its input waiting.
     Pauses,
-    /// Some syncs take seconds.
     SlowDisks,
     /// Writes and syncs fail, which ends the process.
     BadDisks,
@@ -41,7 +38,6 @@ pub enum Fault {
     Changes,
     /// An operator hands leadership over, to anybody.
     Transfers,
-    /// Nodes are told to campaign.
     Campaigns,
     /// Leaders are cut off from everybody. Where reads rely on clocks, the leader's then runs as
     /// slow as it may, and all others as fast; and somebody goes on reading there. Whoever looks
@@ -55,7 +51,6 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Every kind.
     pub const ALL: [Self; 20] = [
         Self::Loss,
         Self::Duplication,
@@ -79,7 +74,6 @@ impl Fault {
         Self::Lags,
     ];
 
-    /// Its name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Loss => "loss",
@@ -149,7 +143,6 @@ pub struct Faults(u32);
 impl Faults {
     pub const NONE: Self = Self(0);
 
-    /// Whether this kind is among them.
     pub const fn has(self, fault: Fault) -> bool {
         self.0 & fault.bit() != 0
     }
@@ -160,7 +153,6 @@ impl Faults {
         Self(self.0 | fault.bit())
     }
 
-    /// The same without this kind.
     #[must_use]
     pub const fn without(self, fault: Fault) -> Self {
         Self(self.0 & !fault.bit())

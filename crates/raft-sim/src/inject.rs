@@ -212,7 +212,6 @@ impl World {
         if is_told { self.input(from, Input::Unreachable(peer)) } else { Ok(()) }
     }
 
-    /// Links work again.
     pub(crate) fn heal(&mut self, links: Links) {
         if self.recovery.is_none() {
             let nodes = self.nodes.len();

@@ -35,7 +35,6 @@ pub struct Operation {
 /// What can be asked of a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// What it holds.
     Read,
     /// To hold this from now on. No two puts of a history have the same value.
     Write(Value),
@@ -49,10 +48,8 @@ pub struct Answer {
     pub value: Value,
 }
 
-/// Why a history was not accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// There is no valid order.
     NotLinearizable {
         key: u8,
         /// The longest valid beginning that was found, by places in the history.

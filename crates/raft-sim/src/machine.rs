@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use raft_core::{ClusterConfig, Entry, Payload, Position, Snapshot};
 
-/// The most keys there can be.
 pub(crate) const MAX_KEYS: usize = 8;
 
 /// What a register holds: the number of the operation that wrote it; nothing before the first.

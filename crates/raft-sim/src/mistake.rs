@@ -23,7 +23,6 @@ pub trait DriverMutations: Copy + fmt::Debug + 'static {
 
     const LEVEL: Level;
 
-    /// Returns what is done wrong.
     fn what(self) -> &'static str;
 }
 
@@ -48,7 +47,6 @@ impl<D: DriverMutations> Mistake<D> {
         })
     }
 
-    /// Returns what is done wrong.
     pub fn what(self) -> &'static str {
         match self {
             Self::Driver(mutation) => mutation.what(),

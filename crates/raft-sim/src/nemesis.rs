@@ -33,11 +33,20 @@ pub(crate) enum FaultAction {
     /// others end, if so.
     Isolate(usize, Duration, Option<Stop>),
     /// The links of a node take longer, first so, and from its turn on in another way if so.
-    Lag { first: Lag, then: Option<Lag>, turn: Duration, lasts: Duration },
+    Lag {
+        first: Lag,
+        then: Option<Lag>,
+        turn: Duration,
+        lasts: Duration,
+    },
     /// What is under way on this link is lost, and the sender told, if so; and the same on the
     /// way back, if so.
-    Disconnect { from: usize, to: usize, is_told: bool, is_both: bool },
-    /// The process of this node ends.
+    Disconnect {
+        from: usize,
+        to: usize,
+        is_told: bool,
+        is_both: bool,
+    },
     Stop(usize, Stop, Moment),
     /// The process of this node ends, and its log is found damaged when it starts again; and then,
     /// if so, the same once more, after so long.
@@ -57,7 +66,6 @@ pub(crate) struct Stop {
     pub(crate) lasts: Duration,
 }
 
-/// When a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
     Now,
@@ -67,7 +75,6 @@ pub(crate) enum Moment {
     AfterWriting,
 }
 
-/// Decides what goes wrong.
 #[derive(Debug)]
 pub(crate) struct Nemesis {
     /// Each kind of fault has its own generator.

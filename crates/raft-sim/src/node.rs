@@ -19,7 +19,6 @@ const CLOCK_ORIGIN: Time = Time::from_millis(365 * 24 * 3600 * 1000);
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) id: NodeId,
-    /// None while the process is down.
     pub(crate) raft: Option<Raft>,
     /// The process is stopped: it does nothing, and everything waits in the inbox.
     pub(crate) is_paused: bool,
@@ -29,7 +28,6 @@ pub(crate) struct Node {
     pub(crate) machine: Machine,
     /// The state as it was last saved: what a restart begins with.
     pub(crate) saved: Machine,
-    /// Snapshots that have arrived.
     pub(crate) received: Vec<Machine>,
     /// The snapshot that is being put in the place of the state.
     pub(crate) installing: Option<Machine>,

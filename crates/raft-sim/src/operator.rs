@@ -80,7 +80,6 @@ impl Operator {
         }
     }
 
-    /// Whatever comes to mind.
     fn mutation(&mut self) -> ConfigChange {
         let whom = self.anybody();
         match self.rng.below(5) {
@@ -162,7 +161,6 @@ fn is_in(change: &ConfigChange, made: &ClusterConfig) -> bool {
 }
 
 impl World {
-    /// The operator acts.
     pub(crate) fn intervene(&mut self, what: Fault) -> Checked {
         let leader = self.leader().filter(|_| self.operator.rng.chance(LEADER_PER_MILLE));
         let at = leader.unwrap_or(self.operator.rng.place(self.nodes.len()));

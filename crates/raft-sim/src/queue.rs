@@ -9,28 +9,32 @@ use crate::faults::Fault;
 use crate::network::{Lag, Links, MAX_NODES};
 use crate::snapshots::{Receipt, SnapshotTransfer};
 
-/// Something that is going to happen.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A message arrives that was sent then.
-    Arrival { message: Message, sent: Time },
+    Arrival {
+        message: Message,
+        sent: Time,
+    },
     /// A node's timer goes off, which [`Queue::set_timer`] has set.
     Wake(usize),
     /// The disk of a node is done with what it was told, if the node has not stopped since.
-    DiskDone { node: usize, start: u64 },
-    /// A client asks the next thing.
+    DiskDone {
+        node: usize,
+        start: u64,
+    },
     Client(usize),
     /// Somebody who reaches no other node asks this one, and again until then.
-    Stranded { node: usize, until: Time },
-    /// A node is told to campaign.
+    Stranded {
+        node: usize,
+        until: Time,
+    },
     Campaign(usize),
     /// The client of this operation waits no longer.
     ClientTimeout(usize),
-    /// A fault of this kind strikes.
     Strike(Fault),
     /// A fault of this kind strikes this node, which has just been elected.
     StrikeElected(Fault, usize),
-    /// Links that were cut work again.
     Heal(Links),
     /// The links of a node take so much longer from now on.
     Lag(Lag),
@@ -38,18 +42,23 @@ pub(crate) enum Event {
     CatchUp(usize),
     /// The process of a node ends, whose log was damaged before, and its log is damaged again.
     DamageAgain(usize),
-    /// A node that is down starts.
     Restart(usize),
     /// A process that was stopped goes on.
     Resume(usize),
     /// The driver of a node looks whether its log can be cut.
     Compact(usize),
     /// A snapshot arrives that was sent then.
-    SnapshotTransfer { transfer: Box<SnapshotTransfer>, sent: Time },
+    SnapshotTransfer {
+        transfer: Box<SnapshotTransfer>,
+        sent: Time,
+    },
     /// The sender of a snapshot is told what became of it.
     Receipt(Receipt),
     /// A snapshot has taken the place of a node's state, if the node has not stopped since.
-    Installed { node: usize, start: u64 },
+    Installed {
+        node: usize,
+        start: u64,
+    },
     /// It is looked whether the cluster has recovered.
     Probe,
 }

@@ -37,7 +37,6 @@ const MAX_TIMEOUTS: u32 = 40;
 const SETTLING_TIMEOUTS: u32 = 3;
 const WATCHED_TIMEOUTS: u32 = 8;
 
-/// What a recovery has come to.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     is_healed: Vec<bool>,

@@ -17,10 +17,8 @@ use crate::faults::{Fault, Faults};
 use crate::network::MAX_NODES;
 use crate::rng::Rng;
 
-/// One run, before it begins.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Where everything random comes from.
     pub seed: u64,
     /// How many nodes found the cluster: all of them vote.
     pub nodes: usize,
@@ -30,9 +28,7 @@ pub struct Scenario {
     pub steps: u64,
     /// How many operations the clients ask for at most.
     pub operations: usize,
-    /// What can go wrong.
     pub faults: Faults,
-    /// What the logs are kept on.
     pub medium: MediumKind,
     pub timing: Timing,
     /// Whether each node has a timing of its own, a little slower or faster.
@@ -54,7 +50,6 @@ pub struct Scenario {
     pub mistake: Option<Mistake>,
 }
 
-/// What the logs are kept on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MediumKind {
     /// A model: of the writes under way, a crash leaves any prefix. Fast.
@@ -140,9 +135,7 @@ pub struct Overrides {
     /// Number of events before the faults end.
     pub steps: Option<u64>,
     pub operations: Option<usize>,
-    /// Only these faults.
     pub faults: Option<Faults>,
-    /// Where the logs are stored.
     pub medium: Option<MediumKind>,
     /// The usual limits rather than cramped ones, and commands without padding.
     pub is_roomy: bool,
@@ -351,7 +344,6 @@ impl MediumKind {
         if rng.chance(200) { Self::Disk } else { Self::Memory }
     }
 
-    /// Its name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",

@@ -40,7 +40,6 @@ pub fn shrink(seed: u64, overrides: &Overrides, max_runs: u32) -> Option<Shrunk>
     }
 }
 
-/// A run that breaks a rule.
 struct Failing {
     overrides: Overrides,
     scenario: Scenario,

@@ -30,7 +30,6 @@ const MAX_INBOX: usize = 64;
 /// More events than this are never under way: messages beyond it are lost.
 const MAX_QUEUE: usize = 20_000;
 
-/// A whole cluster.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
@@ -95,7 +94,6 @@ impl World {
         self.judge()
     }
 
-    /// Lets the next event happen.
     pub(crate) fn step(&mut self) -> Checked {
         let Some((at, event)) = self.queue.pop() else {
             let detail = format!("nothing is under way after {} events", self.steps);
@@ -148,7 +146,6 @@ impl World {
         }
     }
 
-    /// Hands a message to the network.
     pub(crate) fn send(&mut self, message: Message) {
         let link = (seat(message.from), seat(message.to));
         if self.queue.len() > MAX_QUEUE {
@@ -231,7 +228,6 @@ impl World {
         Occasion { node: id, start, at: self.steps, floor: self.oracle.commit() }
     }
 
-    /// A client thinks, and then asks.
     pub(crate) fn think(&mut self, client: usize) {
         if self.recovery.is_none() && !self.clients.is_done() {
             let at = self.now + self.clients.think();

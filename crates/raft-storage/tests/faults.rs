@@ -16,7 +16,6 @@ fn reset(term: u64, index: u64, entries: Vec<raft_core::Entry>) -> Write {
     Write { reset: Some(at(term, index)), ..write }
 }
 
-/// A step of a history.
 #[derive(Clone)]
 enum Step {
     Append(Vec<Write>),

@@ -7,12 +7,10 @@ use raft_storage::{Log, MemoryLog, Options};
 
 use crate::common::{Random, SimDisk, at, config, filler, matches, new_disk, noop, open, options};
 
-/// A step of a history.
 #[derive(Clone, Debug)]
 enum Step {
     /// A batch of this many writes.
     Append(usize),
-    /// The process ends and starts again.
     Restart,
     /// The power fails after this number of further changes.
     PowerOff(usize),

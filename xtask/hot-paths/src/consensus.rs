@@ -27,7 +27,6 @@ pub(crate) fn commit(depth: usize) -> Box<dyn FnMut()> {
 
 struct Cluster {
     nodes: [Node; 3],
-    /// Actions that are being executed.
     actions: Vec<Action>,
     /// Number of entries that the leader has applied since the last check.
     applied: usize,

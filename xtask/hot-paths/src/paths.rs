@@ -7,7 +7,6 @@ use crate::{consensus, log, network, protocol, store};
 pub(crate) struct Path {
     /// Name of its stored figure.
     pub(crate) name: &'static str,
-    /// Description of one step.
     pub(crate) meaning: &'static str,
     /// Number of measured steps. The same number runs before, for warming up.
     pub(crate) steps: u32,

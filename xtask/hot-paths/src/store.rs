@@ -14,12 +14,10 @@ use crate::samples;
 
 const KEYS: u64 = 1000;
 
-/// Puts new keys.
 pub(crate) fn insert(steps: u32) -> Box<dyn FnMut()> {
     applied(Home::new(), (0..u64::from(steps)).map(samples::put).collect())
 }
 
-/// Puts existing keys.
 pub(crate) fn overwrite(steps: u32) -> Box<dyn FnMut()> {
     let numbers = (0..KEYS).cycle().take(steps as usize);
     applied(Home::filled(), numbers.map(samples::put).collect())

@@ -5,7 +5,6 @@ use kv_proto::FrameReader;
 /// Larger than every frame here.
 const MAX_BODY_BYTES: usize = 1 << 20;
 
-/// A stream that repeats one frame.
 #[derive(Debug)]
 pub(crate) struct Stream {
     frame: Vec<u8>,

@@ -16,7 +16,6 @@ const WITH_PROCESSES: [&str; 4] = ["processes", "cli", "map", "durable_counter"]
 /// wait for an election, the disk or a timeout. More threads would only starve the nodes.
 const EXTRA_THREADS: usize = 3;
 
-/// Which test binaries run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Selection {
     All,

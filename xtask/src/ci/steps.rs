@@ -26,7 +26,6 @@ const FEATURES: [&str; 6] = [
     "async_feature",
 ];
 
-/// When a step runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// Concurrently with the tests, but one at a time, because cargo locks the build directory.

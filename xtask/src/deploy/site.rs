@@ -35,13 +35,11 @@ pub(super) const MEMORY_MIB: u64 = 256;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pod {
     pub(super) name: String,
-    /// Its name in the DNS.
     pub(super) host: String,
     /// Empty for that of the image.
     pub(super) command: Vec<String>,
     pub(super) variables: Vec<(String, String)>,
     pub(super) user: u32,
-    /// Where its volume is mounted.
     pub(super) volume: String,
     /// The paths and contents of its secrets.
     pub(super) files: Vec<(String, Vec<u8>)>,

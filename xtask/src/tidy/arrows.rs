@@ -144,7 +144,6 @@ struct Arrow<'a> {
     is_optional: bool,
 }
 
-/// Finds every forbidden dependency.
 pub(crate) fn check(metadata: &Metadata) -> Vec<Finding> {
     let packages = metadata.workspace_packages();
     let members: Vec<&str> = packages.iter().map(|package| package.name.as_str()).collect();

@@ -30,7 +30,6 @@ use cargo_metadata::Metadata;
 use crate::failure::{Context, Failure};
 use crate::workspace;
 
-/// Folders without source files.
 const SKIPPED_FOLDERS: [&str; 3] = ["target", "kv-data", "node_modules"];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,7 +12,6 @@ pub(crate) struct Outline {
 }
 
 impl Outline {
-    /// Reads the outline off `source`.
     pub(crate) fn of(source: &str) -> Self {
         let text = Text::new(mask(source).chars().collect());
         Self { tests: text.items_with("#[cfg(test)]") }

@@ -17,7 +17,6 @@ use crate::process::{Node, NodeSpec, Output};
 /// merely slow.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Interval between status requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The nodes, running or not.

@@ -9,10 +9,8 @@
 
 use std::fmt;
 
-/// Result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteResult {
-    /// The write was applied.
     Acknowledged,
     /// The write was not applied, and never will be.
     NotApplied,
@@ -27,7 +25,6 @@ pub(super) struct Ledger {
     results: Vec<WriteResult>,
 }
 
-/// Number of writes with each result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) acknowledged: usize,
@@ -119,14 +116,20 @@ impl Ledger {
 /// A difference between the ledger and the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Violation {
-    /// An acknowledged write is missing.
-    Lost { key: String },
+    Lost {
+        key: String,
+    },
     /// A key has another value than the written one.
-    Altered { key: String },
+    Altered {
+        key: String,
+    },
     /// A write was reported as "not applied", but its key exists.
-    Applied { key: String },
-    /// The key was never written.
-    NeverWritten { key: String },
+    Applied {
+        key: String,
+    },
+    NeverWritten {
+        key: String,
+    },
 }
 
 impl fmt::Display for Violation {

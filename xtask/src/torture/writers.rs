@@ -35,13 +35,11 @@ struct Shared {
 /// Progress of the writers, shared while they run.
 #[derive(Debug, Default)]
 struct News {
-    /// Number of acknowledged writes so far.
     acknowledged: u64,
     /// The start of the observation by [`Writers::next_write`].
     watched: Option<Instant>,
     /// Time of the first acknowledgement of a write that began after `watched`.
     first_since_watched: Option<Instant>,
-    /// Message of the last failed write.
     failure: Option<String>,
 }
 
@@ -58,7 +56,6 @@ impl Writers {
         Ok(Self { shared, threads })
     }
 
-    /// Waits for `count` more acknowledged writes.
     pub(super) fn wait_for_more(&self, count: u64, timeout: Duration) -> Result<(), Failure> {
         let goal = self.shared.news().acknowledged + count;
         let doing = || format!("{count} acknowledged writes");

@@ -134,7 +134,6 @@ fn report(
     written(if format == Format::Json { output::json(out, value) } else { writeln!(out, "{text}") })
 }
 
-/// Prints names, one on each line.
 fn names(
     out: &mut impl Write,
     format: Format,

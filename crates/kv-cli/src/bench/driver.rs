@@ -96,7 +96,6 @@ impl<'a> Driver<'a> {
         Ok(driver)
     }
 
-    /// Puts `connection` into an empty slot.
     fn fill(&mut self, slot: usize, connection: Connection) -> Result<(), Failure> {
         let descriptor = connection.as_fd().as_raw_fd();
         let both = Interest::READABLE | Interest::WRITABLE;
@@ -171,7 +170,6 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Sends the due requests.
     fn ask(&mut self, now: Instant) {
         while let Some(&number) = self.free.front() {
             let slot = &mut self.slots[number];

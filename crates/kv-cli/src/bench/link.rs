@@ -56,7 +56,6 @@ pub(crate) struct Waiting {
 pub(crate) enum Answer {
     /// A write succeeded at this revision.
     Written(Waiting, Revision),
-    /// A read succeeded.
     Read(Waiting),
     Failed {
         why: String,
@@ -126,12 +125,10 @@ impl Link {
         self.has_answered
     }
 
-    /// Returns the number of unanswered requests.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Returns the number of unanswered writes.
     pub(crate) fn waiting_writes(&self) -> usize {
         self.waiting.iter().filter(|asked| asked.is_write).count()
     }

@@ -7,11 +7,9 @@ use crate::args::bench::{BenchArgs, Target, Workload};
 use crate::cluster::status;
 use crate::failure::Failure;
 
-/// The nodes that get requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     Leader,
-    /// All reachable nodes, in turn.
     All,
 }
 
@@ -46,7 +44,6 @@ pub(crate) fn up(cluster: &ClusterStatus) -> Vec<String> {
     up.filter_map(client_address).collect()
 }
 
-/// Returns all known client addresses.
 pub(crate) fn known(cluster: &ClusterStatus) -> Vec<String> {
     cluster.nodes.iter().filter_map(client_address).collect()
 }

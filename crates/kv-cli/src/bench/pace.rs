@@ -32,7 +32,6 @@ pub(crate) enum NextRequest {
     Due(Instant),
     /// The next request is due at this time.
     At(Instant),
-    /// The run is complete.
     Over,
 }
 
@@ -47,7 +46,6 @@ impl Schedule {
         Self { start, measured_from: start + warm_up, length, rate, taken: AtomicU64::new(0) }
     }
 
-    /// Returns the end of the warm-up.
     pub(crate) fn measured_from(&self) -> Instant {
         self.measured_from
     }
@@ -63,7 +61,6 @@ impl Schedule {
         }
     }
 
-    /// Returns whether the run is complete.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         if interrupt::is_pending() {
             return true;

@@ -35,7 +35,6 @@ pub(crate) struct Plan {
     pub(crate) distribution: Distribution,
     pub(crate) timeout: Duration,
     pub(crate) config: Config,
-    /// The nodes that get requests.
     pub(crate) asked: Asked,
     pub(crate) cluster_id: u64,
     /// The client addresses of all nodes.
@@ -123,7 +122,6 @@ impl Plan {
         }
     }
 
-    /// Opens the connections of each thread.
     pub(crate) fn open(&self) -> Result<Vec<Vec<Connection>>, Failure> {
         let mut shares: Vec<Vec<Connection>> = (0..self.threads).map(|_| Vec::new()).collect();
         for (number, connection) in self.connect(self.connections, &self.first).enumerate() {

@@ -51,7 +51,6 @@ pub(crate) struct DriverHandle<'a> {
     pub(crate) alarm: &'a Waker,
 }
 
-/// The thread that finds new connections.
 pub(crate) struct Reconnector<'a> {
     plan: &'a Plan,
     client: Client,

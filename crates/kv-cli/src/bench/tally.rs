@@ -51,7 +51,6 @@ impl Tally {
         })
     }
 
-    /// Adds the results of another thread.
     pub(crate) fn add(&mut self, other: Self) -> Result<(), Failure> {
         self.latencies.add(&other.latencies).map_err(|_| broken())?;
         join(&mut self.seconds, other.seconds, |done, more| done + more);

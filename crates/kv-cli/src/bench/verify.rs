@@ -10,7 +10,6 @@ use crate::interrupt;
 /// Approximate size of the keys and values in one request.
 const BYTES_PER_RANGE: usize = 512 << 10;
 
-/// Result of reading back.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Verified {
     /// Keys with the acknowledged value.

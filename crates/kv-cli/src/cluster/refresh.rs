@@ -8,7 +8,6 @@ use crate::failure::Failure;
 use crate::interrupt;
 use crate::output::written;
 
-/// The time between two results.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a signal is looked for.

@@ -107,7 +107,6 @@ fn role(row: &NodeRow) -> &'static str {
     row.status.as_ref().map_or("down", |status| status.role.name())
 }
 
-/// Returns the summary below the table.
 fn summary(cluster: &ClusterStatus, has_quorum: bool) -> String {
     let (up, all) = (up(cluster), cluster.nodes.len());
     let leads = match leader(cluster).or_else(|| followed(cluster)) {
@@ -163,7 +162,6 @@ fn has_majority(cluster: &ClusterStatus) -> bool {
     up(cluster) >= majority(cluster)
 }
 
-/// Describes a disk problem.
 fn trouble(disk: DiskState) -> Option<&'static str> {
     match disk {
         DiskState::Fine => None,

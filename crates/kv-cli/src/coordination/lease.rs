@@ -134,7 +134,6 @@ fn time_to_live(
     Ok(())
 }
 
-/// Prints the ids of all leases.
 fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let mut all = Vec::new();
     loop {

@@ -61,7 +61,6 @@ pub(super) const KILLED: u8 = 128 + 9;
 /// A message is the deadline in milliseconds of [`now_millis`], then a signal to forward, or 0.
 const MESSAGE_BYTES: usize = 8 + 4;
 
-/// The supervisor, as `kv-cli` sees it.
 pub(super) struct Supervisor {
     process: Child,
     socket: UnixStream,

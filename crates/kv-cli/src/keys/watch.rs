@@ -61,7 +61,6 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Reports changes until a signal arrives.
 fn follow(
     mut watcher: Watcher,
     kv: &Kv,
@@ -86,7 +85,6 @@ fn follow(
     Ok(())
 }
 
-/// Passes changes on to the user.
 struct Reporter<'a, W> {
     args: &'a WatchArgs,
     environment: &'a Environment,

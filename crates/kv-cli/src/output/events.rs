@@ -46,13 +46,11 @@ pub(crate) struct Author {
     pub(crate) time: String,
 }
 
-/// A change as a JSON object.
 #[derive(Serialize)]
 pub(crate) struct JsonEvent {
     event: &'static str,
     #[serde(flatten)]
     pair: JsonPair,
-    /// The pair before the change.
     #[serde(skip_serializing_if = "Option::is_none")]
     prev: Option<JsonPair>,
     #[serde(flatten)]

@@ -62,7 +62,6 @@ impl PairPrinter {
         }
     }
 
-    /// Prints the end of the list.
     pub(crate) fn end(self, out: &mut impl Write) -> io::Result<()> {
         match self.layout {
             Layout::Text | Layout::Json(None) => Ok(()),
@@ -88,7 +87,6 @@ fn cells(pair: &KeyValue) -> [String; 6] {
     ]
 }
 
-/// The printed parts of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shown {
     /// The exact bytes of the value, without a newline.
@@ -137,7 +135,6 @@ impl JsonList {
         Self { before, has_values }
     }
 
-    /// Prints more pairs.
     fn add(&mut self, out: &mut impl Write, pairs: &[KeyValue]) -> io::Result<()> {
         for pair in pairs {
             out.write_all(self.before.as_bytes())?;
@@ -155,7 +152,6 @@ impl JsonList {
     }
 }
 
-/// A pair as a JSON object.
 #[derive(Serialize)]
 pub(crate) struct JsonPair {
     key: String,

@@ -12,7 +12,6 @@ use crate::input::words;
 use crate::interrupt;
 use crate::shell::session::Session;
 
-/// What to do after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Continue. Contains the exit code of the command.

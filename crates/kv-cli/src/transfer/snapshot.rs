@@ -20,11 +20,9 @@ use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::{self, Format, size};
 
-/// Options of a save.
 #[derive(Debug)]
 pub(crate) struct SaveArgs {
     pub(crate) file: PathBuf,
-    /// Whether to replace an existing file.
     pub(crate) force: bool,
     pub(crate) backup: BackupOptions,
 }

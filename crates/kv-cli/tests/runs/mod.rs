@@ -8,7 +8,6 @@ use serde_json::Value;
 use crate::fake::Fake;
 use crate::local::Local;
 
-/// Result of a run.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) code: i32,
@@ -34,7 +33,6 @@ pub(crate) fn kv_cli(arguments: &[&str], input: &[u8]) -> Run {
     }
 }
 
-/// Runs one command against `server`.
 pub(crate) fn at(server: &Fake, arguments: &[&str]) -> Run {
     let endpoints = ["--endpoints", &server.address, "--timeout", "20s"];
     kv_cli(&[&endpoints, arguments].concat(), b"")

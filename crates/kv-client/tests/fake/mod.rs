@@ -34,13 +34,11 @@ pub fn nobody() -> String {
     client.local_addr().expect("a bound socket").to_string()
 }
 
-/// Reaction to a request.
 pub enum Play {
     Reply(RpcReply),
     Fail(Error),
     /// Sends no answer, and keeps the connection open.
     Hang,
-    /// Closes the connection.
     Drop,
     /// Sends these bytes unchanged.
     Raw(Vec<u8>),
@@ -195,7 +193,6 @@ impl Fake {
         std::mem::take(&mut self.shared.identities.lock().expect("no panic"))
     }
 
-    /// Lets the server answer watches.
     #[must_use]
     pub fn with_watches(
         self,

@@ -66,7 +66,6 @@ pub(crate) struct Calls<N: Node> {
 struct Shared<N: Node> {
     dispatcher: Dispatcher<N>,
     leader: Leader,
-    /// The maximum duration of an operation.
     timeout: Duration,
     started_at: Instant,
     state: Mutex<State>,

@@ -37,7 +37,6 @@ impl<N: Node> Etcd<N> {
         Ok(HealthCheckResponse { status: status as i32 })
     }
 
-    /// Reports every change of the health.
     pub(super) async fn watch_health(
         &self,
         mut requests: Requests,

@@ -53,7 +53,6 @@ pub(super) enum Large {
 }
 
 impl Unary {
-    /// Wraps an encoded message.
     pub(super) fn new(message: Bytes, memory: &ResponseMemory) -> Self {
         if message.len() <= SMALL_RESPONSE_BYTES {
             return Self::Small(message);
@@ -90,7 +89,6 @@ impl<N: Node> Etcd<N> {
     }
 }
 
-/// The way to one client.
 #[derive(Clone, Copy)]
 pub(super) struct Sender<'a> {
     pub(super) answers: &'a Answers,

@@ -117,7 +117,6 @@ pub(crate) fn prefix(length: u32) -> [u8; PREFIX_BYTES] {
     [0, a, b, c, d]
 }
 
-/// Decodes a message without its prefix.
 pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M> {
     M::decode(message).map_err(|why| {
         let text = format!("grpc: failed to unmarshal the received message: {why}");
@@ -165,7 +164,6 @@ pub(crate) fn explain_refusal(exceeded: Exceeded, request: &Fields) -> Option<He
     Some(answer(Err(status)).into_parts().0.headers)
 }
 
-/// Builds the head of any answer.
 pub(crate) fn respond(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::OK;
@@ -173,7 +171,6 @@ pub(crate) fn respond(body: Body) -> Response<Body> {
     response
 }
 
-/// Returns the end of an answer.
 pub(crate) fn trailers(result: Result<()>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(2);
     match result {

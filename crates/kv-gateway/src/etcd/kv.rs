@@ -245,7 +245,6 @@ pub(super) fn query(request: &RangeRequest) -> Result<Query> {
     Ok(Query::from(range).filtered(filters))
 }
 
-/// Converts an answer without its header.
 pub(super) fn range_response(reply: RangeReply) -> RangeResponse {
     RangeResponse {
         header: None,

@@ -66,12 +66,10 @@ struct Page {
     pairs: Vec<messages::KeyValue>,
     /// The client's limit, or the end of the page, has left out pairs.
     more: bool,
-    /// Reads the next page.
     rest: Pages,
     charge: Charge,
 }
 
-/// How the pairs are encoded.
 #[derive(Clone, Copy)]
 enum Form {
     /// One message of gRPC, with this length.
@@ -92,7 +90,6 @@ struct Progress {
     bytes: usize,
 }
 
-/// Returns the approximate memory of pairs.
 pub(super) fn size_bytes(pairs: &[KeyValue]) -> usize {
     pairs.iter().map(|pair| PAIR_BYTES + pair.key.len() + pair.value.len()).sum()
 }
@@ -261,12 +258,10 @@ impl List {
         (piece, progress.pairs + count)
     }
 
-    /// The fields before the pairs.
     fn head(&self) -> RangeResponse {
         RangeResponse { header: Some(self.header.clone()), ..RangeResponse::default() }
     }
 
-    /// The fields after the pairs.
     fn tail(&self, more: bool) -> RangeResponse {
         RangeResponse { more, count: self.count, ..RangeResponse::default() }
     }

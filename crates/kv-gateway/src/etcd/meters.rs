@@ -108,7 +108,6 @@ pub(super) struct Metered {
 }
 
 impl Metered {
-    /// Counts the end of the call.
     pub(super) fn finish<T>(mut self, result: Result<T>) -> Result<T> {
         self.code = result.as_ref().map_or_else(|status| status.code as usize, |_| 0);
         result

@@ -97,7 +97,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two looks at those connections.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Serves etcd's API to one caller.
 pub(crate) struct Etcd<N: Node> {
     calls: Calls<N>,
     pub(crate) node: Questions<N>,
@@ -190,7 +189,6 @@ impl<N: Node> Etcd<N> {
         &self.shared.meters
     }
 
-    /// Answers a request of gRPC.
     pub(crate) fn answer(self: &Arc<Self>, call: GrpcCall) -> impl Future<Output = Response<Body>> {
         let metered = self.meters().start(call.path.path());
         self.answer_metered(call, metered)

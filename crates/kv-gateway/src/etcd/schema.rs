@@ -8,7 +8,6 @@ use std::sync::LazyLock;
 /// The API: a table with a head.
 const TABLE: &str = include_str!("api.tsv");
 
-/// The API of this node.
 pub(crate) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::parse(TABLE));
 
 /// The methods, messages and enumerations, by their full names.

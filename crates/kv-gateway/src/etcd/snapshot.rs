@@ -39,7 +39,6 @@ const STALLED: Status = Status::new(
     "etcdserver: the snapshot was cancelled because the client did not read it for a minute",
 );
 
-/// A part of the file.
 struct Piece {
     header: Header,
     remaining_bytes: u64,
@@ -102,7 +101,6 @@ impl<N: Node> Etcd<N> {
     }
 }
 
-/// Sends the file and its checksum.
 fn write(open: OpenSnapshot, sender: Sender<Piece>) -> io::Result<()> {
     let receiver = sender.clone();
     let content = open(Box::new(move || !receiver.is_closed()))?;
@@ -122,7 +120,6 @@ fn write(open: OpenSnapshot, sender: Sender<Piece>) -> io::Result<()> {
     pieces.flush()
 }
 
-/// Cuts what is written into pieces.
 struct Pieces {
     sender: Sender<Piece>,
     header: Header,

@@ -26,7 +26,6 @@ pub(crate) enum Code {
     Unauthenticated = 16,
 }
 
-/// Why a request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) code: Code,

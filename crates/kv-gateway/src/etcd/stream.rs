@@ -65,7 +65,6 @@ pub(super) struct Answers {
     sent_bytes: Counter,
 }
 
-/// How a client wants its answers.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Format {
     Grpc,
@@ -145,7 +144,6 @@ impl Answers {
         }
     }
 
-    /// Waits until the client has left.
     pub(super) async fn closed(&self) {
         self.frames.closed().await;
     }

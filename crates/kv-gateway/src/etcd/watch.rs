@@ -84,7 +84,6 @@ struct Progress {
     waiting: HashSet<u64>,
     /// The lowest answer.
     header: Option<Header>,
-    /// The client has asked again meanwhile.
     is_asked_again: bool,
 }
 

@@ -48,7 +48,6 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 /// How long a stopping gateway waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The threads that serve HTTP.
 #[derive(Debug)]
 pub struct Gateway {
     threads: Vec<JoinHandle<()>>,

@@ -32,7 +32,6 @@ pub(crate) struct Head {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fields(Vec<Field>);
 
-/// The fields so far.
 #[derive(Debug, Default)]
 pub(super) struct PartialHead {
     method: Option<Bytes>,

@@ -76,7 +76,6 @@ pub(super) fn plain(fields: &HeaderMap) -> impl Iterator<Item = Plain<'_>> {
     fields.iter().map(|(name, value)| (name.as_str(), value.as_bytes()))
 }
 
-/// A name with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Field {
     pub(super) name: Bytes,
@@ -103,7 +102,6 @@ pub(super) struct Decoder {
     skip_bytes: usize,
 }
 
-/// What comes next in a block.
 #[derive(Debug)]
 enum Next {
     /// The table can change its size only before the first field (section 4.2).
@@ -118,7 +116,6 @@ enum Next {
     },
 }
 
-/// Why decoding cannot continue.
 #[derive(Debug, PartialEq, Eq)]
 enum Stop {
     Incomplete,
@@ -235,7 +232,6 @@ impl Decoder {
     }
 }
 
-/// Writes the fields for one client.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     /// The dynamic table, as places in [`FREQUENT`].

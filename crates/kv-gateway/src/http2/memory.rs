@@ -14,7 +14,6 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Returns the count of another connection.
     pub(crate) fn for_connection(&self) -> Self {
         Self { own_bytes: 0, all_bytes: Arc::clone(&self.all_bytes) }
     }

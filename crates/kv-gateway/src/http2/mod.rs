@@ -60,7 +60,6 @@ thread_local! {
 /// How long a client may take to fetch the last frames of its connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Answers requests.
 pub(crate) trait Service: Send + Sync + 'static {
     /// Begins to serve a request, and sees to it that its stream gets an answer.
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle);
@@ -220,7 +219,6 @@ impl<S: Service> Connection<S> {
     }
 }
 
-/// One request with its answer.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamHandle {
     session: Shared,

@@ -63,9 +63,7 @@ const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window 
 /// Beyond these, requests are refused.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// The open streams of one connection.
     pub(crate) streams: usize,
-    /// The [`Memory`] of all connections.
     pub(crate) memory_bytes: usize,
     /// Returns the fields of an answer that explains the refusal of a request with these fields.
     /// Without one, the request is reset.
@@ -102,7 +100,6 @@ pub(super) struct Session {
     arrived_bytes: usize,
 
     encoder: Encoder,
-    /// A buffer for encoded fields.
     block: Vec<u8>,
     /// The bytes that the client still takes on all streams together.
     window_bytes: i64,
@@ -201,7 +198,6 @@ impl Session {
         self.limits = limits;
     }
 
-    /// Returns the bytes for the client.
     pub(super) fn output(&self) -> &[u8] {
         &self.output
     }
@@ -708,7 +704,6 @@ impl Session {
         Poll::Pending
     }
 
-    /// Ends an answer without trailers.
     pub(super) fn send_end(&mut self, id: StreamId) {
         if self.streams.contains_key(&id) {
             self.put(frame::DATA, frame::END_STREAM, id, &[]);

@@ -45,7 +45,6 @@ pub enum Operation<'a> {
     Rpc(u64, RpcRequest<'a>),
     /// A look at the node's state, for metrics and probes.
     Inspect {
-        /// Gets the state.
         inspector: Inspector,
         /// Whether the node must catch up with the leader first.
         is_linearizable: bool,
@@ -68,7 +67,6 @@ pub enum Action {
 /// An admitted operation, and where it goes next.
 #[derive(Debug)]
 pub enum Admitted {
-    /// To the event loop.
     Request(Request),
     Watch(WatchCall),
     /// To the leader, because the client cannot reach it.
@@ -89,9 +87,7 @@ pub struct Forwarded {
 /// The kind of an operation, which decides whether another node may request it.
 #[derive(Clone, Copy, Debug)]
 enum Access {
-    /// Learn who the members are.
     Discover,
-    /// Add a member.
     Join,
     Read,
     Write,

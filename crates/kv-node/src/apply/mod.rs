@@ -80,7 +80,6 @@ pub struct Parts<H> {
     pub policy: Policy,
     pub thresholds: Thresholds,
     pub shared: Shared,
-    /// Leads to the event loop.
     pub events: Sender<Event>,
     pub watches: Watches,
     pub peers: Peers,

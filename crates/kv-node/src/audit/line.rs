@@ -8,7 +8,6 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kv_proto::audit::AuditRecord;
 
-/// Appends a record as one line.
 pub(super) fn write(record: &AuditRecord<'_>, out: &mut Vec<u8>) {
     // Strings and numbers always serialize, and memory does not fail.
     let _ = serde_json::to_writer(&mut *out, record);

@@ -33,7 +33,6 @@ enum Kind {
 /// By [`Kind`]: the action of the record that counts the events beyond the budget.
 const ACTIONS: [&str; 5] = ["login", "login-failed", "denied", "administration", "cert-client"];
 
-/// Who has caused an event.
 #[derive(Clone, Copy, Debug)]
 pub struct Client<'a> {
     /// Only the name of an existing user: people type their password there by mistake.

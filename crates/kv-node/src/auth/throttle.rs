@@ -46,7 +46,6 @@ pub(super) struct Throttle<T> {
     hasher: RandomState,
 }
 
-/// The recent failures of one source.
 #[derive(Debug)]
 struct Failures {
     count: u32,

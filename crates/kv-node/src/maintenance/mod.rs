@@ -20,7 +20,6 @@ use self::revision_ages::RevisionAges;
 use crate::replica::Notice;
 use crate::settings::SettingsInForce;
 
-/// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where a node follows etcd's behaviour instead of its own.

@@ -42,7 +42,6 @@ struct NextPage {
     range_end: Vec<u8>,
 }
 
-/// What has ended a page.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EndedBy {
     Node,

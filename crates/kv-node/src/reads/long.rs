@@ -23,12 +23,10 @@ pub(super) struct LongRead {
     /// The header of the state in which it began.
     pub(super) header: Header,
     pub(super) pin: Arc<Pin>,
-    /// Why it has failed.
     pub(super) error: Option<RpcError>,
     _permit: Arc<()>,
 }
 
-/// A long read with its request.
 pub(super) type Running = (ReadRequest, Box<LongRead>);
 
 #[derive(Debug)]

@@ -106,7 +106,6 @@ struct PendingRead {
     found: PendingRange,
 }
 
-/// What a read asks for.
 #[derive(Debug)]
 pub(crate) enum Keys {
     Range(Query),

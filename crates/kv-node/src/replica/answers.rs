@@ -69,7 +69,6 @@ fn rejected(addresses: &MemberAddresses, why: Rejection) -> RpcError {
     }
 }
 
-/// Redirects a client to the leader.
 fn not_leader(addresses: &MemberAddresses, leader: NodeId) -> RpcError {
     let client_address = addresses.client_address(leader.get());
     RpcError::NotLeader { leader: leader.get(), client_address }

@@ -24,7 +24,6 @@ pub(crate) struct Divergence {
 }
 
 impl Divergence {
-    /// Starts without a difference.
     pub(crate) fn new(node: u64) -> Self {
         Self { node, difference: None, next_transfer_at: Time::ZERO }
     }

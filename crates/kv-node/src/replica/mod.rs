@@ -52,13 +52,11 @@ use ticks::Ticks;
 pub type Replica = raft_node::replica::Replica<KvApplication>;
 pub type Event = raft_node::replica::Event<KvApplication>;
 pub type Effect = raft_node::replica::Effect<KvApplication>;
-/// Work for the apply thread.
 pub type ApplyWork = raft_node::replica::ApplyWork<KvApplication>;
 /// A query that may now be answered from the store.
 pub type PendingQuery = raft_node::replica::PendingQuery<KvApplication>;
 /// A request of a client, checked against the limits.
 pub type Request = raft_node::replica::Request<KvApplication>;
-/// The operation of a request.
 pub type Call = raft_node::replica::Call<Query>;
 
 /// Why a leader cannot be removed. The gateway recognizes this error.

@@ -17,7 +17,6 @@ use raft_node::replica::{NodeStatus, Stage};
 
 use super::Call;
 
-/// Identifies one request of one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RequestId {
     /// The number of the connection. It is never reused.
@@ -41,10 +40,8 @@ impl RequestId {
     pub const RENEWALS: u64 = u64::MAX - 1;
 }
 
-/// A request that reads the store.
 #[derive(Clone, Debug)]
 pub enum Query {
-    /// Read keys.
     Range(kv_proto::Query),
     /// Answer a transaction that changes nothing. These are its bytes.
     Transaction(kv_proto::Bytes),
@@ -63,7 +60,6 @@ pub enum Query {
     Inspect(Inspector, Option<Box<ReplicaState>>),
     /// Return the health of this node. The event loop and the apply thread add what they know.
     Health(Box<Health>),
-    /// Answer a request of an operator.
     Admin(AdminCall),
     /// Answer with the index and the stages of a write, which the event loop adds.
     Trace(Index, Vec<Stage>),
@@ -77,16 +73,13 @@ pub enum Query {
     Redirect(kv_proto::RpcError),
 }
 
-/// What a denied request needs.
 #[derive(Clone, Debug)]
 pub enum Denied {
     /// The right to this log command.
     Command(raft_core::Command),
     /// The right to read the keys that this key and range end select.
     Read(Vec<u8>, Vec<u8>),
-    /// A login.
     AnyUser,
-    /// The role root.
     Root,
 }
 

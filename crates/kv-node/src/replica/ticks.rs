@@ -35,7 +35,6 @@ const TICKS_PER_TTL: u64 = 10;
 /// How long to wait for the effect of a tick before the next one, if no lease needs it.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Counts the time of one leader.
 #[derive(Clone, Debug)]
 pub(super) struct Ticks {
     /// The most time that counts between two iterations of the event loop.
@@ -81,7 +80,6 @@ impl Ticks {
         (self.last_iteration, self.counted, self.in_flight) = (None, Duration::ZERO, None);
     }
 
-    /// Notes a write of this iteration.
     #[inline]
     pub(super) fn note_write(&mut self) {
         self.has_write = true;

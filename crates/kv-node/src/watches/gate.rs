@@ -17,7 +17,6 @@ const MAX_WAIT_MILLIS: u64 = 2_000;
 /// The maximum number of calls that wait.
 const MAX_WAITING: usize = 4096;
 
-/// Passes messages on to the hub.
 pub(super) struct Gate {
     is_open: bool,
     waiting: Vec<Message>,

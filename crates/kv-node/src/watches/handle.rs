@@ -14,25 +14,20 @@ use super::window::Unfetched;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ClientId {
-    /// A connection of the native protocol.
     Connection(u64),
-    /// A stream of the gateway.
     Stream(u64),
 }
 
-/// What a client wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchCall {
     /// Begins a watch. The first reply is [`SharedReply::Created`], unless the watch is rejected;
     /// the last one is [`SharedReply::Ended`]. It ends if the principal loses the right to it.
     Create(Watch, Principal),
-    /// Asks for [`SharedReply::Progress`].
     Progress,
     /// Ends the watch. Has no effect if there is none.
     Cancel,
 }
 
-/// One reply to a watch.
 #[derive(Debug)]
 pub struct Answer {
     /// The client's number for the watch.
@@ -55,7 +50,6 @@ pub struct WatchReport {
     /// The watches that wait until their client fetches earlier events.
     pub stalled: u64,
     pub events: u64,
-    /// How often an event was encoded.
     pub encodings: u64,
     /// The changes that were read and compared with the watches.
     pub scanned_changes: u64,
@@ -91,7 +85,6 @@ pub(super) enum Message {
         call: WatchCall,
         outlet: Outlet,
     },
-    /// The client has left.
     Close(ClientId),
     /// The client has fetched replies and has room for more.
     HasRoom(ClientId),

@@ -13,10 +13,8 @@ use super::scan::{Batch, MAX_BATCH_BYTES, ScanId};
 /// Waking another thread pays only if it gets this many previous pairs to read.
 const PAIRS_PER_THREAD: usize = 4;
 
-/// Work for one thread.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// Read the next changes.
     Read(ScanId, Feed, FeedPosition, Arc<Route>),
     /// Help to load the previous pairs of a batch.
     Complete(Arc<Completion>),
@@ -35,7 +33,6 @@ pub(super) struct Completion {
     failure: OnceLock<StoreError>,
 }
 
-/// The hub's end of the queue.
 #[derive(Debug)]
 pub(super) struct HistoryJobs {
     jobs: Sender<Job>,

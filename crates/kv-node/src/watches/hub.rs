@@ -74,7 +74,6 @@ pub(super) struct Hub {
     stalled: usize,
     sent_events: u64,
     scanned_changes: u64,
-    /// Why the node must stop.
     pub(super) failure: Option<StoreError>,
 }
 
@@ -439,7 +438,6 @@ impl Hub {
         watch.at.revision.max(scan.reported.revision)
     }
 
-    /// Gives every unplaced watch a scan.
     fn place(&mut self) {
         if self.unplaced.is_empty() {
             return;
@@ -636,7 +634,6 @@ impl Hub {
         }
     }
 
-    /// Reports the changes of a step.
     fn report(&mut self, id: ScanId, batch: &Batch) {
         // After the changes were read: they may have been applied after a right was revoked.
         self.follow_auth();

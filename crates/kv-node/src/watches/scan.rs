@@ -124,7 +124,6 @@ impl Batch {
         self.with_previous.iter().map(|place| &*self.found[*place])
     }
 
-    /// Returns one of those changes.
     pub(super) fn nth_needing_previous(&self, nth: usize) -> Option<&Found> {
         self.with_previous.get(nth).map(|place| &*self.found[*place])
     }

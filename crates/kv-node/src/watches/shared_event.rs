@@ -38,7 +38,6 @@ impl SharedEvent {
         Self::new(Event::new(self.kind, self.kv.clone(), Some(previous)), Arc::clone(&self.0.count))
     }
 
-    /// Returns the size of its pairs.
     pub fn size_bytes(&self) -> usize {
         let pair_bytes = |pair: &KeyValue| PAIR_BYTES + pair.key.len() + pair.value.len();
         pair_bytes(&self.kv) + self.prev.as_ref().map_or(0, pair_bytes)

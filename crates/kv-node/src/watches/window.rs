@@ -59,7 +59,6 @@ impl Window {
         has_room()
     }
 
-    /// Counts a reply of this size.
     pub(super) fn add(self: &Arc<Self>, bytes: usize) -> Unfetched {
         self.unfetched_bytes.fetch_add(bytes, Ordering::SeqCst);
         self.all_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -68,7 +67,6 @@ impl Window {
 }
 
 impl Unfetched {
-    /// Counts for nothing.
     pub fn none() -> Self {
         Self(None)
     }

@@ -55,7 +55,6 @@ struct Node {
     cut: Option<Index>,
     answers: BTreeMap<u64, Result<Answer, RpcError>>,
     has_stopped: bool,
-    /// The messages about its disk.
     notices: Vec<DiskNotice>,
     slow_writes: Vec<String>,
 }
@@ -101,7 +100,6 @@ impl Cluster {
         self.node(id).start_again(id, &members, now);
     }
 
-    /// Creates three nodes with this leader.
     pub(crate) fn with_leader(leader: u64) -> Self {
         let mut cluster = Self::new(3);
         let others: Vec<u64> = cluster.nodes.keys().copied().filter(|id| *id != leader).collect();
@@ -226,7 +224,6 @@ impl Cluster {
         self.answer(node, request).expect_err("it should have failed")
     }
 
-    /// Returns the value of a read.
     pub(crate) fn found(&self, node: u64, request: u64) -> Option<Vec<u8>> {
         match self.answer(node, request).expect("it was answered").reply {
             RpcReply::Range(range) => range.kvs.first().map(|kv| kv.value.to_vec()),
@@ -337,7 +334,6 @@ impl Cluster {
         self.are_entries_lost = are_lost;
     }
 
-    /// Delays all votes until [`Self::deliver_votes`].
     pub(crate) fn delay_votes(&mut self) {
         self.late_votes = Some(Vec::new());
     }
@@ -349,7 +345,6 @@ impl Cluster {
         }
     }
 
-    /// Delivers messages until none is left.
     pub(crate) fn settle(&mut self) {
         while let Some(message) = self.network.pop_front() {
             let (from, to) = (message.from.get(), message.to.get());

@@ -47,7 +47,6 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Starts at zero.
     pub(super) fn up_to(limit: Setting, settings: &SettingsInForce) -> Self {
         Self { total_bytes: Arc::default(), limit, settings: settings.clone() }
     }

@@ -92,7 +92,6 @@ pub(super) struct Connection {
     timeline_request: Option<u64>,
 }
 
-/// What was read from the connections.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
     pub(super) requests: Vec<Request>,
@@ -108,7 +107,6 @@ enum Stage {
     Open,
     /// The server has shut down its half of the connection.
     Finished,
-    /// Another thread has the connection.
     HandedOver,
 }
 
@@ -118,9 +116,7 @@ pub(super) enum Reading {
     Done,
     /// There may be more input, but the other connections come first.
     More,
-    /// The client speaks HTTP.
     Http(HttpVersion),
-    /// The connection has ended.
     Closed,
 }
 
@@ -248,7 +244,6 @@ impl Connection {
         Reading::More
     }
 
-    /// Counts the traffic of a client.
     fn count(&self, counter: &AtomicU64, bytes: usize) {
         if self.is_client() {
             counter.fetch_add(bytes as u64, Ordering::Relaxed);

@@ -2,12 +2,10 @@
 
 use kv_gateway::HttpVersion;
 
-/// What a client speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     /// Frames, which begin with the length of the client's hello.
     Native,
-    /// HTTP, which `kv-gateway` serves.
     Http(HttpVersion),
 }
 

@@ -13,7 +13,6 @@ use socket2::{SockRef, TcpKeepalive};
 /// The idle time before the first probe.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// The time between two probes.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of unanswered probes after which the connection is closed.

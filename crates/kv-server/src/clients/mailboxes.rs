@@ -23,13 +23,11 @@ type Batch = (Vec<Reply>, InTransit);
 #[derive(Clone, Debug)]
 pub(super) struct Mailboxes {
     threads: Arc<[Mailbox]>,
-    /// Takes the responses to its requests.
     http: Connections,
     /// Counts those responses, because they do not pass a thread that serves clients.
     counters: Arc<ClientCounters>,
 }
 
-/// The way to one thread.
 #[derive(Debug)]
 struct Mailbox {
     replies: Sender<Batch>,

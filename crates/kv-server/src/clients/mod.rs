@@ -123,9 +123,7 @@ pub struct Clients {
 /// The other parts of the node that these threads use.
 #[derive(Clone, Debug)]
 pub struct Services {
-    /// Takes the connections that speak HTTP.
     pub http: Connections,
-    /// Takes the calls about watches.
     pub watches: Watches,
     pub auth: SharedAuth,
     /// Clients learn it ahead of the responses.
@@ -134,7 +132,6 @@ pub struct Services {
     pub tls: Option<ClientPortTls>,
 }
 
-/// A new connection of a client.
 struct Accepted {
     socket: TcpStream,
     peer: SocketAddr,
@@ -143,7 +140,6 @@ struct Accepted {
     seat: Seat,
 }
 
-/// The progress of a stop.
 #[derive(Debug, Default)]
 struct Closing {
     drains: AtomicBool,
@@ -154,7 +150,6 @@ struct Closing {
     is_final: AtomicBool,
 }
 
-/// Begins the drain from another thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Drainer {
     closing: Arc<Closing>,
@@ -312,7 +307,6 @@ impl Clients {
     }
 }
 
-/// One of the threads.
 struct Server {
     poll: Poll,
     /// Only the first thread has any, and uses the next three fields.
@@ -324,7 +318,6 @@ struct Server {
     accepted: Receiver<Accepted>,
     handshakes: Option<Handshakes>,
     services: Services,
-    /// For the answers to watches.
     mailboxes: Mailboxes,
     welcome: Welcome,
     counters: Arc<ClientCounters>,
@@ -673,7 +666,6 @@ impl Server {
         Some(connection)
     }
 
-    /// Gives a connection to the gateway.
     fn hand_over(&mut self, id: usize, version: HttpVersion) {
         let Some(mut connection) = self.remove(id) else { return };
         // It keeps its seat until the gateway counts it.

@@ -35,7 +35,6 @@ pub(super) struct NodeConnections {
     open: Vec<(usize, Caller)>,
 }
 
-/// Passes connections to the threads.
 #[derive(Clone, Default)]
 pub(super) struct Entrance {
     arrivals: Vec<Sender<(Caller, Arc<dyn Transport>)>>,

@@ -29,7 +29,6 @@ pub(super) struct Renewals {
     threads: u64,
 }
 
-/// The request of one client.
 #[derive(Debug)]
 struct Part {
     waiter: RequestId,

@@ -24,14 +24,12 @@ const OVERSHOOT_BYTES: u64 = 8 << 20;
 pub(super) struct Unread {
     memory: ResponseMemory,
     charge: Charge,
-    /// The sum over all threads.
     all_bytes: Arc<AtomicUsize>,
     settings: SettingsInForce,
     /// When the connections that count are checked next. `None` while there are none.
     pub(super) check_at: Option<Instant>,
 }
 
-/// The part of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Share {
     bytes: usize,
@@ -87,7 +85,6 @@ impl Unread {
             && self.memory.is_contended()
     }
 
-    /// Describes why a connection is closed.
     #[cold]
     pub(super) fn exceeded(&self) -> RpcError {
         LimitKind::ResponseMemory.reached(self.limit_bytes())

@@ -26,7 +26,6 @@ impl WatchAnswers {
         self.waiting.push_back(answer);
     }
 
-    /// Takes the next answer to encode.
     pub(super) fn next(&mut self) -> Option<Answer> {
         self.waiting.pop_front()
     }

@@ -32,7 +32,6 @@ const KEEP_TIME_MILLIS: u64 = 24 * 60 * 60 * 1000;
 /// Changed flags, until the cluster has taken them over.
 #[derive(Clone, Debug)]
 pub(crate) struct ChangedFlags {
-    /// The new values.
     pub(crate) change: SettingsChange,
     /// Their names, for the log.
     pub(crate) names: String,

@@ -26,10 +26,8 @@ pub(crate) use self::members::Members;
 /// The most calls that are executed concurrently. A browser sends up to six.
 const MAX_CALLS: usize = 32;
 
-/// The HTTP status of a denial.
 const FORBIDDEN: u16 = 403;
 
-/// What the calls share.
 #[derive(Debug)]
 pub(crate) struct Console {
     pub(crate) members: Members,

@@ -1,10 +1,8 @@
 //! The flags of etcd 3.4 to 3.7, and what becomes of each. A name that ends with `?` is a switch:
 //! it takes a value only after `=`.
 
-/// What becomes of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// `translate` looks at it.
     Translated,
     /// The node has the same flag. It counts if the URLs of this flag have TLS.
     Tls(&'static str),

@@ -21,16 +21,12 @@ use self::translate::{Stored, translate};
 use crate::cluster::given_urls::GivenUrls;
 use crate::startup::layout;
 
-/// What the process does.
 #[derive(Debug)]
 pub enum Start {
-    /// Prints this text, and exits.
     Print(String),
-    /// Continues with a native command line.
     Node(Translation),
 }
 
-/// A native command line.
 #[derive(Debug, Default)]
 pub struct Translation {
     /// The name of the program, and its flags.

@@ -28,7 +28,6 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
-/// What the data directory has.
 #[derive(Default)]
 pub(super) struct Stored {
     /// That of a log which the node resumes.

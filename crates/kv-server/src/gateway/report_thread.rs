@@ -24,7 +24,6 @@ use crate::system::unix_millis;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The sources of the reports.
 #[derive(Debug)]
 pub(crate) struct ReportThread {
     reporter: Arc<Reporter>,

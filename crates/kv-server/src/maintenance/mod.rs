@@ -41,7 +41,6 @@ use crate::config::Announcement;
 use crate::log_messages;
 use crate::output::halt::Halt;
 
-/// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time between two rounds until the new addresses of a node are recorded.

@@ -35,34 +35,25 @@ use crate::config::SettingsError;
 /// The reason why a subcommand has failed: a sentence with the file or value, and the remedy.
 #[derive(Debug)]
 pub enum OfflineError {
-    /// The flags contradict each other.
     Settings(SettingsError),
     /// Another problem, as a complete sentence.
     Refused(String),
-    /// A system call has failed.
     Io {
         /// The operation and its file.
         what: String,
         source: io::Error,
     },
-    /// The log cannot be opened.
     Open(OpenError),
-    /// The log cannot be inspected.
     Inspect(InspectError),
-    /// The log cannot be read.
     Read(ReadError),
-    /// The log cannot be written.
     Write(WriteError),
-    /// The state file cannot be used.
     Store(StoreError),
-    /// The snapshot cannot be used.
     Snapshot {
         file: String,
         /// The offset of the damaged piece in the file.
         offset_bytes: u64,
         source: SnapshotError,
     },
-    /// The output cannot be written.
     Output(io::Error),
 }
 

@@ -318,7 +318,6 @@ fn recoveries(dir: &Path) -> usize {
     (1..usize::MAX).take_while(|number| set_aside(dir, *number).exists()).count()
 }
 
-/// Locks the directory against other processes.
 pub(super) fn lock(dir: &Path) -> Result<impl Sized + use<>, OfflineError> {
     let disk = FileDisk::existing(dir)?;
     disk.lock(LOCK_FILE).map_err(|error| match error.kind() {

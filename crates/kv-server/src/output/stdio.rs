@@ -41,7 +41,6 @@ pub fn start() -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a line to standard output.
 pub fn print(line: &dyn Display) {
     write(&STDOUT, io::stdout(), format!("{line}\n").into_bytes());
 }
@@ -184,7 +183,6 @@ impl Background {
         Ok(background)
     }
 
-    /// Writes lines until the process ends.
     fn run(&self, mut stream: impl Write) {
         let mut queue = self.lock();
         loop {

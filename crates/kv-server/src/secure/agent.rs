@@ -40,7 +40,6 @@ const FOUNDING_PAUSE: Duration = Duration::from_millis(10);
 /// The longest time between two rounds. The members' addresses change without the keyring.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long a request may take.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a start waits for the founding. Without a leader by then, the log says why.
@@ -49,7 +48,6 @@ const FOUNDING_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long rounds must fail before a warning, and the time between two warnings.
 const WARNING_PAUSE: Duration = Duration::from_secs(30);
 
-/// The state of the thread.
 #[derive(Debug)]
 pub(crate) struct Agent {
     node_id: u64,
@@ -75,7 +73,6 @@ pub(crate) struct AgentThread {
     _until_dropped: Sender<()>,
 }
 
-/// The ways to the running node.
 #[derive(Debug)]
 struct Node {
     calls: NodeCalls,

@@ -47,7 +47,6 @@ pub(super) type Holder = [u8; 16];
 /// Why a node did not get the keyring.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The next attempt may succeed.
     Temporary(String),
     Final(String),
 }

@@ -19,11 +19,9 @@ pub(super) struct Facts {
     /// The names under which clients reach this node.
     pub(super) hosts: BTreeSet<String>,
     pub(super) root_id: Option<u32>,
-    /// The client addresses of the members.
     pub(super) endpoints: Vec<String>,
 }
 
-/// The files of one data directory.
 #[derive(Debug)]
 pub(super) struct Files {
     data_dir: PathBuf,

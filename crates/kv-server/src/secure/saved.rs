@@ -68,7 +68,6 @@ impl Saved {
         Some(Self { keyring, own, knows_everyone })
     }
 
-    /// Replaces the file durably.
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
         let mut bytes = MAGIC.to_vec();
         let fields = (&self.keyring, &self.own, self.knows_everyone);

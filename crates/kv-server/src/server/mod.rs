@@ -66,7 +66,6 @@ pub struct Server {
     data: String,
 }
 
-/// Stops a server from another thread.
 #[derive(Clone, Debug)]
 pub struct Stopper {
     clients: Drainer,

@@ -22,7 +22,6 @@ const READY: &str = "READY=1\nSTATUS=serving\n";
 /// How long a node waits before it says why. Usually, [`READY`] is the only message.
 const QUIET_TIME: Duration = Duration::from_secs(3);
 
-/// The pause between two checks.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Starts a thread that ends when the node is ready. Does nothing without a service manager.

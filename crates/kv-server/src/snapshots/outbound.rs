@@ -25,7 +25,6 @@ struct TransferProgress {
 }
 
 impl OutboundSnapshots {
-    /// Starts without snapshots. `sender` carries them.
     pub(crate) fn new(sender: SnapshotSender) -> Self {
         Self { sender, transfers: BTreeMap::new() }
     }

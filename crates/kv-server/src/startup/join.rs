@@ -28,11 +28,9 @@ use crate::config::Settings;
 pub(super) enum Joined {
     /// The cluster has recorded the node with this id, among these members.
     Added(u64, Members),
-    /// The node is a member already.
     Member(Intent),
     /// It is a founder that was removed, according to this member.
     Removed(NodeId),
-    /// The next attempt may succeed.
     NotYet(String),
 }
 

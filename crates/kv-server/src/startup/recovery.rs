@@ -27,7 +27,6 @@ use crate::timeline::begin_timeline;
 /// The time between two log lines about the progress of a conversion.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The restored parts of a node.
 pub(crate) struct Recovery {
     pub(crate) cluster_id: u64,
     pub(crate) log: Log<FileDisk>,

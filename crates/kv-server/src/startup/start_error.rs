@@ -22,7 +22,6 @@ const REPLACE: &str = "Nothing was changed. Put the right file back or, if all o
 /// The reason why a server did not start.
 #[derive(Debug)]
 pub enum StartError {
-    /// The flags contradict each other.
     Flags(SettingsError),
     /// The port for clients cannot be opened.
     ClientPort {
@@ -37,7 +36,6 @@ pub enum StartError {
     },
     /// A certificate of `--auto-tls` or `--secure` cannot be used, for this reason.
     Certificate(String),
-    /// The data directory cannot be used.
     Open(OpenError),
     Damaged {
         damage: Damage,
@@ -53,7 +51,6 @@ pub enum StartError {
     },
     /// The damaged log could not be repaired.
     Repair(RepairError),
-    /// The state file cannot be used.
     Store(StoreError),
     /// The state file is damaged, and the log no longer has the entries to create it again.
     StateDamaged {
@@ -86,11 +83,9 @@ pub enum StartError {
     Other(String),
     /// The members of the cluster in the state cannot be decoded.
     Members(String),
-    /// The core refuses the recovered state.
     Boot(BootError),
     /// The network for the other nodes cannot be started.
     Network(NetworkError),
-    /// Another system call has failed.
     Io(io::Error),
 }
 

@@ -20,7 +20,6 @@ use super::audit_files::Files;
 /// How long records gather before they are written. A killed process loses at most these.
 const WRITE_DELAY: Duration = Duration::from_millis(20);
 
-/// The maximum number of waiting searches.
 const MAX_SEARCHES: usize = 64;
 
 /// Dropping this writes the last records, and waits for the thread to end.

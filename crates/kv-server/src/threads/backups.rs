@@ -34,7 +34,6 @@ use log::{debug, error};
 
 use crate::timeline;
 
-/// The most backups at once.
 const MAX_BACKUPS: usize = 4;
 
 /// How long a backup waits for the request for its next piece.
@@ -86,7 +85,6 @@ struct Worker {
     rest: Duration,
 }
 
-/// A backup that is under way.
 struct Open {
     snapshot: Snapshot,
     asked_at: Instant,

@@ -22,7 +22,6 @@ const FILE: &str = "revision-time";
 /// The time between two records. An old one stays valid, and only makes the bump larger.
 const INTERVAL: Duration = Duration::from_mins(10);
 
-/// The pause after a failed read.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The timeout of a read. It is long enough for the slowest timing preset.

@@ -23,7 +23,6 @@ use super::TIMEOUT;
 const CLIENTS: u64 = 20;
 const WATCHES: u64 = 1000;
 
-/// Repeatable random numbers.
 struct Dice(u64);
 
 impl Dice {

@@ -61,7 +61,6 @@ fn wipe(cluster: &mut Cluster, at: usize) {
     fs::remove_dir_all(cluster.data(at)).unwrap();
 }
 
-/// Waits until the members can change.
 fn wait_for_features(cluster: &Cluster) {
     let mut client = cluster.client();
     wait_for("all features", || client.change_settings([].into_iter().collect()).ok());

@@ -59,7 +59,6 @@ impl SmallDisk {
         self.0.join("ballast")
     }
 
-    /// Fills the disk.
     pub(crate) fn fill(&self) {
         let mut ballast =
             fs::File::options().create(true).append(true).open(self.ballast()).unwrap();
@@ -78,7 +77,6 @@ impl SmallDisk {
         fs::remove_file(self.ballast()).unwrap();
     }
 
-    /// Frees this number of bytes.
     fn free_some(&self, bytes: u64) {
         let ballast = fs::File::options().write(true).open(self.ballast()).unwrap();
         ballast.set_len(ballast.metadata().unwrap().len() - bytes).unwrap();

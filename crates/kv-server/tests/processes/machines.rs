@@ -102,7 +102,6 @@ impl Machines {
         members.collect::<Vec<_>>().join(",")
     }
 
-    /// Returns a value for `--join`.
     pub(crate) fn contacts(&self, machines: &[usize]) -> String {
         machines.iter().map(|at| self.raft_address(*at)).collect::<Vec<_>>().join(",")
     }

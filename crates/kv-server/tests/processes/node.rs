@@ -84,7 +84,6 @@ impl Cluster {
         self.folder.path()
     }
 
-    /// Returns the value of `--cluster`.
     pub(crate) fn flag(&self) -> String {
         let address = |port| format!("127.0.0.1:{port}");
         self.raft_ports.iter().map(address).collect::<Vec<_>>().join(",")
@@ -112,7 +111,6 @@ impl Cluster {
         self.spawn_as(id, command);
     }
 
-    /// Does the same with this command.
     pub(crate) fn spawn_as(&mut self, id: usize, mut command: Command) {
         self.nodes[id - 1] = Some(command.spawn().unwrap());
     }
@@ -293,7 +291,6 @@ pub(crate) fn store_time(address: &str) -> Option<u64> {
     }
 }
 
-/// The program under test.
 pub(crate) fn server() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-server"));
     command.stdin(Stdio::null()).env_remove("RUST_LOG").envs(SMALL_LOG_FILES);

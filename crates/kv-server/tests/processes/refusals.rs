@@ -126,7 +126,6 @@ impl Used {
         self.refusal_with(&["--bind", &self.raft_address])
     }
 
-    /// Changes one of its files.
     fn spoil(&self, file: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let file = self.data().join(file);
         let mut bytes = fs::read(&file).unwrap();

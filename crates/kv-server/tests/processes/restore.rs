@@ -23,7 +23,6 @@ pub(crate) fn restore(cluster: &Cluster, id: usize, file: &Path) -> (Option<i32>
     restore_with(cluster, id, file, &[])
 }
 
-/// Does the same with additional flags.
 pub(crate) fn restore_with(
     cluster: &Cluster,
     id: usize,

@@ -17,7 +17,6 @@ use crate::faults::{Fault, FaultyCluster, NODES, sized};
 use crate::node::{Cluster, TIMEOUT, wait_for};
 use crate::skip::skip;
 
-/// A connection that only watches.
 struct Connection {
     stream: TcpStream,
     reader: FrameReader,
@@ -311,7 +310,6 @@ fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory(
     assert!(taken < 100_000, "{taken} KiB");
 }
 
-/// Returns the memory of node 1.
 pub(crate) fn resident_kib(cluster: &Cluster) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();

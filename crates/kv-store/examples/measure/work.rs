@@ -39,7 +39,6 @@ pub(crate) fn apply(store: &mut Store, command: &[u8]) {
     assert!(black_box(applied).is_ok_and(|applied| applied.result.is_ok()));
 }
 
-/// The same for each delete.
 pub(crate) fn delete_all(store: &mut Store, keys: u64, name: impl Fn(u64) -> u64) -> (f64, f64) {
     apply_all(store, keys, |number| {
         let mut bytes = Vec::new();
@@ -76,7 +75,6 @@ fn apply_all(store: &mut Store, count: u64, command: impl Fn(u64) -> Vec<u8>) ->
     (per_item_us(cpu, count), per_item_us(wall, count))
 }
 
-/// The same for each get.
 pub(crate) fn get_all(store: &Store, keys: u64, name: impl Fn(u64) -> u64) -> (f64, f64) {
     let (mut cpu, mut wall) = (0.0, 0.0);
     for first in (0..keys).step_by(usize::try_from(BATCH).unwrap_or(1)) {

@@ -46,7 +46,6 @@ impl Store {
         LeaseCounts { live: self.timed.leases.len() as u64, ..self.lease_counts }
     }
 
-    /// The clock that ends leases.
     pub fn clock(&self) -> Clock {
         let clock = self.timed.clock();
         // An import ends no lease.

@@ -15,12 +15,9 @@ use super::ranges::Ranges;
 use super::{Auth, Rights};
 use crate::store::Store;
 
-/// What a caller wants to do.
 #[derive(Clone, Copy, Debug)]
 pub enum Need<'a> {
-    /// Something that every user may do.
     AnyUser,
-    /// Something that takes the role `root`.
     Root,
     /// Read or watch the keys that a key and a range end select.
     Read(&'a [u8], &'a [u8]),

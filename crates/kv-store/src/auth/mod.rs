@@ -61,7 +61,6 @@ impl Auth {
         &self.table
     }
 
-    /// Returns whether requests need credentials.
     #[inline]
     pub fn is_enabled(&self) -> bool {
         self.table.is_enabled
@@ -84,7 +83,6 @@ impl Auth {
         self.token_key.as_ref()
     }
 
-    /// Returns the certificate authorities.
     pub fn keyring(&self) -> &Keyring {
         &self.keyring
     }

@@ -25,7 +25,6 @@ pub(crate) struct Part {
     keys: Vec<Key>,
     /// One history for each record. In the end they are merged into one for each key.
     histories: Vec<History>,
-    /// Whether each record is a put.
     puts: Vec<bool>,
     /// The indices of the records in the order of their keys, once all are read.
     order: Vec<KeyId>,
@@ -73,7 +72,6 @@ fn in_order(
     pairs.peekable()
 }
 
-/// The index of a state file.
 #[derive(Debug)]
 pub(crate) struct Built {
     pub(crate) index: Index,

@@ -108,7 +108,6 @@ struct Chunk {
 
 #[derive(Clone, Copy, Debug)]
 struct Link {
-    /// The number of the record.
     seq: u64,
     revision: Revision,
     /// As in [`Previous`].
@@ -182,7 +181,6 @@ pub(crate) struct Superseded {
 
 #[derive(Debug)]
 pub(crate) struct Deletion {
-    /// The number of its record.
     pub(crate) seq: u64,
     /// The key, to remove it from the index when no version of it is left.
     pub(crate) key: Key,
@@ -581,7 +579,6 @@ impl Chunk {
 }
 
 impl Link {
-    /// The version that the record superseded.
     fn superseded(&self) -> Option<OldVersion> {
         let Self { previous: seq, superseded_bytes: size_bytes, .. } = *self;
         (size_bytes != NOTHING).then_some(OldVersion { seq, size_bytes })

@@ -51,7 +51,6 @@ pub(crate) enum KeyAt<'a> {
     /// Another version has superseded it, and only its record has the metadata.
     Superseded {
         key: &'a [u8],
-        /// The number of the record.
         seq: u64,
         /// The size of the key and the value.
         size_bytes: u32,

@@ -30,11 +30,9 @@ use super::links::{Links, Previous};
 use super::version::{KeyId, Version, VersionState};
 use crate::value_log::Record;
 
-/// What a deletion deletes.
 #[derive(Debug)]
 pub(crate) enum Doomed<'a> {
     Range(Span<'a>),
-    /// A lease, and its keys.
     Lease(LeaseId, BTreeSet<Key>),
 }
 

@@ -28,7 +28,6 @@ impl KeyId {
         Self(moved.expect("fewer than 2^32 keys"))
     }
 
-    /// The index of the table.
     pub(crate) fn place(self) -> usize {
         self.0 as usize
     }
@@ -52,7 +51,6 @@ pub(crate) struct Version {
 /// Whether the key exists in a version.
 #[derive(Clone, Debug)]
 pub(crate) enum VersionState {
-    /// The key was put.
     Live(LiveVersion),
     Deleted,
 }

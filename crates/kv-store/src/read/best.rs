@@ -15,7 +15,6 @@ use crate::value_log::StoredPut;
 #[derive(Debug)]
 pub(super) struct Candidate {
     key: Key,
-    /// The number of its record.
     pub(super) seq: u64,
     /// The size of the key and the value.
     size_bytes: u32,

@@ -17,22 +17,18 @@ pub struct Browser<'a> {
     readable: Option<&'a Ranges>,
 }
 
-/// A key without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySummary<'a> {
     pub key: &'a [u8],
     pub value_bytes: u32,
     pub created: Revision,
-    /// The revision that last changed it.
     pub modified: Revision,
     pub lease: Option<LeaseId>,
 }
 
-/// A lease without its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseSummary {
     pub id: LeaseId,
-    /// The granted TTL.
     pub ttl_millis: u64,
     /// The time that was left at the last tick of the store's clock.
     pub remaining_millis: u64,

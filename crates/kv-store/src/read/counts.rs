@@ -34,7 +34,6 @@ struct Count {
     keys: u64,
 }
 
-/// A [`Span`] that owns its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
     pub(super) start: Vec<u8>,

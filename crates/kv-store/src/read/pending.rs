@@ -36,17 +36,14 @@ pub struct PendingRange {
 pub(crate) struct Missing {
     /// The index of the pair in the reply.
     pub(crate) at: usize,
-    /// The number of its record.
     pub(crate) seq: u64,
     pub(crate) part: Part,
 }
 
-/// What is missing of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Value,
     Metadata,
-    /// Everything except the key.
     Both,
 }
 
@@ -74,14 +71,11 @@ pub(crate) struct Selection {
 /// A value that was not read yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unread {
-    /// The number of its record.
     pub(crate) seq: u64,
-    /// Its length.
     pub(crate) bytes: u32,
 }
 
 impl PendingRange {
-    /// A reply without pairs.
     pub(crate) fn of(reply: RangeReply) -> Self {
         Self { reply, size_bytes: 0, missing: Vec::new(), file: None, selection: None }
     }

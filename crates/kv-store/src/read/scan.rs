@@ -32,7 +32,6 @@ const STRIDE_KEYS: (usize, usize) = (64, 1024);
 /// To copy this much of a value counts as a key.
 const BYTES_PER_KEY: u64 = 512;
 
-/// A read that has begun.
 #[derive(Debug)]
 #[must_use]
 #[expect(clippy::large_enum_variant, reason = "a box would cost every get an allocation")]
@@ -44,14 +43,10 @@ pub enum Begun {
     Scan(Box<Scan>),
 }
 
-/// What a [`Scan`] needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanStep {
-    /// [`Store::advance`].
     Advance,
-    /// [`Scan::load`].
     Load,
-    /// [`Store::conclude`].
     Conclude,
 }
 
@@ -176,7 +171,6 @@ impl Store {
 }
 
 impl Scan {
-    /// Returns what the scan needs next.
     pub fn next_step(&self) -> ScanStep {
         if !self.unjudged.is_empty() {
             ScanStep::Load

@@ -28,7 +28,6 @@ use crate::value_log::{
     frame_bytes, lock, stored_index,
 };
 
-/// The name of the database.
 pub const FILE: &str = "state.redb";
 
 /// Its name until it is complete.
@@ -240,7 +239,6 @@ pub fn downgrade_on(disk: impl StateDisk) -> Result<bool, StoreError> {
     Ok(is_needed)
 }
 
-/// Converts an error of the database.
 fn fault(file: &Path, error: impl Into<redb::Error>) -> StoreError {
     use std::io::ErrorKind::{InvalidData, UnexpectedEof};
     match error.into() {

@@ -10,7 +10,6 @@ use crate::value_log::{StateFile, in_memory};
 
 const PAGE_BYTES: u64 = 4096;
 
-/// A file that the database writes.
 #[derive(Debug)]
 pub(super) struct Writable(pub(super) StateFile);
 

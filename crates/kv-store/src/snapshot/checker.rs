@@ -13,12 +13,10 @@ use crate::tables::timed::TableChange;
 use crate::tables::{MEMBERS, REVISION_TIME};
 use crate::value_log::{Position, Record, State};
 
-/// The content of a valid snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The position of the log that the snapshot was taken at.
     pub position: Position,
-    /// The revision at that position.
     pub revision: u64,
     /// The digest of the store at that position.
     pub state_digest: u64,
@@ -30,7 +28,6 @@ pub struct Summary {
     pub time: Option<RevisionTime>,
 }
 
-/// Checks pieces in their order.
 #[derive(Debug)]
 pub(crate) struct Checker {
     due: u64,

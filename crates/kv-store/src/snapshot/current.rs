@@ -68,7 +68,6 @@ impl Current {
         self.snapshot.position()
     }
 
-    /// The revision at that position.
     pub fn revision(&self) -> Revision {
         self.snapshot.revision()
     }

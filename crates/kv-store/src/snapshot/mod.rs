@@ -50,14 +50,12 @@ pub enum SnapshotError {
         due: u64,
         what: &'static str,
     },
-    /// A piece came out of order.
     OutOfOrder {
         /// The number of the piece that was due.
         due: u64,
         /// The number of the one that came.
         came: u64,
     },
-    /// The snapshot ended early.
     Unfinished {
         /// The number of the piece that was due.
         due: u64,
@@ -71,13 +69,10 @@ pub enum SnapshotError {
     },
     /// Its cluster has a feature level that this release does not know.
     NeedsLevel(u32),
-    /// The snapshot could not be read.
     Source(io::Error),
     /// The disk has no space for the new state file. The old one is unchanged.
     NoRoom {
-        /// The file that was being written.
         file: PathBuf,
-        /// What the operating system said.
         source: Arc<io::Error>,
     },
     /// The new state file cannot be written, for another reason than a full disk.

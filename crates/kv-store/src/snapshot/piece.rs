@@ -67,7 +67,6 @@ pub(crate) struct Content {
 }
 
 impl Content {
-    /// Nothing yet.
     pub(crate) const NONE: Self =
         Self { records: 0, digest: Digest::EMPTY, journal: Digest::EMPTY };
 
@@ -77,7 +76,6 @@ impl Content {
         self.records += 1;
     }
 
-    /// The sums for the last piece.
     pub(crate) fn totals(&self) -> Totals {
         let mut digest = self.digest;
         // Earlier releases know no journal.

@@ -73,7 +73,6 @@ impl Start {
     const FIRST: Self = Self { rest: Rest::Records(0), before: Content::NONE };
 }
 
-/// What is left to be sent.
 #[derive(Clone, Copy, Debug)]
 enum Rest {
     /// The records from this number on, and the journal.
@@ -162,7 +161,6 @@ impl Snapshot {
         (done, total)
     }
 
-    /// Whether the last piece was made.
     pub fn is_over(&self) -> bool {
         let is_end = |start: &Start| matches!(start.rest, Rest::Nothing);
         let ends_at = self.starts.iter().position(is_end);

@@ -40,7 +40,6 @@ impl JournalRow {
 /// The side of the journal that knows the tables.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    /// The changes of the current entry.
     pub(crate) row: JournalRow,
     /// The size of all rows that are still needed.
     total_bytes: usize,
@@ -85,10 +84,8 @@ impl Journal {
 #[derive(Debug)]
 pub(crate) struct LoadedJournal {
     pub(crate) tables: TimedTables,
-    /// The number of the next row.
     pub(crate) next_row: u64,
     pub(crate) total_bytes: usize,
-    /// Covers all rows.
     pub(crate) digest: Digest,
 }
 

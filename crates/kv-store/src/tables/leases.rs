@@ -90,7 +90,6 @@ impl Leases {
         self.by_id.len()
     }
 
-    /// Creates a lease, or replaces it.
     pub(crate) fn set(&mut self, id: LeaseId, lease: Lease) {
         let slot = Slot { id, lease, previous: NONE, next: NONE };
         let at = match self.find(id, self.hasher.hash_one(id)) {

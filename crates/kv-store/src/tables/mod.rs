@@ -50,33 +50,26 @@ pub(crate) struct TableId(u64);
 
 pub(crate) const MEMBERS: TableId = TableId(0);
 
-/// See [`cluster`].
 pub(crate) const CLUSTER: TableId = TableId(1);
 
-/// See [`MemberRecords`](kv_proto::MemberRecords).
 pub(crate) const MEMBER_RECORDS: TableId = TableId(2);
 
-/// See [`ClusterSettings`](kv_proto::ClusterSettings).
 pub(crate) const SETTINGS: TableId = TableId(3);
 
 pub(crate) const AUTH: TableId = TableId(4);
 
 pub(crate) const TOKEN_KEY: TableId = TableId(5);
 
-/// See [`Keyring`](kv_proto::keyring::Keyring).
 pub(crate) const KEYRING: TableId = TableId(6);
 
-/// See [`MemberProfiles`](kv_proto::MemberProfiles).
 pub(crate) const PROFILES: TableId = TableId(7);
 
-/// See [`Alarms`](kv_proto::Alarms).
 pub(crate) const ALARMS: TableId = TableId(8);
 
 /// See [`Tables::incomplete_revision`]. Each replica decides it by itself, so it is no part of the
 /// digest.
 pub(crate) const INCOMPLETE_REVISION: TableId = TableId(9);
 
-/// See [`revision_time`].
 pub(crate) const REVISION_TIME: TableId = TableId(64);
 
 /// All tables. A clone is cheap: the writer gets one whenever a table changed.

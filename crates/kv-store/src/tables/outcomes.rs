@@ -45,7 +45,6 @@ pub(crate) enum Known<'a> {
     Forgotten,
     /// It was not applied, and it is too late for that.
     TooLate,
-    /// It was not applied yet.
     New,
 }
 
@@ -236,7 +235,6 @@ impl Outcomes {
         self.clients.get(&id)?.owner
     }
 
-    /// Gives a client to a user.
     pub(crate) fn set_owner(&mut self, id: u64, user: u32) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let bytes = CLIENT_BYTES + client.outcomes.iter().map(Entry::memory_bytes).sum::<usize>();

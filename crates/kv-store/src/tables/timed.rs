@@ -29,9 +29,7 @@ pub(crate) struct TimedTables {
 pub(crate) enum TableChange {
     /// The clock has advanced to this time.
     Time(u64),
-    /// A lease was granted or renewed.
     Lease(LeaseId, Lease),
-    /// A lease has ended.
     LeaseEnded(LeaseId),
     /// The store is the initial state of another cluster. Its leases live for their whole time
     /// again, because their owners have yet to find that cluster.
@@ -39,19 +37,30 @@ pub(crate) enum TableChange {
     /// A write has an outcome. Its identity confirms earlier ones.
     Outcome(WriteId, Outcome),
     /// A client has the answers of all its writes below this number.
-    Confirmed { client: u64, lowest_unanswered: u64 },
+    Confirmed {
+        client: u64,
+        lowest_unanswered: u64,
+    },
     /// A client whose outcomes follow.
-    Client { client: u64, lowest_unanswered: u64, until: u64 },
+    Client {
+        client: u64,
+        lowest_unanswered: u64,
+        until: u64,
+    },
     /// The outcomes and clients up to this `until` are forgotten.
     OutcomesForgotten {
         until: u64,
         /// The latest `until` of all that was forgotten.
         forgotten_until: u64,
     },
-    /// A user has granted a lease.
-    Granter { lease: LeaseId, user: u32 },
-    /// A client belongs to a user.
-    Owner { client: u64, user: u32 },
+    Granter {
+        lease: LeaseId,
+        user: u32,
+    },
+    Owner {
+        client: u64,
+        user: u32,
+    },
 }
 
 /// The first byte of a change.
@@ -113,7 +122,6 @@ impl TableChange {
         }
     }
 
-    /// Returns whether these bytes are changes.
     pub(crate) fn are_valid(bytes: &[u8]) -> bool {
         let mut cursor = Cursor(bytes);
         while !cursor.is_empty() {
@@ -181,7 +189,6 @@ pub struct Clock {
 }
 
 impl TimedTables {
-    /// Returns the clock.
     pub(crate) fn clock(&self) -> Clock {
         Clock {
             now: self.now,
@@ -191,7 +198,6 @@ impl TimedTables {
         }
     }
 
-    /// Makes a change.
     pub(crate) fn apply(&mut self, change: TableChange) {
         match change {
             TableChange::Time(now) => self.now = now,
@@ -232,7 +238,6 @@ impl TimedTables {
 /// How far the content of the tables was written. Begins before everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// The slot of the next lease.
     lease_slot: usize,
     client: Option<u64>,
     has_time: bool,

@@ -111,7 +111,6 @@ pub(crate) fn lock(path: &Path) -> Result<Lock, StoreError> {
     }
 }
 
-/// See [`lock`].
 #[derive(Debug)]
 pub(crate) struct Lock(std::fs::File);
 
@@ -146,7 +145,6 @@ impl Files {
         Ok(self.names()?.iter().any(|found| found == name))
     }
 
-    /// Opens a file that must exist.
     pub(crate) fn open(&self, name: &str, access: Access) -> Result<StateFile, StoreError> {
         let path = self.path(name);
         match self.0.open_file(name, access) {

@@ -23,7 +23,6 @@ pub(crate) struct Lineage(VecDeque<Block>);
 /// Records with consecutive numbers, whose revisions have no gaps either.
 #[derive(Debug)]
 struct Block {
-    /// The number of the first record.
     first: u64,
     /// The revision of the first record, and of the last.
     revisions: (Revision, Revision),

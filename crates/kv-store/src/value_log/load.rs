@@ -18,7 +18,6 @@ use crate::tables::journal::LoadedJournal;
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub(crate) view: View,
-    /// The timed tables.
     pub(crate) journal: LoadedJournal,
     pub(super) journal_rows: u64,
     /// The key list of the last segment, if its file has none.
@@ -106,7 +105,6 @@ pub(crate) fn stored_index(files: &Files) -> Option<u64> {
     Some(contents.state?.checkpoint.position.index)
 }
 
-/// The work that the threads share.
 struct Loader<'a> {
     files: &'a Files,
     id: u32,
@@ -117,7 +115,6 @@ struct Loader<'a> {
     next: AtomicUsize,
 }
 
-/// What one thread has loaded.
 #[derive(Default)]
 struct Share<T> {
     segments: Vec<Segment>,
@@ -126,7 +123,6 @@ struct Share<T> {
 }
 
 impl Loader<'_> {
-    /// Loads segments until none is left.
     fn run<T: RecordSink>(&self) -> Result<Share<T>, StoreError> {
         let mut share = Share::<T>::default();
         while let Some(extent) = self.extents.get(self.next.fetch_add(1, Ordering::Relaxed)) {

@@ -39,7 +39,6 @@ const FRONT_BYTES: u64 = 12;
 /// The size of the commits of a new manifest.
 const COMMIT_BYTES: usize = 1 << 20;
 
-/// The kinds of items.
 const STATE: u8 = 1;
 const CHECKPOINT: u8 = 2;
 const SEGMENT: u8 = 3;
@@ -48,7 +47,6 @@ const GARBAGE: u8 = 5;
 const JOURNAL_ROW: u8 = 6;
 const JOURNAL_START: u8 = 7;
 
-/// A change of the state.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Item<'a> {
     State(&'a State),
@@ -232,7 +230,6 @@ impl Manifest {
         }
     }
 
-    /// Reads a manifest, and changes nothing.
     pub(super) fn open(files: &Files, name: &str) -> Result<(Self, Contents), StoreError> {
         let file = Arc::new(files.open(name, Access::Write)?);
         let id = Self::read_id(&file)?;

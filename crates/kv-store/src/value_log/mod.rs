@@ -95,7 +95,6 @@ pub(crate) use self::view::View;
 #[derive(Debug)]
 pub(crate) struct ValueLog {
     pub(crate) sources: Arc<Sources>,
-    /// The changes of the current entry.
     changes: Changes,
     writer: Option<JoinHandle<()>>,
     /// Moves the writer in a simulation, instead of a clock.
@@ -130,7 +129,6 @@ impl ValueLog {
         self.changes.records.push(record);
     }
 
-    /// Marks the record `seq` as garbage.
     pub(crate) fn discard(&mut self, seq: u64) {
         self.changes.garbage.push(seq);
     }

@@ -59,13 +59,11 @@ pub(crate) struct Changes {
     pub(crate) garbage: Vec<u64>,
     /// All tables, if one of them changed.
     pub(crate) tables: Option<Tables>,
-    /// The changes of the timed tables.
     pub(crate) journal: JournalRow,
     /// What comes before all that, since a large deletion.
     pub(super) held: Option<Box<Held>>,
 }
 
-/// The changes of some consecutive entries.
 #[derive(Debug)]
 pub(crate) struct Batch {
     /// The records, with consecutive numbers.
@@ -86,7 +84,6 @@ pub(super) enum Wait {
     Exactly(Duration),
 }
 
-/// Shared by the two threads.
 #[derive(Debug)]
 pub(crate) struct Queue {
     inner: Mutex<Inner>,
@@ -211,7 +208,6 @@ impl Queue {
         inner.outcome().map(|_| ())
     }
 
-    /// The current limit for unwritten changes.
     fn max_bytes(&self, inner: &Inner) -> usize {
         let factor = if inner.has_no_room { NO_ROOM_FACTOR } else { 1 };
         self.max_unwritten_bytes.saturating_mul(factor).saturating_add(inner.allowance.0)
@@ -256,7 +252,6 @@ impl Queue {
         self.lock().recent.get(seq)
     }
 
-    /// Waits until all changes are written.
     pub(crate) fn flush(&self) -> Result<Checkpoint, StoreError> {
         let mut inner = self.lock();
         while inner.failure.is_none() && (inner.checkpoint.is_some() || inner.writing_bytes > 0) {
@@ -388,7 +383,6 @@ impl Queue {
         (inner, true)
     }
 
-    /// Records that the batch is durable.
     pub(crate) fn written(&self, durable: Checkpoint) {
         let mut inner = self.lock();
         inner.writing_bytes = 0;

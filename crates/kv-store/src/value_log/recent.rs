@@ -17,7 +17,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Records with consecutive numbers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Chunk {
-    /// The number of the first record.
     first: u64,
     bytes: Vec<u8>,
     /// The end of each record. It starts at the end of the one before.
@@ -104,7 +103,6 @@ impl Chunk {
         size_of::<Self>() + self.bytes.capacity() + end_bytes
     }
 
-    /// Frees the unused capacity.
     fn shrink(&mut self) {
         self.bytes.shrink_to_fit();
         self.ends.shrink_to_fit();

@@ -4,7 +4,6 @@ use kv_proto::{Bytes, KeyValue, LeaseId, Revision};
 
 use crate::codec::{Cursor, put_bytes, put_number};
 
-/// One change of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     /// The revision that made the change.

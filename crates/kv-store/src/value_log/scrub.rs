@@ -34,7 +34,6 @@ pub(super) struct Scrub {
     next: u64,
     /// The number at which this pass ends. New records may come faster than it reads.
     end: Option<u64>,
-    /// How much this pass has read.
     read_bytes: u64,
     step_at: Instant,
     check_at: Instant,

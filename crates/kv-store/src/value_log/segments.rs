@@ -21,7 +21,6 @@ const SCAN_BYTES: usize = 128 << 10;
 #[derive(Debug)]
 pub(super) struct Segments {
     files: Files,
-    /// The id of the manifest.
     id: u32,
     next_number: u64,
     pub(super) min_bytes: u64,

@@ -24,7 +24,6 @@ struct Shared {
 enum WriterState {
     #[default]
     Running,
-    /// It waits for its next step.
     Paused,
     /// It runs without steps, because its store is closing, or it has ended.
     Released,

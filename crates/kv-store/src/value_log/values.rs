@@ -28,7 +28,6 @@ impl Values {
         }
     }
 
-    /// Marks the record `seq` as garbage.
     pub(crate) fn discard(&mut self, seq: u64) {
         match self {
             Self::Memory(values) => _ = values.remove(&seq),

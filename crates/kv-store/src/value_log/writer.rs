@@ -45,7 +45,6 @@ const RESERVE_PART: u64 = 4;
 const ITEM_BYTES: u64 = 32;
 const GARBAGE_BYTES: u64 = 3;
 
-/// The state of the writer thread.
 #[derive(Debug)]
 pub(super) struct Writer {
     files: Files,

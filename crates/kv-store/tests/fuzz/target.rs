@@ -3,13 +3,10 @@
 
 use kv_store::snapshot::{SnapshotError, Verifier};
 
-/// A decoder of pieces.
 pub(crate) trait Decoder: Default {
-    /// Decodes the next piece.
     fn take(&mut self, piece: &[u8]) -> Result<(), SnapshotError>;
     /// Returns the number of the next piece.
     fn due(&self) -> u64;
-    /// Returns whether the snapshot is complete.
     fn ends_whole(self) -> bool;
 }
 

@@ -31,7 +31,6 @@ impl Fed {
         Self { store: Store::with_retention(Limits::default(), retention) }
     }
 
-    /// What becomes of these bytes.
     pub(crate) fn apply_bytes(&mut self, command: &[u8]) -> Applied {
         self.store.apply(entry(self.store.applied_index() + 1), command).expect("it has no disk")
     }
@@ -43,12 +42,10 @@ impl Fed {
         self.apply_bytes(&bytes).result.expect("this release knows the level");
     }
 
-    /// An entry without a command.
     pub(crate) fn skip(&mut self) {
         self.store.skip(entry(self.store.applied_index() + 1)).expect("it has no disk");
     }
 
-    /// What becomes of this command.
     pub(crate) fn apply(&mut self, command: Command<'_>) -> Applied {
         self.apply_bytes(&encode(&command))
     }

@@ -75,7 +75,6 @@ pub(crate) fn command(index: u64) -> Vec<u8> {
     }
 }
 
-/// A tick of the store's clock.
 pub(crate) fn tick(millis: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     ClusterCommand::Tick { millis }.encode(&mut bytes).expect("it is short");

@@ -9,7 +9,6 @@ use raft_core::{
 
 use super::{Cluster, Disk, Node, hard_state, n, show};
 
-/// Several nodes by their numbers.
 pub(crate) fn ids(numbers: &[u64]) -> BTreeSet<NodeId> {
     numbers.iter().copied().map(n).collect()
 }
@@ -111,7 +110,6 @@ impl Cluster {
         matches!(self.outcome(ticket), Some(Outcome::Committed(_)))
     }
 
-    /// Why a request was rejected.
     pub(crate) fn rejection(&self, ticket: Ticket) -> Option<Rejection> {
         match self.outcome(ticket) {
             Some(Outcome::Rejected(why)) => Some(why),

@@ -141,7 +141,6 @@ impl Cluster {
         self.nodes.insert(node.id, node);
     }
 
-    /// Keeps a transcript from now on.
     pub(crate) fn record(&mut self) {
         self.transcript.get_or_insert_default();
     }
@@ -565,7 +564,6 @@ impl Cluster {
         self.now = end;
     }
 
-    /// Wakes the nodes that are due.
     pub(crate) fn wake_due(&mut self) {
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             let raft = self.nodes[&id].raft.as_ref();

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft_core::{Message, NodeId};
 
-/// From whom, to whom.
 pub(crate) type Link = (NodeId, NodeId);
 
 /// More on one link than this is lost, oldest first: no network has room for everything.
@@ -64,7 +63,6 @@ impl Network {
         self.cut.insert(link);
     }
 
-    /// Every link works again.
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }

@@ -128,7 +128,6 @@ pub(crate) fn members(cluster: &ClusterConfig) -> String {
     text
 }
 
-/// A change as scripts say it.
 pub(crate) fn change(change: &ConfigChange) -> String {
     match change {
         ConfigChange::AddLearner(id) => format!("add {id}"),

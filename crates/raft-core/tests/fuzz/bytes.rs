@@ -29,7 +29,6 @@ impl<'a> Bytes<'a> {
         self.byte() & 1 == 1
     }
 
-    /// One in so many.
     pub(crate) fn rarely(&mut self, times: u8) -> bool {
         self.byte() % times == times - 1
     }

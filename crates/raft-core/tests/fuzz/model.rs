@@ -22,7 +22,6 @@ use raft_core::{
 /// How long a node waits to hear of a snapshot: 6000 election timeouts.
 const PATIENCE: Duration = Duration::from_mins(30);
 
-/// What is on a disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) hard_state: HardState,

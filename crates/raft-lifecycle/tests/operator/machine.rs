@@ -30,7 +30,6 @@ pub(crate) struct Volume {
     pub(crate) book: AddressBook,
 }
 
-/// How a log was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     Founded,
@@ -55,7 +54,6 @@ pub(crate) struct Log {
     pub(crate) version: u64,
 }
 
-/// What a cluster has committed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct State {
     pub(crate) at: Position,

@@ -36,7 +36,6 @@ pub(crate) fn calm() -> Timing {
     }
 }
 
-/// A network and its events.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) network: Network,
@@ -328,7 +327,6 @@ pub(crate) fn refusal_in(body: &[u8]) -> (u32, String) {
     (code, sentence)
 }
 
-/// Returns a frame with this metadata.
 pub(crate) fn frame(said: impl Serialize) -> Vec<u8> {
     let mut frame = Vec::new();
     write_frame(&mut frame, &said, &[]).expect("a small frame");

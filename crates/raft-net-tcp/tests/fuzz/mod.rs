@@ -95,7 +95,6 @@ fn folder_of_compressed() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus-compressed")
 }
 
-/// The body of a compressed frame.
 fn compressed_of(announced: u32, block: &[u8]) -> Vec<u8> {
     [&3_u32.to_le_bytes()[..], &announced.to_le_bytes(), block].concat()
 }

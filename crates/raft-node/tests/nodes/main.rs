@@ -121,7 +121,6 @@ impl<S: StateStore> Cluster<S> {
         address
     }
 
-    /// Returns the node that leads.
     fn leader(&self) -> &Node<S> {
         let mut leader = None;
         wait_until("a node leads", || {
@@ -131,7 +130,6 @@ impl<S: StateStore> Cluster<S> {
         leader.unwrap()
     }
 
-    /// Has the leader change the members.
     fn change(&self, change: impl Fn(&Node<S>) -> Result<(), RequestError>) {
         wait_until("the members change", || match change(self.leader()) {
             Ok(()) => true,
@@ -177,7 +175,6 @@ fn leads<S: StateStore>(node: &Node<S>) -> bool {
     node.status().is_ok_and(|status| status.node.raft.leader == Some(node.id()))
 }
 
-/// Waits until this is true.
 fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_true() {

@@ -3,7 +3,6 @@
 
 use self::Finder::{Clusters, Servers, Test};
 
-/// What finds a mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finder {
     Clusters,

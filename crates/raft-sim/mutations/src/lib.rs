@@ -103,7 +103,6 @@ pub struct Patch {
     pub found_by: Level,
 }
 
-/// A kind of test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     /// The simulation of clusters in `raft-sim`.
@@ -112,7 +111,6 @@ pub enum Level {
     Servers,
     /// The simulation of any state machine, `raft-node-sim`.
     Nodes,
-    /// The model checker, `raft-model`.
     Model,
     /// A test that the patch itself brings along, or that [`etcd::BUGS`] or [`FOUND_BY_TESTS`]
     /// names.
@@ -124,7 +122,6 @@ pub struct Mutation {
     /// The name of the patch that makes it.
     pub patch: &'static str,
     pub name: &'static str,
-    /// What is done wrong.
     pub what: &'static str,
 }
 

@@ -15,7 +15,6 @@ pub(super) struct Ledger {
     committed: Vec<Position>,
     /// In which term each of them was committed; it never goes down.
     committed_in: Vec<Term>,
-    /// Every configuration, by its entry.
     configs: BTreeMap<Position, Arc<ClusterConfig>>,
 }
 

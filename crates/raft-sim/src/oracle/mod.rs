@@ -88,7 +88,6 @@ impl Oracle {
         self.leaders.range(term.next()..).next().is_some()
     }
 
-    /// The committed position at `index`.
     pub(crate) fn committed(&self, index: Index) -> Option<Position> {
         self.ledger.committed().get(place(index)?).copied()
     }

@@ -24,13 +24,11 @@ pub(super) const LEASES: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
-    /// A write without an identity.
     Write(Change),
     /// One copy of a write with an identity.
     Identified(Identified),
     /// Asks for the outcome of such a write.
     Outcome(Identified),
-    /// Discards old revisions.
     Compact(Compact),
     Renew(LeaseId),
     /// Lets minutes pass at once, which would take long to simulate. No real client can ask this.
@@ -96,7 +94,6 @@ pub(super) enum Change {
     Revoke(LeaseId),
 }
 
-/// A write with an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identified {
     pub(super) identity: WriteId,

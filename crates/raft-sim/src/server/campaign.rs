@@ -86,12 +86,9 @@ pub const PATHS: [&str; 72] = [
     "writes unknown: leadership lost",
 ];
 
-/// Which seeds to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
-    /// The first one.
     pub from: u64,
-    /// How many at most.
     pub seeds: u64,
     /// No run begins after so long.
     pub time: Duration,
@@ -101,20 +98,14 @@ pub struct Campaign {
     pub mistake: Option<Mistake>,
 }
 
-/// What came of the runs.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// How many there were.
     pub runs: u64,
-    /// How much happened in them.
     pub steps: u64,
-    /// How many requests there were.
     pub requests: u64,
-    /// What they reached.
     pub tally: Tally,
     /// The lowest seed that broke a rule. No more runs are begun once there is one.
     pub failure: Option<(u64, Violation)>,
-    /// How long it took.
     pub elapsed: Duration,
 }
 

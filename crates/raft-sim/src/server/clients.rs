@@ -35,7 +35,6 @@ pub(super) struct Clients {
     lists: Vec<Option<(Read, usize)>>,
 }
 
-/// One request.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     pub(super) number: usize,
@@ -61,12 +60,9 @@ pub(super) struct Asked {
     fate: Fate,
 }
 
-/// What has become of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It waits.
     Open,
-    /// It has succeeded.
     Answered,
     /// The store has answered it with an error.
     Failed,
@@ -99,7 +95,6 @@ impl Clients {
         self.asked[number].timeout
     }
 
-    /// How many requests wait.
     pub(super) fn open(&self) -> usize {
         self.asked.iter().filter(|asked| asked.fate == Fate::Open).count()
     }
@@ -110,13 +105,11 @@ impl Clients {
 }
 
 impl World {
-    /// A client thinks, and then asks.
     pub(super) fn think(&mut self, client: usize) {
         let think = self.clients.rng.around(self.plan.workload.think);
         self.later(think, ScheduledEvent::Ask(client));
     }
 
-    /// A client asks somebody something.
     pub(super) fn ask(&mut self, client: usize) -> Checked {
         if self.recovery.as_ref().is_some_and(|recovery| !recovery.is_loaded()) {
             return Ok(());
@@ -227,7 +220,6 @@ impl World {
         }
     }
 
-    /// A node responds.
     pub(super) fn answered(&mut self, at: usize, Reply { request_id, result }: Reply) -> Checked {
         if request_id.connection != CONNECTION {
             return Ok(());
@@ -325,7 +317,6 @@ impl World {
     }
 }
 
-/// A response in few words.
 fn brief(result: &RpcResult) -> String {
     match result {
         Ok((header, reply)) => {

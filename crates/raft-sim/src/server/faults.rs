@@ -19,11 +19,8 @@ pub enum ServerFault {
     Crashes,
     /// A process is killed; what it wrote stays.
     Kills,
-    /// A server is asked to stop.
     Stops,
-    /// Disks have hardly any room.
     FullDisks,
-    /// A disk takes its time.
     SlowDisks,
     /// A process stands still, and does not know it afterwards.
     Pauses,
@@ -41,10 +38,8 @@ impl ServerFault {
     ];
 }
 
-/// The end of some trouble.
 #[derive(Debug)]
 pub(super) enum FaultEnd {
-    /// These links carry again.
     Links(Links),
     /// The process of this node is started again.
     Start(usize),
@@ -161,7 +156,6 @@ impl World {
         }
     }
 
-    /// Some trouble is over.
     pub(super) fn heal(&mut self, end: &FaultEnd) -> Checked {
         self.note(|| format!("over: {end:?}"));
         match *end {

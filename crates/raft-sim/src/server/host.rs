@@ -16,7 +16,6 @@ use raft_core::Time;
 
 use crate::rng::Rng;
 
-/// The time of the world.
 #[derive(Debug)]
 pub(super) struct SimClock(pub(super) Mutex<Time>);
 

@@ -88,16 +88,12 @@ pub use raft_node_sim::Tally;
 use self::world::World;
 use crate::violation::{Violation, catch_panics};
 
-/// What came of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The rule that was broken, if one was.
     pub result: Result<(), Violation>,
-    /// How many things happened.
     pub steps: u64,
-    /// How many requests there were.
     pub requests: usize,
-    /// What was reached.
     pub tally: Tally,
     /// What happened, line by line, if that was wanted.
     pub trace: Vec<String>,

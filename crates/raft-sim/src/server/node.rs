@@ -37,7 +37,6 @@ use crate::disk::SimDisk;
 use crate::rng::Rng;
 use crate::violation::Violation;
 
-/// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     /// The power fails: what was not synced may be lost.
@@ -169,7 +168,6 @@ impl Known {
 const BEGIN_TIMELINE: ClusterCommand =
     ClusterCommand::BeginTimeline { id: 0, revision: Revision::FRESH };
 
-/// Why a process does not start.
 #[derive(Debug)]
 pub(super) enum Refusal {
     /// The system refuses something, as it does where there is no room.
@@ -418,7 +416,6 @@ pub(super) fn raft_address(id: u64) -> String {
     format!("node-{id}:8080")
 }
 
-/// Where a node serves its clients.
 pub(super) fn client_address(id: NodeId) -> String {
     format!("node-{}:9080", id.get())
 }

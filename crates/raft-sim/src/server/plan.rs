@@ -15,10 +15,8 @@ use crate::faults::{Fault, Faults};
 use crate::rng::Rng;
 use crate::scenario::NetworkTraits;
 
-/// One run, before it begins.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Where everything random comes from.
     pub seed: u64,
     /// How many nodes there are; all of them vote.
     pub nodes: usize,
@@ -27,16 +25,13 @@ pub struct Plan {
     pub spares: usize,
     /// How long things go wrong.
     pub span: Duration,
-    /// What befalls the nodes.
     pub fault_kinds: Vec<ServerFault>,
     /// What befalls single messages.
     pub faults: Faults,
     pub network: NetworkTraits,
     /// The mean time between two troubles.
     pub gap: Duration,
-    /// What the clients do.
     pub workload: Workload,
-    /// How large things may be.
     pub sizes: Sizes,
     /// So many nodes stay full when all other trouble is over, until the rest has shown what it
     /// can do without them.
@@ -56,12 +51,9 @@ pub struct Plan {
     pub mistake: Option<Mistake>,
 }
 
-/// What the clients do.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// How many there are.
     pub clients: usize,
-    /// How many keys they use.
     pub keys: u8,
     /// The mean time between an answer and the next question.
     pub think: Duration,
@@ -93,12 +85,10 @@ pub struct Sizes {
     pub segment_bytes: u64,
     /// Of its reserve, in bytes.
     pub reserve_bytes: u64,
-    /// How many old revisions are kept.
     pub revisions: u64,
     /// How long they are kept; zero for ever.
     pub keep_time: Duration,
     pub quota_bytes: u64,
-    /// The memory for responses.
     pub memory_bytes: u64,
     pub cache_bytes: u64,
     pub token_ttl: Duration,
@@ -217,7 +207,6 @@ impl Sizes {
         }
     }
 
-    /// Returns the flags of every node.
     pub(super) fn flags(&self) -> ClusterSettings {
         let millis = |time: Duration| time.as_millis().try_into().unwrap_or(u64::MAX);
         let flags = [

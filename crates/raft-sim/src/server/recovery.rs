@@ -30,10 +30,8 @@ const LIMIT: Duration = Duration::from_secs(90);
 /// How long clients go on where disks stay full.
 const LOAD: Duration = Duration::from_secs(4);
 
-/// How often it is looked.
 const LOOK_AFTER: Duration = Duration::from_millis(50);
 
-/// How far it is.
 #[derive(Debug)]
 pub(super) struct Recovery {
     since: Time,
@@ -43,7 +41,6 @@ pub(super) struct Recovery {
     tries: usize,
 }
 
-/// What is waited for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     /// Clients go on while these nodes have no room.
@@ -58,7 +55,6 @@ enum Part {
     Quiet,
 }
 
-/// What is asked for.
 #[derive(Clone, Copy, Debug)]
 enum Wish {
     /// To write, of whoever leads.

@@ -4,32 +4,31 @@ use raft_core::{Message, Time};
 
 use super::faults::FaultEnd;
 
-/// Something that is going to happen.
 #[derive(Debug)]
 pub(super) enum ScheduledEvent {
     /// A message arrives that was sent then.
-    Arrival { message: Message, sent: Time },
+    Arrival {
+        message: Message,
+        sent: Time,
+    },
     /// The process of a node does its next step, if it is still this start of it.
-    Step { at: usize, start: u64, step: Step },
-    /// A client asks the next thing.
+    Step {
+        at: usize,
+        start: u64,
+        step: Step,
+    },
     Ask(usize),
-    /// A watcher fetches its answers.
     Watch(usize),
     /// The client of this request waits no longer.
     ClientTimeout(usize),
     /// The next piece of a snapshot arrives.
     Piece(u64),
-    /// The operator changes the members.
     Operate,
-    /// The operator changes a setting.
     Configure,
-    /// The administrator changes the users.
     Administer,
     /// The next node gets the current release.
     Upgrade,
-    /// Some trouble begins.
     Strike,
-    /// Some trouble ends.
     FaultEnd(FaultEnd),
     /// It is looked whether the cluster has recovered.
     Probe,
@@ -57,15 +56,11 @@ pub(super) enum Timer {
     Apply,
     /// The idle apply thread checks the state, and does a slice of background work.
     Check,
-    /// A reader loads values.
     Read,
-    /// A password is checked.
     Password,
-    /// The hub reports changes to watches.
     Hub,
     /// The state is written behind, or looks for room.
     Save,
 }
 
-/// What will happen, and when.
 pub(super) type Schedule = raft_node_sim::parts::schedule::Schedule<ScheduledEvent>;

@@ -18,7 +18,6 @@ use crate::rng::Rng;
 /// The most writes of a session that have no answer.
 const MAX_UNANSWERED: usize = 4;
 
-/// All sessions that there ever were.
 #[derive(Debug)]
 pub(super) struct Sessions {
     rng: Rng,

@@ -20,7 +20,6 @@ use crate::disk::SimDisk;
 use crate::node::seat;
 use crate::violation::{Checked, Violation};
 
-/// A snapshot on its way.
 #[derive(Debug)]
 pub(super) struct Transfer {
     from: usize,
@@ -61,7 +60,6 @@ enum Stage {
 enum Refused {
     /// Another snapshot is there, or there was no room of late.
     Unwanted,
-    /// It cannot be taken in.
     Failed(SnapshotError),
 }
 

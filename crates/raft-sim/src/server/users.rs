@@ -28,7 +28,6 @@ pub(super) type Password = u64;
 /// Who has sent a request, as the client knows it. `None` without a valid login.
 pub(super) type Sender = Option<(u8, Password)>;
 
-/// A command of the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UserChange {
     AddUser(u8, Password),

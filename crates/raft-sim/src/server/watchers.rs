@@ -286,7 +286,6 @@ impl Watcher {
     }
 }
 
-/// An answer in few words.
 fn brief(reply: &WatchReply) -> String {
     let WatchReply::Events { events, .. } = reply else { return format!("{reply:?}") };
     let revisions: Vec<_> = events.iter().map(|event| event.kv.mod_revision.get()).collect();

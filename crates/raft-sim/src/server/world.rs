@@ -30,14 +30,12 @@ use crate::violation::{Checked, Violation};
 /// More steps than this are none of a run that makes any progress.
 const MAX_STEPS: u64 = 3_000_000;
 
-/// A whole cluster.
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) now: Time,
     /// Shows `now` to the nodes.
     clock: Arc<SimClock>,
-    /// How many things have happened.
     pub(super) steps: u64,
     pub(super) schedule: Schedule,
     pub(super) nodes: Vec<Node>,
@@ -122,7 +120,6 @@ impl World {
         Ok(())
     }
 
-    /// Lets this much time pass.
     pub(super) fn pass(&mut self, span: Duration) -> Checked {
         let ends = self.now + span;
         while self.now < ends {
@@ -167,7 +164,6 @@ impl World {
         Ok(false)
     }
 
-    /// Has something happen after this time.
     pub(super) fn later(&mut self, after: Duration, event: ScheduledEvent) {
         self.schedule.push(self.now + after, event);
     }
@@ -176,7 +172,6 @@ impl World {
         self.trace.note(self.now, line);
     }
 
-    /// Hands a message to the network.
     pub(super) fn send(&mut self, message: &Message) {
         let link = (seat(message.from), seat(message.to));
         let sent = self.now;
@@ -254,7 +249,6 @@ impl World {
         Ok(())
     }
 
-    /// The process of a node ends.
     pub(super) fn end(&mut self, at: usize, end: End) -> Checked {
         let Some(start) = self.nodes[at].process.as_ref().map(|process| process.start) else {
             return Ok(());

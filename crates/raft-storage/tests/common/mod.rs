@@ -91,7 +91,6 @@ pub(crate) fn open(disk: &SimDisk, options: &Options) -> (Log<SimDisk>, Recovere
     Log::open(disk.clone(), options).expect("the log opens")
 }
 
-/// Returns all entries of the log.
 pub(crate) fn all_entries<D: Disk>(log: &mut Log<D>) -> Vec<Entry> {
     let (first, last) = (log.start().index.next(), log.last().index);
     if first > last {

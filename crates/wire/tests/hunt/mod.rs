@@ -17,12 +17,9 @@ const MAX_CHANGES: usize = 5;
 const EDGES: [u64; 12] =
     [0, 1, 2, 4, 127, 255, 256, 496, 512, u32::MAX as u64, u64::MAX / 2, u64::MAX];
 
-/// Bytes that broke something, and what.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Found {
-    /// The bytes.
     pub(crate) bytes: Vec<u8>,
-    /// What is wrong.
     pub(crate) why: String,
 }
 

@@ -40,7 +40,6 @@ pub trait Cluster {
     fn commit(&mut self, depth: usize);
 }
 
-/// The parameters of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Case {
     /// Number of nodes, all of them voters.

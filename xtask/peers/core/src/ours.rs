@@ -13,10 +13,8 @@ use crate::Cluster;
 #[derive(Debug)]
 pub struct RaftCore {
     nodes: Vec<Node>,
-    /// Actions that are being executed.
     actions: Vec<Action>,
     command: Command,
-    /// Number of committed proposals.
     committed: usize,
     /// Number of commands that the leader has applied.
     applied: usize,
@@ -25,7 +23,6 @@ pub struct RaftCore {
 #[derive(Debug)]
 struct Node {
     core: Raft,
-    /// Actions that the node has requested.
     actions: Vec<Action>,
 }
 

@@ -30,7 +30,6 @@ use raft::{Error, GetEntriesContext, RaftState, RawNode, StateRole, Storage, Sto
 use crate::Cluster;
 use crate::raft_rs;
 
-/// A cluster of `raft-rs`.
 pub struct RaftRs {
     nodes: Vec<RawNode<Tail>>,
     command: Bytes,

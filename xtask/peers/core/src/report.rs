@@ -10,7 +10,6 @@ use crate::rounds::{Pair, median};
 /// Figures of both libraries for one command, with their ratios.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// The parameters of the measurement.
     pub case: Case,
     /// The figures, with their names in JSON.
     pub figures: Vec<(&'static str, f64)>,

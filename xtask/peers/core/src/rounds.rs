@@ -17,11 +17,8 @@ use crate::{Case, Cluster};
 /// Measurements of both libraries: one value per round, in nanoseconds per command.
 #[derive(Clone, Debug)]
 pub struct Pair {
-    /// The parameters of the measurement.
     pub case: Case,
-    /// Values of `raft-core`.
     pub ours: Vec<f64>,
-    /// Values of `raft-rs`.
     pub peer: Vec<f64>,
 }
 
@@ -103,7 +100,6 @@ struct Both<P> {
     peer: P,
 }
 
-/// Length of a measurement.
 #[derive(Clone, Copy)]
 enum Extent {
     Time(Duration),

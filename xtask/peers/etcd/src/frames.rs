@@ -59,7 +59,6 @@ enum Caller {
     Stream(mpsc::UnboundedSender<Vec<u8>>),
 }
 
-/// The responses of a stream.
 pub struct Responses {
     messages: mpsc::UnboundedReceiver<Vec<u8>>,
     /// Keeps the connection open.

@@ -82,7 +82,6 @@ impl Objects {
     }
 }
 
-/// Measures updates or creates.
 pub async fn write(flags: &Flags, members: &[String]) -> Result<Value> {
     let (letters, count) = (letters(LETTERS), flags.connections * flags.in_flight);
     let is_update = flags.workload == Workload::Update;

@@ -19,9 +19,7 @@ pub(super) struct Nodes {
     processes: Vec<Node>,
     specs: Vec<NodeSpec>,
     output: Output,
-    /// The client addresses of all nodes.
     pub(super) endpoints: Vec<String>,
-    /// The client address of the leader.
     pub(super) leader: String,
     pub(super) client: Kv,
 }
@@ -32,7 +30,6 @@ impl Nodes {
         Self::start_with(server, count, folder, &[])
     }
 
-    /// Does the same with additional flags.
     pub(super) fn start_with(
         server: &Path,
         count: u16,

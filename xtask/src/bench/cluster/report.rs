@@ -10,7 +10,6 @@ use crate::bench::cluster::shape::{Shape, Workload};
 use crate::bench::cluster::system::{Figures, System};
 use crate::failure::{Context, Failure};
 
-/// All measurements so far.
 pub(super) struct Report {
     rounds: u32,
     systems: Vec<&'static str>,
@@ -137,7 +136,6 @@ impl Report {
         }
     }
 
-    /// Writes every figure to a file.
     pub(super) fn write(&self, path: &Path) -> Result<(), Failure> {
         let runs: Vec<Value> = self
             .runs

@@ -30,7 +30,6 @@ impl Figures {
         self.all().find(|(known, _)| *known == name).map(|(_, count)| count)
     }
 
-    /// Adds the figure of another path.
     pub(super) fn note(&mut self, name: &str, count: u64) {
         self.0.push((name.to_owned(), count));
     }

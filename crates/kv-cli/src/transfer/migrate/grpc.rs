@@ -31,7 +31,6 @@ const WINDOW_BYTES: u32 = 8 << 20;
 /// A message follows a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
 
-/// The status of a failed call.
 #[derive(Debug)]
 pub(super) struct Status {
     pub(super) code: u32,

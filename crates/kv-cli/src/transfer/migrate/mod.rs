@@ -57,7 +57,6 @@ struct TakenOver {
     keys: usize,
 }
 
-/// Runs `import --from-etcd` or `import --from-snapshot`.
 pub(crate) fn run(
     args: &TakeoverArgs,
     client: &mut Client,

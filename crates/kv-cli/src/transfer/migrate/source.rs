@@ -46,7 +46,6 @@ pub(super) struct Selection {
     pub(super) at: u64,
     /// Only pairs that were changed at this revision or later.
     pub(super) since: u64,
-    /// Leaves out the values.
     pub(super) keys_only: bool,
 }
 

@@ -16,7 +16,6 @@ use crate::offline::etcd::DATABASE;
 /// It is beside the database, because some procedures replace only that directory.
 pub(super) const MARKER: &str = "member/snap/quorate";
 
-/// The file with the [`Record`].
 pub(super) const RECORD: &str = "etcd-index";
 
 /// What the node has left in `member/`.

@@ -72,7 +72,6 @@ impl Offer {
     }
 }
 
-/// Asks whatever listens at `address`.
 pub(super) fn ask(address: &str, tls: Option<&PeerTls>) -> io::Result<Response> {
     let mut socket = Err(ErrorKind::NotFound.into());
     for resolved in addresses::resolve(address, TIMEOUT)? {

@@ -16,7 +16,6 @@ use tokio::runtime::Runtime;
 /// How much may arrive before it is read.
 const WINDOW_BYTES: u32 = 16 << 20;
 
-/// A client with one connection.
 #[derive(Debug)]
 pub(crate) struct Client {
     runtime: Runtime,
@@ -95,7 +94,6 @@ impl Client {
         self.open_many_with(method, &[], count)
     }
 
-    /// Does the same with additional headers.
     pub(crate) fn open_many_with(
         &mut self,
         method: &str,
@@ -149,7 +147,6 @@ impl Stream<'_> {
         self.send_bytes(encode(request));
     }
 
-    /// Sends bytes as they are.
     pub(crate) fn send_bytes(&mut self, bytes: Bytes) {
         // If the server has ended the stream, its status says why.
         let _ = self.sender.send_data(bytes, false);

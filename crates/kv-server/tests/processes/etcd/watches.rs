@@ -351,7 +351,6 @@ fn a_long_revision_is_cut_only_on_request() {
     assert_eq!(parts, [(1, true), (1, true), (1, false)]);
 }
 
-/// The number of keys in [`serve_huge_revision`].
 const HUGE_KEYS: usize = 24;
 
 /// Deletes 12 MB with one revision, and then writes the key `last`. Returns a watch of both.

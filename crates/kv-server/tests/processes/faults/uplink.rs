@@ -77,7 +77,6 @@ impl Uplink {
         self.state.lost.load(SeqCst)
     }
 
-    /// Ends all faults.
     pub(crate) fn heal(&self) {
         self.lose_answers(0);
         self.state.first_known.store(0, SeqCst);

@@ -19,7 +19,6 @@ pub(super) enum Action {
     Revoke(LeaseId),
 }
 
-/// A call that was carried out.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) action: Action,

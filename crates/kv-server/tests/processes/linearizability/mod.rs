@@ -25,7 +25,6 @@ use checker::{Action, Call, check};
 
 const WORDS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
 
-/// The calls of all clients.
 struct History {
     start: Instant,
     calls: Mutex<Vec<Call>>,

@@ -30,7 +30,6 @@ type Answer<T = RpcReply> = Result<(Revision, T), Error>;
 
 struct Servers {
     cluster: Cluster,
-    /// The node that has answered last.
     node: Cell<usize>,
     clients: Cell<u64>,
 }

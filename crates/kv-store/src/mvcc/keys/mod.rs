@@ -30,14 +30,12 @@ pub(crate) use hints::{KeyHint, touch};
 /// The most keys of a leaf. To insert one moves less than two kilobytes.
 const LEAF_KEYS: usize = 64;
 
-/// The most leaves of a node.
 const NODE_LEAVES: usize = 512;
 
 /// The keys of a leaf that [`KeysBuilder`] makes: three quarters, which leaves room for inserts
 /// before the first split.
 const BUILT_KEYS: usize = LEAF_KEYS / 4 * 3;
 
-/// An ordered map.
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     nodes: Level<Level<Leaf>>,
@@ -295,7 +293,6 @@ impl<T> Level<T> {
 }
 
 impl Level<Leaf> {
-    /// Sets the number of keys.
     fn counted(self) -> Self {
         Self { keys: self.children.iter().map(|leaf| leaf.entries.len()).sum(), ..self }
     }

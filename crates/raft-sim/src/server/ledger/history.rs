@@ -6,7 +6,6 @@ use std::time::Duration;
 use kv_proto::{Bytes, Event, EventKind, KeyValue, Revision};
 use raft_core::Time;
 
-/// All revisions.
 #[derive(Debug, Default)]
 pub(in crate::server) struct History {
     states: BTreeMap<Revision, Vec<KeyValue>>,
@@ -38,7 +37,6 @@ impl History {
         self.created_at.get(&revision).map_or(Duration::ZERO, |at| now.since(*at))
     }
 
-    /// Returns the pairs at a revision.
     pub(in crate::server) fn at(&self, revision: Revision) -> &[KeyValue] {
         self.states.get(&revision).map_or(&[], Vec::as_slice)
     }

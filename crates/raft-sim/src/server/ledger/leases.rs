@@ -81,7 +81,6 @@ impl Leases {
         check(is_one, "every lease expires in a revision of its own", || format!("{events:?}"))
     }
 
-    /// Checks the pairs that exist now.
     pub(super) fn check_keys(&self, pairs: &[KeyValue]) -> Checked {
         let has_ended = |id| !self.promised.contains_key(&id);
         let left = pairs.iter().find(|pair| pair.lease.is_some_and(has_ended));

@@ -53,7 +53,6 @@ pub(super) struct Ledger {
     settings: Vec<ClusterSettings>,
     /// A new feature level that was not checked yet, and whether it came with the first command.
     rise: Option<(u32, bool)>,
-    /// Who led in which term.
     leaders: BTreeMap<u64, u64>,
 }
 
@@ -267,7 +266,6 @@ impl Ledger {
         &self.history
     }
 
-    /// How many entries were applied.
     pub(super) fn len(&self) -> u64 {
         self.entries.len() as u64
     }
@@ -281,7 +279,6 @@ impl Ledger {
         })
     }
 
-    /// A client sends a request.
     pub(super) fn open(&mut self, number: usize, what: What, sender: Sender, now: Time) {
         let origin = Origin { what, sent: self.leases.real_time(now) };
         self.requests.open(number, origin, sender, &self.copy);
@@ -297,7 +294,6 @@ impl Ledger {
         self.requests.close(number, is_refused)
     }
 
-    /// A node leads from now on.
     pub(super) fn elect(&mut self, node: usize, term: u64) -> Checked {
         let id = node as u64 + 1;
         let leader = *self.leaders.entry(term).or_insert(id);

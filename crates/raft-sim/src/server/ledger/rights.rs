@@ -18,7 +18,6 @@ use crate::server::users::{NAMES, NARROW_END, Password, Sender, UserChange};
 #[derive(Debug)]
 pub(in crate::server) struct RightsHistory(Vec<(Revision, Rights)>);
 
-/// One state of the users.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::server) struct Rights {
     pub(in crate::server) is_enabled: bool,
@@ -34,7 +33,6 @@ struct User {
     wide: Option<Right>,
 }
 
-/// What a request needs.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum Needs {
     Root,

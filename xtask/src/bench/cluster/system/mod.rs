@@ -29,7 +29,6 @@ use crate::bench::cluster::shape::Shape;
 use crate::bench::cluster::usage;
 use crate::failure::{Context, Failure};
 
-/// A key-value store to measure.
 pub(super) trait System {
     fn name(&self) -> &'static str;
 

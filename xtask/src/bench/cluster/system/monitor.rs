@@ -47,7 +47,6 @@ pub(super) struct Standstill {
     pub(super) of: Part,
 }
 
-/// The part that did not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     Processor(usize),

@@ -16,11 +16,9 @@ use crate::workspace::Programs;
 /// Maximum duration of the measurement at full load, before the one at half load.
 const FULL_SECONDS: u64 = 20;
 
-/// A cluster of our own nodes.
 pub(crate) struct Ours {
     pub(crate) name: &'static str,
     pub(crate) programs: Programs,
-    /// Whether every put has an identity.
     pub(crate) has_identities: bool,
     pub(crate) protection: Option<Protection>,
 }
@@ -127,7 +125,6 @@ impl Cluster<'_> {
         Ok(Figures { before: Some(Box::new(before)), stalls, ..figures })
     }
 
-    /// Writes each key once.
     fn write_all(&self) -> Result<(), Failure> {
         let mut load = self.bench.bench(self.shape, self.endpoints);
         load.arg("--distribution=sequential").arg(format!("--total={}", self.shape.keys));

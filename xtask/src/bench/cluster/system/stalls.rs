@@ -45,7 +45,6 @@ impl Stalls {
         stalls
     }
 
-    /// Combines the results of several rounds.
     pub(super) fn of_all<'a>(rounds: impl Iterator<Item = &'a Self>) -> Self {
         rounds.fold(Self::default(), |mut all, it| {
             all.tenths += it.tenths;
@@ -71,7 +70,6 @@ impl Stalls {
         self.machine_us.iter().filter(|it| it.0 == Part::Disk).map(|it| it.1).collect()
     }
 
-    /// Formats two lines for the report.
     pub(crate) fn lines(&self) -> [String; 2] {
         let (processors, disk) = (self.processors_us(), self.disk_us());
         let longest_ms = |micros: &[u64]| micros.iter().max().copied().unwrap_or_default() / 1000;
