@@ -85,6 +85,10 @@ impl World {
                 self.wait_for("a request is answered", MINUTE, |it| {
                     it.clients.fate(number) != Fate::Open
                 })?;
+                // Clients back off. A stale report of a full disk needs time to expire.
+                if self.clients.fate(number) == Fate::Refused {
+                    self.pass(Duration::from_millis(20))?;
+                }
             }
         }
         Ok(())
