@@ -10,8 +10,8 @@ mod transfer;
 
 use std::time::Duration;
 
-use cluster::{Answer, Cluster, KEEP};
-use kv_node::replica::{Event, Notice};
+use cluster::{Answer, Cluster, HEARTBEAT, KEEP};
+use kv_node::replica::Event;
 use kv_proto::{
     Consistency, LimitKind, Outcome, Put, Revision, RpcError, RpcReply, Transaction, Write, WriteId,
 };
@@ -298,18 +298,22 @@ fn the_log_is_not_kept_for_a_disconnected_follower() {
 #[test]
 fn a_new_leader_removes_no_member_before_it_knows_the_removals_of_earlier_ones() {
     let mut cluster = Cluster::with_leader(1);
-    cluster.remove(1, 1, 3);
-    assert_eq!(cluster.error(1, 1), RpcError::Busy);
-    cluster.event(1, Event::Notice(Notice::AppliedTerm(cluster.term(1))));
-    cluster.remove(1, 2, 3);
-    cluster.answer(1, 2).expect("it is recorded");
+    // Node 2 is elected, but cannot commit the first entry of its term.
+    cluster.lose_entries(true);
+    cluster.transfer(1, 1, 2);
+    assert_eq!(cluster.role(2), RoleKind::Leader);
+    cluster.remove(2, 2, 3);
+    assert_eq!(cluster.error(2, 2), RpcError::Busy);
+    cluster.lose_entries(false);
+    cluster.pass(2 * HEARTBEAT);
+    cluster.remove(2, 3, 3);
+    cluster.answer(2, 3).expect("it is recorded");
 }
 
 /// Otherwise the last two voters could both be recorded as removed.
 #[test]
 fn a_removal_waits_for_the_one_before_however_long_that_takes_to_commit() {
     let mut cluster = Cluster::with_leader(1);
-    cluster.event(1, Event::Notice(Notice::AppliedTerm(cluster.term(1))));
     cluster.stored(1, 1);
     cluster.lose_entries(true);
     cluster.remove(1, 1, 3);
@@ -335,7 +339,6 @@ fn a_candidate_that_is_elected_in_the_same_iteration_proposes_no_unchecked_remov
 #[test]
 fn a_removal_that_was_rejected_holds_up_no_other_once_the_log_is_stored() {
     let mut cluster = Cluster::with_leader(1);
-    cluster.event(1, Event::Notice(Notice::AppliedTerm(cluster.term(1))));
     // The core accepts no proposals during a transfer, and this one cannot succeed.
     cluster.cut_off(3);
     cluster.transfer(1, 1, 3);
