@@ -63,7 +63,7 @@ fn the_habits_of_etcdctl_work_or_get_a_hint() {
     assert!(status.contains("revision 5, 3 keys, ") && status.contains(r#""keys":3,"#), "{status}");
     desk.fails("kv endpoint health --endpoints $SERVER,127.0.0.1:1", 3, "127.0.0.1:1 does not");
     desk.fails("kv del a z", 2, "--to END");
-    desk.fails("kv defrag", 2, "nothing to defragment");
+    desk.fails("kv defrag", 2, "frees the disk space by itself");
     // An unset variable in a script must not store an empty value.
     desk.fails("kv put a < /dev/null", 2, "VALUE");
     desk.fails(": | kv put a", 2, "VALUE");

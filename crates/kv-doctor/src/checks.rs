@@ -145,7 +145,7 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
             )),
             DiskState::Full => findings.push(Finding::new(
                 id,
-                "the disk is full, so writes that add data are rejected",
+                "the disk is full, so writes that add data or a snapshot are rejected",
                 "delete keys and compact, or free some disk space; the node resumes automatically",
             )),
         }

@@ -57,7 +57,9 @@ pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gateway::{Gateway, NO_ADDRESS};
 pub use metrics::own_metrics;
-pub use node::{Answer, Audited, Credential, MAX_QUESTIONS, MemberConnection, Node};
+pub use node::{
+    Answer, Audited, Credential, Defragmentation, MAX_QUESTIONS, MemberConnection, Node,
+};
 pub use node::{IsWanted, LeaseKeys, OpenSnapshot, Pin};
 pub use relay::Relay;
 pub use report::{

@@ -285,6 +285,15 @@ impl Page<'_> {
         )?;
         let help = "The size of the versions that can be read, which the quota limits";
         self.gauge(&["etcd_mvcc_db_total_size_in_use_in_bytes"], help, store.in_use_bytes)?;
+        let help = "What the scrub has read from the disk and verified";
+        self.counter(&["kv_store_scrubbed_bytes"], help, store.scrubbed_bytes)?;
+        self.counter(
+            &["kv_store_scrub_passes"],
+            "Completed passes of the scrub",
+            store.scrub_passes,
+        )?;
+        let help = "State files that are rewritten because of damage that no client can read";
+        self.counter(&["kv_store_flawed_segments"], help, store.flaws)?;
         let help = "Whether the node rejects writes because its disk is full";
         self.gauge(&["kv_disk_full"], help, u64::from(store.is_disk_full))?;
         let help = "Whether the node's state diverges from the majority's";

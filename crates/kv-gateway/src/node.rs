@@ -75,6 +75,12 @@ pub trait Node: Send + Sync + 'static {
         drop((caller, answer));
     }
 
+    /// Begins to remove all garbage from this node's files. Responds with `None` if it is too early
+    /// for that, because a compaction is still being worked off.
+    fn defragment(&self, caller: Caller, answer: Answer<Option<Defragmentation>>) {
+        drop((caller, answer));
+    }
+
     /// Returns the content type and the text of the web console's file at this path.
     fn console_file(&self, _path: &str) -> Option<(&'static str, &'static str)> {
         None
@@ -148,6 +154,9 @@ pub type Pin = Arc<dyn Send + Sync>;
 
 /// Returns the content of a snapshot. It waits for the disk, and so does the content.
 pub type OpenSnapshot = Box<dyn FnOnce(IsWanted) -> io::Result<Box<dyn etcd_file::Content>> + Send>;
+
+/// Returns whether a defragmentation is done, or why it has failed.
+pub type Defragmentation = Box<dyn Fn() -> Result<bool, String> + Send + Sync>;
 
 /// Returns false once the client has left.
 pub type IsWanted = Box<dyn Fn() -> bool>;
@@ -261,6 +270,10 @@ impl<N: Node> Questions<N> {
 
     pub(crate) async fn own_leases(&self) -> Result<Result<Vec<LeaseId>, RpcError>, NoAnswer> {
         self.ask(|answer| self.node.own_leases(self.caller, answer)).await
+    }
+
+    pub(crate) async fn defragment(&self) -> Result<Option<Defragmentation>, NoAnswer> {
+        self.ask(|answer| self.node.defragment(self.caller, answer)).await
     }
 
     /// Returns false while the node knows no leader. etcd's tools for a cluster that has lost its

@@ -133,6 +133,10 @@ pub struct StoreReport {
     pub quota_bytes: Option<u64>,
     /// The free space on its disk, if it is known.
     pub free_bytes: Option<u64>,
+    pub scrubbed_bytes: u64,
+    pub scrub_passes: u64,
+    /// The segments in which damage was found that no client can read.
+    pub flaws: u64,
     pub is_disk_full: bool,
     /// A majority has another state than this node.
     pub is_corrupt: bool,

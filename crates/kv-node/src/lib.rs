@@ -21,6 +21,7 @@
 //! * [`auth`] checks passwords and tokens, and [`audit`] records who changed what.
 //! * [`admission`] is the single entry point: it checks every request's permissions and limits.
 //! * [`watches`] streams changes to the clients that watch them.
+//! * [`repair`] runs a node whose state is damaged, until it has another.
 //! * [`snapshots`] offers and verifies snapshots, and [`peers`] tracks whom to connect to.
 //! * [`reply`] has the responses and their sizes.
 //! * [`replica`] is the store's part of the event loop: which requests a node rejects, and what a
@@ -41,6 +42,7 @@ pub mod members;
 pub mod memory;
 pub mod peers;
 pub mod reads;
+pub mod repair;
 pub mod replica;
 pub mod reply;
 pub mod settings;

@@ -86,6 +86,17 @@ impl StoreError {
         Self::Damaged { file: file.to_owned(), what: what.into() }
     }
 
+    /// Whether the files lack data that they should have, so that only another state helps.
+    pub fn is_damage(&self) -> bool {
+        /// `EIO`, which is how a disk reports a bad sector.
+        const BAD_SECTOR: i32 = 5;
+        match self {
+            Self::Damaged { .. } | Self::TooOld { .. } => true,
+            Self::System { source, .. } => source.raw_os_error() == Some(BAD_SECTOR),
+            _ => false,
+        }
+    }
+
     /// Whether a write was rejected because the disk or a quota is full.
     pub(crate) fn is_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
@@ -112,12 +123,9 @@ impl fmt::Display for StoreError {
                  works and has space, then restart: the log still has the missing data",
                 file.display()
             ),
-            Self::Damaged { file, what } => write!(
-                f,
-                "the state file {} is damaged: {what}; move all files state.* away and restart: \
-                 the state is then rebuilt, if the log still has all of its entries",
-                file.display()
-            ),
+            Self::Damaged { file, what } => {
+                write!(f, "the state file {} is damaged: {what}", file.display())
+            }
             Self::Removed { file } => write!(f, "the state file {} was removed", file.display()),
             Self::InUse { dir } => write!(
                 f,

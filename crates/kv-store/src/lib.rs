@@ -35,6 +35,7 @@
 //!   file that earlier releases have instead.
 //! * `tables`: replicated tables besides the keys: the members of the cluster, the clock, the
 //!   leases.
+//! * [`damaged`]: what is left of a state with damaged files, and how it makes way for another.
 //! * [`snapshot`]: the whole store in pieces, for another node or for a backup.
 //! * `digest`: one number to compare replicas. `codec`: numbers in few bytes.
 //!
@@ -66,6 +67,7 @@ mod change_search;
 mod changed_keys;
 mod changes;
 mod codec;
+pub mod damaged;
 mod digest;
 mod error;
 mod feed;
@@ -94,4 +96,7 @@ pub use tables::RESTORED_FEATURE_LEVEL;
 pub use tables::cluster::{ClusterState, ImportState, Timeline};
 pub use tables::revision_time::RevisionTime;
 pub use tables::timed::Clock;
-pub use value_log::{DRAFT_FILE, MANIFEST_FILE, Position, StateDisk, Steps, is_state_file};
+pub use value_log::{
+    DRAFT_FILE, Defragmentation, MANIFEST_FILE, Position, ScrubProgress, StateDisk, Steps,
+    is_state_file,
+};

@@ -21,7 +21,7 @@ use crate::codec::put_number;
 use crate::digest::Digest;
 use crate::error::{Failure, StoreError};
 use crate::feed::Feed;
-use crate::mvcc::build::build;
+use crate::mvcc::build::Builder;
 use crate::mvcc::index::Index;
 use crate::mvcc::keys::KeyHint;
 use crate::mvcc::leased_keys::LeasedKeys;
@@ -41,8 +41,8 @@ use crate::tables::{
 };
 use crate::value_log::values::Values;
 use crate::value_log::{
-    self, Checkpoint, Draft, Files, MANIFEST_FILE, MIN_SEGMENT_BYTES, Position, State, StateDisk,
-    Steps, ValueLog,
+    self, Checkpoint, Defragmentation, Draft, Files, MANIFEST_FILE, MIN_SEGMENT_BYTES, Position,
+    ScrubProgress, State, StateDisk, StateFile, Steps, ValueLog,
 };
 
 /// The best number of commands to [look ahead](Store::look_ahead) at once: as many cache misses as
@@ -114,13 +114,17 @@ pub struct Options {
     pub read_cache_bytes: usize,
     /// The size of a segment file while the state is small. The default is 8 MiB; tests use less.
     pub segment_bytes: u64,
+    /// The most disk space that is held for the way out of a full disk. A small state holds a
+    /// quarter of its size. The default is 16 MiB.
+    pub reserve_bytes: u64,
     /// How fast the files are read in the background, to find damage. The default is 4 MiB. With 0,
     /// it is not even checked that they are still in their directory.
     pub scrub_bytes_per_second: u64,
     /// The memory for values that are not in the state file yet, in bytes. Above it, applying waits
     /// for the disk. On a full disk the limit is eight times as high. The default is 16 MiB.
     pub max_unwritten_bytes: usize,
-    /// The index after which the log begins. A state that ends before is rejected, and not changed.
+    /// The index after which the log begins. A state that is missing or ends before is rejected,
+    /// and not changed.
     pub log_start: u64,
 }
 
@@ -133,6 +137,7 @@ impl Default for Options {
             cache_bytes: 8 << 20,
             read_cache_bytes: 8 << 20,
             segment_bytes: MIN_SEGMENT_BYTES,
+            reserve_bytes: 16 << 20,
             scrub_bytes_per_second: 4 << 20,
             max_unwritten_bytes: 16 << 20,
             log_start: 0,
@@ -249,10 +254,17 @@ impl Store {
         store.retention_by_log = options.retention_by_log;
         released::convert_files(files, |_| {})?;
         if !files.has(MANIFEST_FILE)? {
+            // An empty state would hide that entries are missing.
+            if options.log_start > 0 {
+                return Err(StoreError::damaged(&files.path(MANIFEST_FILE), "it is missing"));
+            }
             Draft::begin(files)?.finish(&store.state())?;
             Draft::put_in_place(files)?;
         }
-        let (mut loaded, parts) = value_log::load(files, MANIFEST_FILE)?;
+        let mut builder = Builder::default();
+        let mut loaded = value_log::load(files, MANIFEST_FILE, |state, records| {
+            builder.add(&state.checkpoint, records)
+        })?;
         // The records rebuild the index and the versions. The rest is in the manifest.
         let (state, file) = (&loaded.view.state, &loaded.view.manifest.file);
         // An old copy of the manifest must not make this store remove the newer segments.
@@ -260,33 +272,41 @@ impl Store {
         if state_end < log_start {
             return Err(StoreError::TooOld { file: file.path.clone(), state_end, log_start });
         }
-        let built = build(parts, &state.checkpoint);
-        let built = built.map_err(|(seq, why)| file.damaged(format!("record {seq} {why}")))?;
+        let built = builder.finish(&state.checkpoint);
         (store.index, store.links) = (built.index, built.links);
-        let Checkpoint { position, revision, digest, next_seq, .. } = state.checkpoint;
-        (store.position, store.revision, store.next_seq) = (position, revision, next_seq);
-        store.digest = Digest::resume(digest);
+        // Before anything is written: this release might damage what it does not know.
+        store.adopt_state(state, file)?;
         store.timed = std::mem::take(&mut loaded.journal.tables);
         store.journal = Journal::resume(loaded.journal.total_bytes);
         if built.has_leases {
             store.leased_keys = store.find_leased_keys();
         }
-        (store.first_seq, store.tables) = (next_seq, state.tables.clone());
-        let cluster = store.tables.cluster();
-        store.cluster = cluster.ok_or_else(|| file.damaged("its cluster table is invalid"))?;
-        // Before anything is written: this release might damage what it does not know.
-        let records = MemberRecords::decode(store.tables.get(MEMBER_RECORDS));
-        let records = records.ok_or_else(|| file.damaged("its member records are invalid"))?;
-        store.member_records = Arc::new(records);
-        if store.cluster.feature_level > FEATURE_LEVEL {
-            return Err(StoreError::NeedsLevel(store.cluster.feature_level));
-        }
-        let alarms = Alarms::decode(store.tables.get(ALARMS));
-        store.alarms = alarms.ok_or_else(|| file.damaged("its alarms are invalid"))?;
-        store.load_auth().ok_or_else(|| file.damaged("its users and roles are invalid"))?;
         let log = ValueLog::start(files, loaded, built.lineage, options, steps)?;
         store.values = Values::Disk(Box::new(log));
         Ok(store)
+    }
+
+    /// Takes over the position and the tables that the manifest `file` has.
+    pub(crate) fn adopt_state(
+        &mut self,
+        state: &State,
+        file: &StateFile,
+    ) -> Result<(), StoreError> {
+        let Checkpoint { position, revision, digest, next_seq, .. } = state.checkpoint;
+        (self.position, self.revision, self.next_seq) = (position, revision, next_seq);
+        self.digest = Digest::resume(digest);
+        (self.first_seq, self.tables) = (next_seq, state.tables.clone());
+        let cluster = self.tables.cluster();
+        self.cluster = cluster.ok_or_else(|| file.damaged("its cluster table is invalid"))?;
+        let records = MemberRecords::decode(self.tables.get(MEMBER_RECORDS));
+        let records = records.ok_or_else(|| file.damaged("its member records are invalid"))?;
+        self.member_records = Arc::new(records);
+        if self.cluster.feature_level > FEATURE_LEVEL {
+            return Err(StoreError::NeedsLevel(self.cluster.feature_level));
+        }
+        let alarms = Alarms::decode(self.tables.get(ALARMS));
+        self.alarms = alarms.ok_or_else(|| file.damaged("its alarms are invalid"))?;
+        self.load_auth().ok_or_else(|| file.damaged("its users and roles are invalid"))
     }
 
     fn find_leased_keys(&self) -> LeasedKeys {
@@ -594,6 +614,24 @@ impl Store {
         }
     }
 
+    /// Makes a whole pass of the scrub at once, for a simulation. Returns whether segments are left
+    /// to replace, because they have damage that no client can read.
+    pub fn scrub(&self) -> Result<bool, StoreError> {
+        self.disk().map_or(Ok(false), |disk| value_log::scrub_all(&disk.sources))
+    }
+
+    pub fn scrub_progress(&self) -> ScrubProgress {
+        self.disk().map(|disk| disk.sources.chores.scrub_progress()).unwrap_or_default()
+    }
+
+    /// Has all garbage removed from the files, in the background. Returns `None` while compacted
+    /// versions are not garbage yet: try again after some [sweeping](Self::sweep).
+    pub fn defragment(&self) -> Option<Defragmentation> {
+        let is_early =
+            self.index.is_sweeping() || self.links.has_removable(self.releases_versions());
+        self.disk().filter(|_| !is_early).map(|disk| Defragmentation::begin(&disk.sources))
+    }
+
     /// Checks whether the state file has failed. A read returns such an error only to its client.
     pub fn check(&self) -> Result<(), StoreError> {
         self.values.check()
@@ -627,14 +665,24 @@ impl Store {
 
     /// Returns the revision to compact to, if there is more history than
     /// [`Options::retention_by_log`] allows, or if it takes [too much memory](Self::keep_memory).
+    /// A history with a limited size also takes at most half of the space that the current values
+    /// leave: on the disk, and below `quota_bytes`.
     ///
     /// From feature level 3 on, only commands of the log compact history. So the leader has to
     /// propose one. Below that level, the store compacts by itself, and this returns `None`.
-    pub fn excess(&self) -> Option<Revision> {
-        let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
+    pub fn excess(&self, quota_bytes: u64) -> Option<Revision> {
         // The size of the history is not known before a sweep has finished.
-        let is_by_log = is_by_log && !self.index.is_sweeping();
-        is_by_log.then(|| self.links.excess(self.retention_by_log, self.revision))?
+        if self.cluster.feature_level < HISTORY_LEVEL || self.index.is_sweeping() {
+            return None;
+        }
+        let mut retention = self.retention_by_log;
+        if retention.history_bytes < u64::MAX {
+            let free_bytes = self.disk().map_or(u64::MAX, |disk| disk.sources.chores.free_bytes());
+            let on_disk = self.links.size_bytes().saturating_add(free_bytes);
+            let room_bytes = on_disk.min(quota_bytes.saturating_sub(self.index.live_bytes()));
+            retention.history_bytes = retention.history_bytes.min(room_bytes / 2);
+        }
+        self.links.excess(retention, self.revision)
     }
 
     /// The applied index, and a digest of everything that was applied up to it. Two replicas at the

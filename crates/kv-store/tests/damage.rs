@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use kv_proto::{Range, Revision, RpcError};
-use kv_store::{FeedError, MANIFEST_FILE, Options, Store, StoreError};
+use kv_store::damaged::{Rebuilt, leave_to_log, remains};
+use kv_store::{FeedError, MANIFEST_FILE, Options, ScrubProgress, Store, StoreError};
 use raft_storage::Disk;
 
 use crate::support::sim_disk::{Dice, Image, SimDisk, disk_with, flip, new_disk};
-use crate::support::workload::{Stepped, assert_same, forgetful, numbered, reference, unscrubbed};
+use crate::support::workload::{
+    Stepped, apply_until, assert_same, forgetful, numbered, reference, unscrubbed,
+};
 use crate::support::{at, entry};
 
 const LAST: u64 = 700;
@@ -78,7 +81,7 @@ fn flipped_zeroed_and_misplaced_bytes_of_segments_are_detected_unless_they_are_g
 
 #[test]
 fn truncated_missing_and_swapped_files_are_refused() {
-    let image = image();
+    let (image, expected) = (image(), reference(&forgetful(), LAST));
     let refused = |change: &dyn Fn(&mut Image), what: &str| {
         let mut damaged = image.clone();
         change(&mut damaged);
@@ -90,8 +93,12 @@ fn truncated_missing_and_swapped_files_are_refused() {
     let segments: Vec<_> = image.keys().filter(|name| *name != MANIFEST_FILE).collect();
     for (name, bytes) in &image {
         for length in [0, 1, bytes.len() / 2, bytes.len() - 1] {
-            let what = format!("{length} bytes of {name}");
-            refused(&|image| image.get_mut(name).unwrap().truncate(length), &what);
+            let (what, mut damaged) = (format!("{length} bytes of {name}"), image.clone());
+            damaged.get_mut(name).unwrap().truncate(length);
+            // The end of a segment may be its key list, or garbage.
+            if is_noticed(open(damaged), &expected, &what) || length < 2 || name == MANIFEST_FILE {
+                refused(&|image| image.get_mut(name).unwrap().truncate(length), &what);
+            }
         }
         for other in segments.iter().filter(|other| **other != name) {
             let swap =
@@ -149,11 +156,11 @@ fn failure(store: &Store) -> StoreError {
 
 #[test]
 fn the_scrub_finds_damage_that_nobody_reads_and_the_next_start_remembers_it() {
-    for place in ["a value", "a key list", "the manifest"] {
+    for place in ["a value", "the header", "a commit"] {
         let (disk, segment) = large_values();
         let (name, offset) = match place {
             "a value" => (&*segment, 3_000),
-            "a key list" => (&*segment, disk.content()[&segment].len() - 2),
+            "the header" => (MANIFEST_FILE, 12),
             _ => (MANIFEST_FILE, 50),
         };
         let options = Options { scrub_bytes_per_second: 4 << 30, ..Options::default() };
@@ -194,18 +201,110 @@ fn a_manifest_that_is_replaced_by_its_copy_is_noticed() {
     assert!(matches!(failure(&store), StoreError::Removed { file } if file == manifest));
 }
 
-#[test]
-fn the_scrub_finds_damaged_garbage_that_the_next_start_would_read() {
+/// Returns a disk whose only segment has no key list: three versions of a key that are garbage, and
+/// the versions that can be read. Also returns the size of the garbage.
+fn small_values() -> (SimDisk, Options, usize) {
     let (disk, options) = (new_disk(), Options { segment_bytes: 1 << 20, ..forgetful() });
     let mut node = Stepped::open(&disk, &options).unwrap();
-    node.put(0, 100);
+    (0..3).for_each(|_| node.put(0, 30));
     node.step().unwrap();
-    (0..30).for_each(|_| node.put(0, 100));
+    let garbage_bytes = disk.content()[&disk.list().unwrap()[0]].len();
+    (0..30).for_each(|key| node.put(key, 30));
     drop(node);
-    let options = Options { scrub_bytes_per_second: 4 << 30, ..options };
-    let store = Store::open_on(disk.clone(), &options).unwrap();
-    flip(&disk, &disk.list().unwrap()[0], 80);
-    assert!(matches!(failure(&store), StoreError::Damaged { .. }));
+    (disk, options, garbage_bytes)
+}
+
+#[test]
+fn no_flipped_bit_in_garbage_stops_a_start_and_every_one_in_live_data_does() {
+    let (disk, options, garbage_bytes) = small_values();
+    let (image, name) = (disk.content(), disk.list().unwrap().remove(0));
+    let expected = Store::open_on(disk, &options).unwrap();
+    for bit in 0..8 * (garbage_bytes + 100) {
+        let disk = disk_with(image.clone());
+        disk.corrupt(&name, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        let opened = Stepped::open(&disk, &options);
+        assert_eq!(opened.is_ok(), bit < 8 * garbage_bytes, "bit {bit}");
+        let Ok(node) = opened else { continue };
+        assert_same(&node.store, &expected);
+        assert_eq!(node.store.scrub_progress().flaws, 1);
+        node.step().unwrap();
+        assert!(!disk.list().unwrap().contains(&name), "bit {bit}: the file is replaced");
+        drop(node);
+        let again = Store::open_on(disk, &options).unwrap();
+        assert_same(&again, &expected);
+        assert_eq!(again.scrub_progress().flaws, 0);
+    }
+}
+
+#[test]
+fn the_scrub_has_files_replaced_whose_garbage_or_key_list_is_damaged() {
+    let (unlisted, options, _) = small_values();
+    let (listed, with_list) = large_values();
+    let list_at = listed.content()[&with_list].len() - 2;
+    for (disk, options, offset) in [(unlisted, options, 20), (listed, unscrubbed(), list_at)] {
+        let (name, node) =
+            (disk.list().unwrap().remove(0), Stepped::open(&disk, &options).unwrap());
+        flip(&disk, &name, offset);
+        Stepped::open(&disk_with(disk.content()), &options).expect("a start tolerates it too");
+        assert!(node.store.scrub().unwrap());
+        node.step().unwrap();
+        assert!(!node.store.scrub().unwrap() && !disk.list().unwrap().contains(&name));
+    }
+}
+
+#[test]
+fn the_scrub_continues_after_a_restart() {
+    let disk = new_disk();
+    let mut node = Stepped::open(&disk, &unscrubbed()).unwrap();
+    (0..100).for_each(|key| node.put(key, 100_000));
+    drop(node);
+    let scrub_until = |bytes_per_second, is_enough: &dyn Fn(ScrubProgress) -> bool| {
+        let options = Options { scrub_bytes_per_second: bytes_per_second, ..Options::default() };
+        let store = Store::open_on(disk.clone(), &options).unwrap();
+        while !is_enough(store.scrub_progress()) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        store.scrub_progress()
+    };
+    let first = scrub_until(10 << 20, &|progress| progress.read_bytes > 2_000_000);
+    let second = scrub_until(100 << 20, &|progress| progress.passes > 0);
+    // A busy machine may have let the first store end its pass.
+    assert!(first.passes > 0 || second.read_bytes < 8_500_000, "{first:?} {second:?}");
+}
+
+/// Each file of a copy is from another moment, and files that were created meanwhile are missing.
+#[test]
+fn a_copy_with_a_later_manifest_than_its_segments_returns_to_an_earlier_commit() {
+    let (disk, options) = (new_disk(), Options { segment_bytes: 50_000, ..unscrubbed() });
+    let mut node = Stepped::open(&disk, &options).unwrap();
+    node.run_until(300).unwrap();
+    let mut copy = disk.content();
+    node.run_until(420).unwrap();
+    copy.insert(MANIFEST_FILE.into(), disk.content()[MANIFEST_FILE].clone());
+    let disk = disk_with(copy.clone());
+    assert!(Store::open_on(disk.clone(), &options).unwrap_err().is_damage());
+
+    assert_eq!(leave_to_log(disk.clone(), 300..=420).unwrap(), None, "the log begins too late");
+    assert!(disk.content() == copy, "nothing was changed");
+    assert_eq!(leave_to_log(disk.clone(), 299..=420).unwrap(), Some(Rebuilt::After(300)));
+    let mut store = Store::open_on(disk, &options).unwrap();
+    apply_until(&mut store, 420).unwrap();
+    assert_same(&store, &node.store);
+}
+
+#[test]
+fn a_damaged_state_is_deleted_only_if_the_log_has_all_of_it() {
+    for (log_end, are_files_kept) in [(100, false), (99, true)] {
+        let (disk, name) = large_values();
+        disk.remove(&name).unwrap();
+        assert_eq!(remains(disk.clone(), 100).applied_index(), 100);
+        assert_eq!(remains(disk.clone(), 101).applied_index(), 0, "it is outdated");
+        assert_eq!(leave_to_log(disk.clone(), 1..=log_end).unwrap(), None);
+        let rebuilt = leave_to_log(disk.clone(), 0..=log_end).unwrap();
+        assert_eq!(rebuilt, Some(Rebuilt::Everything { are_files_kept }));
+        assert_eq!(disk.list().unwrap().len() > 10, are_files_kept);
+        assert_eq!(Store::open_on(disk, &unscrubbed()).unwrap().applied_index(), 0);
+    }
 }
 
 #[test]

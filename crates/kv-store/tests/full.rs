@@ -8,7 +8,7 @@ use kv_store::{FeedError, Options, Store, StoreError};
 
 use crate::support::sim_disk::{Dice, SimDisk, disk_with, left_by, new_disk};
 use crate::support::workload::{
-    Stepped, apply_until, assert_same, forgetful, raise, reference, unscrubbed,
+    Stepped, apply_until, assert_same, forgetful, numbered, raise, reference, unscrubbed,
 };
 use crate::support::{encode, entry};
 
@@ -263,4 +263,36 @@ fn creating_a_store_on_a_full_disk_fails_at_once() {
     let refused = Store::open_on(disk, &Options::default());
     let said = refused.expect_err("there is no room for it").to_string();
     assert!(said.contains("disk"), "{said}");
+}
+
+#[test]
+fn a_deletion_and_a_compaction_free_a_disk_without_any_free_byte() {
+    // With the second range, no segment is all garbage, so they have to be copied.
+    for (step, freed_bytes) in [(1, 3_900_000), (2, 1_800_000)] {
+        let options = Options { segment_bytes: 200_000, reserve_bytes: 1 << 20, ..unscrubbed() };
+        let disk = SimDisk::reporting(1);
+        let mut node = Stepped::open(&disk, &options).unwrap();
+        node.apply(&raise(FEATURE_LEVEL));
+        (0..1000).for_each(|number| node.put(number % step * 1000 + number, 4000));
+        node.step().unwrap();
+        let before = disk.used_bytes();
+
+        disk.set_room(Some(0));
+        (0..10).for_each(|number| node.put(5000 + number, 4000));
+        node.step().unwrap();
+        assert_eq!(node.store.durable(), node.store.position(), "a backup need not wait");
+        // These are too large for the half of the reserve that any write may use.
+        disk.set_room(Some(0));
+        (0..150).for_each(|number| node.put(6000 + number, 4000));
+        node.step().unwrap();
+        assert!(node.store.durable() < node.store.position());
+
+        let (key, range_end) = (&*numbered(0), &*numbered(1000));
+        node.apply(&encode(&Command::Delete(Delete { key, range_end, prev: false })));
+        node.apply(&encode(&Command::Compact(Compact::Revision(node.store.revision()))));
+        (0..100).for_each(|_| node.step().unwrap());
+        assert_eq!(node.store.durable(), node.store.position());
+        let (used, added_bytes) = (disk.used_bytes(), 160 * 4100);
+        assert!(used < before + added_bytes - freed_bytes, "{used} of {before}");
+    }
 }

@@ -46,3 +46,23 @@ fn a_snapshot_is_installed_or_changes_nothing_for_every_amount_of_space() {
     assert_same(&open(&disk, NEW).store, &reference(&unscrubbed(), NEW));
     assert_eq!(disk.content().len(), 2, "the manifest and one segment");
 }
+
+#[test]
+fn a_snapshot_that_cannot_fit_is_declined_at_its_first_piece() {
+    let mut sender = Stepped::open(&new_disk(), &unscrubbed()).unwrap();
+    sender.apply(&crate::support::workload::raise(kv_proto::FEATURE_LEVEL));
+    (0..30).for_each(|key| sender.put(key, 100_000));
+    sender.step().unwrap();
+    let mut snapshot = sender.store.snapshot().unwrap();
+    snapshot.announce_size();
+    let header = snapshot.next_piece().unwrap().unwrap();
+    let offer = |room_bytes| {
+        let disk = SimDisk::reporting(1);
+        disk.set_room(Some(room_bytes));
+        Restore::begin_on(disk).unwrap().take(&header)
+    };
+    let declined = offer(2_900_000).unwrap_err();
+    assert!(matches!(declined, SnapshotError::NoRoom { .. }));
+    assert!(declined.to_string().contains("it needs 3 MiB, and 2 MiB are free"), "{declined}");
+    offer(3_100_000).unwrap();
+}

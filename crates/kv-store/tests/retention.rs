@@ -192,7 +192,7 @@ fn rule_07_from_level_3_on_all_history_stays_until_the_log_compacts_it() {
         fed.put("a", &number.to_string());
     }
     assert_eq!(fed.value_at("a", 2), Ok(Some("0".into())));
-    assert_eq!(fed.store.excess(), None, "far less than 1 GiB");
+    assert_eq!(fed.store.excess(u64::MAX), None, "far less than 1 GiB");
     assert_eq!(compact(&mut fed, Compact::Keep(10)), Ok(91));
     assert!(matches!(fed.value_at("a", 90), Err(RpcError::Compacted { .. })));
 }
@@ -205,10 +205,10 @@ fn rule_07_the_store_says_what_to_compact_when_there_is_too_much_history() {
     for number in 0..100 {
         fed.put("a", &number.to_string());
     }
-    let oldest = fed.store.excess().expect("there are 100 revisions");
+    let oldest = fed.store.excess(u64::MAX).expect("there are 100 revisions");
     assert_eq!(oldest.get(), fed.revision() - 50);
     assert_eq!(compact(&mut fed, Compact::Revision(oldest)), Ok(oldest.get()));
-    assert_eq!(fed.store.excess(), None);
+    assert_eq!(fed.store.excess(u64::MAX), None);
 
     let dir = tempfile::tempdir().expect("a directory");
     let small = Retention { history_bytes: 20 * 1_050, ..Retention::BY_LOG };
@@ -216,9 +216,9 @@ fn rule_07_the_store_says_what_to_compact_when_there_is_too_much_history() {
     for _ in 0..100 {
         fed.put("a", &"v".repeat(1_000));
     }
-    let oldest = fed.store.excess().expect("there are 100 kB");
+    let oldest = fed.store.excess(u64::MAX).expect("there are 100 kB");
     assert_eq!(compact(&mut fed, Compact::Revision(oldest)), Ok(oldest.get()));
-    assert_eq!(fed.store.excess(), None);
+    assert_eq!(fed.store.excess(u64::MAX), None);
     let left = fed.store.stats().superseded_versions;
     assert!((15..=20).contains(&left), "{left} of 20 that fit");
 }
@@ -233,7 +233,31 @@ fn rule_07_only_the_given_limit_bounds_the_memory_of_the_history() {
     fed.delete("key/", "key0");
     let memory_bytes = fed.store.history_memory_bytes();
     fed.store.keep_memory(memory_bytes);
-    assert_eq!(fed.store.excess(), None);
+    assert_eq!(fed.store.excess(u64::MAX), None);
     fed.store.keep_memory(memory_bytes - 1_000);
-    assert!(fed.store.excess().is_some_and(|oldest| oldest.get() < 20));
+    assert!(fed.store.excess(u64::MAX).is_some_and(|oldest| oldest.get() < 20));
+}
+
+#[test]
+fn a_limited_history_takes_half_of_what_the_quota_and_the_disk_leave() {
+    use crate::support::sim_disk::SimDisk;
+    use crate::support::workload::{Stepped, raise, unscrubbed};
+
+    let disk = SimDisk::reporting(1);
+    let mut node = Stepped::open(&disk, &unscrubbed()).unwrap();
+    node.apply(&raise(kv_proto::FEATURE_LEVEL));
+    // About 100 kB of values, and 400 kB of history.
+    (0..500).for_each(|number| node.put(number % 100, 932));
+    node.step().unwrap();
+    let kept = |store: &kv_store::Store, quota_bytes| {
+        store.excess(quota_bytes).map(|oldest| store.revision().get() - oldest.get())
+    };
+    assert_eq!(kept(&node.store, 1_000_000), None);
+    assert!(kept(&node.store, 500_000).is_some_and(|kept| (150..=250).contains(&kept)));
+
+    disk.set_room(Some(100_000));
+    node.step().unwrap();
+    assert!(kept(&node.store, u64::MAX).is_some_and(|kept| (200..=320).contains(&kept)));
+    node.store.keep_bytes(u64::MAX);
+    assert_eq!(kept(&node.store, 500_000), None, "its clients compact it");
 }

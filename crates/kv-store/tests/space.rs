@@ -1,6 +1,6 @@
 //! Tests how many bytes the store reads, writes and keeps for its data.
 
-use kv_proto::{Command, Compact, Delete, FEATURE_LEVEL, Range, Revision};
+use kv_proto::{Command, Compact, Delete, FEATURE_LEVEL, Put, Range, Revision};
 use kv_store::{Options, Retention, Store};
 
 use crate::support::encode;
@@ -124,4 +124,38 @@ fn versions_of_the_compacted_revision_stay_while_an_earlier_release_may_need_the
     node.apply(&encode(&Command::Compact(Compact::Keep(0))));
     idle(&mut node, &disk);
     assert_eq!(node.store.stats().superseded_versions, KEYS);
+}
+
+#[test]
+fn a_defragmentation_leaves_no_compacted_value_in_any_file() {
+    let (disk, mut node) = filled();
+    let has_secret = || {
+        let is_in = |bytes: &Vec<u8>| bytes.windows(6).any(|part| part == b"secret");
+        disk.content().values().any(is_in)
+    };
+    // One goes into a sealed segment, and one into the last.
+    for key in [KEYS, KEYS + 1] {
+        (0..30).for_each(|other| node.put(other, PAIR_BYTES - 20));
+        node.apply(&encode(&Command::Put(Put::new(&numbered(key), b"secret"))));
+        node.step().unwrap();
+    }
+    for key in (KEYS..KEYS + 2).chain([KEYS + 2; 12]) {
+        node.put(key, 10);
+    }
+    idle(&mut node, &disk);
+    assert!(has_secret(), "so little garbage is not worth a collection");
+
+    disk.set_quota(Some(0));
+    let without_space = node.store.defragment().unwrap();
+    while matches!(without_space.is_done(), Ok(false)) {
+        node.step().unwrap();
+    }
+    assert!(without_space.is_done().unwrap_err().to_string().contains("storage"));
+    disk.set_quota(None);
+    let defragmentation = node.store.defragment().unwrap();
+    while !defragmentation.is_done().unwrap() {
+        node.step().unwrap();
+    }
+    assert!(!has_secret());
+    assert_same(&Store::open_on(disk_with(disk.content()), &options()).unwrap(), &node.store);
 }

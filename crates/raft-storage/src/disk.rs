@@ -126,6 +126,11 @@ pub trait DiskFile: Debug + Send + 'static {
     /// [`io::ErrorKind::UnexpectedEof`] if the file is too short, or any other I/O error.
     fn read_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()>;
 
+    /// Like [`read_at`](Self::read_at), but bypasses the page cache where that is possible.
+    fn read_uncached_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
+        self.read_at(bytes, offset_bytes)
+    }
+
     /// Writes all of `bytes` at `offset_bytes`. The file grows if necessary.
     ///
     /// # Errors

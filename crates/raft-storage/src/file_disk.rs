@@ -94,6 +94,23 @@ fn is_copied_on_write(file: &File) -> bool {
         && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
 }
 
+/// Reads from a file with `O_DIRECT`, which needs aligned offsets, lengths and memory.
+#[cfg(target_os = "linux")]
+fn read_aligned(file: &File, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
+    const BLOCK_BYTES: usize = 4096;
+    let skipped = usize::try_from(offset_bytes % BLOCK_BYTES as u64).unwrap_or_default();
+    let needed = skipped + bytes.len();
+    let mut buffer = vec![0; needed.next_multiple_of(BLOCK_BYTES) + BLOCK_BYTES];
+    let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    let blocks = &mut buffer[start..][..needed.next_multiple_of(BLOCK_BYTES)];
+    // Only the end of the file or an error cuts it short. The usual read then tells which.
+    if FileExt::read_at(file, blocks, offset_bytes - skipped as u64)? < needed {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    bytes.copy_from_slice(&blocks[skipped..needed]);
+    Ok(())
+}
+
 impl Disk for FileDisk {
     type File = File;
     type Lock = File;
@@ -182,6 +199,23 @@ impl DiskFile for File {
     }
 
     fn read_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
+        self.read_exact_at(bytes, offset_bytes)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_uncached_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
+        use rustix::fs::{Mode, OFlags};
+        use std::os::fd::AsRawFd;
+        // The flag belongs to an open file, which other threads read through the cache.
+        let path = format!("/proc/self/fd/{}", self.as_raw_fd());
+        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+        let direct = rustix::fs::open(path, flags, Mode::empty()).map(File::from);
+        match direct.map(|file| read_aligned(&file, bytes, offset_bytes)) {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {}
+            Ok(read) => return read,
+            // Not every file system supports it, and descriptors may be short.
+            Err(_) => {}
+        }
         self.read_exact_at(bytes, offset_bytes)
     }
 

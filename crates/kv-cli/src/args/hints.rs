@@ -22,7 +22,11 @@ const OTHER_NAMES: [(&str, &[&str]); 8] = [
 
 /// Commands and flags of `etcdctl` that have no direct equivalent, with what to do instead.
 const OF_ETCDCTL: [(&str, &str); 14] = [
-    ("defrag", "there is nothing to defragment: a compaction frees the disk space"),
+    (
+        "defrag",
+        "a compaction frees the disk space by itself; to erase compacted values from the files \
+         at once, run 'etcdctl defrag'",
+    ),
     ("alarm", "'status' shows alarms, and 'etcdctl alarm disarm' ends one"),
     ("endpoint", "'status' and 'doctor' check all nodes, and compare their states"),
     ("version", "use --version, or 'status' for the servers"),

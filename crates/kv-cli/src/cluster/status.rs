@@ -167,8 +167,8 @@ fn trouble(disk: DiskState) -> Option<&'static str> {
         DiskState::Fine => None,
         DiskState::Slow => Some("is slow: a write took longer than the election timeout"),
         DiskState::Full => Some(
-            "is full: the node rejects writes that add data until space is freed, and leads only \
-             if no other node can",
+            "is full: until space is freed, the node rejects writes that add data or cannot catch \
+             up, and leads only if no other node can",
         ),
     }
 }

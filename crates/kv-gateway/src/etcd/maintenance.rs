@@ -27,6 +27,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before a transfer is retried, in which the writes that have waited proceed.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
 
+const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
+
 /// Clients would retry after `Unavailable`.
 const NOT_TRANSFERRED: Status = Status::new(
     Code::FailedPrecondition,
@@ -71,9 +73,17 @@ impl<N: Node> Etcd<N> {
         })
     }
 
-    /// The store frees the space of compacted versions by itself, and the quota does not count it.
+    /// Responds when this node's state files have no compacted value left. It serves meanwhile.
     pub(super) async fn defragment(&self, _: DefragmentRequest) -> Result<DefragmentResponse> {
-        self.node.report().await?;
+        let is_done = loop {
+            match self.node.defragment().await? {
+                Some(is_done) => break is_done,
+                None => sleep(DEFRAGMENT_POLL).await,
+            }
+        };
+        while !is_done().map_err(|reason| RpcError::Internal { reason })? {
+            sleep(DEFRAGMENT_POLL).await;
+        }
         Ok(DefragmentResponse::default())
     }
 

@@ -224,13 +224,10 @@ impl<H: Host> Applier<H> {
     /// [adopt](Store::adopt_members) the members that it is given.
     pub fn install<E: From<StoreError>>(
         &mut self,
-        Received { restored, missing_members }: Received,
+        received: Received,
         open: impl FnOnce(Option<&[u8]>) -> Result<Store, E>,
     ) -> Result<(), E> {
-        self.state.replace(|| {
-            restored.put_in_place()?;
-            open(missing_members.as_deref())
-        })?;
+        self.state.replace(|| open(received.put_in_place()?.as_deref()))?;
         self.adopt_store();
         self.watches.replaced(self.store());
         Ok(())
@@ -334,17 +331,7 @@ impl<H: Host> Applier<H> {
     }
 
     fn membership(&self) -> Result<Membership, RpcError> {
-        let store = self.store();
-        let members = read_members(store.members(), &self.bootstrap_members)
-            .map_err(|reason| RpcError::Internal { reason })?;
-        let voters = members.members().filter(|id| !members.learners.contains(id));
-        let learners = members.learners.iter().copied();
-        Ok(Membership::new(
-            store.applied_index(),
-            voters.map(NodeId::get).collect(),
-            learners.map(NodeId::get).collect(),
-            store.member_records().as_ref().clone(),
-        ))
+        membership(self.store(), &self.bootstrap_members)
     }
 
     /// Lets stale reads and watches use the state from now on.
@@ -417,6 +404,23 @@ impl<H: Host> Applier<H> {
 pub fn version(store: &Store) -> ClusterVersion {
     let cluster = store.cluster();
     ClusterVersion { feature_level: cluster.feature_level, timeline: cluster.timeline.id() }
+}
+
+/// Returns the members of a state, which are `bootstrap_members` until they change.
+pub fn membership(
+    store: &Store,
+    bootstrap_members: &ClusterConfig,
+) -> Result<Membership, RpcError> {
+    let members = read_members(store.members(), bootstrap_members)
+        .map_err(|reason| RpcError::Internal { reason })?;
+    let voters = members.members().filter(|id| !members.learners.contains(id));
+    let learners = members.learners.iter().copied();
+    Ok(Membership::new(
+        store.applied_index(),
+        voters.map(NodeId::get).collect(),
+        learners.map(NodeId::get).collect(),
+        store.member_records().as_ref().clone(),
+    ))
 }
 
 pub fn member_names(store: &Store) -> BTreeMap<NodeId, String> {

@@ -73,7 +73,7 @@ impl Upkeep {
         let (current, compacted) = (store.revision(), store.compacted_revision());
         self.reach.note(now, current, compacted);
         let is_due = now.since(self.excess_reported_at) >= self.policy.compaction_interval;
-        let excess = store.excess().filter(|_| is_due);
+        let excess = store.excess(self.settings.get(Setting::Quota)).filter(|_| is_due);
         if excess.is_some() {
             self.excess_reported_at = now;
         }

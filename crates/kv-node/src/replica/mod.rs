@@ -516,6 +516,10 @@ impl Application for KvApplication {
         self.changes.due(now, self.own, &self.records, members)
     }
 
+    fn trusts_state(&self) -> bool {
+        self.divergence.corrupt_at().is_none()
+    }
+
     fn must_transfer_leadership(&mut self, now: Time) -> bool {
         // A transfer in progress would make the core reject the removal.
         if self.changes.must_remove_itself(now) {

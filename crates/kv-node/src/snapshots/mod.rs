@@ -4,7 +4,7 @@
 mod members;
 
 use kv_store::snapshot::{self, Restored};
-use kv_store::{Position as StorePosition, Store};
+use kv_store::{Position as StorePosition, Store, StoreError};
 use raft_core::{Boot, ClusterConfig, Index, Position, SendSnapshot, Snapshot, Term};
 use raft_storage::Recovered;
 
@@ -17,7 +17,8 @@ pub(crate) fn offer(
     store: &Store,
     bootstrap_members: &ClusterConfig,
 ) -> Result<(Snapshot, snapshot::Snapshot), String> {
-    let content = store.snapshot().ok_or("the state is in memory only")?;
+    let mut content = store.snapshot().ok_or("the state is in memory only")?;
+    content.announce_size();
     let at = position(content.position());
     if at.index < request.at_least {
         let needed = request.at_least;
@@ -30,10 +31,10 @@ pub(crate) fn offer(
 /// A snapshot of another node that can be installed.
 #[derive(Debug)]
 pub struct Received {
-    pub(crate) restored: Restored,
+    restored: Restored,
     /// The encoded members that the new state must adopt. The sender knows them from its start, but
     /// a node that joined later does not.
-    pub(crate) missing_members: Option<Vec<u8>>,
+    missing_members: Option<Vec<u8>>,
 }
 
 impl Received {
@@ -52,6 +53,11 @@ impl Received {
         }
         let missing_members = lacks_members.then(|| write_members(&announced.cluster));
         Ok(Self { restored, missing_members })
+    }
+
+    /// Replaces the state. Returns the members that it must [adopt](Store::adopt_members), if any.
+    pub fn put_in_place(self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.restored.put_in_place().map(|()| self.missing_members)
     }
 
     pub fn position(&self) -> Position {

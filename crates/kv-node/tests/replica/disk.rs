@@ -155,6 +155,19 @@ fn the_log_frees_spare_segments_for_the_state_file_and_for_snapshots() {
 }
 
 #[test]
+fn a_node_reports_a_full_disk_while_snapshots_do_not_fit() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.event(2, Event::SnapshotHasNoRoom);
+    for (request, expected) in [(1, kv_proto::DiskState::Full), (2, kv_proto::DiskState::Fine)] {
+        cluster.status(2, request);
+        let reply = cluster.answer(2, request).unwrap().reply;
+        let kv_proto::RpcReply::Status(status) = reply else { panic!("{reply:?}") };
+        assert_eq!(status.node.disk, expected);
+        cluster.pass(Duration::from_secs(31));
+    }
+}
+
+#[test]
 fn nodes_with_little_space_still_elect_a_leader_that_serves_reads() {
     let mut cluster = Cluster::with_leader(1);
     cluster.put(1, 1, "key", "value");

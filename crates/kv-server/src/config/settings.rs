@@ -45,8 +45,6 @@ pub struct Settings {
     pub(crate) initial_peers: Vec<Address>,
     /// The distance of the client port from the Raft port, at members of an earlier release.
     pub(crate) client_port_offset: u16,
-    /// The process is this node alone, so it may replace itself with a new run.
-    pub(crate) restarts_itself: bool,
     /// What ends the node after a fatal problem.
     pub(crate) halt: Halt,
     /// The controls of the demo that the node is a part of.
@@ -259,7 +257,6 @@ impl Settings {
             cluster_token: options.cluster_token,
             initial_peers: options.initial_peers,
             client_port_offset: options.client_port_offset,
-            restarts_itself: false,
             halt: Halt::default(),
             demo: None,
             data_dir,

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Answer, Audited, Credential, LeaseKeys, MemberConnection, Node, OpenSnapshot, Pin, Report,
-    WatchAnswer, WatchCall,
+    Answer, Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot,
+    Pin, Report, WatchAnswer, WatchCall,
 };
 use kv_node::admission::Action;
 use kv_node::admission::{Admitted, Operation, admit, inspect};
@@ -203,6 +203,14 @@ impl Node for GatewayEntrance {
                 Ok(all.iter().map(|lease| lease.id).collect())
             };
             answer.send(if node.may_serve_stale() { list() } else { Err(RpcError::NoLeader) });
+        });
+    }
+
+    fn defragment(&self, caller: Caller, answer: Answer<Option<Defragmentation>>) {
+        inspect(caller, &self.events, false, self.timeout, move |node| {
+            answer.send(node.store.defragment().map(|work| -> Defragmentation {
+                Box::new(move || work.is_done().map_err(|why| format!("cannot defragment: {why}")))
+            }));
         });
     }
 

@@ -142,7 +142,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     }
     report.log.written_bytes = counters.entry_bytes_written;
     let (stats, in_use_bytes) = (store.stats(), store.size_in_use());
-    let (puts, deletes) = store.change_counts();
+    let ((puts, deletes), scrub) = (store.change_counts(), store.scrub_progress());
     report.store = StoreReport {
         puts,
         deletes,
@@ -156,6 +156,9 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         in_use_bytes,
         revision: store.revision().get(),
         compacted_revision: store.compacted_revision().get(),
+        scrubbed_bytes: scrub.read_bytes,
+        scrub_passes: scrub.passes,
+        flaws: scrub.flaws,
         is_disk_full: *disk == DiskState::Full,
         is_corrupt: replica.is_corrupt,
         is_incomplete: !is_complete,

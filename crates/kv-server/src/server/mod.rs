@@ -1,10 +1,11 @@
 //! Starts every part of a node, and shuts them down gracefully.
 
 mod notify;
+mod repair;
 mod signals;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use raft_core::NodeId;
 use raft_node::{
     Engine, EventSenders, Inbox, LoopTiming, Parts, PeerSettings, Problem, ProblemHandler,
 };
+use raft_storage::{FileDisk, Log};
 
 pub use self::signals::SignalThread;
 use crate::clients::{Bounds, Clients, Drainer, HELLO_TIMEOUT, Listener, Services};
@@ -109,11 +111,18 @@ impl Server {
     }
 
     /// Like [`start`](Self::start), for a node that has [found its place](crate::arrive). Its ports
-    /// respond until the node does.
+    /// respond until the node does. If its state is damaged, it first fetches another, however long
+    /// that takes.
     pub fn start_arrived(
         Arrived { settings, lobby, raft_port }: Arrived,
     ) -> Result<Self, StartError> {
-        Self::start_with(&settings, lobby, raft_port)
+        let mut started = Self::start_with(&settings, lobby, raft_port);
+        while let Err(StartError::StateLost { damage, .. }) = &started
+            && repair::run(&settings, damage)?
+        {
+            started = Self::start(&settings);
+        }
+        started
     }
 
     fn start_with(settings: &Settings, lobby: Lobby, port: RaftPort) -> Result<Self, StartError> {
@@ -130,8 +139,6 @@ impl Server {
         let (senders, inbox, steps) = loop_queues(settings);
         let (reports, report_requests) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
         let identity = Header { cluster_id, node_id: settings.node_id, ..Header::default() };
-        let mut network = network_config(settings, cluster_id, Some(directory(settings, &log)));
-        follow_records(&mut network, &store);
         let events = senders.inside.clone();
         let to_loop = events.clone();
         let (http, inboxes) = kv_gateway::connections(settings.client_threads);
@@ -176,13 +183,8 @@ impl Server {
         let parts = Parts {
             replica,
             clock,
+            peers: peer_settings(settings, port.listener, cluster_id, &log, &store),
             log,
-            peers: PeerSettings {
-                listener: port.listener,
-                network,
-                feature_level: FEATURE_LEVEL,
-                longest_round_trip: settings.timing.longest_round_trip(),
-            },
             cluster: version(&store),
             snapshot_files: file.clone(),
             fail: Box::new(move |failed| send_failures(&failures, failed)),
@@ -305,6 +307,19 @@ impl Server {
         gateway.stop();
         clients.stop()
     }
+}
+
+fn peer_settings(
+    settings: &Settings,
+    listener: TcpListener,
+    cluster_id: u64,
+    log: &Log<FileDisk>,
+    store: &kv_store::Store,
+) -> PeerSettings {
+    let mut network = network_config(settings, cluster_id, Some(directory(settings, log)));
+    follow_records(&mut network, store);
+    let longest_round_trip = settings.timing.longest_round_trip();
+    PeerSettings { listener, network, feature_level: FEATURE_LEVEL, longest_round_trip }
 }
 
 /// Creates the queues of the event loop. Also returns its steps, if it is slow enough to watch.
@@ -502,13 +517,12 @@ fn listen(bind: &ClientBind) -> Result<Listener, StartError> {
 fn problem_handler(settings: &Settings) -> ProblemHandler {
     let own = NodeId::new(settings.node_id);
     let (members, dir) = (settings.members.clone(), settings.data_dir.clone());
-    let restarts_itself = settings.restarts_itself;
     let halt = settings.halt.clone();
     let tell = move |problem: &Problem| {
         let explained = log_messages::problem(problem, own, &members, &dir);
         if problem.is_fatal() {
             // The next run rejoins, or waits. After a contradiction the exit alerts the operator.
-            if restarts_itself && !matches!(problem, Problem::Contradiction { .. }) {
+            if halt.may_restart() && !matches!(problem, Problem::Contradiction { .. }) {
                 restart_if_superseded(&dir);
             }
             return halt.because(&explained);

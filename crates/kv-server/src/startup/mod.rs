@@ -26,8 +26,11 @@ mod waiting;
 pub use lobby::Lobby;
 pub(crate) use peers::{directory, discovery, follow_records, network_config};
 pub(crate) use ports::Ports;
-pub(crate) use recovery::{Recovery, recover, store_options};
+pub(crate) use recovery::{
+    OpenedLog, Recovery, has_peers, open_log, raft_config, recover, store_options,
+};
 pub use sequence::{Arrived, arrive};
 pub(crate) use sequence::{RaftPort, restart_if_superseded};
 pub use start_error::StartError;
 pub(crate) use takeover::layout;
+pub(crate) use waiting::Waiting;

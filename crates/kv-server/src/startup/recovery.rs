@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use kv_node::members::Members;
 use kv_node::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
 use kv_node::snapshots::boot;
+use kv_store::damaged::{self, Rebuilt};
 use kv_store::snapshot::remove_partial;
 use kv_store::{Retention, Store, StoreError, released};
-use log::{error, info};
+use log::{error, info, warn};
 use raft_core::{Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
@@ -35,6 +36,19 @@ pub(crate) struct Recovery {
     pub(crate) clock: Clock,
     /// Where this node is, for the cluster's records.
     pub(crate) own_address: OwnAddress,
+}
+
+pub(crate) struct OpenedLog {
+    pub(crate) cluster_id: u64,
+    pub(crate) log: Log<FileDisk>,
+    pub(crate) recovered: Recovered,
+}
+
+pub(crate) fn raft_config(settings: &Settings) -> Config {
+    let mut config = Config::new(NodeId::new(settings.node_id));
+    settings.timing.apply_to(&mut config);
+    config.seed = seed(config.id);
+    config
 }
 
 pub(crate) fn store_options(settings: &Settings) -> kv_store::Options {
@@ -69,17 +83,8 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
             format!("{dir} belongs to a member of a cluster: start it with kv-server").into()
         );
     }
-    let options = log_options(settings, &disk)?;
-    let (log, recovered) = open(settings, &disk, &options)?;
-    if let Some(torn) = &recovered.torn {
-        info!(
-            "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",
-            torn.file, torn.offset_bytes
-        );
-    }
-    let mut config = Config::new(NodeId::new(settings.node_id));
-    settings.timing.apply_to(&mut config);
-    config.seed = seed(NodeId::new(settings.node_id));
+    let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
+    let config = raft_config(settings);
     let store = open_store(settings, &disk, &recovered)?;
     if settings.etcd.etcd_layout {
         layout::mark(&settings.data_dir);
@@ -111,7 +116,6 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     if settings.never_leads {
         replica = replica.never_leading();
     }
-    let cluster_id = options.cluster_id;
     let own_address = own_address(settings, &disk)?;
     Ok(Recovery { cluster_id, log, store, replica, clock: Clock::start(), own_address })
 }
@@ -180,22 +184,32 @@ fn open_store(
     disk: &FileDisk,
     recovered: &Recovered,
 ) -> Result<Store, StartError> {
-    let file = settings.state_file();
+    let dir = &settings.data_dir;
     remove_partial(disk.clone())?;
-    let log_start = recovered.start.index.get();
-    let is_there = file.try_exists().map_err(StartError::Io)?;
-    if log_start > 0 && !is_there {
-        return Err(StartError::StateMissing { file, log_start });
+    if released::is_in(dir) {
+        convert(settings)?;
     }
-    let converted = if file.ends_with(released::FILE) { convert(settings) } else { Ok(()) };
+    let log_start = recovered.start.index.get();
     let options = kv_store::Options { log_start, ..store_options(settings) };
-    let store = converted.and_then(|()| Store::open(&settings.data_dir, &options));
-    let store = store.map_err(|error| match error {
-        StoreError::Damaged { file, what } if log_start > 0 => {
-            StartError::StateDamaged { file, what, log_start }
+    let store = match Store::open(dir, &options) {
+        Err(damage) if damage.is_damage() => {
+            match damaged::leave_to_log(disk.clone(), log_start..=recovered.last.index.get())? {
+                None => return Err(StartError::StateLost { damage, log_start }),
+                Some(Rebuilt::After(index)) => {
+                    warn!("{damage}. Rebuilding the state from the log, after index {index}");
+                }
+                Some(Rebuilt::Everything { are_files_kept }) => {
+                    warn!("{damage}. Rebuilding the whole state from the log");
+                    if are_files_kept {
+                        let kept = dir.join(damaged::KEPT_PREFIX);
+                        warn!("the damaged files are kept for inspection: {}*", kept.display());
+                    }
+                }
+            }
+            Store::open(dir, &options)
         }
-        other => other.into(),
-    })?;
+        opened => opened,
+    }?;
     released::fence(&settings.data_dir)?;
     Ok(store)
 }
@@ -220,16 +234,18 @@ fn convert(settings: &Settings) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Opens the log, and says what was done if it was damaged.
-fn open(
-    settings: &Settings,
-    disk: &FileDisk,
-    options: &raft_storage::Options,
-) -> Result<(Log<FileDisk>, Recovered), StartError> {
+/// Returns whether the cluster has had other members, as far as that is known without the state.
+pub(crate) fn has_peers(settings: &Settings) -> bool {
     // The founder of a cluster that has grown is still alone in its flags.
-    let has_peers =
-        settings.members.iter().count() > 1 || settings.data_dir.join(PEERS_FILE).exists();
-    let opened = raft_node::open_log(disk, options, has_peers).map_err(|error| match error {
+    settings.members.iter().count() > 1 || settings.data_dir.join(PEERS_FILE).exists()
+}
+
+/// Opens the log, and says what was done if it was damaged.
+pub(crate) fn open_log(settings: &Settings) -> Result<OpenedLog, StartError> {
+    let disk = FileDisk::create(&settings.data_dir)?;
+    let options = log_options(settings, &disk)?;
+    let opened = raft_node::open_log(&disk, &options, has_peers(settings));
+    let opened = opened.map_err(|error| match error {
         OpenLogError::Damaged(damage) => {
             StartError::Damaged { damage, dir: settings.data_dir.display().to_string() }
         }
@@ -246,5 +262,11 @@ fn open(
             set_aside.join(", ")
         );
     }
-    Ok((opened.log, opened.recovered))
+    if let Some(torn) = &opened.recovered.torn {
+        info!(
+            "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",
+            torn.file, torn.offset_bytes
+        );
+    }
+    Ok(OpenedLog { cluster_id: options.cluster_id, log: opened.log, recovered: opened.recovered })
 }

@@ -3,7 +3,6 @@
 
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io, thread};
@@ -20,7 +19,7 @@ use super::waiting::{Waiting, explain};
 use super::{Lobby, StartError, placement, rejoin, takeover};
 use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
 use crate::offline::{recover, restore};
-use crate::output::stdio;
+use crate::output::halt::{Halt, restart};
 use crate::secure;
 
 /// How long the address of a probe port may take to resolve.
@@ -71,7 +70,7 @@ pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
     takeover::layout::prepare(&options.member.data_dir, options.etcd)?;
     let founds_secure = secure::prepare(&mut options, &mut |why| waiting.because(why, None))?;
     let mut settings = placement::settings(&options, &mut waiting)?;
-    settings.restarts_itself = true;
+    settings.halt = Halt::restarting();
     let markers = Markers::new(&settings.data_dir);
     let start = Start {
         intent: settings.intent(),
@@ -307,17 +306,4 @@ pub(crate) fn restart_if_superseded(dir: &Path) {
         let error = restart();
         warn!("cannot restart: {error}");
     }
-}
-
-/// Like a crash, this leaves no thread that could still respond to a client or a peer.
-fn restart() -> io::Error {
-    let program = match std::env::current_exe() {
-        Ok(program) => program,
-        Err(error) => return error,
-    };
-    stdio::finish();
-    let mut arguments = std::env::args_os();
-    // The name decides how the flags are read.
-    let name = arguments.next().unwrap_or_default();
-    std::process::Command::new(program).arg0(name).args(arguments).exec()
 }

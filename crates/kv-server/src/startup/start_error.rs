@@ -52,17 +52,9 @@ pub enum StartError {
     /// The damaged log could not be repaired.
     Repair(RepairError),
     Store(StoreError),
-    /// The state file is damaged, and the log no longer has the entries to create it again.
-    StateDamaged {
-        file: PathBuf,
-        what: String,
-        /// The log begins after this index.
-        log_start: u64,
-    },
-    /// The state file is missing, and the log no longer has the entries to create it again.
-    StateMissing {
-        /// The expected path of the state file.
-        file: PathBuf,
+    /// The state is damaged or missing, and the log no longer has the entries to create it again.
+    StateLost {
+        damage: StoreError,
         /// The log begins after this index.
         log_start: u64,
     },
@@ -197,15 +189,14 @@ impl fmt::Display for StartError {
                  whom it voted for. {REPLACE}"
             ),
             Self::Repair(error) => error.fmt(f),
-            Self::Store(error @ StoreError::TooOld { .. }) => write!(f, "{error}. {REPLACE}"),
+            Self::Store(error) if error.is_damage() => write!(f, "{error}. {REPLACE}"),
             Self::Store(error) => error.fmt(f),
-            Self::StateDamaged { file, what, log_start } => {
-                let wrong = format!("{} is damaged ({what})", file.display());
-                write_no_state(f, &wrong, *log_start)
-            }
-            Self::StateMissing { file, log_start } => {
-                write_no_state(f, &format!("{} is missing", file.display()), *log_start)
-            }
+            Self::StateLost { damage, log_start } => write!(
+                f,
+                "{damage}. The log begins after index {log_start}, so it cannot rebuild the state, \
+                 and no other member has a copy. Nothing was changed. Put the right file back, or \
+                 restore a backup"
+            ),
             Self::LogMissing { file } => write!(
                 f,
                 "{} is missing, so {} is a state without a log. {REPLACE}",
@@ -252,12 +243,4 @@ fn write_other_log(f: &mut fmt::Formatter<'_>, file: &Path) -> fmt::Result {
 }
 
 /// Writes the error for a state that can neither be read nor created again from the log.
-fn write_no_state(f: &mut fmt::Formatter<'_>, wrong: &str, log_start: u64) -> fmt::Result {
-    write!(
-        f,
-        "the state file {wrong}, and the log begins after index {log_start}: it no longer has the \
-         entries needed to rebuild the state. {REPLACE}"
-    )
-}
-
 impl std::error::Error for StartError {}

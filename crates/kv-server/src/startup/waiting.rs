@@ -16,7 +16,7 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 const REMINDER_PAUSE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(super) struct Waiting<'a> {
+pub(crate) struct Waiting<'a> {
     lobby: &'a Lobby,
     since: Option<Instant>,
     /// The last line in the log.
@@ -26,6 +26,11 @@ pub(super) struct Waiting<'a> {
 impl<'a> Waiting<'a> {
     pub(super) fn new(lobby: &'a Lobby) -> Self {
         Self { lobby, since: None, logged: None }
+    }
+
+    /// Begins a wait for a reason that the log has already.
+    pub(crate) fn after_logging(lobby: &'a Lobby, why: &str) -> Self {
+        Self { lobby, since: None, logged: Some((why.to_owned(), Instant::now())) }
     }
 
     /// Returns how long the node has been waiting.
@@ -39,7 +44,7 @@ impl<'a> Waiting<'a> {
     }
 
     /// Notes the current reason. With `settings`, clients are told as well.
-    pub(super) fn because(&mut self, why: &str, settings: Option<&Settings>) {
+    pub(crate) fn because(&mut self, why: &str, settings: Option<&Settings>) {
         self.since.get_or_insert_with(Instant::now);
         self.lobby.wait_for(why, settings.filter(|_| self.is_long()));
         let is_due = self.logged.as_ref().is_none_or(|(line, at)| {

@@ -48,6 +48,7 @@ pub(crate) struct KvBackend {
     file: StateFile,
     /// The encoded profiles whose names the network has.
     known_profiles: Vec<u8>,
+    halt: Halt,
 }
 
 /// What a backend needs besides the network.
@@ -109,7 +110,8 @@ impl BackendParts {
             replies,
             host,
         });
-        Ok(KvBackend { _watch_thread: watch_thread, applier, file, known_profiles: Vec::new() })
+        let (known_profiles, halt) = (Vec::new(), self.halt);
+        Ok(KvBackend { _watch_thread: watch_thread, applier, file, known_profiles, halt })
     }
 }
 
@@ -176,11 +178,11 @@ impl Backend for KvBackend {
         entries: &Entries,
         waiters: Vec<(Index, RequestId)>,
     ) -> Result<(), Problem> {
-        self.applier.apply(entries, &waiters).map_err(failed)
+        self.applier.apply(entries, &waiters).map_err(|error| failed(&self.halt, error))
     }
 
     fn query(&mut self, query: PendingQuery) -> Result<(), Problem> {
-        self.applier.query(query).map_err(failed)
+        self.applier.query(query).map_err(|error| failed(&self.halt, error))
     }
 
     fn must_flush(&self) -> bool {
@@ -188,7 +190,7 @@ impl Backend for KvBackend {
     }
 
     fn flush(&mut self) -> Result<(), Problem> {
-        self.applier.flush().map_err(failed)
+        self.applier.flush().map_err(|error| failed(&self.halt, error))
     }
 
     fn next_check_in(&self) -> Duration {
@@ -196,7 +198,7 @@ impl Backend for KvBackend {
     }
 
     fn check(&mut self) -> Result<(), Problem> {
-        self.applier.check().map_err(failed)
+        self.applier.check().map_err(|error| failed(&self.halt, error))
     }
 
     fn applied(&self) -> Index {
@@ -240,7 +242,7 @@ impl Backend for KvBackend {
             members.map_or(Ok(()), |members| store.adopt_members(members))?;
             Ok(store)
         };
-        self.applier.install(received, open).map_err(failed)
+        self.applier.install(received, open).map_err(|error| failed(&self.halt, error))
     }
 
     fn stop(mut self) {
@@ -254,7 +256,8 @@ impl Backend for KvBackend {
 }
 
 /// Nothing is lost when the store fails, because the log has all entries.
-fn failed(error: StoreError) -> Problem {
+fn failed(halt: &Halt, error: StoreError) -> Problem {
+    halt.restart_if_damaged(&error);
     match error {
         StoreError::Removed { file } => Problem::FileMissing(file.display().to_string()),
         other => Problem::StateFailed(other.to_string()),

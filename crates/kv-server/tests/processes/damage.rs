@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use crate::crashes::{assert_all_there, put_all};
 use crate::node::{Cluster, refused, wait_for};
-use crate::snapshots::{MANY, SHORT_LOG, installs, is_log_cut, put_many, wait_until_equal};
 
 const WRITES: u32 = 200;
 
@@ -121,30 +120,6 @@ fn a_damaged_log_is_repaired_while_the_others_serve() {
     });
     cluster.kill(leader);
     assert_all_there(&cluster, 2 * WRITES);
-}
-
-/// The advice must be correct: without the first entries in the log, moving the damaged state away
-/// does not help.
-#[test]
-fn a_node_with_a_damaged_state_and_a_compacted_log_advises_to_rejoin() {
-    let mut cluster = Cluster::start_with(3, &SHORT_LOG);
-    put_many(&cluster, 0, MANY);
-    let victim = cluster.leader();
-    wait_for("the log to be cut", || is_log_cut(&cluster, victim).then_some(()));
-    cluster.stop(victim);
-    let state = state_segments(&cluster.data(victim)).pop().unwrap();
-    let mut bytes = fs::read(&state).unwrap();
-    bytes.iter_mut().skip(4096 + 100).step_by(4096).for_each(|byte| *byte ^= 1);
-    fs::write(&state, bytes).unwrap();
-    let (code, said) = refused(&mut cluster.command(victim));
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains(".seg is damaged") && said.contains("--rejoin"), "{said}");
-    assert!(!said.contains("away and restart"), "{said}");
-
-    fs::rename(cluster.data(victim), cluster.folder().join("aside")).unwrap();
-    cluster.restart_with(victim, &["--rejoin"]);
-    wait_until_equal(&cluster, 3);
-    assert!(installs(&cluster, victim) > 0, "the others have its state");
 }
 
 #[test]

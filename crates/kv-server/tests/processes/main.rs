@@ -54,6 +54,7 @@ mod rejoin;
 mod released;
 mod removals;
 mod removed_files;
+mod repairs;
 mod repeats;
 mod resources;
 mod restore;

@@ -177,7 +177,7 @@ fn a_damaged_log_is_refused_with_the_command_to_examine_it_and_unchanged() {
 }
 
 #[test]
-fn a_damaged_state_file_is_refused_and_can_be_created_again_from_the_log() {
+fn a_damaged_state_file_is_created_again_from_a_complete_log() {
     let used = Used::new();
     let segment = crate::damage::state_segments(&used.data()).remove(0);
     used.spoil(segment.file_name().unwrap().to_str().unwrap(), |bytes| {
@@ -188,15 +188,6 @@ fn a_damaged_state_file_is_refused_and_can_be_created_again_from_the_log() {
             bytes[place] ^= 1;
         }
     });
-    let said = used.refusal();
-    assert!(said.contains(".seg is damaged"), "{said}");
-    assert!(said.contains("move all files state.* away and restart"), "{said}");
-
-    for file in fs::read_dir(used.data()).unwrap().map(Result::unwrap) {
-        if file.file_name().to_str().unwrap().starts_with("state.") {
-            fs::remove_file(file.path()).unwrap();
-        }
-    }
     used.serve(|client| {
         let found = client.get(b"key").unwrap().reply.expect("the log had it");
         assert_eq!(*found.value, *b"value");

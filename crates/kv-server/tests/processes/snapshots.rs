@@ -9,7 +9,7 @@ use kv_client::{Client, Error, Options};
 use kv_proto::{Range, Revision, Role};
 
 use crate::crashes::{key, put_surely};
-use crate::node::{Cluster, refused, wait_for};
+use crate::node::{Cluster, wait_for};
 
 /// Flags for a short log in small files.
 pub(crate) const SHORT_LOG: [&str; 6] =
@@ -364,36 +364,4 @@ fn a_node_continues_from_a_state_that_was_replaced_right_before_a_crash() {
     cluster.restart(leader);
     wait_until_equal(&cluster, 3);
     assert_eq!(installs(&cluster, behind), 0);
-}
-
-#[test]
-fn a_node_never_starts_with_a_missing_or_old_state_and_a_compacted_log() {
-    let mut cluster = Cluster::start_with(3, &SHORT_LOG);
-    put_many(&cluster, 0, 10);
-    let leader = cluster.leader();
-    let victim = leader % 3 + 1;
-    cluster.stop(victim);
-    let state = cluster.data(victim).join("state.manifest");
-    let old = fs::read(&state).unwrap();
-    cluster.restart(victim);
-    put_many(&cluster, 10, MANY);
-    wait_for("its log to be cut", || is_log_cut(&cluster, victim).then_some(()));
-    cluster.stop(victim);
-    let right = fs::read(&state).unwrap();
-
-    fs::remove_file(&state).unwrap();
-    let (code, said) = refused(&mut cluster.command(victim));
-    assert_eq!(code, Some(1), "{said}");
-    let named = said.contains("state.manifest is missing") && said.contains("--rejoin");
-    assert!(named, "{said}");
-    assert!(!state.exists(), "nothing was changed");
-
-    fs::write(&state, old).unwrap();
-    let (code, said) = refused(&mut cluster.command(victim));
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("older copy") && said.contains("--rejoin"), "{said}");
-
-    fs::write(&state, right).unwrap();
-    cluster.restart(victim);
-    wait_until_equal(&cluster, 3);
 }

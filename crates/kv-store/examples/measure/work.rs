@@ -60,7 +60,7 @@ fn apply_all(store: &mut Store, count: u64, command: impl Fn(u64) -> Vec<u8>) ->
             }
         }
         // As the leader of a cluster does.
-        if let Some(oldest) = store.excess() {
+        if let Some(oldest) = store.excess(u64::MAX) {
             let mut compact = Vec::new();
             let encoded = Command::Compact(Compact::Revision(oldest)).encode(&mut compact);
             assert!(encoded.is_ok());

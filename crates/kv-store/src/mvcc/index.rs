@@ -35,39 +35,9 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Returns the index of these keys with these histories; the histories in `free` belong to no
-    /// key.
-    pub(crate) fn from_parts(
-        live: Keys,
-        deleted: Keys,
-        histories: Vec<History>,
-        free: Vec<KeyId>,
-    ) -> Self {
-        let mut index = Self { live, deleted, histories, free, ..Self::default() };
-        // After heavy writes, most records of a file are older versions.
-        if index.free.len() > index.histories.len() / 4 {
-            index.drop_free();
-        }
-        let size = |it: LiveKey<'_>| size_bytes(it.key, it.live.value_bytes as usize);
-        index.live_bytes = index.live(Span::From(b"")).map(size).sum();
-        index
-    }
-
     /// The size of the keys that exist now, with their values and metadata.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live_bytes
-    }
-
-    /// Replaces the table by one without free entries.
-    fn drop_free(&mut self) {
-        let mut histories = Vec::with_capacity(self.histories.len() - self.free.len());
-        let mut rename = |id: KeyId| {
-            histories.push(std::mem::take(&mut self.histories[id.place()]));
-            KeyId::at(histories.len() - 1)
-        };
-        self.live.rename(&mut rename);
-        self.deleted.rename(&mut rename);
-        (self.histories, self.free) = (histories, Vec::new());
     }
 
     /// Returns the id of a key that exists now.
@@ -139,10 +109,16 @@ impl Index {
         }
         let previous = old.map_or(Previous::NONE, |old| Previous::of(key, &old));
         links.push(at, previous, (!exists).then(|| key.into()), chain);
-        if existed && !exists {
+        if !exists {
             self.live.remove(key);
             self.deleted.get_or_insert(key, None, || id);
         }
+    }
+
+    /// Gives a new key its version, which is a compacted put and so needs no link.
+    pub(crate) fn set_only(&mut self, id: KeyId, key: &[u8], version: Version) {
+        self.live_bytes += size_bytes(key, version.value_bytes());
+        self.histories[id.place()].latest = Some(version);
     }
 
     /// Drops a deletion together with the version that it superseded. If the key was not put since,

@@ -154,13 +154,6 @@ impl Previous {
     }
 }
 
-impl Previous {
-    /// The number of the record, unless the key did not exist then.
-    pub(crate) fn superseded(&self) -> Option<u64> {
-        (self.superseded_bytes != NOTHING).then_some(self.seq)
-    }
-}
-
 /// What the next link of a key needs to know about the last one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Chain {

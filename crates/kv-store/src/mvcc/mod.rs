@@ -15,7 +15,7 @@
 //! * `index`: the keys with their histories. `live_key`: what a lookup in it returns.
 //!   `sweeps`: its large deletions, which take effect immediately and are worked off later.
 //! * `leased_keys`: the keys of each lease.
-//! * `build`: builds the index of a whole state file at once; `order` sorts its keys.
+//! * `build`: builds the index of a state from its records.
 
 pub(crate) mod build;
 pub(crate) mod history;
@@ -25,7 +25,6 @@ pub(crate) mod keys;
 pub(crate) mod leased_keys;
 pub(crate) mod links;
 pub(crate) mod live_key;
-mod order;
 pub(crate) mod pins;
 pub(crate) mod retention;
 pub(crate) mod sweeps;

@@ -22,12 +22,6 @@ impl KeyId {
         Self(u32::try_from(place).expect("fewer than 2^32 keys"))
     }
 
-    /// Returns the id that this key has after `places` other histories were put before its own.
-    pub(crate) fn moved_by(self, places: usize) -> Self {
-        let moved = u32::try_from(places).ok().and_then(|places| self.0.checked_add(places));
-        Self(moved.expect("fewer than 2^32 keys"))
-    }
-
     pub(crate) fn place(self) -> usize {
         self.0 as usize
     }

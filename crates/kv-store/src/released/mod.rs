@@ -25,7 +25,7 @@ use crate::error::StoreError;
 use crate::store::{Options, Store};
 use crate::value_log::{
     Draft, FRAMES_PER_LIST, Files, MANIFEST_FILE, Position, StateDisk, StateFile, directory,
-    frame_bytes, lock, stored_index,
+    frame_bytes, lock, stored_state,
 };
 
 pub const FILE: &str = "state.redb";
@@ -92,7 +92,8 @@ fn has_database(files: &Files) -> Result<bool, StoreError> {
 /// but somebody who puts an old copy back does.
 fn open_unless_outdated(files: &Files) -> Result<Database, StoreError> {
     let database = Database::open(files)?;
-    if stored_index(files) > Some(database.state.checkpoint.position.index) {
+    let index = database.state.checkpoint.position.index;
+    if stored_state(files).is_some_and(|(state, _)| state.checkpoint.position.index > index) {
         return Err(StoreError::Outdated { file: files.path(FILE) });
     }
     Ok(database)

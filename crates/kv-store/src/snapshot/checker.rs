@@ -7,6 +7,7 @@ use kv_proto::FEATURE_LEVEL;
 use super::SnapshotError;
 use super::piece::{Content, Piece, read_piece, take_record};
 use crate::codec::Cursor;
+use crate::tables::SNAPSHOT_SIZE;
 use crate::tables::journal::LoadedJournal;
 use crate::tables::revision_time::RevisionTime;
 use crate::tables::timed::TableChange;
@@ -62,6 +63,15 @@ impl Checker {
     /// The number of the piece that is due.
     pub(crate) fn due(&self) -> u64 {
         self.due
+    }
+
+    /// Removes the size that the header has announced, and returns it.
+    pub(super) fn take_size(&mut self) -> Option<u64> {
+        let state = self.state.as_mut()?;
+        let mut table = Cursor(state.tables.get(SNAPSHOT_SIZE));
+        let (index, size_bytes) = (table.number()?, table.number());
+        state.tables.set(SNAPSHOT_SIZE, Vec::new());
+        size_bytes.filter(|_| index == state.checkpoint.position.index)
     }
 
     /// Checks the piece that is due, and returns its content. An error changes nothing.

@@ -1,5 +1,6 @@
 //! Builds a state from a snapshot.
 
+use std::io;
 use std::path::Path;
 
 use super::SnapshotError;
@@ -8,7 +9,7 @@ use super::piece::rows;
 use crate::error::StoreError;
 use crate::tables::timed::TableChange;
 use crate::tables::{MEMBERS, Tables};
-use crate::value_log::{Draft, Files, Position, StateDisk, directory};
+use crate::value_log::{DRAFT_FILE, Draft, Files, Position, StateDisk, directory};
 
 /// Builds a new state from the pieces of a snapshot, beside the one that it will replace.
 #[derive(Debug)]
@@ -66,7 +67,10 @@ impl Restore {
     /// follow. If a file cannot be written: that is final.
     pub fn take(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
         match self.checker.take(piece)? {
-            Taken::Nothing => {}
+            Taken::Nothing => {
+                let size = self.checker.take_size();
+                size.map_or(Ok(()), |size_bytes| self.check_room(size_bytes))?;
+            }
             Taken::Records(chunk) => {
                 rows(&chunk).try_for_each(|(seq, record)| self.draft.add_record(seq, record))?;
             }
@@ -75,6 +79,17 @@ impl Restore {
             }
         }
         Ok(())
+    }
+
+    fn check_room(&self, size_bytes: u64) -> Result<(), StoreError> {
+        let free_bytes = self.files.free_bytes();
+        if size_bytes <= free_bytes {
+            return Ok(());
+        }
+        let (needed, free) = (size_bytes.div_ceil(1 << 20), free_bytes >> 20);
+        let why = format!("it needs {needed} MiB, and {free} MiB are free");
+        let full = io::Error::new(io::ErrorKind::StorageFull, why);
+        Err(StoreError::system(&self.files.path(DRAFT_FILE), full))
     }
 
     /// Completes the state: checks that no piece is missing, and reads back what was written.

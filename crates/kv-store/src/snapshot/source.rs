@@ -9,9 +9,10 @@ use kv_proto::keyring::Keyring;
 
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
 use crate::auth::{Auth, Table};
+use crate::codec::put_number;
 use crate::error::StoreError;
 use crate::tables::revision_time::RevisionTime;
-use crate::tables::{AUTH, KEYRING, MEMBERS, REVISION_TIME, TOKEN_KEY};
+use crate::tables::{AUTH, KEYRING, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE, TOKEN_KEY};
 use crate::value_log::{JournalPlace, Position, Run, Sources, State, View, scan};
 
 /// Takes snapshots of a store on any thread, without delaying the store.
@@ -138,6 +139,17 @@ impl Snapshot {
     pub fn set_time(&mut self, time: RevisionTime) {
         if !self.state.tables.has_only_members() {
             self.state.tables.set(REVISION_TIME, time.encode());
+        }
+    }
+
+    /// Lets the receiver decline the snapshot at its first piece, if it has no space for it. Call
+    /// this before that piece is made. Like [`set_time`](Self::set_time), it needs tables.
+    pub fn announce_size(&mut self) {
+        if !self.state.tables.has_only_members() {
+            let mut table = Vec::new();
+            put_number(self.position().index, &mut table);
+            put_number(self.view.live_bytes(), &mut table);
+            self.state.tables.set(SNAPSHOT_SIZE, table);
         }
     }
 

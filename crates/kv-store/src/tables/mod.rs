@@ -18,6 +18,7 @@
 //! | 7 | `kv_proto::MemberProfiles`: names and URLs of members | 5 |
 //! | 8 | `kv_proto::Alarms` | 5 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
+//! | 65 | the size of a snapshot for another node; not replicated | 1 |
 //!
 //! Invariants:
 //! 1. An empty table is the same as a missing one.
@@ -71,6 +72,10 @@ pub(crate) const ALARMS: TableId = TableId(8);
 pub(crate) const INCOMPLETE_REVISION: TableId = TableId(9);
 
 pub(crate) const REVISION_TIME: TableId = TableId(64);
+
+/// The index of a snapshot, and the size of its state. Earlier releases store it like any table,
+/// and pass it on in their own snapshots, so it counts only at that index.
+pub(crate) const SNAPSHOT_SIZE: TableId = TableId(65);
 
 /// All tables. A clone is cheap: the writer gets one whenever a table changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,6 +8,7 @@
 //! numbers. Watches and snapshots need that order, and it keeps old records, which are likely to
 //! stay, apart from new ones.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -36,14 +37,9 @@ pub(super) struct Collection {
 }
 
 impl Collection {
-    /// Begins a collection if one is due, and fits into `free_bytes`.
-    pub(super) fn begin(
-        segments: &mut Segments,
-        free_bytes: u64,
-        is_short: bool,
-    ) -> Result<Option<Self>, StoreError> {
-        let Some(seqs) = select(segments, free_bytes, is_short) else { return Ok(None) };
-        Ok(Some(Self { output: segments.create(seqs.start)?, next: seqs.start, seqs }))
+    /// Begins to collect the segments with the records of these numbers.
+    pub(super) fn begin(segments: &mut Segments, seqs: Range<u64>) -> Result<Self, StoreError> {
+        Ok(Self { output: segments.create(seqs.start)?, next: seqs.start, seqs })
     }
 
     /// Copies records, and subtracts their size from `budget_bytes`. Returns whether it has copied
@@ -85,26 +81,56 @@ impl Collection {
     }
 }
 
-/// Returns the numbers of the records to collect next.
-fn select(segments: &Segments, free_bytes: u64, is_short: bool) -> Option<Range<u64>> {
+/// Returns the numbers of the records to collect next, and the size of their copy, which fits into
+/// `room_bytes`. The segments whose numbers are `condemned` come first.
+pub(super) fn select(
+    segments: &mut Segments,
+    room_bytes: u64,
+    is_short: bool,
+    condemned: &BTreeSet<u64>,
+) -> Result<Option<(Range<u64>, u64)>, StoreError> {
+    let with_list = |bytes: u64| bytes + bytes / FRAMES_PER_LIST;
+    let fits = |bytes| with_list(bytes) < room_bytes;
+    let is_condemned =
+        |it: &Segment| condemned.contains(&it.extent.number) && fits(it.live_bytes());
+    if segments.iter().any(is_condemned) {
+        segments.seal_one_of(condemned)?;
+    }
+    let first = segments.sealed.iter().position(is_condemned);
+    let chosen = first.or_else(|| emptiest(segments, fits, is_short));
+    let due = chosen.map(|at| with_neighbours(segments, at, fits));
+    Ok(due.map(|(seqs, bytes)| (seqs, with_list(bytes))))
+}
+
+/// Returns the index of the segment to collect next, if there is too much garbage.
+fn emptiest(segments: &Segments, fits: impl Fn(u64) -> bool, is_short: bool) -> Option<usize> {
     let (live_bytes, (waste, live)) = (segments.live_bytes(), WASTE_PER_LIVE);
     let allowed_bytes = live_bytes + live_bytes / live * waste + segments.min_bytes;
     if segments.size_bytes() <= allowed_bytes && !is_short {
         return None;
     }
     let part = if is_short { WORTHWHILE_PART.1 } else { WORTHWHILE_PART.0 };
-    let fits = |bytes: u64| bytes + bytes / FRAMES_PER_LIST < free_bytes;
     // The writer and its view hold each file. While a backup holds it too, it frees no space.
     let frees = |segment: &Segment| !is_short || Arc::strong_count(&segment.file) <= 2;
-    let sealed = &segments.sealed;
-    let (at, emptiest) = sealed
+    segments
+        .sealed
         .iter()
         .enumerate()
         .filter(|(_, it)| it.garbage_bytes * part >= it.extent.frame_bytes && fits(it.live_bytes()))
         .filter(|(_, it)| frees(it))
-        .max_by_key(|(_, it)| (it.garbage_bytes << 10) / it.extent.frame_bytes.max(1))?;
+        .max_by_key(|(_, it)| (it.garbage_bytes << 10) / it.extent.frame_bytes.max(1))
+        .map(|(at, _)| at)
+}
 
-    let (mut seqs, mut bytes) = (emptiest.extent.first..emptiest.end, emptiest.live_bytes());
+/// Returns the numbers of the records of a segment, and of its small neighbours, with the size of
+/// the live ones.
+fn with_neighbours(
+    segments: &Segments,
+    at: usize,
+    fits: impl Fn(u64) -> bool,
+) -> (Range<u64>, u64) {
+    let (sealed, chosen) = (&segments.sealed, &segments.sealed[at]);
+    let (mut seqs, mut bytes) = (chosen.extent.first..chosen.end, chosen.live_bytes());
     let full_bytes = segments.full_bytes();
     let mut join = |other: &&Segment| {
         let wider = seqs.start.min(other.extent.first)..seqs.end.max(other.end);
@@ -120,5 +146,5 @@ fn select(segments: &Segments, free_bytes: u64, is_short: bool) -> Option<Range<
     };
     sealed[..at].iter().rev().take_while(&mut join).for_each(drop);
     sealed[at + 1..].iter().take_while(&mut join).for_each(drop);
-    Some(seqs)
+    (seqs, bytes)
 }

@@ -1,12 +1,14 @@
 //! [`Draft`]: a whole new state, built beside the one that it will replace.
 
+use std::collections::BTreeMap;
+
 use raft_storage::Access;
 
-use super::checkpoint::State;
-use super::files::{DRAFT_FILE, Files, MANIFEST_FILE};
-use super::load::{RecordSink, load};
+use super::checkpoint::{Position, State};
+use super::files::{DRAFT_FILE, Files, MANIFEST_FILE, segment_name};
+use super::load::load;
 use super::manifest::{Commit, Item, Manifest};
-use super::record::Record;
+use super::segment::Extent;
 use super::segments::{MIN_SEGMENT_BYTES, Segments};
 use crate::error::StoreError;
 
@@ -78,28 +80,39 @@ impl Draft {
         self.commit.push(Item::State(state));
         self.manifest.finish(&self.commit)?;
         drop(self.segments);
-        let (loaded, [Count(first), Count(second)]) = load(&self.files, DRAFT_FILE)?;
+        let mut count = 0;
+        let loaded = load(&self.files, DRAFT_FILE, |_, records| {
+            count += records.len() as u64;
+            Ok(())
+        })?;
         loaded.view.verify()?;
-        let found = (&loaded.view.state, first + second, loaded.journal_rows);
-        if found != (state, self.records, self.rows) {
+        let found = (&loaded.view.state, count, loaded.journal_rows);
+        if found != (state, self.records, self.rows) || !loaded.flawed.is_empty() {
             return Err(self.manifest.file.damaged("its contents differ from what was written"));
         }
         Ok(())
+    }
+
+    /// Makes a finished draft of the last commit of the current state that is intact and has all
+    /// its segments. Returns its position, or `None` if no earlier commit is better than the last.
+    pub(crate) fn of_earlier_commit(files: &Files) -> Result<Option<Position>, StoreError> {
+        Self::remove(files)?;
+        let mut sizes = BTreeMap::new();
+        let exists = |id, extent: &Extent| {
+            let size = || files.open(&segment_name(id, extent.number), Access::Read)?.size_bytes();
+            let size = *sizes.entry(extent.number).or_insert_with(|| size().ok());
+            size >= Some(extent.frame_bytes + extent.list_bytes)
+        };
+        if !Manifest::copy_usable_part(files, DRAFT_FILE, exists)? {
+            return Ok(None);
+        }
+        let view = load(files, DRAFT_FILE, |_, _| Ok(()))?.view;
+        view.verify().map(|()| Some(view.state.checkpoint.position))
     }
 
     /// Makes the [finished](Self::finish) draft the state of the directory, atomically. The next
     /// store that is opened removes the segments of the old one.
     pub(crate) fn put_in_place(files: &Files) -> Result<(), StoreError> {
         files.rename(DRAFT_FILE, MANIFEST_FILE)
-    }
-}
-
-#[derive(Default)]
-struct Count(u64);
-
-impl RecordSink for Count {
-    fn take(&mut self, _: &State, _: u64, _: &Record<'_>, _: u32) -> Result<(), &'static str> {
-        self.0 += 1;
-        Ok(())
     }
 }

@@ -19,6 +19,12 @@ pub const DRAFT_FILE: &str = "state.draft";
 /// The next manifest while it is written.
 pub(super) const NEW_MANIFEST_FILE: &str = "state.manifest.new";
 
+/// Holds the [reserve](super::reserve).
+pub(super) const RESERVE_FILE: &str = "state.reserve";
+
+/// Where the scrub continues after a restart.
+pub(super) const SCRUB_FILE: &str = "state.scrub";
+
 /// The start of the name of every file of a state.
 const PREFIX: &str = "state.";
 
@@ -137,8 +143,12 @@ impl Files {
         StoreError::system(&self.path(name), error)
     }
 
-    pub(super) fn names(&self) -> Result<Vec<String>, StoreError> {
+    pub(crate) fn names(&self) -> Result<Vec<String>, StoreError> {
         self.0.names().map_err(|error| self.fault(MANIFEST_FILE, error))
+    }
+
+    pub(crate) fn segment_names(&self) -> Result<Vec<String>, StoreError> {
+        Ok(self.names()?.into_iter().filter(|name| parse_segment_name(name).is_some()).collect())
     }
 
     pub(crate) fn has(&self, name: &str) -> Result<bool, StoreError> {
@@ -148,7 +158,7 @@ impl Files {
     pub(crate) fn open(&self, name: &str, access: Access) -> Result<StateFile, StoreError> {
         let path = self.path(name);
         match self.0.open_file(name, access) {
-            Ok(file) => Ok(StateFile { path, file }),
+            Ok(file) => Ok(StateFile::new(path, file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(StoreError::damaged(&path, "it is missing"))
             }
@@ -162,7 +172,7 @@ impl Files {
             io::ErrorKind::NotFound => StoreError::Removed { file: self.path(MANIFEST_FILE) },
             _ => self.fault(name, error),
         })?;
-        Ok(StateFile { path: self.path(name), file })
+        Ok(StateFile::new(self.path(name), file))
     }
 
     /// Renames a file atomically. The new name is durable when this returns.
@@ -216,10 +226,20 @@ impl Files {
 #[derive(Debug)]
 pub(crate) struct StateFile {
     pub(crate) path: PathBuf,
-    pub(crate) file: Box<dyn DiskFile + Sync>,
+    pub(crate) file: Arc<dyn DiskFile + Sync>,
+    is_uncached: bool,
 }
 
 impl StateFile {
+    fn new(path: PathBuf, file: Box<dyn DiskFile + Sync>) -> Self {
+        Self { path, file: file.into(), is_uncached: false }
+    }
+
+    /// Returns the same file, but its reads go to the device.
+    pub(super) fn uncached(&self) -> Arc<Self> {
+        Arc::new(Self { path: self.path.clone(), file: Arc::clone(&self.file), is_uncached: true })
+    }
+
     pub(crate) fn damaged(&self, what: impl Into<String>) -> StoreError {
         StoreError::damaged(&self.path, what)
     }
@@ -236,12 +256,19 @@ impl StateFile {
     }
 
     pub(super) fn read(&self, bytes: &mut [u8], offset: u64) -> Result<(), StoreError> {
-        self.file.read_at(bytes, offset).map_err(|error| self.fault(error))
+        self.read_at(bytes, offset).map_err(|error| self.fault(error))
+    }
+
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        if self.is_uncached {
+            return self.file.read_uncached_at(bytes, offset);
+        }
+        self.file.read_at(bytes, offset)
     }
 
     /// Returns a buffered reader for a part of the file.
     pub(super) fn stream(&self, part: Range<u64>) -> impl Read {
-        BufReader::with_capacity(64 << 10, Stream { file: &*self.file, part })
+        BufReader::with_capacity(64 << 10, Stream { file: self, part })
     }
 
     pub(super) fn write(&self, bytes: &[u8], offset: u64) -> Result<(), StoreError> {
@@ -262,7 +289,7 @@ impl StateFile {
 }
 
 struct Stream<'a> {
-    file: &'a dyn DiskFile,
+    file: &'a StateFile,
     part: Range<u64>,
 }
 

@@ -1,17 +1,21 @@
 //! Loads a state when a store is opened: the manifest, and the key list of each segment.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
 
 use raft_storage::Access;
 
 use super::checkpoint::State;
-use super::files::{Files, MANIFEST_FILE, segment_name};
+use super::files::{Files, MANIFEST_FILE, StateFile, segment_name};
+use super::frame::{KeyList, Listed};
 use super::manifest::{JournalPlace, Manifest};
 use super::record::Record;
-use super::segment::{Extent, Segment};
+use super::segment::{Extent, LoadedSegment, Segment};
 use super::view::View;
 use crate::error::StoreError;
+use crate::store::AHEAD;
 use crate::tables::journal::LoadedJournal;
 
 /// A state that was read, and not changed yet.
@@ -22,35 +26,30 @@ pub(crate) struct Loaded {
     pub(super) journal_rows: u64,
     /// The key list of the last segment, if its file has none.
     pub(super) tail_list: Option<Vec<u8>>,
+    /// The numbers of the segments with a [flaw](super::segment).
+    pub(super) flawed: BTreeSet<u64>,
     /// Whether the last process has found damage. Then every value was checked.
     pub(super) was_suspect: bool,
 }
 
-/// Receives the live records that one thread reads.
-pub(crate) trait RecordSink: Default + Send {
-    /// Takes the next live record, whose value of `value_bytes` is left out. The numbers ascend.
-    ///
-    /// # Errors
-    ///
-    /// Why the record is impossible.
-    fn take(
-        &mut self,
-        state: &State,
-        seq: u64,
-        record: &Record<'_>,
-        value_bytes: u32,
-    ) -> Result<(), &'static str>;
-
-    /// Called after the last record, on the same thread.
-    fn finish(&mut self) {}
+/// A live record, whose value is left out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LiveRecord<'a> {
+    pub(crate) seq: u64,
+    pub(crate) record: Record<'a>,
+    pub(crate) value_bytes: u32,
 }
 
-/// Reads the state whose manifest has this name, and passes each live record to one of two sinks,
-/// on two threads.
-pub(crate) fn load<T: RecordSink>(
+/// The number of a record, and why it is impossible.
+pub(crate) type BadRecord = (u64, &'static str);
+
+/// Reads the state whose manifest has this name. Passes the live records to `take` in their order,
+/// up to [`AHEAD`] at a time.
+pub(crate) fn load(
     files: &Files,
     name: &str,
-) -> Result<(Loaded, [T; 2]), StoreError> {
+    mut take: impl FnMut(&State, &[LiveRecord<'_>]) -> Result<(), BadRecord>,
+) -> Result<Loaded, StoreError> {
     let (manifest, mut contents) = Manifest::open(files, name)?;
     let damaged = |what| manifest.file.damaged(what);
     let state = contents.state.ok_or_else(|| damaged("it has no state"))?;
@@ -63,25 +62,23 @@ pub(crate) fn load<T: RecordSink>(
     }
     let mut extents: Vec<Extent> = contents.segments.into_values().collect();
     extents.sort_unstable_by_key(|extent| extent.first);
-    let (id, garbage, next) = (manifest.id, &contents.garbage, AtomicUsize::new(0));
-    let loader = Loader { files, id, state: &state, extents: &extents, garbage, next };
-    let (first, second) = std::thread::scope(|scope| {
-        let helper = || std::thread::Builder::new().name("load".into());
-        let helper = (extents.len() > 1).then(|| helper().spawn_scoped(scope, || loader.run()));
-        let first = loader.run();
-        // Without a second thread, the first one has read all segments.
-        let second = helper.and_then(Result::ok).map(std::thread::ScopedJoinHandle::join);
-        let second = second.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        (first, second.unwrap_or_else(|| Ok(Share::default())))
+    let limits = extents.iter().skip(1).map(|next| next.first).chain([next_seq]);
+    let load_all = extents.iter().zip(limits).map(|(extent, limit)| {
+        let file = files.open(&segment_name(manifest.id, extent.number), Access::Write)?;
+        let loaded = Segment::load(file, *extent, &contents.garbage, limit)?;
+        if loaded.segment.end > limit { Err(damaged("its segments overlap")) } else { Ok(loaded) }
     });
-    let (mut first, mut second): (Share<T>, Share<T>) = (first?, second?);
-    let mut segments = first.segments;
-    segments.append(&mut second.segments);
-    segments.sort_unstable_by_key(|segment| segment.extent.first);
-    let limits = segments.iter().skip(1).map(|next| next.extent.first).chain([next_seq]);
-    if segments.iter().zip(limits).any(|(segment, limit)| segment.end > limit) {
-        return Err(damaged("its segments overlap"));
-    }
+    let (mut segments, mut flawed, mut tail_list) = (Vec::new(), BTreeSet::new(), None);
+    read_ahead(load_all, |loaded| {
+        let loaded = loaded?;
+        pass_on(&loaded, &contents.garbage, |records| take(&state, records))?;
+        let LoadedSegment { segment, list, has_flaw } = loaded;
+        flawed.extend(has_flaw.then_some(segment.extent.number));
+        let may_grow = !has_flaw && segment.extent.list_bytes == 0;
+        tail_list = (may_grow && extents.last() == Some(&segment.extent)).then_some(list);
+        segments.push(segment);
+        Ok(())
+    })?;
 
     let (mut journal, mut journal_rows) = (LoadedJournal::default(), 0);
     manifest.for_each_row(JournalPlace::FIRST, |number, row| {
@@ -94,49 +91,57 @@ pub(crate) fn load<T: RecordSink>(
     if contents.is_suspect {
         view.verify()?;
     }
-    let (tail_list, was_suspect) =
-        (first.tail_list.take().or(second.tail_list), contents.is_suspect);
-    Ok((Loaded { view, journal, journal_rows, tail_list, was_suspect }, [first.sink, second.sink]))
+    let was_suspect = contents.is_suspect;
+    Ok(Loaded { view, journal, journal_rows, tail_list, flawed, was_suspect })
 }
 
-/// Returns the log index of the state in a directory, if it has a manifest that can be read.
-pub(crate) fn stored_index(files: &Files) -> Option<u64> {
-    let (_, contents) = Manifest::open(files, MANIFEST_FILE).ok()?;
-    Some(contents.state?.checkpoint.position.index)
-}
-
-struct Loader<'a> {
-    files: &'a Files,
-    id: u32,
-    state: &'a State,
-    extents: &'a [Extent],
-    garbage: &'a [u64],
-    /// The index of the first segment that no thread has begun.
-    next: AtomicUsize,
-}
-
-#[derive(Default)]
-struct Share<T> {
-    segments: Vec<Segment>,
-    tail_list: Option<Vec<u8>>,
-    sink: T,
-}
-
-impl Loader<'_> {
-    fn run<T: RecordSink>(&self) -> Result<Share<T>, StoreError> {
-        let mut share = Share::<T>::default();
-        while let Some(extent) = self.extents.get(self.next.fetch_add(1, Ordering::Relaxed)) {
-            let file = self.files.open(&segment_name(self.id, extent.number), Access::Write)?;
-            let (segment, list) =
-                Segment::load(file, *extent, self.garbage, |seq, record, bytes| {
-                    share.sink.take(self.state, seq, record, bytes)
-                })?;
-            share.segments.push(segment);
-            if self.extents.last() == Some(extent) && extent.list_bytes == 0 {
-                share.tail_list = Some(list);
-            }
+/// Passes the items to `take`, while another thread makes the next one.
+fn read_ahead<T: Send>(
+    mut items: impl Iterator<Item = T> + Clone + Send,
+    take: impl FnMut(T) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    std::thread::scope(|scope| {
+        let ((sender, made), mut ahead) = (sync_channel(0), items.clone());
+        let make = move || ahead.try_for_each(|item| sender.send(item)).is_ok();
+        let helper = || std::thread::Builder::new().name("load".into());
+        if items.size_hint().0 > 1 && helper().spawn_scoped(scope, make).is_ok() {
+            made.into_iter().try_for_each(take)
+        } else {
+            items.try_for_each(take)
         }
-        share.sink.finish();
-        Ok(share)
+    })
+}
+
+fn pass_on(
+    LoadedSegment { segment, list, .. }: &LoadedSegment,
+    garbage: &[u64],
+    mut take: impl FnMut(&[LiveRecord<'_>]) -> Result<(), BadRecord>,
+) -> Result<(), StoreError> {
+    let (first, file) = (segment.extent.first, &segment.file);
+    let mut take = |records: &[LiveRecord<'_>]| {
+        take(records).map_err(|(seq, why)| file.damaged(format!("record {seq} {why}")))
+    };
+    let mut garbage = garbage[garbage.partition_point(|seq| *seq < first)..].iter().peekable();
+    let mut records = Vec::with_capacity(AHEAD);
+    for entry in KeyList::entries(list, first) {
+        let invalid = || file.damaged("its key list is invalid");
+        let Listed { seq, value_bytes, head } = entry.ok_or_else(invalid)?;
+        while garbage.next_if(|other| **other < seq).is_some() {}
+        if garbage.peek() == Some(&&seq) {
+            continue;
+        }
+        let record = Record::decode(head).ok_or_else(invalid)?;
+        records.push(LiveRecord { seq, record, value_bytes });
+        if records.len() == AHEAD {
+            take(&records)?;
+            records.clear();
+        }
     }
+    take(&records)
+}
+
+/// Returns the state in a directory and its manifest, if that can be read.
+pub(crate) fn stored_state(files: &Files) -> Option<(State, Arc<StateFile>)> {
+    let (manifest, contents) = Manifest::open(files, MANIFEST_FILE).ok()?;
+    Some((contents.state?, manifest.file))
 }

@@ -230,15 +230,31 @@ impl Manifest {
         }
     }
 
-    pub(super) fn open(files: &Files, name: &str) -> Result<(Self, Contents), StoreError> {
-        let file = Arc::new(files.open(name, Access::Write)?);
-        let id = Self::read_id(&file)?;
+    /// Returns the parts of the header that change: the durable size, and whether it is suspect.
+    fn read_marks(file: &StateFile) -> Result<(u64, bool), StoreError> {
         let mut header = [0; 13];
         file.read(&mut header, DURABLE_AT)?;
         let [durable @ .., suspect] = header;
         let durable = unsealed(&durable).and_then(|bytes| Cursor(bytes).array());
-        let durable = durable.ok_or_else(|| file.damaged("its size does not match its checksum"));
-        let (durable_bytes, size_bytes) = (u64::from_le_bytes(durable?), file.size_bytes()?);
+        let durable =
+            durable.ok_or_else(|| file.damaged("its size does not match its checksum"))?;
+        Ok((u64::from_le_bytes(durable), suspect != 0))
+    }
+
+    /// Reads the header and every commit from the device, and checks them.
+    pub(super) fn verify(&self) -> Result<(), StoreError> {
+        let file = self.file.uncached();
+        Self::read_id(&file)?;
+        Self::read_marks(&file)?;
+        let manifest = Self { file, ..self.clone() };
+        manifest.for_each_item(HEADER_BYTES, |_, _, _| Ok(ControlFlow::Continue(()))).map(drop)
+    }
+
+    pub(super) fn open(files: &Files, name: &str) -> Result<(Self, Contents), StoreError> {
+        let file = Arc::new(files.open(name, Access::Write)?);
+        let id = Self::read_id(&file)?;
+        let ((durable_bytes, is_suspect), size_bytes) =
+            (Self::read_marks(&file)?, file.size_bytes()?);
         let mut manifest = Self { file, id, size_bytes, durable_bytes, journal_start: 0 };
         let (mut contents, mut journal_start) = (Contents::default(), 0);
         let size_bytes = manifest.for_each_item(HEADER_BYTES, |_, kind, mut content| {
@@ -253,8 +269,46 @@ impl Manifest {
             Ok(ControlFlow::Continue(()))
         })?;
         (manifest.size_bytes, manifest.journal_start) = (size_bytes, journal_start);
-        contents.is_suspect = suspect != 0;
+        contents.is_suspect = is_suspect;
         Ok((manifest, contents))
+    }
+
+    /// Copies the current manifest to the file `name`, up to its last intact commit whose segments
+    /// all `exist`. Returns false if there is none, or nothing would be left out.
+    pub(super) fn copy_usable_part(
+        files: &Files,
+        name: &str,
+        mut exists: impl FnMut(u32, &Extent) -> bool,
+    ) -> Result<bool, StoreError> {
+        let file = Arc::new(files.open(MANIFEST_FILE, Access::Read)?);
+        let (id, size_bytes) = (Self::read_id(&file)?, file.size_bytes()?);
+        let old = Self { file, id, size_bytes, durable_bytes: 0, journal_start: 0 };
+        let (mut contents, mut commit_at, mut usable_bytes) = (Contents::default(), 0, None);
+        let mut is_usable = |contents: &Contents| {
+            contents.state.is_some() && contents.segments.values().all(|it| exists(id, it))
+        };
+        let end = old.for_each_item(HEADER_BYTES, |offset, kind, content| {
+            if std::mem::replace(&mut commit_at, offset) != offset && is_usable(&contents) {
+                usable_bytes = Some(offset);
+            }
+            if kind != JOURNAL_START {
+                contents.add(kind, content).map_err(|_| old.invalid())?;
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let usable_bytes = if is_usable(&contents) { Some(end) } else { usable_bytes };
+        let is_whole = Self::read_marks(&old.file).is_ok_and(|(durable, _)| durable <= end);
+        let Some(usable_bytes) = usable_bytes.filter(|bytes| *bytes < end || !is_whole) else {
+            return Ok(false);
+        };
+        let (mut new, mut bytes) = (Self::create(files, name, id)?, Vec::new());
+        while new.size_bytes < usable_bytes {
+            bytes.resize(COMMIT_BYTES.min(in_memory(usable_bytes - new.size_bytes)), 0);
+            old.file.read(&mut bytes, new.size_bytes)?;
+            new.file.write(&bytes, new.size_bytes)?;
+            new.size_bytes += bytes.len() as u64;
+        }
+        new.finish(&Commit::default()).map(|()| true)
     }
 
     fn invalid(&self) -> StoreError {

@@ -16,12 +16,13 @@
 //! * `queue`: changes on their way to the disk. `recent`: the latest records, in memory.
 //! * `held`: changes that wait for the records of a large deletion.
 //! * `writer`: the thread that writes. `collection`: how it drops garbage. `scrub`: how it finds
-//!   damage. `listeners`: whom it reports to. `steps`: moves it in a simulation.
+//!   damage. `defragmentation` and `chores`: what other threads ask of it. `listeners`: whom it
+//!   reports to. `reserve`: its space for a full disk. `steps`: moves it in a simulation.
 //! * `reader`: reads records from a `view` of the files. `read_cache` and `shared_values` keep
 //!   values in memory. `lineage`: which record superseded which, for watches.
 //! * `load`: reads the keys when a store is opened. `draft`: builds a whole new state.
-//! * `files`, `manifest`, `segments`, `segment`, `checkpoint`, `record`: the formats, from the
-//!   directory down. `docs/format.md` has every byte.
+//! * `files`, `manifest`, `segments`, `segment`, `frame`, `checkpoint`, `record`: the formats, from
+//!   the directory down. `docs/format.md` has every byte.
 //!
 //! # Invariants
 //!
@@ -40,9 +41,12 @@
 //! well once too much is unwritten.
 
 mod checkpoint;
+mod chores;
 mod collection;
+mod defragmentation;
 mod draft;
 mod files;
+mod frame;
 mod held;
 pub(crate) mod lineage;
 mod listeners;
@@ -53,6 +57,7 @@ mod read_cache;
 mod reader;
 mod recent;
 mod record;
+mod reserve;
 mod scrub;
 mod segment;
 mod segments;
@@ -76,18 +81,22 @@ use crate::tables::Tables;
 use crate::tables::journal::JournalRow;
 
 pub use self::checkpoint::Position;
+pub use self::chores::ScrubProgress;
+pub use self::defragmentation::Defragmentation;
 pub use self::files::{DRAFT_FILE, MANIFEST_FILE, StateDisk, is_state_file};
 pub use self::steps::Steps;
 
 pub(crate) use self::checkpoint::{BadState, Checkpoint, State};
 pub(crate) use self::draft::Draft;
 pub(crate) use self::files::{Files, StateFile, directory, in_memory, lock};
-pub(crate) use self::load::{Loaded, RecordSink, load, stored_index};
+pub(crate) use self::frame::frame_bytes;
+pub(crate) use self::load::{BadRecord, LiveRecord, Loaded, load, stored_state};
 pub(crate) use self::manifest::JournalPlace;
 pub(crate) use self::reader::{Reader, Sources};
 pub(crate) use self::recent::Chunk;
 pub(crate) use self::record::{PutRecord, Record, StoredPut};
-pub(crate) use self::segment::{FRAMES_PER_LIST, Run, frame_bytes};
+pub(crate) use self::scrub::scrub_all;
+pub(crate) use self::segment::{FRAMES_PER_LIST, Run};
 pub(crate) use self::segments::{MIN_SEGMENT_BYTES, scan};
 pub(crate) use self::view::View;
 

@@ -127,6 +127,8 @@ struct Inner {
     is_urgent: bool,
     /// Whether the writer waits for disk space.
     has_no_room: bool,
+    /// How many defragmentations were asked for: so far, and before the last batch was taken.
+    defragmentations: (u64, u64),
     is_closing: bool,
     is_closed: bool,
     failure: Option<StoreError>,
@@ -154,6 +156,7 @@ impl Queue {
             durable,
             is_urgent: false,
             has_no_room: false,
+            defragmentations: (0, 0),
             is_closing: false,
             is_closed: false,
             failure: None,
@@ -240,6 +243,19 @@ impl Queue {
         if std::mem::replace(&mut self.lock().has_no_room, has_no_room) != has_no_room {
             self.to_store.notify_all();
         }
+    }
+
+    /// Returns the number of a new defragmentation, which begins after the next batch.
+    pub(super) fn ask_to_defragment(&self) -> u64 {
+        let mut inner = self.lock();
+        inner.defragmentations.0 += 1;
+        self.to_writer.notify_one();
+        inner.defragmentations.0
+    }
+
+    /// Returns the number of the last defragmentation whose garbage the writer has taken.
+    pub(super) fn due_defragmentation(&self) -> u64 {
+        self.lock().defragmentations.1
     }
 
     /// Sets the limit for written values. They leave memory with the next entry, as always.
@@ -347,6 +363,7 @@ impl Queue {
             }
             None => self.wait(wait),
         };
+        inner.defragmentations.1 = inner.defragmentations.0;
         let Some(checkpoint) = inner.checkpoint.take_if(|_| is_due || blocked.is_some()) else {
             return (blocked, inner.is_closing);
         };
@@ -365,7 +382,7 @@ impl Queue {
     fn wait(&self, wait: Wait) -> (MutexGuard<'_, Inner>, bool) {
         let (Wait::ForBatch(timeout) | Wait::Exactly(timeout)) = wait;
         let (deadline, mut inner) = (Instant::now() + timeout, self.lock());
-        while !inner.is_closing {
+        while !inner.is_closing && inner.defragmentations.0 == inner.defragmentations.1 {
             let (now, mut until) = (Instant::now(), deadline);
             if inner.checkpoint.is_some() && matches!(wait, Wait::ForBatch(_)) {
                 let due_at = *inner.due_at.get_or_insert(now + PAUSE);
@@ -426,6 +443,14 @@ pub(super) fn add_journal(rows: &mut Vec<JournalRow>, changes: &JournalRow) {
 }
 
 impl Batch {
+    /// Returns the garbage among the records before the number `first`, and the records to write:
+    /// those that are not garbage already. The garbage must be sorted.
+    pub(super) fn split(&self, first: u64) -> (&[u64], impl Iterator<Item = (u64, &[u8])> + Clone) {
+        let (old, unborn) = self.garbage.split_at(self.garbage.partition_point(|seq| *seq < first));
+        let all = self.records.iter().flat_map(|chunk| chunk.numbered());
+        (old, all.filter(move |(seq, _)| unborn.binary_search(seq).is_err()))
+    }
+
     fn and(mut self, mut later: Self) -> Self {
         self.records.append(&mut later.records);
         self.garbage.append(&mut later.garbage);

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kv_proto::Bytes;
 
+use super::chores::Chores;
 use super::listeners::Listeners;
 use super::queue::Queue;
 use super::read_cache::ReadCache;
@@ -24,6 +25,7 @@ pub(crate) struct Sources {
     /// The records that are in memory.
     pub(crate) queue: Queue,
     pub(crate) listeners: Listeners,
+    pub(crate) chores: Chores,
     shared_values: SharedValues,
     /// Values that were read before.
     pub(super) read: ReadCache,
@@ -31,8 +33,8 @@ pub(crate) struct Sources {
 
 impl Sources {
     pub(super) fn new(view: Arc<View>, queue: Queue, read: ReadCache) -> Self {
-        let (listeners, shared_values) = Default::default();
-        Self { view: Mutex::new(view), queue, listeners, shared_values, read }
+        let (listeners, chores, shared_values) = Default::default();
+        Self { view: Mutex::new(view), queue, listeners, chores, shared_values, read }
     }
 
     /// Returns the files as they are now.

@@ -67,7 +67,7 @@ impl Chunk {
     }
 
     /// The records in order, with their numbers.
-    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &[u8])> + Clone {
         (self.first..).zip((0..self.ends.len()).map(|at| self.record(at)))
     }
 

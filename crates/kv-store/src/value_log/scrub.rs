@@ -1,15 +1,17 @@
 //! [`Scrub`]: reads the whole state slowly, again and again, to find damage before a client does.
 //!
 //! A start reads no values. Without a scrub, a value that nobody asks for could be damaged on one
-//! node after the other, until no copy is left.
+//! node after the other, until no copy is left. It reads from the device, because the page cache
+//! would hide such damage until a reboot, and it continues after a restart.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use super::files::{Files, MANIFEST_FILE, segment_name};
-use super::manifest::JournalPlace;
-use super::segment::Run;
+use raft_storage::Access;
+
+use super::files::{Files, MANIFEST_FILE, SCRUB_FILE, StateFile, segment_name};
+use super::reader::Sources;
+use super::segment::{Run, Segment};
 use super::segments::scan;
 use super::view::View;
 use crate::error::StoreError;
@@ -29,27 +31,39 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct Scrub {
+    files: Files,
     bytes_per_second: u64,
-    /// The number of the next record to check.
-    next: u64,
-    /// The number at which this pass ends. New records may come faster than it reads.
-    end: Option<u64>,
-    read_bytes: u64,
+    pass: Pass,
+    /// Holds [`Pass::next`].
+    bookmark: Option<StateFile>,
     step_at: Instant,
     check_at: Instant,
 }
 
+#[derive(Debug, Default)]
+struct Pass {
+    /// The number of the next record to check.
+    next: u64,
+    /// The number at which it ends. New records may come faster than it reads.
+    end: Option<u64>,
+    read_bytes: u64,
+}
+
 impl Scrub {
     /// Returns `None` if the rate is 0.
-    pub(super) fn new(bytes_per_second: u64) -> Option<Self> {
-        let now = Instant::now();
-        let (step_at, check_at) = (now, now + CHECK_INTERVAL);
-        let mut scrub =
-            Self { bytes_per_second, next: 0, end: None, read_bytes: 0, step_at, check_at };
-        (bytes_per_second > 0).then(|| {
-            scrub.pause(DELAY_BYTES);
-            scrub
-        })
+    pub(super) fn new(files: &Files, bytes_per_second: u64) -> Option<Self> {
+        if bytes_per_second == 0 {
+            return None;
+        }
+        // Any number will do, so the file needs neither a checksum nor a sync.
+        let (bookmark, mut next) = (files.open(SCRUB_FILE, Access::Write).ok(), [0; 8]);
+        bookmark.iter().for_each(|file| _ = file.read(&mut next, 0));
+        let pass = Pass { next: u64::from_le_bytes(next), ..Pass::default() };
+        let (files, step_at) = (files.clone(), Instant::now());
+        let check_at = step_at + CHECK_INTERVAL;
+        let mut scrub = Self { files, bytes_per_second, pass, bookmark, step_at, check_at };
+        scrub.pause(DELAY_BYTES);
+        Some(scrub)
     }
 
     fn pause(&mut self, bytes: u64) {
@@ -61,47 +75,86 @@ impl Scrub {
         self.step_at.min(self.check_at).saturating_duration_since(Instant::now())
     }
 
-    /// Does what is due. `view` must be the current one.
-    pub(super) fn advance(&mut self, files: &Files, view: &View) -> Result<(), StoreError> {
+    /// Does what is due. Only the writer may call it, because the files must not change meanwhile.
+    pub(super) fn advance(&mut self, sources: &Sources) -> Result<(), StoreError> {
         let now = Instant::now();
         if now >= self.check_at {
             self.check_at = now + CHECK_INTERVAL;
-            check_names(files, view)?;
+            check_names(&self.files, &sources.view())?;
         }
-        if now >= self.step_at { self.step(view) } else { Ok(()) }
-    }
-
-    fn step(&mut self, view: &View) -> Result<(), StoreError> {
-        let (mut run, mut bytes) = (Run::default(), 0);
-        let end = *self.end.get_or_insert(view.state.checkpoint.next_seq);
-        while bytes < STEP_BYTES {
-            let at = view.segments.partition_point(|it| it.end <= self.next);
-            let Some(segment) = view.segments.get(at).filter(|_| self.next < end) else {
-                return self.end_pass(view);
-            };
-            // Without a key list, a start needs the garbage too.
-            let is_listed = segment.extent.list_bytes > 0;
-            let needed = if is_listed { segment.clone() } else { segment.with_garbage() };
-            if let Some(next) = scan(&[needed], self.next, &mut run)? {
-                bytes += run.size_bytes();
-                self.next = next;
-            } else {
-                self.next = segment.end;
-            }
-            if self.next == segment.end && is_listed {
-                bytes += segment.key_list()?.len() as u64;
-            }
+        if now < self.step_at {
+            return Ok(());
         }
-        self.read_bytes += bytes;
-        self.pause(bytes);
+        let before = self.pass.read_bytes;
+        if self.pass.step(sources)? {
+            self.pause(self.pass.read_bytes - before);
+        } else {
+            let read_bytes = std::mem::take(&mut self.pass).read_bytes;
+            self.pause(PAUSE_BYTES.max(PAUSE_PER_PASS * read_bytes));
+        }
+        // A pass that ends in its first step needs no file.
+        if self.bookmark.is_none() && self.pass.next > 0 {
+            self.bookmark = self.files.create(SCRUB_FILE).ok();
+        }
+        // On a full disk, the next process repeats a part.
+        self.bookmark.iter().for_each(|file| _ = file.write(&self.pass.next.to_le_bytes(), 0));
         Ok(())
     }
+}
 
-    fn end_pass(&mut self, view: &View) -> Result<(), StoreError> {
-        // This reads and checks every commit.
-        view.manifest.for_each_row(JournalPlace::FIRST, |_, _| Ok(ControlFlow::Continue(())))?;
-        self.pause(PAUSE_BYTES.max(PAUSE_PER_PASS * self.read_bytes));
-        (self.next, self.end, self.read_bytes) = (0, None, 0);
+/// Makes a whole pass. Returns whether a segment is left to replace.
+pub(crate) fn scrub_all(sources: &Sources) -> Result<bool, StoreError> {
+    let mut pass = Pass::default();
+    while pass.step(sources).map_err(|error| sources.fail(error))? {}
+    let (view, chores) = (sources.view(), sources.chores.lock());
+    Ok(view.segments.iter().any(|segment| chores.condemned.contains(&segment.extent.number)))
+}
+
+impl Pass {
+    /// Checks about [`STEP_BYTES`]. Returns false if the pass has ended.
+    fn step(&mut self, sources: &Sources) -> Result<bool, StoreError> {
+        let (view, before) = (sources.view(), self.read_bytes);
+        let end = *self.end.get_or_insert(view.state.checkpoint.next_seq);
+        let mut goes_on = true;
+        while goes_on && self.read_bytes - before < STEP_BYTES {
+            let at = view.segments.partition_point(|it| it.end <= self.next);
+            if let Some(segment) = view.segments.get(at).filter(|_| self.next < end) {
+                self.check(&segment.uncached(), sources)?;
+            } else {
+                view.manifest.verify()?;
+                self.read_bytes += view.manifest.size_bytes;
+                goes_on = false;
+            }
+        }
+        let progress = &mut sources.chores.lock().scrub;
+        progress.read_bytes += self.read_bytes - before;
+        progress.passes += u64::from(!goes_on);
+        Ok(goes_on)
+    }
+
+    /// Checks the next records of a segment, and its key list after the last.
+    fn check(&mut self, segment: &Segment, sources: &Sources) -> Result<(), StoreError> {
+        let note_flaw = |error: StoreError| {
+            error.is_damage().then(|| sources.chores.note_flaw(segment.extent.number)).ok_or(error)
+        };
+        let mut run = Run::default();
+        let mut read = |segment| scan(&[segment], self.next, &mut run);
+        // Without a key list, a start reads the garbage too.
+        let is_listed = segment.extent.list_bytes > 0;
+        let next = match read(if is_listed { segment.clone() } else { segment.with_garbage() }) {
+            Ok(next) => next,
+            Err(error) => {
+                let next = read(segment.clone())?;
+                note_flaw(error)?;
+                next
+            }
+        };
+        self.read_bytes += run.size_bytes();
+        self.next = next.unwrap_or(segment.end);
+        if self.next == segment.end && is_listed {
+            self.read_bytes += segment.extent.list_bytes;
+            segment.key_list().map(drop).or_else(note_flaw)?;
+        }
         Ok(())
     }
 }

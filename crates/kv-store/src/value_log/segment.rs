@@ -7,19 +7,23 @@
 //! A read takes only the frames that it needs, and a start takes only the key list. If the list
 //! would be large beside the frames, or the segment is still growing, the file has none. A start
 //! then derives it from the frames.
+//!
+//! A *flaw* is damage that no client can read: in garbage, or in the key list. A segment with a
+//! flaw is used, and soon replaced.
 
 use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use super::files::{StateFile, in_memory};
+use super::frame::{Frame, KeyList, Listed, frame_bytes};
 use super::record::Record;
-use crate::codec::{Cursor, number_bytes, put_bytes, put_number};
 use crate::error::StoreError;
-
-const CHECKSUM_BYTES: usize = 4;
 
 /// The size of the reads and writes that go through a whole segment.
 const STREAM_BYTES: usize = 1 << 20;
+
+/// The most that one bad sector makes unreadable.
+const SECTOR_BYTES: usize = 4096;
 
 /// A scan skips garbage of this size. Reading less costs less than another system call.
 const SKIPPED_BYTES: u32 = 16 << 10;
@@ -64,6 +68,14 @@ pub(crate) struct Segment {
     garbage: Arc<Vec<u64>>,
     pub(super) garbage_records: u64,
     pub(super) garbage_bytes: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct LoadedSegment {
+    pub(super) segment: Segment,
+    /// Has at least all live records.
+    pub(super) list: Vec<u8>,
+    pub(super) has_flaw: bool,
 }
 
 /// Records that were read together, and have matched their checksums.
@@ -120,59 +132,66 @@ impl Segment {
         }
     }
 
-    /// Opens a segment, and passes each record that is not in `garbage` to `take`: its number, the
-    /// record without its value, and the length of that. Also returns the key list.
+    /// Opens a segment whose records end before the number `limit`. `garbage` must ascend.
     pub(super) fn load(
         file: StateFile,
         extent: Extent,
         garbage: &[u64],
-        mut take: impl FnMut(u64, &Record<'_>, u32) -> Result<(), &'static str>,
-    ) -> Result<(Self, Vec<u8>), StoreError> {
+        limit: u64,
+    ) -> Result<LoadedSegment, StoreError> {
         let mut segment = Self::new(file, extent);
-        let list = segment.key_list()?;
-        let (mut places, mut end, mut cursor) = (Vec::new(), 0, Cursor(&list));
-        let mut later_garbage = &garbage[garbage.partition_point(|seq| *seq < extent.first)..];
-        while !cursor.is_empty() {
-            let entry = KeyList::take(&mut cursor, segment.end).and_then(|(seq, head, value)| {
-                end += frame_bytes(seq, head.len() as u64 + u64::from(value));
-                Some((seq, Record::decode(head)?, value, segment.place(seq, end)?))
-            });
-            let invalid = || segment.file.damaged("its key list is invalid");
-            let (seq, record, value_bytes, place) = entry.ok_or_else(invalid)?;
-            while later_garbage.first().is_some_and(|garbage| *garbage < seq) {
-                later_garbage = &later_garbage[1..];
+        let is_garbage = |seq| garbage.binary_search(&seq).is_ok();
+        let mut places = Vec::new();
+        let (list, has_flaw) = match segment.key_list() {
+            Ok(list) => (list, false),
+            Err(damage) if damage.is_damage() => {
+                let list = segment.derive_key_list(is_garbage).ok();
+                let list = list.or_else(|| segment.skip_damage(is_garbage, limit, &mut places));
+                (list.ok_or(damage)?, true)
             }
-            if later_garbage.first() != Some(&seq) {
-                let taken = take(seq, &record, value_bytes);
-                taken.map_err(|why| segment.file.damaged(format!("record {seq} {why}")))?;
-            }
-            places.push(place);
-            segment.end = seq + 1;
+            Err(error) => return Err(error),
+        };
+        if places.is_empty() {
+            places = segment.places_in(&list)?;
         }
-        if end != extent.frame_bytes {
-            return Err(segment.file.damaged("its key list does not match its size"));
-        }
-        places.shrink_to_fit();
+        segment.end += places.last().map_or(0, |last| u64::from(last.seq) + 1);
         (segment.records, segment.places) = (places.len(), Arc::new(RwLock::new(places)));
         segment.discard(garbage);
-        Ok((segment, list))
+        Ok(LoadedSegment { segment, list, has_flaw })
+    }
+
+    fn places_in(&self, list: &[u8]) -> Result<Vec<Place>, StoreError> {
+        let mut end = 0;
+        let places = KeyList::entries(list, self.extent.first).map(|entry| {
+            let Listed { seq, value_bytes, head } = entry?;
+            end += frame_bytes(seq, head.len() as u64 + u64::from(value_bytes));
+            self.place(seq, end)
+        });
+        let places = places.collect::<Option<Vec<_>>>().filter(|_| end == self.extent.frame_bytes);
+        let mut places = places.ok_or_else(|| self.file.damaged("its key list is invalid"))?;
+        places.shrink_to_fit();
+        Ok(places)
     }
 
     /// Reads or derives the key list, and checks it.
     pub(super) fn key_list(&self) -> Result<Vec<u8>, StoreError> {
-        let mut list = vec![0; in_memory(self.extent.list_bytes)];
-        if list.is_empty() {
-            list = self.derive_key_list()?;
-        } else {
-            self.file.read(&mut list, self.extent.frame_bytes)?;
+        if self.extent.list_bytes == 0 {
+            return self.derive_key_list(|_| false);
         }
+        let mut list = vec![0; in_memory(self.extent.list_bytes)];
+        self.file.read(&mut list, self.extent.frame_bytes)?;
+        self.check_key_list(list)
+    }
+
+    fn check_key_list(&self, list: Vec<u8>) -> Result<Vec<u8>, StoreError> {
         if crc32c::crc32c(&list) != self.extent.checksum {
             return Err(self.file.damaged("its keys do not match their checksum"));
         }
         Ok(list)
     }
 
-    fn derive_key_list(&self) -> Result<Vec<u8>, StoreError> {
+    /// Frames of garbage may have damaged values: the checksum of the list covers all the rest.
+    fn derive_key_list(&self, is_garbage: impl Fn(u64) -> bool) -> Result<Vec<u8>, StoreError> {
         let mut list = KeyList { bytes: Vec::new(), next_seq: self.extent.first };
         let (mut buffer, mut offset) = (Vec::new(), 0);
         while offset < self.extent.frame_bytes {
@@ -184,14 +203,55 @@ impl Segment {
             offset += count as u64;
             let mut rest = buffer.as_slice();
             while let Some((frame, behind)) = Frame::split(rest) {
-                if !frame.is_intact || list.push(frame.seq, frame.record).is_none() {
+                let is_usable = frame.is_intact || is_garbage(frame.seq);
+                if !is_usable || list.push(frame.seq, frame.record).is_none() {
                     return Err(self.bad_frame(offset - rest.len() as u64));
                 }
                 rest = behind;
             }
             buffer.drain(..buffer.len() - rest.len());
         }
-        Ok(list.bytes)
+        self.check_key_list(list.bytes)
+    }
+
+    /// Returns the key list of the intact frames, and fills in all `places`, if it is certain that
+    /// only garbage lies between them: every number that a damaged stretch can have had is garbage.
+    fn skip_damage(
+        &self,
+        is_garbage: impl Fn(u64) -> bool,
+        limit: u64,
+        places: &mut Vec<Place>,
+    ) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; in_memory(self.extent.frame_bytes)];
+        for (block, offset) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
+            // A bad sector counts as damage like any other.
+            let _ = self.file.read(block, offset);
+        }
+        let mut list = KeyList { bytes: Vec::new(), next_seq: self.extent.first };
+        let (mut offset, mut has_skipped) = (0, false);
+        while offset < bytes.len() {
+            let found = Frame::find(&bytes[offset..], &(list.next_seq..limit));
+            let (seq, start) = match &found {
+                Some((frame, part)) => (frame.seq, offset + part.start),
+                None => (limit, bytes.len()),
+            };
+            if start > offset {
+                (list.next_seq < seq && (list.next_seq..seq).all(&is_garbage)).then_some(())?;
+                places.push(self.place(list.next_seq, start as u64)?);
+                has_skipped = true;
+            }
+            let Some((frame, part)) = found else { break };
+            offset += part.end;
+            list.push(seq, frame.record)?;
+            places.push(self.place(seq, offset as u64)?);
+        }
+        // Intact frames that do not match the checksum of their list are those of another file.
+        has_skipped.then_some(list.bytes)
+    }
+
+    /// Returns a clone whose reads go to the device.
+    pub(super) fn uncached(&self) -> Self {
+        Self { file: self.file.uncached(), ..self.clone() }
     }
 
     fn bad_frame(&self, offset: u64) -> StoreError {
@@ -354,64 +414,6 @@ impl Places<'_> {
             }
             run.records.push((self.seq(at), frame));
         }
-    }
-}
-
-struct Frame<'a> {
-    seq: u64,
-    record: &'a [u8],
-    is_intact: bool,
-}
-
-impl<'a> Frame<'a> {
-    /// Returns the first frame and the bytes behind it, or `None` if it is incomplete.
-    fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (stored, covered) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
-        let mut cursor = Cursor(covered);
-        let (seq, record) = (cursor.number()?, cursor.bytes()?);
-        let covered = &covered[..covered.len() - cursor.0.len()];
-        let is_intact = crc32c::crc32c(covered) == u32::from_le_bytes(*stored);
-        Some((Self { seq, record, is_intact }, cursor.0))
-    }
-
-    fn append(seq: u64, record: &[u8], out: &mut Vec<u8>) {
-        let start = out.len();
-        out.extend_from_slice(&[0; CHECKSUM_BYTES]);
-        put_number(seq, out);
-        put_bytes(record, out);
-        let (stored, covered) = out[start..].split_at_mut(CHECKSUM_BYTES);
-        stored.copy_from_slice(&crc32c::crc32c(covered).to_le_bytes());
-    }
-}
-
-/// The size of the frame of a record.
-pub(crate) fn frame_bytes(seq: u64, record_bytes: u64) -> u64 {
-    CHECKSUM_BYTES as u64 + number_bytes(seq) + number_bytes(record_bytes) + record_bytes
-}
-
-/// The records of a segment without their values.
-#[derive(Debug)]
-struct KeyList {
-    bytes: Vec<u8>,
-    next_seq: u64,
-}
-
-impl KeyList {
-    /// Returns `None` if the record is out of order, or cannot be decoded.
-    fn push(&mut self, seq: u64, record: &[u8]) -> Option<()> {
-        let value_bytes = Record::decode(record)?.put.map_or(0, |put| put.value.len());
-        put_number(seq.checked_sub(self.next_seq)?, &mut self.bytes);
-        put_number(value_bytes as u64, &mut self.bytes);
-        put_bytes(&record[..record.len() - value_bytes], &mut self.bytes);
-        self.next_seq = seq.checked_add(1)?;
-        Some(())
-    }
-
-    /// Removes the first entry: a number, a record without its value, and the length of that.
-    fn take<'a>(list: &mut Cursor<'a>, next_seq: u64) -> Option<(u64, &'a [u8], u32)> {
-        let seq = next_seq.checked_add(list.number()?).filter(|seq| *seq < u64::MAX)?;
-        let value_bytes = list.number_u32()?;
-        Some((seq, list.bytes()?, value_bytes))
     }
 }
 

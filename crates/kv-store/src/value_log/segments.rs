@@ -1,5 +1,7 @@
 //! All segments of a state, as the thread that appends to them has them.
 
+use std::collections::BTreeSet;
+
 use super::files::{Files, segment_name};
 use super::segment::{Run, Segment, SegmentWriter};
 use crate::error::StoreError;
@@ -86,6 +88,12 @@ impl Segments {
         self.tail_bytes = self.full_bytes();
         let tail = self.create(seq)?;
         self.tail.insert(tail).push(seq, record)
+    }
+
+    /// Seals the tail if it has one of these numbers, so that it can be collected.
+    pub(super) fn seal_one_of(&mut self, numbers: &BTreeSet<u64>) -> Result<(), StoreError> {
+        let tail = self.tail.as_ref().map(|tail| tail.segment.extent.number);
+        if tail.is_some_and(|number| numbers.contains(&number)) { self.seal() } else { Ok(()) }
     }
 
     fn seal(&mut self) -> Result<(), StoreError> {

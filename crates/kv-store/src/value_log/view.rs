@@ -41,6 +41,11 @@ impl View {
         Ok(())
     }
 
+    /// The least size of a copy.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.segments.iter().map(Segment::live_bytes).sum()
+    }
+
     pub(crate) fn size_bytes(&self) -> u64 {
         self.manifest.size_bytes + self.segments.iter().map(Segment::size_bytes).sum::<u64>()
     }

@@ -5,27 +5,31 @@
 //!
 //! A full disk loses nothing, because the Raft log has every entry that is not committed here. The
 //! writer takes back what it has begun, and tries again together with all later changes. It leaves
-//! out the records that are garbage by then, so a deletion and a compaction are a way out.
+//! out the records that are garbage by then, and draws on its reserve, so a deletion and a
+//! compaction are a way out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::checkpoint::State;
-use super::collection::Collection;
+use super::collection::{Collection, select};
 use super::files::{DRAFT_FILE, Files, NEW_MANIFEST_FILE};
+use super::frame::frame_bytes;
 use super::load::Loaded;
 use super::manifest::{Commit, Item, JournalPlace, Manifest};
 use super::queue::{Batch, Queue, Wait};
 use super::read_cache::ReadCache;
 use super::reader::Sources;
+use super::reserve::Reserve;
 use super::scrub::{CHECK_INTERVAL, Scrub};
-use super::segment::Segment;
+use super::segment::{FRAMES_PER_LIST, Segment};
 use super::segments::Segments;
 use super::view::View;
 use crate::error::StoreError;
 use crate::store::Options;
+use crate::tables::Tables;
 
 /// The time between two attempts to write to a full disk.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -36,10 +40,10 @@ const COPIED_PER_WRITTEN: u64 = 3;
 
 /// Space is short when less is free than a segment and this. Writes that were accepted already must
 /// still fit then, and so must the deletions and the collection that make room.
-const RESERVE_BYTES: u64 = 128 << 20;
+const SHORT_BYTES: u64 = 128 << 20;
 
 /// A small state needs less: at most this part of its size.
-const RESERVE_PART: u64 = 4;
+const SHORT_PART: u64 = 4;
 
 /// About what the manifest takes for an item besides its content, and for a record that is garbage.
 const ITEM_BYTES: u64 = 32;
@@ -56,7 +60,8 @@ pub(super) struct Writer {
     journal: JournalRows,
     collection: Option<Collection>,
     scrub: Option<Scrub>,
-    /// Whether the disk has less free space than the reserve.
+    reserve: Reserve,
+    /// Whether the disk has less free space than it needs to recover from that.
     is_short: bool,
 }
 
@@ -78,7 +83,7 @@ impl Writer {
         options: &Options,
         queue: Queue,
     ) -> Result<Self, StoreError> {
-        let Loaded { mut view, journal, journal_rows, tail_list, was_suspect } = loaded;
+        let Loaded { mut view, journal, journal_rows, tail_list, flawed, was_suspect } = loaded;
         view.manifest.recover()?;
         // The last process may have been killed between a rename and its sync.
         files.sync()?;
@@ -96,11 +101,15 @@ impl Writer {
         let segments = Segments::new(files.clone(), id, options.segment_bytes, sealed, tail_list);
         let bytes = journal.total_bytes as u64 + ITEM_BYTES * journal_rows;
         let journal = JournalRows { next: journal.next_row, bytes, rewritten_from: None };
-        let (view, scrub) = (Arc::new(view), Scrub::new(options.scrub_bytes_per_second));
+        let (view, scrub) = (Arc::new(view), Scrub::new(&files, options.scrub_bytes_per_second));
         let read = ReadCache::up_to(options.read_cache_bytes);
         let (sources, collection) = (Arc::new(Sources::new(Arc::clone(&view), queue, read)), None);
-        let writer =
-            Self { files, sources, view, segments, journal, collection, scrub, is_short: false };
+        flawed.into_iter().for_each(|number| sources.chores.note_flaw(number));
+        let (reserve, is_short) = (Reserve::open(&files, options.reserve_bytes), false);
+        let mut writer =
+            Self { files, sources, view, segments, journal, collection, scrub, reserve, is_short };
+        // Before the first batch, so that it leaves the right part of the reserve alone.
+        writer.reserve.fill(writer.view.size_bytes() / SHORT_PART, 0);
         writer.remove_unused()?;
         Ok(writer)
     }
@@ -121,11 +130,13 @@ impl Writer {
         // The batch for which the disk had no space.
         let mut blocked: Option<Batch> = None;
         let mut wait = Wait::ForBatch(Duration::ZERO);
+        // The number of the last defragmentation that has begun.
+        let mut defragmentation = 0;
         loop {
             let (batch, is_closing) = sources.queue.take(wait, blocked.take());
             let mut written_bytes = 0;
             if let Some(mut batch) = batch {
-                match self.write(&mut batch) {
+                match self.write_with_reserve(&mut batch) {
                     Ok(bytes) => {
                         written_bytes = bytes;
                         sources.queue.written(batch.checkpoint);
@@ -144,12 +155,17 @@ impl Writer {
                 return self.view.manifest.file.sync();
             }
             self.check_space(blocked.is_some());
+            let due = sources.queue.due_defragmentation();
+            if std::mem::replace(&mut defragmentation, due) < due {
+                self.condemn_garbage();
+            }
             let has_more = self.tidy(written_bytes).or_else(|error| {
                 self.collection = None;
                 self.roll_back(error).map(|()| false)
             })?;
+            self.end_defragmentation(defragmentation, has_more, blocked.is_some())?;
             if let Some(scrub) = &mut self.scrub {
-                scrub.advance(&self.files, &self.view)?;
+                scrub.advance(&sources)?;
             }
             wait = match (&blocked, has_more) {
                 (_, true) => Wait::ForBatch(Duration::ZERO),
@@ -162,23 +178,47 @@ impl Writer {
         }
     }
 
+    /// As [`write`](Self::write). If the disk is full, it tries once more with the reserve.
+    fn write_with_reserve(&mut self, batch: &mut Batch) -> Result<u64, StoreError> {
+        let full = match self.write(batch) {
+            Err(error) if error.is_full() => error,
+            written => return written,
+        };
+        self.roll_back(full.clone())?;
+        let (garbage, records) = batch.split(self.view.state.checkpoint.next_seq);
+        let record_bytes = records.map(|(seq, it)| frame_bytes(seq, it.len() as u64)).sum::<u64>();
+        let needed_bytes = record_bytes
+            + record_bytes / FRAMES_PER_LIST
+            + GARBAGE_BYTES * garbage.len() as u64
+            + batch.journal.iter().map(|row| ITEM_BYTES + row.bytes.len() as u64).sum::<u64>()
+            + batch.tables.as_ref().map_or(0, Tables::size_bytes);
+        let freed = self.view.segments.iter().map(|segment| {
+            let mut after = segment.clone();
+            after.discard(garbage);
+            segment.live_bytes() - after.live_bytes()
+        });
+        let frees_space = freed.sum::<u64>() > needed_bytes;
+        // If enough seems to be free, a quota is full, which the disk does not report.
+        let missing_bytes =
+            needed_bytes.checked_sub(self.files.free_bytes()).unwrap_or(needed_bytes);
+        if self.reserve.release(missing_bytes, frees_space)? {
+            self.write(batch)
+        } else {
+            Err(full)
+        }
+    }
+
     /// Makes a batch durable. Returns the size of its records.
     fn write(&mut self, batch: &mut Batch) -> Result<u64, StoreError> {
         let begun = Instant::now();
         batch.garbage.sort_unstable();
-        let first_seq = self.view.state.checkpoint.next_seq;
-        let (garbage, unborn) =
-            batch.garbage.split_at(batch.garbage.partition_point(|seq| *seq < first_seq));
-        let records = || {
-            let all = batch.records.iter().flat_map(|chunk| chunk.numbered());
-            all.filter(|(seq, _)| unborn.binary_search(seq).is_err())
-        };
-        let bytes = records().map(|(_, record)| record.len() as u64).sum();
+        let (garbage, mut records) = batch.split(self.view.state.checkpoint.next_seq);
+        let bytes = records.clone().map(|(_, record)| record.len() as u64).sum();
         // An attempt would take the last space from the Raft log for a moment.
         if bytes > self.files.free_bytes() {
             return Err(self.view.manifest.file.fault(std::io::ErrorKind::StorageFull.into()));
         }
-        records().try_for_each(|(seq, record)| self.segments.append(seq, record))?;
+        records.try_for_each(|(seq, record)| self.segments.append(seq, record))?;
         self.segments.sync()?;
         self.segments.discard(garbage)?;
 
@@ -259,23 +299,30 @@ impl Writer {
     /// Reports whether the disk is short of space, or has none for a batch.
     fn check_space(&mut self, is_blocked: bool) {
         let largest_bytes = self.segments.iter().map(Segment::size_bytes).max().unwrap_or(0);
-        let bytes = (RESERVE_BYTES + largest_bytes).min(self.view.size_bytes() / RESERVE_PART);
+        let part_bytes = self.view.size_bytes() / SHORT_PART;
+        let (bytes, free_bytes) =
+            ((SHORT_BYTES + largest_bytes).min(part_bytes), self.files.free_bytes());
         // Otherwise the answer would change with every segment of the Raft log.
         let margin_bytes = if self.is_short { bytes / 8 } else { 0 };
-        self.is_short = is_blocked || self.files.free_bytes() < bytes + margin_bytes;
+        let held_bytes = self.reserve.held_bytes();
+        // The reserve counts as free, except that ordinary writes must not come to depend on it.
+        let needed_bytes = bytes.saturating_sub(held_bytes).max(bytes / 8);
+        self.is_short = is_blocked || free_bytes < needed_bytes + margin_bytes;
+        self.sources.chores.lock().free_bytes = Some(free_bytes.saturating_add(held_bytes));
+        let spare_bytes = if self.is_short { 0 } else { free_bytes.saturating_sub(bytes / 4) };
+        self.reserve.fill(part_bytes, spare_bytes);
         self.sources.queue.set_has_no_room(is_blocked);
         self.sources.listeners.set_short(self.is_short);
     }
 
     /// Frees some space, in proportion to what was written. Returns whether there is more to do.
     fn tidy(&mut self, written_bytes: u64) -> Result<bool, StoreError> {
-        self.shorten_manifest()?;
+        self.shorten_manifest(false)?;
         let mut budget_bytes =
             (COPIED_PER_WRITTEN * written_bytes).max(self.segments.min_bytes / 2);
         loop {
             if self.collection.is_none() {
-                let free_bytes = self.files.free_bytes();
-                self.collection = Collection::begin(&mut self.segments, free_bytes, self.is_short)?;
+                self.collection = self.begin_collection()?;
             }
             let Some(mut collection) = self.collection.take() else { return Ok(false) };
             if !collection.advance(&self.segments, &mut budget_bytes)? {
@@ -288,18 +335,73 @@ impl Writer {
         }
     }
 
-    /// Replaces the manifest by one without outdated items, if those are most of it.
-    fn shorten_manifest(&mut self) -> Result<(), StoreError> {
+    fn begin_collection(&mut self) -> Result<Option<Collection>, StoreError> {
+        let (free_bytes, condemned) = (self.files.free_bytes(), self.condemned());
+        let reserve_bytes = if self.is_short { self.reserve.held_bytes() } else { 0 };
+        let room_bytes = free_bytes.saturating_add(reserve_bytes);
+        let due = select(&mut self.segments, room_bytes, self.is_short, &condemned)?;
+        let Some((seqs, bytes)) = due else { return Ok(None) };
+        if self.is_short
+            && bytes >= free_bytes
+            && !self.reserve.release(bytes - free_bytes, true)?
+        {
+            return Ok(None);
+        }
+        Collection::begin(&mut self.segments, seqs).map(Some)
+    }
+
+    /// Returns the numbers of the condemned segments that still exist.
+    fn condemned(&self) -> BTreeSet<u64> {
+        let condemned = &mut self.sources.chores.lock().condemned;
+        condemned.retain(|number| self.view.segments.iter().any(|it| it.extent.number == *number));
+        condemned.clone()
+    }
+
+    fn condemn_garbage(&mut self) {
+        // It may have copied records that are garbage by now.
+        self.collection = None;
+        let with_garbage = self.segments.iter().filter(|segment| segment.garbage_records > 0);
+        self.sources.chores.lock().condemned.extend(with_garbage.map(|it| it.extent.number));
+    }
+
+    /// Ends the defragmentation with this number, if it is under way and can do no more.
+    fn end_defragmentation(
+        &mut self,
+        number: u64,
+        has_more: bool,
+        is_blocked: bool,
+    ) -> Result<(), StoreError> {
+        if self.sources.chores.lock().defragmented.0 == number {
+            return Ok(());
+        }
+        let is_collected = self.condemned().is_empty();
+        if has_more && !is_collected {
+            return Ok(());
+        }
+        // Its outdated tables have old password hashes and keys.
+        let is_done = is_collected
+            && !is_blocked
+            && self.shorten_manifest(true).or_else(|error| {
+                self.collection = None;
+                self.roll_back(error).map(|()| false)
+            })?;
+        self.remove_unused()?;
+        self.sources.chores.lock().defragmented = (number, is_done);
+        Ok(())
+    }
+
+    /// Replaces the manifest by one without outdated items, if those are most of it or that
+    /// `is_forced`. Returns whether it has.
+    fn shorten_manifest(&mut self, is_forced: bool) -> Result<bool, StoreError> {
         let view = Arc::clone(&self.view);
         let of_segment =
             |segment: &Segment| 2 * ITEM_BYTES + GARBAGE_BYTES * segment.garbage_records;
         let needed_bytes = self.journal.bytes
             + view.segments.iter().map(of_segment).sum::<u64>()
             + view.state.tables.size_bytes();
-        if view.manifest.size_bytes <= 2 * needed_bytes + self.segments.min_bytes / 8
-            || needed_bytes >= self.files.free_bytes()
-        {
-            return Ok(());
+        let is_long = view.manifest.size_bytes > 2 * needed_bytes + self.segments.min_bytes / 8;
+        if !(is_long || is_forced) || needed_bytes >= self.files.free_bytes() {
+            return Ok(false);
         }
         let mut manifest = Manifest::create(&self.files, NEW_MANIFEST_FILE, view.manifest.id)?;
         let mut commit = Commit::default();
@@ -314,6 +416,6 @@ impl Writer {
         manifest.finish(&commit)?;
         manifest.put_in_place(&self.files, NEW_MANIFEST_FILE)?;
         self.publish(manifest, view.state.clone());
-        Ok(())
+        Ok(true)
     }
 }

@@ -18,9 +18,9 @@ pub(crate) fn forgetful() -> Options {
     Options { retention, cache_bytes, read_cache_bytes, segment_bytes, ..unscrubbed() }
 }
 
-/// A store that reads only what it is asked for.
+/// A store that reads only what it is asked for, and takes only the space that its data needs.
 pub(crate) fn unscrubbed() -> Options {
-    Options { scrub_bytes_per_second: 0, ..Options::default() }
+    Options { scrub_bytes_per_second: 0, reserve_bytes: 0, ..Options::default() }
 }
 
 /// The first index at which the log may have a lease.

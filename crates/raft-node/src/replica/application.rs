@@ -122,6 +122,12 @@ pub trait Application: Debug + Send + 'static {
     fn must_transfer_leadership(&mut self, _now: Time) -> bool {
         false
     }
+
+    /// Returns false if this node's state may be wrong. It is then not copied to a member that is
+    /// [fetching](super::Replica::fetching_state) one.
+    fn trusts_state(&self) -> bool {
+        true
+    }
 }
 
 /// How a command is treated on a full disk.

@@ -43,7 +43,7 @@ const WARNING_PAUSE: Duration = Duration::from_secs(10);
 pub enum DiskState {
     /// The disk has space and is fast enough.
     Fine,
-    /// It has no space for new commands.
+    /// It has no space for new commands, or for a snapshot that the node needs.
     Full,
     /// It has not finished a write for more than an election timeout.
     Slow,
@@ -55,6 +55,8 @@ pub(crate) struct DiskHealth {
     log_room: Room,
     /// The state file waits for free space.
     state_waits: bool,
+    /// Until this time, the disk counts as too small for the snapshot that this node needs.
+    lacks_snapshot_until: Time,
     /// Writes that the log has not confirmed, and when each was submitted.
     under_way: VecDeque<(PersistId, Time)>,
     /// The time of the last confirmation.
@@ -131,6 +133,7 @@ impl DiskHealth {
         Self {
             log_room: Room::Ample,
             state_waits: false,
+            lacks_snapshot_until: Time::ZERO,
             under_way: VecDeque::new(),
             confirmed_at: Time::ZERO,
             election_timeout,
@@ -148,13 +151,20 @@ impl DiskHealth {
 
     /// Returns the state of the disk for the node's status.
     pub(crate) fn state(&self, now: Time) -> DiskState {
-        if self.is_full() {
+        if self.is_full() || now < self.lacks_snapshot_until {
             DiskState::Full
         } else if self.stalled_for(now) > self.election_timeout {
             DiskState::Slow
         } else {
             DiskState::Fine
         }
+    }
+
+    /// Notes whether the disk had space for a snapshot.
+    pub(crate) fn on_snapshot(&mut self, now: Time, had_room: bool) {
+        /// Longer than the pause before the next attempt.
+        const REPORTED_FOR: Duration = Duration::from_secs(30);
+        self.lacks_snapshot_until = if had_room { Time::ZERO } else { now + REPORTED_FOR };
     }
 
     /// Returns how long the oldest write has been under way.

@@ -22,7 +22,7 @@
 //!
 //! [`disk_health`] describes what changes with a full or a slow disk, `apply_backlog` with a slow
 //! state machine, and `step_aside` on a node that should not lead. `full_disk` has the way out of a
-//! full disk.
+//! full disk, and `state_repair` the way out of a damaged state.
 //!
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
 //! requests, and `member_change` membership changes; `transfer` transfers leadership; `application`
@@ -43,6 +43,7 @@ mod member_change;
 mod pending;
 mod requests;
 mod slow_writes;
+mod state_repair;
 mod step_aside;
 mod trace;
 mod transfer;
@@ -73,6 +74,7 @@ pub use member_change::{MemberChange, check_majority_without, is_running, replac
 use pending::PendingRequests;
 pub use slow_writes::SlowWrite;
 use slow_writes::SlowWrites;
+use state_repair::StateRepair;
 use step_aside::StepAside;
 pub use trace::{Stage, StageEvent};
 use trace::{Traces, Waiting};
@@ -132,6 +134,7 @@ pub struct Replica<A: Application> {
     transfers: Transfers,
     backlog: ApplyBacklog,
     step_aside: StepAside,
+    repair: StateRepair,
     /// The campaign delay with which the core was configured.
     campaign_delay: Duration,
     first_read: Option<FirstRead<A>>,
@@ -181,6 +184,7 @@ impl<A: Application> Replica<A> {
             transfers: Transfers::default(),
             backlog: ApplyBacklog::new(election_timeout_max),
             step_aside: StepAside::default(),
+            repair: StateRepair::default(),
             first_read: None,
             traces: Traces::new(election_timeout_max),
             slow_writes: SlowWrites::new(election_timeout_max),
@@ -219,7 +223,8 @@ impl<A: Application> Replica<A> {
     pub fn deadline(&self) -> Time {
         let transfer = self.disk.deadline(self.may_transfer_for_space());
         let election = self.first_election.as_ref().and_then(FirstElection::deadline);
-        let own = [self.pending.next_check(), self.stop_by, transfer, election];
+        let own =
+            [self.pending.next_check(), self.stop_by, transfer, election, self.repair.deadline()];
         own.into_iter().flatten().fold(self.raft.deadline(), Time::min)
     }
 
@@ -234,6 +239,9 @@ impl<A: Application> Replica<A> {
             Event::Wake => self.on_wake(now, effects),
             Event::Message(message) if self.declines(now, &message) => {
                 self.decline_transfer(&message, effects);
+            }
+            Event::Message(message) if StateRepair::is_message(&message) => {
+                self.on_repair_message(now, &message, effects);
             }
             Event::Message(message) if FullPeers::is_report(&message) => {
                 self.full_peers.on_report(now, &message, &self.raft);
@@ -267,7 +275,10 @@ impl<A: Application> Replica<A> {
                 self.step(now, Input::Persisted(id), effects);
             }
             Event::LogRoom(room) => effects.extend(self.disk.on_log_room(room).map(Effect::Disk)),
-            Event::SnapshotHasNoRoom => effects.push(Effect::FreeLogRoom),
+            Event::SnapshotHasNoRoom => {
+                self.disk.on_snapshot(now, false);
+                effects.push(Effect::FreeLogRoom);
+            }
             Event::StateRoom(waits) => {
                 effects.extend(waits.then_some(Effect::FreeLogRoom));
                 effects.extend(self.disk.on_state_room(waits).map(Effect::Disk));
@@ -278,8 +289,12 @@ impl<A: Application> Replica<A> {
                 self.disk.on_stored(upto);
                 self.compact(now, effects);
             }
+            Event::SnapshotSent { to, .. } if self.end_copy(now, to) => {}
             Event::SnapshotSent { to, arrived } => self.on_snapshot_sent(now, to, arrived, effects),
             Event::Notice(notice) => self.application.notice(notice),
+            Event::SnapshotArrived(message) if StateRepair::is_message(&message) => {
+                self.on_copy_arrived(message, effects);
+            }
             Event::SnapshotArrived(message) => self.on_snapshot_arrived(now, message, effects),
             Event::SnapshotInstalled(upto) => self.on_snapshot_installed(now, upto, effects),
             Event::Requests(requests) => {
@@ -438,6 +453,7 @@ impl<A: Application> Replica<A> {
 
     fn on_connected(&mut self, now: Time, peer: NodeId, client_address: Option<String>) {
         self.application.connected(peer, client_address);
+        self.repair.on_connected(peer);
         if let Some(election) = &mut self.first_election {
             election.on_connected(now, peer, self.raft.cluster());
         }
@@ -455,6 +471,7 @@ impl<A: Application> Replica<A> {
             self.fail(waiter, error, effects);
         }
         self.step(now, Input::Wake, effects);
+        self.request_state(now, effects);
         if self.first_election.take_if(|election| election.is_due(now)).is_some()
             && !self.disk.is_full()
             && !self.avoids_leadership()
@@ -563,10 +580,12 @@ impl<A: Application> Replica<A> {
 
     #[cold]
     fn send_snapshot(&mut self, now: Time, request: SendSnapshot, effects: &mut Vec<Effect<A>>) {
-        if self.catch_up.begin(&request, &self.log_size) {
+        if !self.repair.forbids_snapshot(request.to)
+            && self.catch_up.begin(&request, &self.log_size)
+        {
             effects.push(Effect::Apply(ApplyWork::SendSnapshot(request)));
         } else {
-            // The transfer continues in place of the new one. The core expects an outcome for each.
+            // The core expects an outcome for each request, and asks again while it needs to.
             self.step(now, Input::SnapshotSent { to: request.to, arrived: None }, effects);
         }
     }
@@ -606,6 +625,7 @@ impl<A: Application> Replica<A> {
     /// Offers the snapshot that has arrived to the core, and discards it if the core does not need
     /// it.
     fn on_snapshot_arrived(&mut self, now: Time, message: Message, effects: &mut Vec<Effect<A>>) {
+        self.disk.on_snapshot(now, true);
         self.installs = false;
         self.step(now, Input::Message(message), effects);
         if !self.installs {
@@ -621,6 +641,7 @@ impl<A: Application> Replica<A> {
         upto: Option<Index>,
         effects: &mut Vec<Effect<A>>,
     ) {
+        self.repair.on_installed(upto.is_some());
         self.step(now, Input::SnapshotInstalled(upto.is_some()), effects);
         let upto = upto.unwrap_or(Index::ZERO);
         let count = self.committed.partition_point(|(index, _)| *index <= upto);

@@ -10,7 +10,6 @@ use kv_node::apply::version;
 use kv_node::replica::{ApplyWork, Event, Query};
 use kv_node::reply::{Reply, ReplySink, reply_bytes};
 use kv_proto::{Header, PutReply, RpcReply};
-use kv_store::StoreError;
 use raft_storage::thread::LogRequest;
 
 use super::driver_mutations::DriverMutation;
@@ -19,7 +18,7 @@ use super::node::{Refusal, Unread};
 use super::schedule::{Step, Timer};
 use super::threads::LOOK_FOR_ROOM_AFTER;
 use super::world::World;
-use crate::violation::{Checked, Violation, check};
+use crate::violation::{Checked, check};
 
 /// How many more entries must be durable before the loop is told immediately.
 const STORED_STEP: u64 = 1024;
@@ -56,7 +55,9 @@ impl World {
             Timer::Apply => return self.apply_step(at),
             Timer::Save => return self.save_step(at),
             Timer::Check => {
-                process.applier.check().map_err(|error| failed(&error))?;
+                if let Err(error) = process.applier.check() {
+                    return self.store_failed(at, &error);
+                }
                 self.schedule_check(at);
             }
             Timer::Read => {
@@ -77,7 +78,9 @@ impl World {
                 if self.rng.coin() {
                     process.history.step();
                 }
-                process.hub.step(self.now).map_err(|error| failed(&error))?;
+                if let Err(error) = process.hub.step(self.now) {
+                    return self.store_failed(at, &error);
+                }
             }
         }
         self.collect(at, Vec::new())
@@ -87,9 +90,9 @@ impl World {
     fn apply_step(&mut self, at: usize) -> Checked {
         let mut events = match self.work_off(at) {
             Ok(events) => events,
-            Err(Refusal::System(why)) => return self.give_up(at, &why),
-            Err(Refusal::Broken(violation)) => return Err(violation),
+            Err(refusal) => return self.give_up(at, refusal),
         };
+        self.stop_if_repaired(at, &mut events);
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
         let (stored, applied) = (process.applier.stored(), process.applier.applied());
         events.extend(process.reports.newly_stored(stored, STORED_STEP).map(Event::Stored));
@@ -155,7 +158,8 @@ impl World {
     pub(super) fn collect(&mut self, at: usize, mut events: Vec<Event>) -> Checked {
         self.deliver_replies(at)?;
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
-        events.extend(process.events.try_iter());
+        // The empty store of a node in repair is only a placeholder.
+        events.extend(process.events.try_iter().filter(|_| !process.is_repairing));
         for event in &events {
             if let Event::StateRoom(waits) = event {
                 process.state_waits = *waits;
@@ -168,13 +172,13 @@ impl World {
             events.retain(|event| !matches!(event, Event::StateRoom(false)));
         }
         let has_reads = !lock(&process.queues.reads).is_empty();
-        let must_save = process.applier.stored() < process.applier.applied();
+        let must_save = process.applier.stored() < process.applier.applied() || process.state_waits;
         let password = process.applier.host_mut().passwords.due_in();
         if has_reads {
             self.set_alarm(at, Timer::Read, Duration::ZERO, Duration::from_millis(2));
         }
         if must_save {
-            self.set_alarm(at, Timer::Save, Duration::ZERO, Duration::from_millis(300));
+            self.wake_writer(at);
         }
         if let Some(pause) = password {
             self.set_alarm(at, Timer::Password, pause, Duration::from_millis(20));
@@ -215,6 +219,10 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn wake_writer(&mut self, at: usize) {
+        self.set_alarm(at, Timer::Save, Duration::ZERO, Duration::from_millis(300));
+    }
+
     pub(super) fn wake_hub(&mut self, at: usize) {
         let Some(process) = &self.nodes[at].process else { return };
         let has_jobs = process.history.has_work();
@@ -226,17 +234,15 @@ impl World {
     fn save_step(&mut self, at: usize) -> Checked {
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
         process.steps.step();
-        process.applier.store().check().map_err(|error| failed(&error))?;
+        if let Err(error) = process.applier.store().check() {
+            return self.store_failed(at, &error);
+        }
         let stored = process.applier.stored();
         let events = process.reports.newly_stored(stored, 1).map(Event::Stored);
-        if stored < process.applier.applied() {
+        if stored < process.applier.applied() || process.state_waits {
             let pause = if process.state_waits { LOOK_FOR_ROOM_AFTER } else { self.sync_time(at) };
             self.set_alarm(at, Timer::Save, pause, Duration::from_millis(300));
         }
         self.collect(at, events.into_iter().collect())
     }
-}
-
-fn failed(error: &StoreError) -> Violation {
-    Violation { rule: "a sound state file goes on", detail: error.to_string() }
 }

@@ -11,7 +11,7 @@ use crate::violation::Violation;
 pub const ENOUGH_SEEDS: u64 = 150;
 
 /// What a campaign has to reach: a simulation that does not get there proves nothing.
-pub const PATHS: [&str; 72] = [
+pub const PATHS: [&str; 77] = [
     "alarms cleared",
     "alarms raised",
     "answers not waited for",
@@ -24,10 +24,14 @@ pub const PATHS: [&str; 72] = [
     "commands proposed without room",
     "compactions by age",
     "compactions by number",
+    "compactions for space",
+    "damage found while serving",
+    "damage that no client could read",
     "disks filled",
     "disks slowed",
     "elections won",
     "entries applied during a sweep",
+    "entries kept behind a fetched state",
     "feature levels raised",
     "guards failed",
     "guards held",
@@ -70,6 +74,7 @@ pub const PATHS: [&str; 72] = [
     "snapshots without room",
     "stale reads",
     "state files without room",
+    "states fetched from a member",
     "tokens rejected",
     "watches compacted",
     "watches ended by a revocation",

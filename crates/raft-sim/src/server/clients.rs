@@ -159,7 +159,7 @@ impl World {
         what: What,
         timeout: Duration,
     ) -> Result<Option<usize>, Violation> {
-        if self.nodes[at].process.is_none() {
+        if self.nodes[at].serving().is_none() {
             return Ok(None);
         }
         let user = what.owner().unwrap_or(0);
@@ -184,7 +184,7 @@ impl World {
             sender,
             rights: self.ledger.rights().number(),
             base: self.revision_of(at),
-            level: self.ledger.copy().cluster().feature_level,
+            level: self.level_known_at(at),
             client: None,
             at,
             start: self.nodes[at].starts,
@@ -197,6 +197,13 @@ impl World {
         });
         self.note(|| format!("#{number} asks node {} for {what:?} as {sender:?}", at + 1));
         number
+    }
+
+    /// Returns the feature level that a node must know of. Only the current leader has to know the
+    /// cluster's: clients retry what another node rejects for its outdated one.
+    fn level_known_at(&self, at: usize) -> u32 {
+        let other = self.nodes[at].serving().filter(|_| self.leader() != Some(at));
+        other.map_or(self.ledger.copy(), |it| it.applier.store()).cluster().feature_level
     }
 
     pub(super) fn revision_of(&self, at: usize) -> Revision {
@@ -240,7 +247,7 @@ impl World {
             self.check_redirect(*leader, client_address.as_ref())?;
             let to = seat(NodeId::new(*leader));
             let is_reachable =
-                self.nodes[to].process.is_some() && self.network.delivers((at, to), self.now);
+                self.nodes[to].serving().is_some() && self.network.delivers((at, to), self.now);
             if let Some(relayed) = asked.relayed.as_ref().filter(|_| is_reachable) {
                 self.tally.reach("requests forwarded");
                 let moved = &mut self.clients.asked[number];

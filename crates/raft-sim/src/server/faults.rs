@@ -24,10 +24,12 @@ pub enum ServerFault {
     SlowDisks,
     /// A process stands still, and does not know it afterwards.
     Pauses,
+    /// A bit flips in the state of a node.
+    Flips,
 }
 
 impl ServerFault {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Cuts,
         Self::Crashes,
         Self::Kills,
@@ -35,6 +37,7 @@ impl ServerFault {
         Self::FullDisks,
         Self::SlowDisks,
         Self::Pauses,
+        Self::Flips,
     ];
 }
 
@@ -49,6 +52,8 @@ pub(super) enum FaultEnd {
     Quick(usize),
     /// The process of this node goes on.
     Resume(usize),
+    /// The scrub of this node makes a pass.
+    Scrub(usize),
 }
 
 /// How much room a disk is left that is called full, in bytes.
@@ -80,6 +85,7 @@ impl World {
             ServerFault::FullDisks => "disks filled",
             ServerFault::SlowDisks => "disks slowed",
             ServerFault::Pauses => "processes paused",
+            ServerFault::Flips => "flips tried",
         });
         match fault {
             ServerFault::Cuts => self.cut(at, lasts),
@@ -87,6 +93,7 @@ impl World {
             ServerFault::Kills => self.strike_down(at, End::Kill, lasts)?,
             ServerFault::Stops => self.ask_to_stop(at, lasts)?,
             ServerFault::Pauses => self.pause(at, lasts),
+            ServerFault::Flips => self.flip_bit(at, lasts),
             ServerFault::FullDisks => self.fill(at, lasts),
             ServerFault::SlowDisks => {
                 self.nodes[at].is_slow = true;
@@ -162,6 +169,7 @@ impl World {
             FaultEnd::Links(links) => self.network.heal(links),
             FaultEnd::Start(at) => self.start(at)?,
             FaultEnd::Resume(at) => self.resume(at)?,
+            FaultEnd::Scrub(at) => self.scrub(at)?,
             FaultEnd::Quick(at) => self.nodes[at].is_slow = false,
             FaultEnd::Room(at) => {
                 let is_left = self.recovery.as_ref().is_some_and(|it| it.leaves_full(at));

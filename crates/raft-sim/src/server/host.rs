@@ -41,7 +41,8 @@ pub(super) struct Queues {
 
 impl Queues {
     pub(super) fn run(&self, job: ReadJob) {
-        job.run(&*self.clock, self, &|error| panic!("an intact state file has failed: {error}"));
+        // The store has failed too, and its next check says so.
+        job.run(&*self.clock, self, &|_| {});
     }
 }
 

@@ -15,7 +15,8 @@
 //!
 //! Messages are lost, repeated, overtaken and late; links are cut; power fails, processes are
 //! killed or paused, servers are asked to stop; disks are slow, and disks have hardly any room, or
-//! none: of one node, of a majority, of all. Logs are cut so soon that nodes need snapshots. An
+//! none: of one node, of a majority, of all. Bits flip in the state of one node at a time
+//! (`damage`). Logs are cut so soon that nodes need snapshots. An
 //! operator adds, replaces and removes members, and upgrades the nodes of an older release. An
 //! administrator changes rights and passwords.
 //!
@@ -57,6 +58,7 @@ mod applying;
 mod asked;
 pub mod campaign;
 mod clients;
+mod damage;
 mod driver_mutations;
 mod entrance;
 mod faults;

@@ -12,6 +12,7 @@ use kv_node::clock::Clock;
 use kv_node::members::Members;
 use kv_node::memory::{Charge, ResponseMemory};
 use kv_node::peers::Peers;
+use kv_node::repair;
 use kv_node::replica::{
     ApplyWork, ClusterCommands, Event, KvApplication, MemberAddresses, Replica,
 };
@@ -21,11 +22,11 @@ use kv_node::snapshots::boot;
 use kv_node::watches::{HistoryReader, WatchOptions, WatchRunner};
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, Header, Revision};
 use kv_store::snapshot::remove_partial;
-use kv_store::{MANIFEST_FILE, Options, Retention, Steps, Store, StoreError};
+use kv_store::{Options, Retention, Steps, Store, StoreError, damaged};
 use raft_core::{ClusterConfig, Config, NodeId, Raft, Time};
 use raft_node::Reports;
 use raft_node::replica::FullDiskBudget;
-use raft_storage::{Disk, Log, LogQueue, LogWork, OpenError, Room};
+use raft_storage::{Log, LogQueue, LogWork, OpenError, Recovered, Room};
 
 use super::driver_mutations::DriverMutation;
 use super::faults::ENOUGH_BYTES;
@@ -64,6 +65,9 @@ pub(super) struct Node {
     pub(super) is_bounded: bool,
     /// Whether its disk has ever been small enough to be full.
     pub(super) was_small: bool,
+    /// Whether a bit of its state has flipped, until that is repaired.
+    pub(super) is_damaged: bool,
+    pub(super) was_damaged: bool,
 }
 
 #[derive(Debug)]
@@ -100,6 +104,8 @@ pub(super) struct Process {
     /// When it last ceased to lead, as a count of steps.
     pub(super) deposed_at: u64,
     pub(super) is_stopping: bool,
+    /// It has no state, and serves no client. Its applier has an empty store on another disk.
+    pub(super) is_repairing: bool,
     /// What the replica was told of room, and what it takes without.
     pub(super) room: Known,
     /// What the replica last said of its disk.
@@ -172,6 +178,8 @@ const BEGIN_TIMELINE: ClusterCommand =
 pub(super) enum Refusal {
     /// The system refuses something, as it does where there is no room.
     System(String),
+    /// Its state is damaged.
+    Damaged(StoreError),
     /// What is on its disk is wrong.
     Broken(Violation),
 }
@@ -179,13 +187,14 @@ pub(super) enum Refusal {
 impl From<StoreError> for Refusal {
     fn from(error: StoreError) -> Self {
         match error {
+            damage if damage.is_damage() => Self::Damaged(damage),
             StoreError::System { .. } => Self::System(error.to_string()),
             other => broken(other.to_string()),
         }
     }
 }
 
-fn broken(detail: String) -> Refusal {
+pub(super) fn broken(detail: String) -> Refusal {
     Refusal::Broken(Violation { rule: "a node starts with what it has left", detail })
 }
 
@@ -198,7 +207,10 @@ impl From<std::io::Error> for Refusal {
 impl Node {
     pub(super) fn new(plan: &Plan, at: usize) -> Self {
         let id = NodeId::new(at as u64 + 1);
-        let disk = SimDisk::counting(plan.seed ^ (id.get() << 32));
+        // A disk that is limited by a quota does not say how much is free.
+        let new_disk =
+            if plan.seed.is_multiple_of(3) { SimDisk::counting } else { SimDisk::reporting };
+        let disk = new_disk(plan.seed ^ (id.get() << 32));
         disk.omit_syncs(
             plan.has(DriverMutation::StateUnsynced),
             plan.has(DriverMutation::NamesUnsynced),
@@ -214,12 +226,40 @@ impl Node {
             is_slow: false,
             is_bounded: false,
             was_small: false,
+            is_damaged: false,
+            was_damaged: false,
         }
     }
 
     /// Returns whether this start of its process still runs.
     pub(super) fn runs(&self, start: u64) -> bool {
         self.process.as_ref().is_some_and(|process| process.start == start)
+    }
+
+    /// Returns its process, if that accepts clients.
+    pub(super) fn serving(&self) -> Option<&Process> {
+        self.process.as_ref().filter(|process| !process.is_repairing)
+    }
+
+    /// Opens the state. If it must be fetched, returns an empty one, and the remains of its own.
+    fn open_state(
+        &mut self,
+        plan: &Plan,
+        recovered: &Recovered,
+    ) -> Result<((Store, Steps), Option<Store>), Refusal> {
+        let log_start = recovered.start.index.get();
+        match open_store(&self.disk, plan, log_start) {
+            Err(Refusal::Damaged(damage)) if !self.is_damaged => Err(broken(damage.to_string())),
+            Err(Refusal::Damaged(_)) => {
+                let log = log_start..=recovered.last.index.get();
+                if damaged::leave_to_log(self.disk.clone(), log)?.is_some() {
+                    return Ok((open_store(&self.disk, plan, log_start)?, None));
+                }
+                let remains = damaged::remains(self.disk.clone(), log_start);
+                Ok((open_store(&SimDisk::new(0), plan, 0)?, Some(remains)))
+            }
+            opened => Ok((opened?, None)),
+        }
     }
 
     /// There is room for so many more bytes, or as many as anybody wants.
@@ -248,40 +288,37 @@ impl Node {
         if let Some(damage) = recovered.damage {
             return Err(broken(damage.to_string()));
         }
-        if recovered.start.index.get() > 0 && !has(&self.disk, MANIFEST_FILE)? {
-            return Err(broken("its state is gone".to_owned()));
-        }
-        let (store, steps) = open_store(&self.disk, plan)?;
-        let (state_end, log_start) = (store.applied_index(), recovered.start.index.get());
-        if state_end < log_start {
-            return Err(broken(format!("its state ends at {state_end}, its log at {log_start}")));
-        }
-        let mut boot =
-            boot(&bootstrap_members(plan, self.id), &recovered, &store).map_err(broken)?;
-        if plan.has(DriverMutation::AppliedTwice) {
-            boot.applied = boot.start;
-        }
-        let raft = Raft::restore(config(plan, self.id, self.starts), boot, now);
-        let raft = raft.map_err(|error| broken(error.to_string()))?;
-        let members = members(plan, self.id);
+        let ((store, steps), remains) = self.open_state(plan, &recovered)?;
+        let (members, founders) = (members(plan, self.id), bootstrap_members(plan, self.id));
         let addresses = MemberAddresses::new(&members, self.id.get(), client_address(self.id));
-        let Config { election_timeout_max, heartbeat_interval, .. } = config(plan, self.id, 0);
-        let commands =
-            ClusterCommands::new(self.id, store.cluster(), BEGIN_TIMELINE).supporting(self.level);
-        let timing = config(plan, self.id, self.starts);
-        let records = Arc::clone(store.member_records());
-        let application = KvApplication::new(self.id, addresses)
-            .with_state(records, store.cluster().feature_level)
-            .with_timing(&timing, timing.seed)
-            .commanding(commands);
-        let replica = Replica::new(raft, application, election_timeout_max, plan.sizes.keep);
-        let mut replica = replica.electing_at_start(heartbeat_interval);
+        let config = config(plan, self.id, self.starts);
+        let mut replica = if let Some(remains) = &remains {
+            repair::replica(&config, &recovered, remains, &founders, addresses, now)
+                .map_err(broken)?
+        } else {
+            let mut boot = boot(&founders, &recovered, &store).map_err(broken)?;
+            if plan.has(DriverMutation::AppliedTwice) {
+                boot.applied = boot.start;
+            }
+            let raft = Raft::restore(config.clone(), boot, now);
+            let raft = raft.map_err(|error| broken(error.to_string()))?;
+            let commands = ClusterCommands::new(self.id, store.cluster(), BEGIN_TIMELINE);
+            let application = KvApplication::new(self.id, addresses)
+                .with_state(Arc::clone(store.member_records()), store.cluster().feature_level)
+                .with_timing(&config, config.seed)
+                .commanding(commands.supporting(self.level));
+            Replica::new(raft, application, config.election_timeout_max, plan.sizes.keep)
+                .electing_at_start(config.heartbeat_interval)
+        };
         replica.set_full_disk_budget(plan.sizes.full_disk_budget);
         self.starts += 1;
         let identity = Header { node_id: self.id.get(), ..Header::default() };
         let was_catching_up = self.is_catching_up.load(Ordering::Relaxed);
-        let completeness = Completeness::at_start(was_catching_up, &store, &mut replica);
-        self.is_catching_up.store(completeness == Completeness::CatchingUp, Ordering::Relaxed);
+        let mut completeness = Completeness::Complete;
+        if remains.is_none() {
+            completeness = Completeness::at_start(was_catching_up, &store, &mut replica);
+            self.is_catching_up.store(completeness == Completeness::CatchingUp, Ordering::Relaxed);
+        }
         let (to_loop, events) = handoff::unbounded();
         let (memory, settings) =
             (ResponseMemory::default(), SettingsInForce::new(&plan.sizes.flags()));
@@ -301,7 +338,7 @@ impl Node {
         let applier = Applier::new(Parts {
             store,
             identity,
-            bootstrap_members: bootstrap_members(plan, self.id),
+            bootstrap_members: founders,
             completeness,
             policy: plan.policy,
             thresholds: plan.sizes.thresholds,
@@ -343,6 +380,7 @@ impl Node {
             leads: false,
             deposed_at: 0,
             is_stopping: false,
+            is_repairing: remains.is_some(),
             room: Known::default(),
             is_full: false,
         });
@@ -373,27 +411,38 @@ impl Node {
     }
 }
 
-fn has(disk: &SimDisk, name: &str) -> Result<bool, Refusal> {
-    Ok(disk.list()?.iter().any(|known| known == name))
-}
-
 /// How every store is opened. Nobody waits for what is not written: how much that is, is checked.
-pub(super) fn store_options(plan: &Plan) -> Options {
+fn store_options(plan: &Plan) -> Options {
     let retention = Retention { revisions: plan.sizes.revisions, ..Retention::default() };
     Options {
         retention,
         max_unwritten_bytes: usize::MAX,
         // So that garbage is collected, and the manifest is replaced.
         segment_bytes: 4 << 10,
+        reserve_bytes: 32 << 10,
         scrub_bytes_per_second: 0,
         ..Options::default()
     }
 }
 
 /// Opens the state, or makes an empty one: whole, or not at all.
-pub(super) fn open_store(disk: &SimDisk, plan: &Plan) -> Result<(Store, Steps), Refusal> {
-    let steps = Steps::default();
-    Ok((Store::open_in_steps(disk.clone(), &store_options(plan), &steps)?, steps))
+pub(super) fn open_store(
+    disk: &SimDisk,
+    plan: &Plan,
+    log_start: u64,
+) -> Result<(Store, Steps), Refusal> {
+    let (options, steps) = (Options { log_start, ..store_options(plan) }, Steps::default());
+    Ok((Store::open_in_steps(disk.clone(), &options, &steps)?, steps))
+}
+
+/// Puts the members into a state that has none: its sender knew them from its start. The real
+/// server waits for the disk here, so this does not go in steps, and there is room.
+pub(super) fn adopt_members(disk: &SimDisk, plan: &Plan, members: &[u8]) -> Result<(), Refusal> {
+    disk.set_room(None);
+    // This writer runs by itself, so it must have no garbage to collect at its own pace.
+    let options = Options { segment_bytes: u64::MAX / 4, ..store_options(plan) };
+    Store::open_on(disk.clone(), &options)?.adopt_members(members)?;
+    Ok(())
 }
 
 /// The members with which a node is started: those of the beginning, and itself.

@@ -64,6 +64,8 @@ impl World {
                 let replaces = self.operator.coin().then_some(other);
                 What::AddMember { id, replaces }
             }
+            // He must not remove the last intact copy.
+            _ if voters.len() <= 3 && self.damaged().is_some() => return None,
             _ => What::RemoveMember { id: other },
         };
         Some((leader, what))

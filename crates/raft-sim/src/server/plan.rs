@@ -88,6 +88,8 @@ pub struct Sizes {
     pub revisions: u64,
     /// How long they are kept; zero for ever.
     pub keep_time: Duration,
+    /// With a limit, the quota and the disks shorten the history too.
+    pub history_bytes: u64,
     pub quota_bytes: u64,
     pub memory_bytes: u64,
     pub cache_bytes: u64,
@@ -191,6 +193,7 @@ impl Sizes {
             reserve_bytes: RESERVE as u64,
             revisions: rng.pick(&[5, 100, 10_000]),
             keep_time: Duration::from_secs(rng.pick(&[0, 0, 2])),
+            history_bytes: rng.pick(&[u64::MAX, u64::MAX, u64::MAX, 1 << 30]),
             quota_bytes: rng.pick(&[u64::MAX, u64::MAX, u64::MAX, 8 << 10, 32 << 10]),
             memory_bytes: rng.pick(&[2 << 10, 8 << 10, 1 << 30]),
             cache_bytes: rng.pick(&[0, 4 << 10, 16 << 10]),
@@ -212,6 +215,7 @@ impl Sizes {
         let flags = [
             (Setting::KeepRevisions, self.revisions),
             (Setting::KeepTime, millis(self.keep_time)),
+            (Setting::KeepSize, self.history_bytes),
             (Setting::KeepMemory, u64::MAX),
             (Setting::LogKeepEntries, self.keep.entries),
             (Setting::LogKeepSize, self.keep.bytes),

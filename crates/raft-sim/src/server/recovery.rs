@@ -117,6 +117,8 @@ impl World {
                 true
             }
             Part::Loaded(_) => self.now.since(since) >= LOAD,
+            // A damaged node needs space for its repair, and cannot serve until then.
+            Part::LeftFull(_) if self.damaged().is_some() && recovery.question.is_none() => true,
             Part::LeftFull(full) => {
                 let has_majority = 2 * full.len() < self.nodes.len();
                 self.asks(&mut recovery, if has_majority { Wish::Write } else { Wish::Read(None) })?
@@ -195,7 +197,7 @@ impl World {
     fn is_quiet(&self) -> bool {
         let len = self.ledger.len();
         let is_done = |node: &Node| {
-            node.process.as_ref().is_some_and(|process| {
+            node.serving().is_some_and(|process| {
                 let status = process.replica.raft().status();
                 process.applier.store().durable().index == len
                     && status.commit.get() == len
@@ -207,7 +209,10 @@ impl World {
             })
         };
         let mut used = self.nodes.iter().filter(|node| node.is_used);
-        used.all(is_done) && self.clients.open() == 0 && self.ledger.has_wanted_members(&self.plan)
+        used.all(is_done)
+            && self.damaged().is_none()
+            && self.clients.open() == 0
+            && self.ledger.has_wanted_members(&self.plan)
     }
 
     /// What every node is at, for whoever wonders why it does not go on.

@@ -6,14 +6,12 @@ use std::time::{Duration, Instant};
 use kv_node::replica::Event;
 use kv_node::snapshots::Received;
 use kv_store::snapshot::{Restore, SnapshotError};
-use kv_store::{Options, Store};
 use raft_core::{Message, NodeId, Position, SendSnapshot, Snapshot, Term, Time};
 use raft_node::SnapshotBackoff;
 
 use super::driver_mutations::DriverMutation;
 use super::faults::FaultEnd;
-use super::node::{End, Refusal, bootstrap_members, open_store, store_options};
-use super::plan::Plan;
+use super::node::{End, Refusal, adopt_members, bootstrap_members, open_store};
 use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::disk::SimDisk;
@@ -119,10 +117,19 @@ impl World {
             self.end_transfer(number, &transfer, None);
             return Ok(());
         }
-        let piece = transfer.content.next_piece().map_err(|error| Violation {
-            rule: "a snapshot can be read while it is sent",
-            detail: error.to_string(),
-        })?;
+        let piece = match transfer.content.next_piece() {
+            Ok(piece) => piece,
+            // The store has failed too, and its node will notice. But it may be a replaced one.
+            Err(error) if error.is_damage() && self.nodes[transfer.from].was_damaged => {
+                self.tally.reach("damage found while sending a snapshot");
+                self.end_transfer(number, &transfer, None);
+                return Ok(());
+            }
+            Err(error) => {
+                let rule = "a snapshot can be read while it is sent";
+                return Err(Violation { rule, detail: error.to_string() });
+            }
+        };
         match self.take_in(number, &mut transfer, piece.as_deref()) {
             Ok(()) if piece.is_none() => self.arrive_whole(number, transfer),
             Ok(()) => {
@@ -224,7 +231,9 @@ impl World {
                 return Ok(Event::SnapshotInstalled(None));
             }
         };
-        if !plan.has(DriverMutation::InstallForgotten) {
+        if process.is_repairing {
+            self.install_copy(at, received)?;
+        } else if !plan.has(DriverMutation::InstallForgotten) {
             let is_unsynced = plan.has(DriverMutation::InstallUnsynced);
             if is_unsynced {
                 disk.omit_syncs(false, true);
@@ -232,7 +241,7 @@ impl World {
             process.applier.install(received, |members| {
                 members.map_or(Ok(()), |members| adopt_members(&disk, plan, members))?;
                 let store;
-                (store, process.steps) = open_store(&disk, plan)?;
+                (store, process.steps) = open_store(&disk, plan, 0)?;
                 Ok::<_, Refusal>(store)
             })?;
             if is_unsynced {
@@ -314,7 +323,12 @@ impl World {
     }
 
     /// A node cannot go on with its state: its process ends, and is started again later.
-    pub(super) fn give_up(&mut self, at: usize, why: &str) -> Checked {
+    pub(super) fn give_up(&mut self, at: usize, refusal: Refusal) -> Checked {
+        let why = match refusal {
+            Refusal::System(why) => why,
+            Refusal::Damaged(error) => return self.store_failed(at, &error),
+            Refusal::Broken(violation) => return Err(violation),
+        };
         self.note(|| format!("node {} gives up: {why}", at + 1));
         self.end(at, End::Kill)?;
         self.later(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
@@ -360,16 +374,6 @@ impl SnapshotReceiver {
             _ => None,
         }
     }
-}
-
-/// Puts the members into a state that has none: its sender knew them from its start. The real
-/// server waits for the disk here, so this does not go in steps, and there is room.
-fn adopt_members(disk: &SimDisk, plan: &Plan, members: &[u8]) -> Result<(), Refusal> {
-    disk.set_room(None);
-    // This writer runs by itself, so it must have no garbage to collect at its own pace.
-    let options = Options { segment_bytes: u64::MAX / 4, ..store_options(plan) };
-    Store::open_on(disk.clone(), &options)?.adopt_members(members)?;
-    Ok(())
 }
 
 /// Removes what is left of a draft, if anything is.

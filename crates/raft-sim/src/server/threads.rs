@@ -10,7 +10,7 @@ use raft_storage::Room;
 use raft_storage::thread::{LogEvent, LogRequest};
 
 use super::driver_mutations::DriverMutation;
-use super::node::{End, Process, Refusal, Taken};
+use super::node::{End, Process, Taken};
 use super::schedule::{ScheduledEvent, Step, Timer};
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
@@ -94,6 +94,9 @@ impl World {
                 self.note(|| format!("node {} is {:?} in {}", at + 1, change.role, change.term));
                 if leads {
                     self.tally.reach("elections won");
+                    if self.nodes[at].serving().is_none() {
+                        self.tally.reach("elections won without a state");
+                    }
                     self.ledger.elect(at, change.term.get())?;
                 }
             }
@@ -297,10 +300,8 @@ impl World {
             let done = process.log.serve(first, next, &mut |_| {});
             done.map_err(|error| failed_log(&error))?;
         }
-        match self.work_off(at) {
-            Ok(_) => {}
-            Err(Refusal::System(why)) => return self.give_up(at, &why),
-            Err(Refusal::Broken(violation)) => return Err(violation),
+        if let Err(refusal) = self.work_off(at) {
+            return self.give_up(at, refusal);
         }
         let Some(process) = self.process(at) else { return Ok(()) };
         process.applier.finish_sweeps();

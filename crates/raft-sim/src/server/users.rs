@@ -127,7 +127,7 @@ impl World {
         at: usize,
         user: u8,
     ) -> Result<Option<(Caller, Sender)>, Violation> {
-        let Some(process) = &self.nodes[at].process else { return Ok(None) };
+        let Some(process) = self.nodes[at].serving() else { return Ok(None) };
         let Some(token) = &mut self.users.tokens[usize::from(user)] else {
             return Ok(Some((client(user, Principal::Anonymous), None)));
         };

@@ -164,6 +164,12 @@ impl World {
                 self.tally.reach("writes rejected for their feature level");
                 Some(Fate::Refused)
             }
+            RpcError::Internal { .. } | RpcError::ShuttingDown
+                if !is_write && self.nodes[asked.at].was_damaged =>
+            {
+                self.tally.reach("reads that met damage");
+                Some(Fate::Refused)
+            }
             RpcError::ShuttingDown if stops => Some(Fate::Refused),
             RpcError::NoSpace { .. } if is_write => {
                 self.tally.reach("writes refused for room");

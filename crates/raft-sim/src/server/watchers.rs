@@ -119,7 +119,11 @@ impl World {
         {
             let (revision, reply) = (header.revision, WatchReply::from(reply));
             self.trace.note(self.now, || format!("watch {id} at {revision}: {}", brief(&reply)));
-            watcher.take(revision, &reply, oldest, &self.ledger, &mut self.tally)?;
+            // A node that has found damage sends its watchers elsewhere.
+            let shutdown = WatchReply::Ended(WatchEnd::Failed(RpcError::ShuttingDown.into()));
+            if reply != shutdown || !self.nodes[watcher.at].was_damaged {
+                watcher.take(revision, &reply, oldest, &self.ledger, &mut self.tally)?;
+            }
             if matches!(reply, WatchReply::Ended(_)) {
                 self.watchers.all[place] = None;
             }

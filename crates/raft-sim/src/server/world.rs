@@ -12,7 +12,7 @@ use super::clients::Clients;
 use super::faults::{self, FaultEnd};
 use super::host::{SimClock, lock};
 use super::ledger::Ledger;
-use super::node::{End, Node, Refusal, client_address};
+use super::node::{End, Node, Refusal, broken, client_address};
 use super::plan::Plan;
 use super::recovery::Recovery;
 use super::schedule::{Schedule, ScheduledEvent};
@@ -223,6 +223,7 @@ impl World {
                 let rule = "a node starts where there is room";
                 return Err(Violation { rule, detail });
             }
+            Err(Refusal::Damaged(error)) => return self.give_up(at, broken(error.to_string())),
             Err(Refusal::Broken(violation)) => return Err(violation),
         }
         self.note(|| format!("node {} starts", at + 1));

@@ -32,10 +32,6 @@ const LEAF_KEYS: usize = 64;
 
 const NODE_LEAVES: usize = 512;
 
-/// The keys of a leaf that [`KeysBuilder`] makes: three quarters, which leaves room for inserts
-/// before the first split.
-const BUILT_KEYS: usize = LEAF_KEYS / 4 * 3;
-
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     nodes: Level<Level<Leaf>>,
@@ -131,14 +127,6 @@ impl Keys {
         entry
     }
 
-    /// Gives every key the id that `rename` returns for its old one, in the order of the keys.
-    pub(crate) fn rename(&mut self, mut rename: impl FnMut(KeyId) -> KeyId) {
-        let leaves = self.nodes.children.iter_mut().flat_map(|node| &mut node.children);
-        for entry in leaves.flat_map(|leaf| &mut leaf.entries) {
-            entry.id = rename(entry.id);
-        }
-    }
-
     /// Returns the keys from `start` up to but not including `end`, in order.
     pub(crate) fn range<'a>(
         &'a self,
@@ -196,48 +184,6 @@ impl Keys {
     }
 }
 
-/// Builds a map from keys in ascending order.
-#[derive(Debug, Default)]
-pub(crate) struct KeysBuilder {
-    keys: Keys,
-    node: Level<Leaf>,
-    leaf: Option<Leaf>,
-}
-
-impl KeysBuilder {
-    /// Adds a key above all others.
-    pub(crate) fn push(&mut self, key: Key, id: KeyId) {
-        if self.leaf.as_ref().is_some_and(|leaf| leaf.entries.len() >= BUILT_KEYS) {
-            self.end_leaf();
-        }
-        let leaf = self.leaf.get_or_insert_with(Leaf::with_room);
-        leaf.tags[leaf.entries.len()] = SearchKey::new(key.as_slice()).tag();
-        leaf.entries.push(Entry { key, id });
-    }
-
-    fn end_leaf(&mut self) {
-        if self.node.children.len() >= NODE_LEAVES / 4 * 3 {
-            self.end_node();
-        }
-        if let Some(leaf) = self.leaf.take() {
-            self.node.push(leaf.entries[0].key.clone(), leaf);
-        }
-    }
-
-    fn end_node(&mut self) {
-        let node = std::mem::take(&mut self.node);
-        if let Some(bound) = node.bounds.first().cloned() {
-            self.keys.nodes.push(bound, node.counted());
-        }
-    }
-
-    pub(crate) fn finish(mut self) -> Keys {
-        self.end_leaf();
-        self.end_node();
-        self.keys
-    }
-}
-
 /// The start of a range, and its exclusive end.
 type Ends<'a> = (SearchKey<'a>, Option<SearchKey<'a>>);
 
@@ -270,11 +216,6 @@ impl<T> Level<T> {
     fn between(&self, (start, end): Ends<'_>) -> &[T] {
         let end = end.map_or(self.children.len(), |end| self.place(&end) + 1);
         self.children.get(self.place(&start)..end).unwrap_or_default()
-    }
-
-    fn push(&mut self, bound: Key, child: T) {
-        self.bounds.push(bound);
-        self.children.push(child);
     }
 
     fn insert(&mut self, at: usize, bound: Key, child: T) {
@@ -333,11 +274,6 @@ impl Leaf {
         let mut tags = [0; LEAF_KEYS];
         tags[0] = search_key.tag();
         Self { entries: vec![entry], tags }
-    }
-
-    /// An empty leaf with memory for all of its keys.
-    fn with_room() -> Self {
-        Self { entries: Vec::with_capacity(LEAF_KEYS), tags: [0; LEAF_KEYS] }
     }
 
     fn find(&self, search_key: &SearchKey<'_>) -> Option<usize> {
@@ -534,27 +470,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn made_of_keys_in_order_it_is_the_map_of_them() {
-        for count in [0, 1, BUILT_KEYS, BUILT_KEYS + 1, 100_000] {
-            let mut builder = KeysBuilder::default();
-            for number in 0..u32::try_from(count).expect("a few") {
-                builder.push(Key::from(&number.to_be_bytes()[..]), KeyId::new(number));
-            }
-            let mut keys = builder.finish();
-            keys.check();
-            assert_eq!(keys.range(b"", None).count(), count);
-            for number in 0..u32::try_from(count).expect("a few") {
-                assert_eq!(keys.get(&number.to_be_bytes()), Some(KeyId::new(number)));
-                keys.get_or_insert(&[&number.to_be_bytes()[..], b"+"].concat(), None, || {
-                    KeyId::new(0)
-                });
-            }
-            keys.check();
-            assert_eq!(keys.range(b"", None).count(), 2 * count);
-        }
-    }
-
     /// A lookup compares its key with every entry of the leaf that has the same tag.
     #[test]
     fn a_lookup_among_keys_with_a_common_prefix_or_suffix_compares_few_of_them() {
@@ -578,9 +493,10 @@ mod tests {
     #[test]
     fn a_range_over_several_nodes_is_counted_and_taken_out() {
         let name = |number: u32| number.to_be_bytes();
-        let mut builder = KeysBuilder::default();
-        (0..80_000).for_each(|number| builder.push(name(number)[..].into(), KeyId::new(number)));
-        let (mut keys, mut left) = (builder.finish(), 80_000);
+        let (mut keys, mut left) = (Keys::default(), 80_000);
+        for number in 0..80_000 {
+            keys.get_or_insert(&name(number), None, || KeyId::new(number));
+        }
         for (start, end) in [(77, 60_001), (60_100, 60_101), (0, 50), (60_200, 80_000)] {
             let (count, start, end) = ((end - start) as usize, name(start), name(end));
             assert_eq!(keys.count(&start, Some(&end)), count);

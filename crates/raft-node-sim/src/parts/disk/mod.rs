@@ -55,6 +55,7 @@ struct State {
     omits_directories: bool,
     /// How many blocks there are, if they are counted.
     blocks: Option<usize>,
+    reports_room: bool,
     script: Option<Script>,
 }
 
@@ -253,6 +254,13 @@ impl SimDisk {
         disk
     }
 
+    /// Like [`counting`](Self::counting), but the disk also reports its free space.
+    pub fn reporting(number: u64) -> Self {
+        let disk = Self::counting(number);
+        disk.state().reports_room = true;
+        disk
+    }
+
     /// Sets the free space in bytes, or removes the limit.
     pub fn set_room(&self, more_bytes: Option<usize>) {
         let mut state = self.state();
@@ -429,7 +437,11 @@ impl Disk for SimDisk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        self.state().reported_free_bytes()
+        let state = self.state();
+        let Some(all) = state.blocks.filter(|_| state.reports_room) else {
+            return state.reported_free_bytes();
+        };
+        Some(all.saturating_sub(state.used_blocks()).saturating_mul(BLOCK_BYTES) as u64)
     }
 }
 

@@ -201,6 +201,10 @@ impl Ledger {
         let are_too_many = limits(Setting::KeepRevisions).any(|kept| behind >= kept);
         let is_old =
             limits(Setting::KeepTime).any(|kept| kept > 0 && age >= Duration::from_millis(kept));
+        if !(are_too_many || is_old) && self.setting(Setting::KeepSize) < u64::MAX {
+            tally.reach("compactions for space");
+            return Ok(());
+        }
         tally.reach(if are_too_many { "compactions by number" } else { "compactions by age" });
         check(are_too_many || is_old, "history is kept as long as the settings say", || {
             format!("the leader compacts to {oldest} at {}", self.copy.revision())

@@ -1,0 +1,138 @@
+//! Runs a node whose state is damaged, until another member has sent it a new one. The lobby has
+//! its ports meanwhile, so no client reaches the state. [`kv_node::repair`] has the rules.
+
+use std::time::Duration;
+
+use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use kv_node::apply::{membership, version};
+use kv_node::peers::Peers;
+use kv_node::replica::{Event, KvApplication, MemberAddresses, PendingQuery, RequestId};
+use kv_node::snapshots::Received;
+use kv_store::{Store, StoreError, damaged};
+use log::warn;
+use raft_core::{Entries, Index, SendSnapshot, Snapshot, Time};
+use raft_node::{Backend, Clock, ClusterVersion, Engine, LoopTiming, Parts, Problem};
+use raft_storage::FileDisk;
+
+use super::{peer_settings, problem_handler, state_file};
+use crate::config::Settings;
+use crate::secure::Agent;
+use crate::snapshots::{Pieces, StateFile};
+use crate::startup::{
+    Lobby, OpenedLog, RaftPort, StartError, Waiting, discovery, has_peers, open_log, raft_config,
+};
+
+/// How often the reason for the wait is renewed.
+const NOTE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns true when the state is replaced, and false at once if there is no other member.
+pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<bool, StartError> {
+    let lobby = Lobby::open(&settings.metrics_bind)?;
+    let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
+    let disk = FileDisk::existing(&settings.data_dir)?;
+    let remains = damaged::remains(disk, recovered.start.index.get());
+    let (own, file) = (settings.node_id, state_file(settings));
+    let addresses =
+        MemberAddresses::new(&settings.members, own, settings.client_address.to_string());
+    let (config, founders) = (raft_config(settings), &file.bootstrap_members);
+    let replica =
+        kv_node::repair::replica(&config, &recovered, &remains, founders, addresses, Time::ZERO);
+    let replica = replica.map_err(StartError::Members)?;
+    let members = replica.raft().cluster();
+    let are_unknown = members.voters.is_empty();
+    if !(members.members().any(|id| id != config.id) || are_unknown && has_peers(settings)) {
+        return Ok(false);
+    }
+    // It renews the node's certificates, and keeps a secure node from starting in plaintext.
+    Agent::new(settings, remains.auth().keyring()).map_err(StartError::Certificate)?;
+    let (senders, inbox) = raft_node::queues(LoopTiming::default());
+    if let Ok(membership) = membership(&remains, founders) {
+        Peers::new(own, settings.members.clone(), senders.inside.clone()).follow(&membership);
+    }
+    let RaftPort { listener, inquirer } = RaftPort::open(settings)?;
+    let parts = Parts {
+        replica,
+        clock: Clock::start(),
+        peers: peer_settings(settings, listener, cluster_id, &log, &remains),
+        log,
+        cluster: version(&remains),
+        snapshot_files: file.clone(),
+        fail: Box::new(drop),
+        problems: problem_handler(settings),
+    };
+    let (installed, outcome) = bounded(1);
+    let backend = |_, _| Ok(NoState { file, version: version(&remains), installed });
+    let discovery = discovery(settings, &remains, None)?;
+    drop(inquirer);
+    let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
+
+    let why = format!(
+        "{damage}. This node is fetching the state from another member. Until then it votes and \
+         accepts entries, but serves no client. This needs a running member with an intact state, \
+         of a release after 0.1.2, and disk space for a second state"
+    );
+    warn!("{why}");
+    let mut waiting = Waiting::after_logging(&lobby, &why);
+    let outcome = loop {
+        match outcome.recv_timeout(NOTE_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => waiting.because(&why, Some(settings)),
+            outcome => break outcome,
+        }
+    };
+    // An error means that the loop has stopped already.
+    let _ = engine.events().send(Event::Stop);
+    engine.wait(|| {}, drop);
+    let index = outcome.map_err(|_| "the repair of the state has failed".to_owned())?;
+    warn!("repaired the state with a snapshot up to index {index}; no log entry was lost");
+    Ok(true)
+}
+
+/// The backend of a node that only installs a snapshot.
+#[derive(Debug)]
+struct NoState {
+    file: StateFile,
+    version: ClusterVersion,
+    installed: Sender<Index>,
+}
+
+impl Backend for NoState {
+    type Application = KvApplication;
+    type SnapshotFiles = StateFile;
+    type Pieces = Pieces;
+
+    fn apply(&mut self, _: &Entries, _: Vec<(Index, RequestId)>) -> Result<(), Problem> {
+        Err(Problem::StateFailed("an entry was applied during the repair".to_owned()))
+    }
+
+    fn query(&mut self, _: PendingQuery) -> Result<(), Problem> {
+        Err(Problem::StateFailed("a query was admitted during the repair".to_owned()))
+    }
+
+    fn applied(&self) -> Index {
+        Index::ZERO
+    }
+
+    fn stored(&self) -> Index {
+        Index::ZERO
+    }
+
+    fn version(&self) -> ClusterVersion {
+        self.version
+    }
+
+    fn snapshot(&mut self, _: &SendSnapshot) -> Result<(Snapshot, Pieces), String> {
+        Err("the state of this node is damaged".to_owned())
+    }
+
+    fn install(&mut self, received: Received) -> Result<(), Problem> {
+        let index = received.position().index;
+        let adopt = |members: Vec<u8>| {
+            Store::open(&self.file.dir, &self.file.options)?.adopt_members(&members)
+        };
+        let installed = received.put_in_place().and_then(|members| members.map(adopt).transpose());
+        installed.map_err(|error| Problem::StateFailed(error.to_string()))?;
+        // Only the first one is awaited.
+        let _ = self.installed.try_send(index);
+        Ok(())
+    }
+}

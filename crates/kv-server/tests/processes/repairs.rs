@@ -1,0 +1,135 @@
+//! Nodes whose state is damaged, and whose log is compacted.
+
+use std::fs;
+use std::path::Path;
+
+use kv_proto::{Consistency, Range};
+
+use crate::crashes::key;
+use crate::damage::state_segments;
+use crate::node::{Cluster, refused, wait_for};
+use crate::snapshots::{
+    MANY, SHORT_LOG, assert_there, incompressible, is_log_cut, put_many, wait_until_equal,
+};
+
+const FETCHING: &str = "is fetching the state from another member";
+const REPAIRED: &str = "repaired the state";
+
+fn with_compacted_logs(size: usize) -> Cluster {
+    let mut cluster = Cluster::start_with(size, &SHORT_LOG);
+    put_many(&cluster, 0, MANY);
+    for id in 1..=size {
+        wait_for("the log to be cut", || is_log_cut(&cluster, id).then_some(()));
+        // Afterwards, the first values are only on the disk.
+        cluster.stop(id);
+        cluster.restart(id);
+    }
+    wait_until_equal(&cluster, size);
+    cluster
+}
+
+/// Flips a bit in the value of the first key.
+fn damage_first_value(dir: &Path) {
+    let value = incompressible(0, 32);
+    let segment = state_segments(dir).remove(0);
+    let at = fs::read(&segment).unwrap().windows(32).position(|part| part == value).unwrap();
+    let file = fs::OpenOptions::new().write(true).open(segment).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, &[value[0] ^ 1], at as u64).unwrap();
+}
+
+fn wait_until_said(cluster: &Cluster, id: usize, words: &str, times: usize) {
+    wait_for(words, || (cluster.said(id).matches(words).count() >= times).then_some(()));
+}
+
+#[test]
+fn a_node_that_reads_a_damaged_value_repairs_itself_in_the_same_process() {
+    let mut cluster = with_compacted_logs(3);
+    let victim = cluster.leader();
+    damage_first_value(&cluster.data(victim));
+    let mut range = Range::key(key(0));
+    range.options.consistency = Consistency::Stale;
+    // The scrub may be first. Either way, the damaged value is not served.
+    if let Ok(answer) = cluster.client_of(victim).range(&range) {
+        assert_eq!(answer.reply.kvs[0].value[..32], incompressible(0, 32));
+    }
+    wait_until_said(&cluster, victim, REPAIRED, 1);
+    assert!(cluster.said(victim).contains(".seg is damaged"));
+    wait_until_equal(&cluster, 3);
+    assert!(cluster.is_running(victim));
+    assert_there(&cluster, 0..10);
+}
+
+/// With the third node gone, these entries are only in the log of the damaged one.
+#[test]
+fn a_damaged_node_passes_on_the_entries_that_only_it_has() {
+    let mut cluster = with_compacted_logs(3);
+    cluster.stop(2);
+    put_many(&cluster, MANY, MANY + 10);
+    cluster.kill(1);
+    cluster.kill(3);
+    fs::remove_file(state_segments(&cluster.data(1)).remove(0)).unwrap();
+    cluster.spawn(1);
+    wait_until_said(&cluster, 1, FETCHING, 1);
+    wait_for("a client to learn why", || {
+        let error = cluster.client_of(1).status(&cluster.client_address(1)).unwrap_err();
+        error.to_string().contains(FETCHING).then_some(())
+    });
+
+    cluster.restart(2);
+    wait_until_said(&cluster, 1, REPAIRED, 1);
+    wait_until_equal(&cluster, 2);
+    assert_there(&cluster, (0..10).chain(MANY..MANY + 10));
+}
+
+#[test]
+fn a_node_votes_and_accepts_entries_while_it_waits_for_its_state() {
+    let mut cluster = with_compacted_logs(3);
+    cluster.kill_all();
+    let (dir, segment) = (cluster.data(1), state_segments(&cluster.data(1)).remove(0));
+    fs::write(&segment, "damaged").unwrap();
+    cluster.spawn(1);
+    wait_until_said(&cluster, 1, FETCHING, 1);
+    // No snapshot can be received while its file cannot be created.
+    fs::create_dir(dir.join("state.draft")).unwrap();
+    cluster.restart(2);
+    put_many(&cluster, MANY, MANY + 10);
+    assert_eq!(fs::read(&segment).unwrap(), b"damaged", "it has no replacement yet");
+
+    fs::remove_dir(dir.join("state.draft")).unwrap();
+    wait_until_said(&cluster, 1, REPAIRED, 1);
+    wait_until_equal(&cluster, 2);
+    assert!(!segment.exists());
+}
+
+#[test]
+fn a_missing_or_outdated_manifest_is_repaired_without_knowing_the_members() {
+    let mut cluster = with_compacted_logs(3);
+    let manifest = cluster.data(2).join("state.manifest");
+    cluster.stop(2);
+    let old = fs::read(&manifest).unwrap();
+    fs::remove_file(&manifest).unwrap();
+    cluster.restart(2);
+    put_many(&cluster, MANY, MANY + 10);
+    wait_until_equal(&cluster, 3);
+
+    cluster.stop(2);
+    fs::write(&manifest, old).unwrap();
+    cluster.restart(2);
+    wait_until_equal(&cluster, 3);
+    assert_eq!(cluster.said(2).matches(REPAIRED).count(), 2);
+}
+
+#[test]
+fn a_single_node_without_a_copy_changes_nothing_and_says_so() {
+    let mut cluster = with_compacted_logs(1);
+    cluster.stop(1);
+    let segment = state_segments(&cluster.data(1)).remove(0);
+    let intact = fs::read(&segment).unwrap();
+    fs::remove_file(&segment).unwrap();
+    let (code, said) = refused(&mut cluster.command(1));
+    assert_eq!(code, Some(1), "{said}");
+    assert!(said.contains(".seg is damaged") && said.contains("no other member"), "{said}");
+    fs::write(&segment, intact).unwrap();
+    cluster.restart(1);
+    assert_there(&cluster, 0..10);
+}

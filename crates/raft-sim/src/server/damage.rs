@@ -1,0 +1,110 @@
+//! Flipped bits in the state of one node at a time, and how that node gets a new state.
+//!
+//! A node counts as damaged until its state is replaced, or a scrub finds nothing wrong with it.
+//! Meanwhile its reads may fail, but nobody may get wrong data, and no operator helps.
+
+use std::time::Duration;
+
+use kv_node::replica::Event;
+use kv_node::snapshots::Received;
+use kv_store::{DRAFT_FILE, MANIFEST_FILE, StoreError, is_state_file};
+
+use super::faults::FaultEnd;
+use super::node::{End, Refusal, adopt_members};
+use super::schedule::ScheduledEvent;
+use super::world::World;
+use crate::violation::{Checked, Violation};
+
+/// How long a process takes to start again by itself.
+const RESTART_TIME: Duration = Duration::from_millis(50);
+
+impl World {
+    /// Flips a bit in a state file of this node, if another node has an intact copy.
+    pub(super) fn flip_bit(&mut self, at: usize, lasts: Duration) {
+        let members = self.ledger.members(&self.plan);
+        let has_others = members.voters.len() > 2;
+        if !has_others || !self.nodes[at].is_used || self.damaged().is_some() {
+            return;
+        }
+        let disk = self.nodes[at].disk.clone();
+        let mut files = disk.files("");
+        // A draft is verified before it is used, and is no part of the state until then.
+        let has_draft = files.iter().any(|(name, _)| name == DRAFT_FILE);
+        files.retain(|(name, file)| {
+            (name == MANIFEST_FILE || is_state_file(name) && name.contains(".seg"))
+                && disk.look(*file, <[u8]>::len) > 0
+        });
+        if files.is_empty() || has_draft {
+            return;
+        }
+        let (name, file) = &files[self.rng.place(files.len())];
+        let bit = self.rng.place(8 * disk.look(*file, <[u8]>::len));
+        disk.tamper(*file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        self.note(|| format!("bit {bit} of {name} flips at node {}", at + 1));
+        self.tally.reach("bits flipped");
+        self.nodes[at].is_damaged = true;
+        self.nodes[at].was_damaged = true;
+        self.later(lasts, ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));
+    }
+
+    /// The member whose state may be damaged.
+    pub(super) fn damaged(&self) -> Option<usize> {
+        self.nodes.iter().position(|node| node.is_used && node.is_damaged)
+    }
+
+    /// The scrub of a node gets to the damage, if nothing else has found it.
+    pub(super) fn scrub(&mut self, at: usize) -> Checked {
+        if self.damaged() != Some(at) {
+            return Ok(());
+        }
+        self.later(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));
+        let Some(process) = self.nodes[at].serving() else { return Ok(()) };
+        match process.applier.store().scrub() {
+            Ok(false) => {
+                self.tally.reach("damage that no client could read");
+                self.nodes[at].is_damaged = false;
+            }
+            // The writer has a segment to replace.
+            Ok(true) => self.wake_writer(at),
+            Err(error) => self.store_failed(at, &error)?,
+        }
+        Ok(())
+    }
+
+    /// Restarts a node that has found the damage in its state.
+    pub(super) fn store_failed(&mut self, at: usize, error: &StoreError) -> Checked {
+        if !error.is_damage() || !self.nodes[at].is_damaged {
+            let rule = "a sound state file goes on";
+            return Err(Violation { rule, detail: error.to_string() });
+        }
+        self.note(|| format!("node {} restarts: {error}", at + 1));
+        self.tally.reach("damage found while serving");
+        self.end(at, End::Kill)?;
+        self.later(RESTART_TIME, ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
+        Ok(())
+    }
+
+    /// Replaces the damaged state of a node, which then stops, and starts as usual.
+    pub(super) fn install_copy(&mut self, at: usize, received: Received) -> Result<(), Refusal> {
+        let (disk, position) = (self.nodes[at].disk.clone(), received.position());
+        if let Some(members) = received.put_in_place()? {
+            adopt_members(&disk, &self.plan, &members)?;
+        }
+        self.nodes[at].is_damaged = false;
+        self.tally.reach("states fetched from a member");
+        let Some(process) = self.process(at) else { return Ok(()) };
+        process.is_stopping = true;
+        if process.replica.raft().last() > position {
+            self.tally.reach("entries kept behind a fetched state");
+        }
+        Ok(())
+    }
+
+    /// Lets a node stop that has its new state.
+    pub(super) fn stop_if_repaired(&mut self, at: usize, events: &mut Vec<Event>) {
+        if self.process(at).is_some_and(|process| process.is_repairing && process.is_stopping) {
+            events.push(Event::Stop);
+            self.later(Duration::from_secs(2), ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
+        }
+    }
+}
