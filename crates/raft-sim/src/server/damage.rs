@@ -21,8 +21,10 @@ const RESTART_TIME: Duration = Duration::from_millis(50);
 impl World {
     /// Flips a bit in a state file of this node, if another node has an intact copy.
     pub(super) fn flip_bit(&mut self, at: usize, lasts: Duration) {
-        let members = self.ledger.members(&self.plan);
-        let has_others = members.voters.len() > 2;
+        let (members, records) = (self.ledger.members(&self.plan), self.ledger.member_records());
+        // A removal that is still on its way leaves two.
+        let has_others =
+            members.voters.iter().filter(|id| !records.is_removed(id.get())).count() > 2;
         if !has_others || !self.nodes[at].is_used || self.damaged().is_some() {
             return;
         }

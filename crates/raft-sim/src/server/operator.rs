@@ -65,7 +65,7 @@ impl World {
                 What::AddMember { id, replaces }
             }
             // He must not remove the last intact copy.
-            _ if voters.len() <= 3 && self.damaged().is_some() => return None,
+            _ if self.damaged().is_some() => return None,
             _ => What::RemoveMember { id: other },
         };
         Some((leader, what))
