@@ -88,13 +88,7 @@ impl StoreError {
 
     /// Whether the files lack data that they should have, so that only another state helps.
     pub fn is_damage(&self) -> bool {
-        /// `EIO`, which is how a disk reports a bad sector.
-        const BAD_SECTOR: i32 = 5;
-        match self {
-            Self::Damaged { .. } | Self::TooOld { .. } => true,
-            Self::System { source, .. } => source.raw_os_error() == Some(BAD_SECTOR),
-            _ => false,
-        }
+        matches!(self, Self::Damaged { .. } | Self::TooOld { .. })
     }
 
     /// Whether a write was rejected because the disk or a quota is full.

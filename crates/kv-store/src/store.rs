@@ -678,9 +678,12 @@ impl Store {
         let mut retention = self.retention_by_log;
         if retention.history_bytes < u64::MAX {
             let free_bytes = self.disk().map_or(u64::MAX, |disk| disk.sources.chores.free_bytes());
-            let on_disk = self.links.size_bytes().saturating_add(free_bytes);
-            let room_bytes = on_disk.min(quota_bytes.saturating_sub(self.index.live_bytes()));
-            retention.history_bytes = retention.history_bytes.min(room_bytes / 2);
+            let reachable = self.links.size_bytes().saturating_add(free_bytes);
+            let below_quota = quota_bytes.saturating_sub(self.index.live_bytes());
+            // A compaction is final and for all nodes, so it is not worth a little space.
+            let of_disk = (reachable / 2).max(retention.history_bytes / 64);
+            let of_quota = (below_quota / 2).max(quota_bytes / 16);
+            retention.history_bytes = retention.history_bytes.min(of_disk).min(of_quota);
         }
         self.links.excess(retention, self.revision)
     }

@@ -257,6 +257,8 @@ fn a_limited_history_takes_half_of_what_the_quota_and_the_disk_leave() {
 
     disk.set_room(Some(100_000));
     node.step().unwrap();
+    assert_eq!(kept(&node.store, u64::MAX), None, "it is too small to matter");
+    node.store.keep_bytes(1 << 20);
     assert!(kept(&node.store, u64::MAX).is_some_and(|kept| (200..=320).contains(&kept)));
     node.store.keep_bytes(u64::MAX);
     assert_eq!(kept(&node.store, 500_000), None, "its clients compact it");

@@ -127,6 +127,10 @@ pub trait DiskFile: Debug + Send + 'static {
     fn read_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()>;
 
     /// Like [`read_at`](Self::read_at), but bypasses the page cache where that is possible.
+    ///
+    /// # Errors
+    ///
+    /// The same as those of `read_at`.
     fn read_uncached_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
         self.read_at(bytes, offset_bytes)
     }

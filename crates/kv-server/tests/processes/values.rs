@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_proto::{KeyValue, Range};
 
-use crate::node::Cluster;
+use crate::node::{Cluster, wait_for};
 use crate::snapshots::incompressible;
 
 const KEYS: u32 = 600;
@@ -115,9 +115,8 @@ fn reads_of_values_on_disk_are_correct_while_all_values_are_overwritten() {
     assert!(beside > Duration::from_millis(5), "{beside:?} beside the thread that applies");
 }
 
-/// After any thread has found the damage, the node answers no request.
 #[test]
-fn a_node_that_finds_a_damaged_value_stops_with_the_reason() {
+fn a_single_node_that_finds_damaged_values_rebuilds_them_from_its_log() {
     let mut cluster = with_values_on_disk();
     for path in crate::damage::state_segments(&cluster.data(1)) {
         let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
@@ -128,16 +127,11 @@ fn a_node_that_finds_a_damaged_value_stops_with_the_reason() {
         }
     }
     let mut client = cluster.client_with_timeout(Duration::from_millis(500));
-    let unread = (0..KEYS).find(|number| {
-        let answer = client.get(key(*number).as_bytes());
-        answer.map(|answer| round_of(&answer.reply.expect("it is there"))).is_err()
-    });
-    assert!(unread.is_some(), "every value was read from a file that is damaged all over");
-    assert_eq!(cluster.wait_for_end(1).code(), Some(1));
+    for number in 0..KEYS {
+        let answer = wait_for("a value", || client.get(key(number).as_bytes()).ok());
+        round_of(&answer.reply.expect("it is there"));
+    }
     let said = cluster.said(1);
-    // A reader thread or the apply thread may report it first, each in its own words.
-    assert!(said.contains("immediately: the state file"), "{said}");
-    assert!(said.contains("damaged"), "{said}");
-    cluster.spawn(1);
-    assert_eq!(cluster.wait_for_end(1).code(), Some(1), "it starts on a file like that");
+    assert!(said.contains(".seg is damaged") && said.contains("Rebuilding the"), "{said}");
+    assert!(cluster.is_running(1));
 }

@@ -10,6 +10,8 @@ pub(crate) struct Chores(Mutex<Inner>);
 pub(super) struct Inner {
     /// The numbers of the segments to collect, however little garbage they have.
     pub(super) condemned: BTreeSet<u64>,
+    /// Whether the manifest is intact only in the page cache, and must be written again.
+    pub(super) is_manifest_condemned: bool,
     /// The number of the last defragmentation that has ended, and whether it had enough space.
     pub(super) defragmented: (u64, bool),
     pub(super) scrub: ScrubProgress,

@@ -251,12 +251,21 @@ impl StateFile {
         }
     }
 
+    pub(super) fn read_fault(&self, error: io::Error) -> StoreError {
+        /// `EIO`, which is how a disk reports a bad sector.
+        const BAD_SECTOR: i32 = 5;
+        if error.raw_os_error() == Some(BAD_SECTOR) {
+            return self.damaged(format!("a part of it cannot be read: {error}"));
+        }
+        self.fault(error)
+    }
+
     pub(crate) fn size_bytes(&self) -> Result<u64, StoreError> {
         self.file.size_bytes().map_err(|error| self.fault(error))
     }
 
     pub(super) fn read(&self, bytes: &mut [u8], offset: u64) -> Result<(), StoreError> {
-        self.read_at(bytes, offset).map_err(|error| self.fault(error))
+        self.read_at(bytes, offset).map_err(|error| self.read_fault(error))
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {

@@ -102,9 +102,9 @@ fn read_ahead<T: Send>(
 ) -> Result<(), StoreError> {
     std::thread::scope(|scope| {
         let ((sender, made), mut ahead) = (sync_channel(0), items.clone());
-        let make = move || ahead.try_for_each(|item| sender.send(item)).is_ok();
+        let produce = move || ahead.try_for_each(|item| sender.send(item)).is_ok();
         let helper = || std::thread::Builder::new().name("load".into());
-        if items.size_hint().0 > 1 && helper().spawn_scoped(scope, make).is_ok() {
+        if items.size_hint().0 > 1 && helper().spawn_scoped(scope, produce).is_ok() {
             made.into_iter().try_for_each(take)
         } else {
             items.try_for_each(take)

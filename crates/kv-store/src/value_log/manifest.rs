@@ -241,9 +241,8 @@ impl Manifest {
         Ok((u64::from_le_bytes(durable), suspect != 0))
     }
 
-    /// Reads the header and every commit from the device, and checks them.
-    pub(super) fn verify(&self) -> Result<(), StoreError> {
-        let file = self.file.uncached();
+    /// Reads the header and every commit through this handle of its file, and checks them.
+    pub(super) fn verify(&self, file: Arc<StateFile>) -> Result<(), StoreError> {
         Self::read_id(&file)?;
         Self::read_marks(&file)?;
         let manifest = Self { file, ..self.clone() };
@@ -361,7 +360,8 @@ impl Manifest {
         mut take: impl FnMut(u64, u8, Cursor<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<u64, StoreError> {
         let (mut stream, mut commit) = (self.file.stream(offset..self.size_bytes), Vec::new());
-        let mut read = |bytes: &mut [u8]| stream.read_exact(bytes).map_err(|e| self.file.fault(e));
+        let mut read =
+            |bytes: &mut [u8]| stream.read_exact(bytes).map_err(|e| self.file.read_fault(e));
         while let Some(room) = self.size_bytes.checked_sub(offset + FRONT_BYTES) {
             let (mut checksum, mut length) = ([0; 4], [0; 8]);
             read(&mut checksum)?;

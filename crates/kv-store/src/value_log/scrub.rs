@@ -5,6 +5,7 @@
 //! would hide such damage until a reboot, and it continues after a restart.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_storage::Access;
@@ -57,7 +58,9 @@ impl Scrub {
         }
         // Any number will do, so the file needs neither a checksum nor a sync.
         let (bookmark, mut next) = (files.open(SCRUB_FILE, Access::Write).ok(), [0; 8]);
-        bookmark.iter().for_each(|file| _ = file.read(&mut next, 0));
+        if let Some(file) = &bookmark {
+            let _ = file.read(&mut next, 0);
+        }
         let pass = Pass { next: u64::from_le_bytes(next), ..Pass::default() };
         let (files, step_at) = (files.clone(), Instant::now());
         let check_at = step_at + CHECK_INTERVAL;
@@ -119,9 +122,13 @@ impl Pass {
         while goes_on && self.read_bytes - before < STEP_BYTES {
             let at = view.segments.partition_point(|it| it.end <= self.next);
             if let Some(segment) = view.segments.get(at).filter(|_| self.next < end) {
-                self.check(&segment.uncached(), sources)?;
+                self.check(segment, sources)?;
             } else {
-                view.manifest.verify()?;
+                let manifest = &view.manifest;
+                if manifest.verify(manifest.file.uncached()).is_err() {
+                    manifest.verify(Arc::clone(&manifest.file))?;
+                    sources.chores.lock().is_manifest_condemned = true;
+                }
                 self.read_bytes += view.manifest.size_bytes;
                 goes_on = false;
             }
@@ -141,9 +148,13 @@ impl Pass {
         let mut read = |segment| scan(&[segment], self.next, &mut run);
         // Without a key list, a start reads the garbage too.
         let is_listed = segment.extent.list_bytes > 0;
-        let next = match read(if is_listed { segment.clone() } else { segment.with_garbage() }) {
+        let on_device = segment.uncached();
+        let needed = if is_listed { on_device.clone() } else { on_device.with_garbage() };
+        let next = match read(needed) {
             Ok(next) => next,
             Err(error) => {
+                // Only garbage may be damaged, or the page cache may still have the right bytes.
+                // Either way, a collection can copy the live records.
                 let next = read(segment.clone())?;
                 note_flaw(error)?;
                 next
@@ -153,7 +164,7 @@ impl Pass {
         self.next = next.unwrap_or(segment.end);
         if self.next == segment.end && is_listed {
             self.read_bytes += segment.extent.list_bytes;
-            segment.key_list().map(drop).or_else(note_flaw)?;
+            on_device.key_list().map(drop).or_else(note_flaw)?;
         }
         Ok(())
     }

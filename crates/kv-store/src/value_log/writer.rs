@@ -104,7 +104,9 @@ impl Writer {
         let (view, scrub) = (Arc::new(view), Scrub::new(&files, options.scrub_bytes_per_second));
         let read = ReadCache::up_to(options.read_cache_bytes);
         let (sources, collection) = (Arc::new(Sources::new(Arc::clone(&view), queue, read)), None);
-        flawed.into_iter().for_each(|number| sources.chores.note_flaw(number));
+        for number in flawed {
+            sources.chores.note_flaw(number);
+        }
         let (reserve, is_short) = (Reserve::open(&files, options.reserve_bytes), false);
         let mut writer =
             Self { files, sources, view, segments, journal, collection, scrub, reserve, is_short };
@@ -317,7 +319,8 @@ impl Writer {
 
     /// Frees some space, in proportion to what was written. Returns whether there is more to do.
     fn tidy(&mut self, written_bytes: u64) -> Result<bool, StoreError> {
-        self.shorten_manifest(false)?;
+        let is_condemned = std::mem::take(&mut self.sources.chores.lock().is_manifest_condemned);
+        self.shorten_manifest(is_condemned)?;
         let mut budget_bytes =
             (COPIED_PER_WRITTEN * written_bytes).max(self.segments.min_bytes / 2);
         loop {

@@ -38,6 +38,7 @@ pub struct SimDisk {
 }
 
 #[derive(Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct State {
     files: Vec<File>,
     names: Names,
