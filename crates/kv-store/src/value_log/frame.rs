@@ -27,9 +27,10 @@ impl<'a> Frame<'a> {
     /// Returns the first intact frame with one of these numbers, its offset, and its end.
     pub(super) fn find(bytes: &'a [u8], seqs: &Range<u64>) -> Option<(Self, Range<usize>)> {
         (0..bytes.len()).find_map(|start| {
-            // Most places fail this test, which is cheaper than a checksum.
+            // Nearly all places fail these tests. A checksum for each would take minutes.
             let mut behind_checksum = Cursor(bytes.get(start + CHECKSUM_BYTES..)?);
             behind_checksum.number().filter(|seq| seqs.contains(seq))?;
+            Record::decode(behind_checksum.bytes()?)?;
             let (frame, rest) = Self::split(&bytes[start..])?;
             frame.is_intact.then_some((frame, start..bytes.len() - rest.len()))
         })

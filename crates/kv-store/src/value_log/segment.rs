@@ -230,6 +230,9 @@ impl Segment {
         let mut list = KeyList { bytes: Vec::new(), next_seq: self.extent.first };
         let (mut offset, mut has_skipped) = (0, false);
         while offset < bytes.len() {
+            // Spares the search behind damage that has taken a live record.
+            let is_intact = Frame::split(&bytes[offset..]).is_some_and(|(it, _)| it.is_intact);
+            (is_intact || is_garbage(list.next_seq)).then_some(())?;
             let found = Frame::find(&bytes[offset..], &(list.next_seq..limit));
             let (seq, start) = match &found {
                 Some((frame, part)) => (frame.seq, offset + part.start),
